@@ -1,10 +1,16 @@
 //! For tests: captures the log of the current thread.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
+use tracing::Dispatch;
+use tracing::level_filters::LevelFilter;
 use tracing::subscriber::{DefaultGuard, set_default};
+
+/// With one subscriber in the process, `tracing` lets the first thread that reaches an event disable it for all threads.
+static SECOND_SUBSCRIBER: LazyLock<Dispatch> =
+    LazyLock::new(|| tracing_subscriber::fmt().with_max_level(LevelFilter::OFF).into());
 
 /// The log of one thread, until the guard created with it is dropped.
 #[derive(Clone, Default)]
@@ -12,6 +18,7 @@ pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
     pub(crate) fn begin() -> (Log, DefaultGuard) {
+        LazyLock::force(&SECOND_SUBSCRIBER);
         let log = Log::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
@@ -34,4 +41,13 @@ impl io::Write for Log {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+#[test]
+fn event_that_another_thread_reached_first_is_captured() {
+    let event = || tracing::info!("reached_twice");
+    let (log, _logged) = Log::begin();
+    crate::tasks::thread("other-test", event).unwrap().join().unwrap();
+    event();
+    assert_eq!(log.take("reached_twice").len(), 1);
 }

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 
 use engine::store::faulty::Verb;
 use parking_lot::Mutex;
-use tracing::Level;
+use tracing::level_filters::LevelFilter;
+use tracing::{Dispatch, Level};
 
 use super::*;
 
@@ -167,6 +168,8 @@ async fn secret_is_in_no_result_log_or_event() {
     let fleet = Fleet::new();
     let file = fleet.dir.path().join("log");
     let log = Arc::new(File::create(&file).unwrap());
+    // With one subscriber in the process, `tracing` lets the first thread that reaches an event disable it for all threads.
+    let _second = Dispatch::from(tracing_subscriber::fmt().with_max_level(LevelFilter::OFF));
     let subscriber = tracing_subscriber::fmt().with_max_level(Level::TRACE).with_ansi(false).with_writer(log).finish();
     let _logging = tracing::subscriber::set_default(subscriber);
 

@@ -28,6 +28,7 @@ mod listing;
 mod live;
 mod members;
 mod mix;
+mod outcome;
 mod page;
 #[cfg(feature = "rollout")]
 mod provider;
@@ -49,6 +50,7 @@ mod table;
 mod target;
 mod timeline;
 pub mod trend;
+mod units;
 
 pub use cli::Cli;
 #[cfg(feature = "rollout")]

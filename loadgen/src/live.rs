@@ -7,8 +7,8 @@ use engine::env::Instant;
 use crate::histogram::nanos;
 use crate::recorder::Outcome;
 use crate::run::Run;
-use crate::table::units::{count, per_second, percent, time};
 use crate::timeline::SeriesOp;
+use crate::units::{count, per_second, percent, time};
 
 /// How many operations have their own rate and latency.
 const OPERATIONS: usize = 4;

@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::sampler::Sampler;
-use crate::table::units::plural;
 use crate::target::{Unavailable, client};
+use crate::units::plural;
 
 const LAG_EVERY: Duration = Duration::from_secs(5);
 

@@ -6,6 +6,7 @@
 //! true` and its actual duration.
 
 mod anomalies;
+mod judged;
 mod ops;
 mod write;
 
@@ -17,14 +18,14 @@ use serde_repr::{Deserialize_repr, Serialize_repr};
 
 use crate::environment::Environment;
 use crate::sampler::{Led, Machine, SeatsPoint, Usage};
-use crate::slo::Judged;
 use crate::trend::Trend;
 
-pub use crate::sampler::Server;
+pub use crate::sampler::{Fault, Server};
 pub use crate::stall::Stalls;
 pub use crate::timeline::{Distribution, SeriesOp, TimeBlock};
 pub(crate) use anomalies::Found;
 pub use anomalies::{Anomalies, Findings, Verdict};
+pub use judged::{Judged, Unit};
 pub use ops::{Arrivals, Columns, Lateness, Measurements, Operation, PhaseLatency, SeriesPoint, Window};
 pub(crate) use write::write_file;
 pub use write::{FileError, ensure_writable, write_distributions};
@@ -100,17 +101,6 @@ pub struct Own {
     pub usage: Usage,
     pub other_cpu_percent: Option<f64>,
     pub stalls: Stalls,
-}
-
-/// A fault of a broker, either injected or detected.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[expect(missing_docs, reason = "docs/report.schema.json describes the fields")]
-pub struct Fault {
-    pub t_ns: u64,
-    pub kind: String,
-    pub server: String,
-    pub detail: String,
 }
 
 /// The command line for a report. It removes the user and password from URLs, because people share reports.

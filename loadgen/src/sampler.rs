@@ -16,11 +16,21 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::histogram::nanos;
-use crate::report::Fault;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The most samples of a process. Beyond them, every second one is discarded and the period doubles.
 const MOST: usize = 4096;
+
+/// A fault of a broker, either injected or detected.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[expect(missing_docs, reason = "docs/report.schema.json describes the fields")]
+pub struct Fault {
+    pub t_ns: u64,
+    pub kind: String,
+    pub server: String,
+    pub detail: String,
+}
 
 /// A process's resource use in a report.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

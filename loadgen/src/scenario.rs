@@ -12,9 +12,9 @@ use serde_json::Value;
 
 use crate::baseline::BaselinePlan;
 use crate::exit::Exit;
-use crate::report::{Fault, Report};
+use crate::report::{Fault, Judged, Report};
 use crate::run::Run;
-use crate::slo::{Judged, Slo};
+use crate::slo::Slo;
 use crate::table::Style;
 use crate::target::{Target, Unavailable};
 use crate::trend::Trend;

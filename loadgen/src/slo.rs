@@ -8,12 +8,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
-
 use crate::duration;
 use crate::histogram::nanos;
-use crate::report::{Measurements, Operation};
-use crate::table::units::{count, time};
+use crate::report::{Judged, Measurements, Operation, Unit};
 
 /// A service level from the command line.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,31 +22,6 @@ pub struct Slo {
     or_equal: bool,
     bound: f64,
     unit: Unit,
-}
-
-/// The unit of a figure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unit {
-    /// Nanoseconds.
-    Ns,
-    /// Broker requests.
-    Requests,
-    /// Operations.
-    Operations,
-    /// Percent of the scheduled operations.
-    Percent,
-}
-
-/// The result for a service level.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[expect(missing_docs, reason = "docs/report.schema.json describes the fields")]
-pub struct Judged {
-    pub slo: String,
-    pub measured: Option<f64>,
-    pub unit: Unit,
-    pub met: bool,
 }
 
 const SHAPE: &str = "an operation, a figure, `<` or `<=` and a bound are expected, like `renew.p99<20ms`";
@@ -128,34 +100,6 @@ impl Slo {
 impl fmt::Display for Slo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text)
-    }
-}
-
-impl Judged {
-    /// The measured value.
-    pub(crate) fn figure(&self) -> String {
-        match (self.measured, self.unit) {
-            (None, _) => "not measured".to_owned(),
-            (Some(ns), Unit::Ns) => time(ns as u64),
-            (Some(requests), Unit::Requests) => format!("{requests:.3} requests"),
-            (Some(number), Unit::Operations) => count(number as u64),
-            (Some(share), Unit::Percent) => format!("{share:.4} %"),
-        }
-    }
-
-    /// The operation and the figure of a service level, and its limit: `renew p99` and `< 50 ms`.
-    pub(crate) fn words_of(slo: &str) -> (String, String) {
-        let (asked, bound) = slo.split_once('<').unwrap_or((slo, ""));
-        let (sign, bound) = bound.strip_prefix('=').map_or(("<", bound), |bound| ("≤", bound));
-        let unit = bound.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(bound.len());
-        let (number, unit) = bound.split_at(unit);
-        (asked.replacen('.', " ", 1), format!("{sign} {number} {unit}").trim_end().to_owned())
-    }
-}
-
-impl fmt::Display for Judged {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "slo {}: {}: {}", self.slo, self.figure(), if self.met { "kept" } else { "MISSED" })
     }
 }
 

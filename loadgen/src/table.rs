@@ -5,7 +5,6 @@
 //! operations that never ran are left out.
 
 mod summary;
-pub(crate) mod units;
 
 use std::io::IsTerminal;
 
@@ -16,7 +15,7 @@ use crate::console::may_colour;
 use crate::histogram::{Percentile, Percentiles};
 use crate::report::{Arrivals, Operation, Report, Verdict};
 use crate::sampler::Usage;
-use units::{bytes, count, per_second, percent, plural, time};
+use crate::units::{bytes, count, per_second, percent, plural, time};
 
 pub(crate) use summary::summary;
 

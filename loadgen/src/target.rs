@@ -13,7 +13,6 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::baseline::BaselineError;
 use crate::environment::Store as Described;
 use crate::exit::Exit;
 use crate::histogram::nanos;
@@ -38,10 +37,7 @@ pub(crate) enum Unavailable {
     /// A bucket cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// A raw connection failed.
-    #[error(transparent)]
-    Baseline(#[from] BaselineError),
-    /// A client of another library cannot reach its servers.
+    /// A raw client, or a client of another library, cannot reach its servers.
     #[error("{0}")]
     Client(String),
     /// The database of a node cannot be opened.

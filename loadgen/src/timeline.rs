@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::histogram::{Percentile, Samples, nanos};
-use crate::recorder::Outcome;
+use crate::outcome::Outcome;
 
 /// The operations that ended in one period.
 pub(crate) trait Period: Clone + Default {

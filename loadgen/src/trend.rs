@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::duration;
 use crate::histogram::nanos;
 use crate::stats::{slope, spread};
-use crate::table::units::{bytes, plural, time};
+use crate::units::{bytes, plural, time};
 
 /// The fewest points for a trend.
 const POINTS: usize = 30;

@@ -10,6 +10,8 @@ use engine::broker::Secret;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use crate::target::Unavailable;
+
 /// The size of the read buffer.
 const READ: usize = 64 * 1024;
 
@@ -25,6 +27,12 @@ pub(crate) enum BaselineError {
     /// The replies took too long.
     #[error("baseline: no reply within {0:?}")]
     Timeout(Duration),
+}
+
+impl From<BaselineError> for Unavailable {
+    fn from(error: BaselineError) -> Unavailable {
+        Unavailable::Client(error.to_string())
+    }
 }
 
 /// A received message, borrowed from the client.

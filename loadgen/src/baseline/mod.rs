@@ -13,14 +13,13 @@ use engine::store::nats::Nats;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-pub(crate) use client::BaselineError;
 pub(crate) use testbed::{Measured, Testbed};
 
 use crate::histogram::{Percentile, nanos};
 use crate::report::Report;
 use crate::run::Run;
-use crate::table::units::{count, per_second, time};
 use crate::target::{Target, Unavailable};
+use crate::units::{count, per_second, time};
 
 /// How long each load is measured.
 const EACH: Duration = Duration::from_secs(2);

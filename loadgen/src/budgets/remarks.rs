@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::Way;
 use crate::report::Report;
 use crate::stats::shown;
-use crate::table::units::{count, time};
+use crate::units::{count, time};
 
 /// The lines of every number of chargers and method.
 pub(super) fn of(report: &Report) -> Vec<String> {

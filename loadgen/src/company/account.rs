@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::provider::Call;
 use crate::recorder::{Outcome, Started};
-use crate::table::units::{count, plural};
+use crate::units::{count, plural};
 
 /// A question about the run, and its answer.
 #[derive(Clone, Debug, Serialize)]

@@ -42,8 +42,8 @@ use crate::recorder::Outcome;
 use crate::report::{Fault, Report};
 use crate::run::{DRAIN, Run};
 use crate::scenario::Scenario;
-use crate::table::units::{plural, time};
 use crate::target::{Target, Unavailable};
+use crate::units::{plural, time};
 
 /// How often the seats' leases are listed.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

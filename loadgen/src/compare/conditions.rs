@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::report::{Report, Verdict};
-use crate::table::units::{percent, plural, time};
+use crate::units::{percent, plural, time};
 
 /// What may differ between two runs of one workload: the commit, and the results of any scenario among the parameters. Every other
 /// parameter is a setting of the run.

@@ -18,7 +18,7 @@ use crate::exit::Exit;
 use crate::report::{Operation, Report, TimeBlock};
 use crate::stats::{Draw, Sure};
 use crate::table::table;
-use crate::table::units::{count, time};
+use crate::units::{count, time};
 
 /// A ratio above its threshold is worse, and below the inverse better. Two runs of one build on one machine differ by this much:
 /// through the choice of leader, the file layout, and other load.

@@ -28,8 +28,8 @@ use crate::duration::{self, count};
 use crate::report::{Report, SeriesPoint};
 use crate::run::{OPENING, Run};
 use crate::scenario::Scenario;
-use crate::table::units::{count as shown, plural, time};
 use crate::target::{Target, Unavailable};
+use crate::units::{count as shown, plural, time};
 
 pub(crate) use model::Model;
 pub(crate) use node::attempt;

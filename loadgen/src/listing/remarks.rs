@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Strategy;
 use crate::report::{Operation, Report, TimeBlock};
 use crate::stats::shown;
-use crate::table::units::{count, percent};
+use crate::units::{count, percent};
 
 /// The run is divided into this many parts to compare the strategies. Except in a short run, each part has several turns of every
 /// strategy.

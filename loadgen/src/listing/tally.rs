@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Strategy, Wrong};
 use crate::report::Found;
-use crate::table::units::count;
+use crate::units::count;
 
 /// The results. Clones share the same data.
 #[derive(Clone, Default)]

@@ -33,13 +33,13 @@ use crate::histogram::nanos;
 use crate::members::Members;
 use crate::mix::{self, Mix};
 use crate::recorder::Outcome;
-use crate::report::{Measurements, Report};
+use crate::report::{Judged, Measurements, Report};
 use crate::run::Run;
 use crate::scenario::Scenario;
-use crate::slo::{Judged, Slo};
+use crate::slo::Slo;
 use crate::table::Style;
-use crate::table::units::count as shown;
 use crate::target::{Target, Unavailable};
+use crate::units::count as shown;
 use fleet::Fleet;
 use search::Search;
 

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::histogram::Percentiles;
-use crate::slo::Judged;
+use crate::report::Judged;
 
 /// How many seats the brokers carry, and the steps that showed it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

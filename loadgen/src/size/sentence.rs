@@ -2,9 +2,9 @@
 
 use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Step, StepVerdict};
 use super::{Load, step};
-use crate::slo::Judged;
+use crate::report::Judged;
 use crate::table::table;
-use crate::table::units::{count, percent, time};
+use crate::units::{count, percent, time};
 
 /// The answer as a sentence or two, with the figures between asterisks.
 pub(super) fn sentence(sizing: &Sizing) -> String {

@@ -7,11 +7,11 @@ use engine::env::Instant;
 use super::result::{BrokerLoad, Limit, Resource, Stage, Step, StepVerdict};
 use super::waits::DiskWaits;
 use crate::histogram::nanos;
-use crate::report::{Arrivals, Measurements, Server};
+use crate::report::{Arrivals, Judged, Measurements, Server};
 use crate::run::Run;
 use crate::sampler::Usage;
-use crate::slo::{Judged, Slo};
-use crate::table::units::{count, plural};
+use crate::slo::Slo;
+use crate::units::{count, plural};
 
 /// How long to wait for the last answers of a step.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
@@ -189,8 +189,8 @@ pub(super) mod tests {
     use super::*;
     use crate::histogram::Percentiles;
     use crate::report::Anomalies;
+    use crate::report::Unit;
     use crate::report::tests::full;
-    use crate::slo::Unit;
 
     /// A step in which renewals missed their level.
     pub(in crate::size) fn slow() -> Step {

@@ -1,9 +1,9 @@
 //! The result of a run in at most 20 lines. `--table` prints everything.
 
-use super::units::{count, plural, time};
 use super::{Style, at, findings, met, table, verdict};
 use crate::histogram::Percentile;
 use crate::report::Report;
+use crate::units::{count, plural, time};
 
 const LINES: usize = 20;
 

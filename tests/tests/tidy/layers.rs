@@ -15,9 +15,6 @@ const ENGINE: [&[&str]; 7] = [
     &["coordination"],
 ];
 
-/// How many imports of a package are part of a circle. Lower a number after a circle was removed, and never raise one.
-const CIRCULAR: [(&str, usize); 4] = [("coordproto", 0), ("engine", 0), ("engine/node", 0), ("loadgen", 16)];
-
 /// The imports `from → to` between the top modules of a package, each with one of its files. Unit tests may import anything.
 fn imports(root: &str) -> BTreeMap<(String, String), String> {
     let mut found = BTreeMap::new();
@@ -64,10 +61,10 @@ fn engine_module_imports_only_lower_layers() {
 
 #[test]
 fn module_imports_are_not_circular() {
-    for (package, most) in CIRCULAR {
+    for package in ["coordproto", "engine", "engine/node", "loadgen", "benches"] {
         let imports = imports(package);
         let circular = imports.iter().filter(|((from, to), _)| reached(&imports, to).contains(from.as_str()));
         let circular: Vec<String> = circular.map(|((from, to), path)| format!("{from} → {to} in {path}")).collect();
-        assert!(circular.len() <= most, "{package}: {} circular imports:\n{}", circular.len(), circular.join("\n"));
+        assert!(circular.is_empty(), "{package}: {} circular imports:\n{}", circular.len(), circular.join("\n"));
     }
 }

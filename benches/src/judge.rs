@@ -7,7 +7,7 @@
 //! Tests: in this file.
 
 use crate::baseline::{Baseline, Fact, Table, first_line};
-use crate::sampling::Sampled;
+use crate::sampled::Sampled;
 use crate::verdict::Wrong;
 
 /// The table of timings: low, median, high and the number of requests.

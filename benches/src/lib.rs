@@ -17,6 +17,7 @@ pub mod operations;
 pub mod paths;
 pub mod plant;
 pub mod rounds;
+pub mod sampled;
 pub mod sampling;
 pub mod verdict;
 pub mod work;

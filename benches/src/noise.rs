@@ -10,7 +10,7 @@
 use std::fmt;
 
 use crate::judge::Interval;
-use crate::sampling::Sampled;
+use crate::sampled::Sampled;
 use crate::work::{Path, Work, on};
 
 /// The limit in percent. Above it, no baseline is written, and the measured noise widens all limits.

@@ -295,7 +295,8 @@ fn told(operation: Operation, members: usize, counts: &[u64; COUNTED]) -> u64 {
 mod tests {
     use super::*;
     use crate::judge::{Sight, TIMINGS, judge, row};
-    use crate::sampling::{Sampled, attempt};
+    use crate::sampled::Sampled;
+    use crate::sampling::attempt;
     use crate::verdict::Wrong;
 
     /// Candidates run again without the others, so their requests must not depend on earlier operations.

@@ -8,13 +8,10 @@
 use crate::baseline::is_written;
 use crate::operations::stands;
 use crate::paths::ALL;
-use crate::work::Work;
+use crate::work::EACH;
 
 /// The environment variable with the name.
 pub const PLANT: &str = "CREWLET_PLANT";
-
-/// One run in this many is done twice.
-const EACH: usize = 10;
 
 /// The name of the slowed benchmark, if any.
 ///
@@ -34,30 +31,6 @@ fn checked(name: String) -> Result<String, String> {
         Some(path) if path.counted < EACH => Err(format!("{PLANT}: {name} is done too seldom to be planted in")),
         None if stands().all(|(_, _, known)| known != name) => Err(format!("{PLANT}: nothing is called {name:?}")),
         _ => Ok(name),
-    }
-}
-
-/// Work that does every tenth run twice.
-pub(crate) struct Dearer {
-    work: Box<dyn Work>,
-    asked: usize,
-}
-
-impl Dearer {
-    pub(crate) fn of(work: Box<dyn Work>) -> Dearer {
-        Dearer { work, asked: 0 }
-    }
-}
-
-impl Work for Dearer {
-    fn prepare(&mut self, times: usize) {
-        let before = self.asked / EACH;
-        self.asked += times;
-        self.work.prepare(times + self.asked / EACH - before);
-    }
-
-    fn run(&mut self) {
-        self.work.run();
     }
 }
 

@@ -4,7 +4,7 @@
 
 use crate::baseline::Baseline;
 use crate::judge::{Sight, judge};
-use crate::sampling::Sampled;
+use crate::sampled::Sampled;
 use crate::verdict::Wrong;
 
 /// The number of rounds in which a regression must appear.

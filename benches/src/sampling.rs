@@ -12,6 +12,7 @@ use engine::env::Env;
 use crate::noise::{self, fixed};
 use crate::operations::{Operation, Stand, stands};
 use crate::paths;
+use crate::sampled::Sampled;
 use crate::work::{Path, Work};
 
 /// The approximate length of a batch.
@@ -31,33 +32,6 @@ const READS: usize = 200;
 
 /// The samples in one attempt, for a path and for an operation.
 const SAMPLES: (usize, usize) = (10, 5);
-
-/// The samples of one benchmark in one attempt.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Sampled {
-    /// Its name.
-    pub name: String,
-    /// The requests of one operation; 0 for a pure path.
-    pub requests: u64,
-    /// The samples.
-    pub samples: Vec<f64>,
-}
-
-impl Sampled {
-    /// Formats this as one line.
-    pub fn line(&self) -> String {
-        let samples: Vec<String> = self.samples.iter().map(f64::to_string).collect();
-        format!("{}\t{}\t{}", self.name, self.requests, samples.join(" "))
-    }
-
-    /// Parses the output of [`Sampled::line`].
-    pub fn parse(line: &str) -> Option<Sampled> {
-        let mut parts = line.split('\t');
-        let (name, requests, samples) = (parts.next()?, parts.next()?, parts.next()?);
-        let samples = samples.split(' ').map(|sample| sample.parse().ok()).collect::<Option<_>>()?;
-        Some(Sampled { name: name.to_owned(), requests: requests.parse().ok()?, samples })
-    }
-}
 
 /// Samples the `wanted` benchmarks. Slows down the `planted` one.
 pub async fn attempt(env: &Env, wanted: impl Fn(&str) -> bool, planted: Option<&str>, mut told: impl FnMut(Sampled)) {

@@ -4,8 +4,6 @@
 
 use std::hint::black_box;
 
-use crate::plant::Dearer;
-
 /// Work to measure.
 pub trait Work {
     /// Prepares the inputs of `times` runs.
@@ -91,6 +89,33 @@ pub fn each<I: 'static, O: 'static>(
 /// Work that only reads one shared input.
 pub fn on<T: 'static>(input: T, mut work: impl FnMut(&T) + 'static) -> Box<dyn Work> {
     each(|_| (), move |()| work(black_box(&input)))
+}
+
+/// One run in this many is done twice.
+pub(crate) const EACH: usize = 10;
+
+/// Work that does every tenth run twice.
+struct Dearer {
+    work: Box<dyn Work>,
+    asked: usize,
+}
+
+impl Dearer {
+    fn of(work: Box<dyn Work>) -> Dearer {
+        Dearer { work, asked: 0 }
+    }
+}
+
+impl Work for Dearer {
+    fn prepare(&mut self, times: usize) {
+        let before = self.asked / EACH;
+        self.asked += times;
+        self.work.prepare(times + self.asked / EACH - before);
+    }
+
+    fn run(&mut self) {
+        self.work.run();
+    }
 }
 
 #[cfg(test)]

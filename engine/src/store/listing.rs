@@ -17,7 +17,7 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Collected, Finished, Index, Version, live, prove};
 use futures_util::future::{join, try_join};
-use futures_util::stream::{self, StreamExt, TryStreamExt};
+use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use tokio::sync::watch;
 
 use super::{
@@ -43,8 +43,11 @@ const READS_AT_ONCE: usize = 64;
 /// Keys in one batched direct get. The broker accepts 1,024, the barrier included.
 const COPY_KEYS: usize = 1000;
 
-/// Concurrent batched direct gets of one listing.
+/// The most concurrent batched direct gets of one listing.
 const COPIES_AT_ONCE: usize = 4;
+
+/// After a slower reply, a listing sends fewer direct gets at once. On busy brokers, renewals queue behind their records.
+const COPY_SLOW: Duration = Duration::from_millis(50);
 
 /// Extra time for the last request. It ends within milliseconds of its deadline, with a better error than a timeout.
 const LAST_WORD: Duration = Duration::from_millis(20);
@@ -451,9 +454,20 @@ async fn copies<B: Bucket>(
     proof: Proof<'_>,
     by: Instant,
 ) -> Result<Vec<(Key, Version)>, Unknown> {
-    let chunks: Vec<_> = names.chunks(COPY_KEYS).map(|chunk| get_chunk(bucket, chunk, proof, by)).collect();
-    let chunks: Vec<Vec<_>> = stream::iter(chunks).buffer_unordered(COPIES_AT_ONCE).try_collect().await?;
-    Ok(chunks.into_iter().flatten().collect())
+    let timed = |chunk| async move {
+        let sent = bucket.env().now();
+        Ok::<_, Unknown>((get_chunk(bucket, chunk, proof, by).await?, bucket.env().now().since(sent)))
+    };
+    let (mut chunks, mut pending) = (names.chunks(COPY_KEYS), FuturesUnordered::new());
+    let (mut all, mut at_once) = (Vec::with_capacity(names.len()), COPIES_AT_ONCE);
+    loop {
+        pending.extend(chunks.by_ref().take(at_once.saturating_sub(pending.len())).map(timed));
+        let Some((entries, took)) = pending.try_next().await? else { return Ok(all) };
+        all.extend(entries);
+        // The remaining chunks must fit well into the deadline, also on a slow network.
+        let is_urgent = took * chunks.len() as u32 > by.since(bucket.env().now()) / 2;
+        at_once = if took > COPY_SLOW && !is_urgent { at_once - 1 } else { at_once + 1 }.clamp(1, COPIES_AT_ONCE);
+    }
 }
 
 /// What up-to-date members hold of one chunk of keys. Large values split the chunk into several replies.
@@ -479,4 +493,23 @@ async fn get_chunk<B: Bucket>(
         }
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::faulty::{Fault, Verb};
+    use super::super::scripted::Scripted;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn copies_on_slow_brokers_go_one_at_a_time_while_the_deadline_allows() {
+        let (b, names) = (Scripted::new().await, vec!["k"; COPY_KEYS * 12]);
+        let env = b.faulty.env();
+        for (delay, round_trips) in [(COPY_SLOW / 2, 3), (COPY_SLOW * 2, 9), (LIST_WITHIN * 3 / 10, 3)] {
+            b.befalls(Verb::Copy, [Fault::Delay(delay); 12]);
+            let began = env.now();
+            copies(&b.faulty, &names, Proof::Sequence(0), began + LIST_WITHIN).await.unwrap();
+            assert_eq!(env.now().since(began), delay * round_trips);
+        }
+    }
 }

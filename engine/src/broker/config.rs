@@ -151,6 +151,8 @@ impl Config<'_> {
             self.name, self.client,
         );
         if let Some(routes) = &self.routes {
+            // By default a server logs every attempt to reach a lost member, several times a second.
+            text.push_str("reconnect_error_reports: 60\n");
             text.push_str(&routes.render(route.expose()));
         }
         text

@@ -6,12 +6,11 @@ use async_nats::Client;
 use coordproto::api::requests::Storage;
 use engine::broker::{self, Access, BrokerError, Cluster, Member, Settings, SyncInterval};
 use engine::env::{Env, Instant};
-use engine::jetstream::{ConnectError, Jetstream, Link, Options};
+use engine::jetstream::{ConnectError, Jetstream, Options};
 use engine::store::OpenError;
 use engine::store::nats::Nats;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::environment::Store as Described;
 use crate::exit::Exit;
@@ -82,8 +81,8 @@ pub(crate) struct Target {
     pub(crate) access: Access,
     /// The embedded brokers, and when they sync writes to disk; `None` for an external NATS.
     embedded: Option<(Cluster, SyncInterval)>,
-    /// The states of all connections. Each ends with its connection.
-    links: Mutex<Vec<watch::Receiver<Link>>>,
+    /// Each closes one connection.
+    closers: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
 
 impl Target {
@@ -99,14 +98,14 @@ impl Target {
             env: env.clone(),
             access: cluster.access().clone(),
             embedded: Some((cluster, sync)),
-            links: Mutex::default(),
+            closers: Mutex::default(),
         })
     }
 
     /// A running NATS.
     pub(crate) fn external(access: Access, env: &Env) -> Target {
         tracing::info!(urls = access.urls().join(","), "external_broker_connecting");
-        Target { env: env.clone(), access, embedded: None, links: Mutex::default() }
+        Target { env: env.clone(), access, embedded: None, closers: Mutex::default() }
     }
 
     /// Opens a separate connection for a client, with a store. `client` is its number.
@@ -119,7 +118,7 @@ impl Target {
         let options = Options::named(format!("loadgen-n{client:03}"));
         let connect = Jetstream::connect(self.env.clone(), self.access.urls(), base, options);
         let jetstream = Box::pin(connect).await?;
-        self.links.lock().push(jetstream.link());
+        self.closers.lock().push(Box::pin(jetstream.closer()));
         Ok(Nats::new(jetstream, Storage::File))
     }
 
@@ -188,9 +187,8 @@ impl Target {
     /// When a member does not end.
     pub(crate) async fn stop(self) -> Result<(), Unavailable> {
         let Some((cluster, _)) = self.embedded else { return Ok(()) };
-        // A cancelled task may keep its connection for another moment, and would report that the brokers are gone.
-        let closed =
-            self.links.into_inner().into_iter().map(|mut link| async move { while link.changed().await.is_ok() {} });
+        // Background tasks keep their connections open, and would report that the brokers are gone.
+        let closed = self.closers.into_inner();
         if self.env.within(self.env.now() + CLOSED_WITHIN, join_all(closed)).await.is_err() {
             tracing::debug!("connections_left_open");
         }

@@ -196,6 +196,18 @@ impl Jetstream {
         self.0.desk.link.subscribe()
     }
 
+    /// Returns a future that closes the connection for all its handles. The future itself does not keep the connection open.
+    pub fn closer(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (inner, mut link) = (Arc::downgrade(&self.0), self.link());
+        async move {
+            // Both errors mean that the connection has ended.
+            if let Some(inner) = inner.upgrade() {
+                let _ended = inner.client.drain().await;
+            }
+            let _ended = link.wait_for(|link| !link.up).await;
+        }
+    }
+
     /// The counters of this connection.
     pub fn stats(&self) -> Stats {
         self.0.desk.counters.snapshot(self.0.desk.waiting())
@@ -327,7 +339,7 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
             tracing::warn!(client, "broker_disconnected");
             desk.lost();
         }
-        // Reconnects have no limit, so only dropping the last handle closes a connection.
+        // Reconnects have no limit, so only this process closes a connection.
         Event::Closed => {
             tracing::debug!("broker_connection_closed");
             desk.lost();

@@ -29,6 +29,8 @@ fn a_small_fleet_does_everything_and_no_answer_is_wrong() {
     for part in ["ERROR", "async_nats", "panicked"] {
         assert!(!stderr.contains(part), "{part} in\n{stderr}");
     }
+    let (_, after_the_run) = stderr.rsplit_once("report: ").unwrap();
+    assert!(!after_the_run.contains("broker_disconnected"), "{after_the_run}");
 }
 
 #[tokio::test]

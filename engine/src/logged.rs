@@ -43,11 +43,16 @@ impl io::Write for Log {
     }
 }
 
-#[test]
-fn event_that_another_thread_reached_first_is_captured() {
-    let event = || tracing::info!("reached_twice");
-    let (log, _logged) = Log::begin();
-    crate::tasks::thread("other-test", event).unwrap().join().unwrap();
-    event();
-    assert_eq!(log.take("reached_twice").len(), 1);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn event_that_another_thread_reached_first_is_captured() {
+        let event = || tracing::info!("reached_twice");
+        let (log, _logged) = Log::begin();
+        crate::tasks::thread("other-test", event).unwrap().join().unwrap();
+        event();
+        assert_eq!(log.take("reached_twice").len(), 1);
+    }
 }

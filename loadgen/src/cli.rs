@@ -34,7 +34,12 @@ pub struct Cli {
 impl Cli {
     /// The log events to show, in the syntax of `RUST_LOG`.
     pub fn log_filter(&self) -> &'static str {
-        if self.verbose { "warn,loadgen=info,engine=info" } else { "warn" }
+        match self.command {
+            _ if self.verbose => "warn,loadgen=info,engine=info",
+            // The run kills a broker on purpose, and each of its clients would warn about it.
+            Command::Size { .. } => "warn,engine::jetstream::connection=error,engine::store::follow=error",
+            _ => "warn",
+        }
     }
 
     /// Whether to hide the progress.

@@ -47,7 +47,7 @@ const SEED: u64 = 42;
 /// Interval between lines of progress in a file. A new phase has its line at once. With `-v` there is one every second.
 const PLAIN_EVERY: Duration = Duration::from_secs(10);
 
-/// Interval between partial reports.
+/// The shortest interval between partial reports.
 const PARTIAL_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs the command line. The first signal ends it in order, a second signal at once.
@@ -144,6 +144,11 @@ async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signals) -> Resu
     let (exit, text) = ended?;
     clear_progress();
     Ok(print(&text).err().unwrap_or(exit))
+}
+
+/// The time until the next partial report. Writing one delays operations, so it gets too small a share of the run to move a p99.
+fn partial_interval(took: Duration) -> Duration {
+    (took * 1000).clamp(PARTIAL_EVERY, PARTIAL_EVERY * 60)
 }
 
 fn unavailable(error: Unavailable) -> Exit {
@@ -246,7 +251,7 @@ impl<S: Scenario> Session<'_, S> {
     /// Shows progress and writes partial reports until dropped.
     async fn show(&self) -> Infallible {
         let env = &self.run.env;
-        let (mut written, mut said) = (env.now(), None);
+        let (mut write_at, mut said) = (env.now() + PARTIAL_EVERY, None);
         let plain_every = if tracing::enabled!(tracing::Level::INFO) { Duration::ZERO } else { PLAIN_EVERY };
         loop {
             env.sleep(Duration::from_secs(1)).await;
@@ -260,14 +265,14 @@ impl<S: Scenario> Session<'_, S> {
                 Progress::Plain | Progress::None => {}
             }
             if let Some(dir) = self.common.out.clone()
-                && now.since(written) >= PARTIAL_EVERY
+                && now >= write_at
             {
-                written = now;
                 let report = self.report(true);
                 // Writing blocks on the disk, so it runs apart from the operations.
                 if let Err(error) = tasks::blocking(move || report.write(&dir)).await {
                     tracing::warn!(%error, "partial_report_not_written");
                 }
+                write_at = now + partial_interval(env.now().since(now));
             }
         }
     }

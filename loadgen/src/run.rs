@@ -188,8 +188,8 @@ impl Run {
         self.phases.lock().push((phase, at));
         if !self.is_part {
             self.recorder.enter_phase(at);
+            self.sampler.sample();
         }
-        self.sampler.sample();
     }
 
     pub(crate) fn phase(&self) -> &'static str {

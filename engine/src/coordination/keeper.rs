@@ -14,11 +14,11 @@ use futures_util::future::{join_all, pending};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::env::{Env, Instant};
 use crate::jetstream::Meter;
-use crate::lease::{Lease as Handle, LeaseState, Leases, Release, Renew};
+use crate::lease::{Lease as Handle, LeaseState, Leases, Release, Renew, Renewal};
 use crate::store::Store;
 use crate::tasks::{self, Task};
 
@@ -30,32 +30,38 @@ const RETRY: Duration = Duration::from_secs(1);
 /// expired.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
 
-/// Receives every renewal, for example to measure it.
-pub trait Observer: Send + Sync + 'static {
-    /// Called when a renewal has its result.
-    fn renewed(&self, renewal: &Renewed<'_>);
-}
-
-impl Observer for () {
-    fn renewed(&self, _: &Renewed<'_>) {}
-}
-
-/// One renewal and its answer.
-pub struct Renewed<'a> {
-    /// The lease.
-    pub lease: &'a Handle,
-    /// When the renewal was due.
-    pub due: Instant,
-    /// When it was sent.
+/// Renewals that were sent together, for an observer that measures them.
+pub struct Burst {
+    /// The renewals, in the order of their requests.
+    pub renewals: Vec<Due>,
+    /// When they were sent.
     pub sent: Instant,
-    /// When the reply arrived.
-    pub answered: Instant,
-    /// The answer.
-    pub answer: &'a Result<Renew, Unknown>,
-    /// Whether this renewal repeats one without a reply.
+    /// Receives their results, in the same order.
+    pub results: oneshot::Receiver<Vec<Renewed>>,
+}
+
+/// A renewal that is due.
+#[derive(Clone)]
+pub struct Due {
+    id: u64,
+    /// The lease.
+    pub lease: Handle,
+    /// When the renewal was due.
+    pub at: Instant,
+    /// Whether it repeats an unknown renewal.
     pub is_retry: bool,
+    ttl: Duration,
+    is_doubtful: bool,
+}
+
+/// The result of a renewal in a [`Burst`].
+pub struct Renewed {
+    /// The answer and its time.
+    pub renewal: Renewal,
     /// The number of requests.
     pub requests: u64,
+    /// When the next renewal is due; `None` when the lease is lost.
+    pub next: Option<Instant>,
 }
 
 /// Renews leases. Clones share one task, which ends with the last clone and the last lease.
@@ -80,13 +86,22 @@ struct Shared<S: Store> {
     names: Mutex<HashSet<String>>,
     /// Wakes the task: a renewal is due earlier than planned.
     sooner: Notify,
-    observer: Arc<dyn Observer>,
+    observer: Option<mpsc::UnboundedSender<Burst>>,
 }
 
 #[derive(Default)]
 struct Kept {
     last_id: u64,
     leases: HashMap<u64, Entry>,
+}
+
+impl Kept {
+    /// Stops the renewals of a lease, and reports it as lost to its holder.
+    fn end(&mut self, id: u64) {
+        if let Some(entry) = self.leases.remove(&id) {
+            entry.lost.send_replace(true);
+        }
+    }
 }
 
 struct Entry {
@@ -99,8 +114,13 @@ struct Entry {
 }
 
 impl<S: Store> Keeper<S> {
-    /// Starts to renew leases. The first burst is at `first`.
-    pub fn start(env: Env, leases: Leases<S>, first: Instant, observer: Arc<dyn Observer>) -> Keeper<S> {
+    /// Starts to renew leases. The first burst is at `first`. An `observer` receives every burst.
+    pub fn start(
+        env: Env,
+        leases: Leases<S>,
+        first: Instant,
+        observer: Option<mpsc::UnboundedSender<Burst>>,
+    ) -> Keeper<S> {
         let shared = Shared {
             env,
             leases,
@@ -134,6 +154,17 @@ impl<S: Store> Keeper<S> {
         self.shared.sooner.notify_one();
         Lease { keeper: self.clone(), id, handle, is_lost, released: false, reserved: None }
     }
+
+    /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after its TTL.
+    pub async fn abandon(&self) {
+        let (due, _) = self.shared.due();
+        for (_, entry) in self.shared.kept.lock().leases.drain() {
+            entry.lost.send_replace(true);
+        }
+        if !due.is_empty() {
+            self.shared.renew(due).await;
+        }
+    }
 }
 
 impl<S: Store> Shared<S> {
@@ -149,7 +180,7 @@ impl<S: Store> Shared<S> {
     }
 
     /// The renewals that are due, and the time of the next check.
-    fn due(&self) -> (Vec<(u64, Handle, Instant, bool)>, Instant) {
+    fn due(&self) -> (Vec<Due>, Instant) {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
         let mut due = Vec::new();
@@ -157,51 +188,61 @@ impl<S: Store> Shared<S> {
             if entry.under_way {
                 continue;
             }
-            if entry.due <= now || entry.handle.state(&self.env) == LeaseState::Doubtful {
+            let is_doubtful = entry.handle.state(&self.env) == LeaseState::Doubtful;
+            if entry.due <= now || is_doubtful {
                 entry.under_way = true;
-                due.push((*id, entry.handle.clone(), entry.due.min(now), entry.is_retry));
+                let Entry { ttl, is_retry, .. } = *entry;
+                due.push(Due {
+                    id: *id,
+                    lease: entry.handle.clone(),
+                    at: entry.due.min(now),
+                    is_retry,
+                    ttl,
+                    is_doubtful,
+                });
             } else {
                 next = next.min(entry.due);
             }
         }
+        // The presence goes last, so that a node that shows as alive has sent the renewals of its seats.
+        due.sort_by_cached_key(|due| (due.lease.resource().class() == "node", due.id));
         (due, next)
     }
 
     /// Renews a burst, and plans the next renewal of each lease.
-    async fn renew(&self, due: Vec<(u64, Handle, Instant, bool)>) {
-        let sent = self.env.now();
-        let doubtful: Vec<bool> =
-            due.iter().map(|(_, handle, ..)| handle.state(&self.env) == LeaseState::Doubtful).collect();
-        let handles: Vec<Handle> = due.iter().map(|(_, handle, ..)| handle.clone()).collect();
-        let (answers, cost) = Meter::measure(self.leases.renew_all(&handles)).await;
+    async fn renew(&self, due: Vec<Due>) {
+        let (sent, (answered, results)) = (self.env.now(), oneshot::channel());
+        if let Some(observer) = &self.observer {
+            let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
+        }
+        let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
+        let (renewals, cost) = Meter::measure(self.leases.renew_all(&handles)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra = cost.requests.saturating_sub(handles.len() as u64);
-        for (((id, lease, due, is_retry), renewal), doubtful) in due.into_iter().zip(answers).zip(doubtful) {
-            let requests = 1 + std::mem::take(&mut extra);
-            let (answered, answer) = (renewal.at, &renewal.answer);
-            self.observer.renewed(&Renewed { lease: &lease, due, sent, answered, answer, is_retry, requests });
-            let mut kept = self.kept.lock();
-            let Some(entry) = kept.leases.get_mut(&id) else { continue };
-            entry.under_way = false;
-            entry.is_retry = answer.is_err();
-            let over = match answer {
-                Ok(Renew::Extended) => {
-                    entry.due = self.beat_after(sent, entry.ttl);
-                    false
-                }
-                Ok(Renew::Lost) => true,
+        // Retries stay one burst, which the brokers store with one sync.
+        let mut retry_at = HashMap::new();
+        let mut kept = self.kept.lock();
+        let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
+            let next = match &renewal.answer {
+                Ok(Renew::Extended) => Some(self.beat_after(sent, due.ttl)),
+                Ok(Renew::Lost) => None,
                 Err(unknown) => {
-                    tracing::debug!(resource = %lease.resource(), %unknown, "lease_renewal_unanswered");
-                    let wait = RETRY.min(entry.ttl / 12);
-                    entry.due = self.env.now() + wait / 2 + self.env.jitter(wait / 2);
+                    tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
+                    let half = RETRY.min(due.ttl / 12) / 2;
+                    let at = *retry_at.entry(half).or_insert_with(|| self.env.now() + half + self.env.jitter(half));
                     // By the clocks the lease may have expired, and the broker does not confirm it.
-                    doubtful || lease.state(&self.env) == LeaseState::Expired
+                    (!due.is_doubtful && due.lease.state(&self.env) != LeaseState::Expired).then_some(at)
                 }
             };
-            if over && let Some(entry) = kept.leases.remove(&id) {
-                entry.lost.send_replace(true);
+            match (next, kept.leases.get_mut(&due.id)) {
+                (Some(at), Some(entry)) => {
+                    (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false)
+                }
+                _ => kept.end(due.id),
             }
-        }
+            Renewed { renewal, requests: 1 + std::mem::take(&mut extra), next }
+        });
+        let _unobserved = answered.send(results.collect());
     }
 }
 
@@ -310,9 +351,7 @@ impl<S: Store> Lease<S> {
     }
 
     fn end(&self) {
-        if let Some(entry) = self.keeper.shared.kept.lock().leases.remove(&self.id) {
-            entry.lost.send_replace(true);
-        }
+        self.keeper.shared.kept.lock().end(self.id);
     }
 }
 

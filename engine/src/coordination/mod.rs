@@ -253,7 +253,7 @@ impl<S: Store> Coordination<Buckets<S>> {
         let leases = Leases::open(env.clone(), &store, &config).await?;
         let slots = Box::pin(Slots::open(&store, &settings)).await?;
         let first = env.now() + env.jitter(leases.lease_ttl() / 3);
-        let keeper = Keeper::start(env.clone(), leases.clone(), first, Arc::new(()));
+        let keeper = Keeper::start(env.clone(), leases.clone(), first, None);
         // A restarted node is a new owner, and does not own its old leases.
         let owner = format!("{node}:{:016x}", env.random());
         Ok(Coordination(Arc::new(Inner {

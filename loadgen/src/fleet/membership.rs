@@ -1,15 +1,15 @@
 //! Listings of the nodes, checked against the model. Each node lists them on its heartbeat, certified by the renewal of its own
 //! presence. A watcher lists them once a second, certified by the leader, also while no presence can be renewed.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use coordproto::key::Class;
 use engine::env::Instant;
-use engine::lease::{LeaseView, Leases};
+use engine::lease::Leases;
 use engine::store::{ReadConsistency, Store};
 
 use super::Context;
-use super::model::Held;
 
 /// Interval between the watcher's listings.
 const EVERY: Duration = Duration::from_secs(1);
@@ -40,11 +40,8 @@ pub(super) async fn list<S: Store>(
 ) {
     let Ok(views) = ctx.run.ask(op, due, |_| true, leases.list(&Class::node(), certified)).await else { return };
     let live = ctx.model.live_throughout(began, ctx.run.env.now(), "node:");
-    let is_listed = |(name, owner, epoch): &Held| {
-        let is_it = |view: &LeaseView| view.resource.name() == &**name && view.owner == **owner && view.epoch == *epoch;
-        views.iter().any(is_it)
-    };
-    let missed = live.iter().filter(|held| !is_listed(held)).count();
+    let listed: HashSet<_> = views.iter().map(|view| (view.resource.name(), &*view.owner, view.epoch)).collect();
+    let missed = live.iter().filter(|(name, owner, epoch)| !listed.contains(&(&**name, &**owner, *epoch))).count();
     if missed > 0 {
         tracing::error!(missed, listed = views.len(), ?certified, "membership_short");
         ctx.run.found.lock().memberships_short += 1;

@@ -8,7 +8,8 @@
 //! every answer with all of them, by the times that it carries. It discards tenures that are older than any answer in flight,
 //! except for the last one of each resource.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const KEPT: Duration = Duration::from_secs(600);
 /// The model of every seat and every node's presence.
 #[derive(Clone, Default)]
 pub(crate) struct Model {
-    resources: Arc<Mutex<HashMap<Box<str>, Account>>>,
+    resources: Arc<Mutex<BTreeMap<Box<str>, Account>>>,
     found: Found,
 }
 
@@ -153,9 +154,9 @@ impl Model {
     /// The leases with this prefix that were valid from before `began` until after `ended`.
     pub(super) fn live_throughout(&self, began: Instant, ended: Instant, prefix: &str) -> Vec<Held> {
         let resources = self.resources.lock();
-        let lasting = resources.iter().filter(|(name, _)| name.starts_with(prefix)).filter_map(|(name, account)| {
+        let lasting = with_prefix(&resources, prefix).filter_map(|(name, account)| {
             let tenure = account.tenures.iter().find(|t| t.granted < began && t.until > ended)?;
-            Some((name.clone(), tenure.owner.clone(), tenure.epoch))
+            Some((name.into(), tenure.owner.clone(), tenure.epoch))
         });
         lasting.collect()
     }
@@ -163,13 +164,22 @@ impl Model {
     /// How many resources with this prefix have a holder at `now`.
     pub(super) fn held(&self, now: Instant, prefix: &str) -> usize {
         let is_held = |account: &Account| account.tenures.iter().any(|t| t.granted <= now && t.until > now);
-        self.resources.lock().iter().filter(|(name, account)| name.starts_with(prefix) && is_held(account)).count()
+        with_prefix(&self.resources.lock(), prefix).filter(|(_, account)| is_held(account)).count()
     }
 
     /// The bound of a resource's last lease; `None` when it never had a holder.
     pub(super) fn good_until(&self, name: &str) -> Option<Instant> {
         self.resources.lock().get(name)?.tenures.iter().map(|tenure| tenure.until).max()
     }
+}
+
+/// Every renewal waits for the model's lock, so a check of the nodes must skip the seats.
+fn with_prefix<'a>(
+    resources: &'a BTreeMap<Box<str>, Account>,
+    prefix: &str,
+) -> impl Iterator<Item = (&'a str, &'a Account)> {
+    let from = resources.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+    from.map(|(name, account)| (&**name, account)).take_while(move |(name, _)| name.starts_with(prefix))
 }
 
 #[cfg(test)]

@@ -1,21 +1,23 @@
-//! A node of the fleet. It claims its seats, and renews all of them and its presence in one burst on every heartbeat. When its
-//! presence is renewed, it lists the nodes.
+//! A node of the fleet. It claims its presence and its seats, and the engine's [`Keeper`] renews them, as in production. When the
+//! presence is renewed, the node lists the nodes.
 //!
 //! A listing runs beside the renewals, so that a slow one delays none. A node makes one listing at a time. A listing that is due
 //! meanwhile counts as dropped.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::key::Resource;
+use engine::coordination::keeper::{Burst, Due, Keeper, Renewed};
 use engine::env::Instant;
-use engine::jetstream::Meter;
 use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
 use engine::store::{ReadConsistency, Store};
-use engine::tasks::{self, Task};
-use futures_util::future::{join, ready};
-use futures_util::stream::{self, StreamExt};
+use futures_util::future::ready;
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
+use serde_json::json;
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::{Context, membership};
 use crate::recorder::Outcome;
@@ -23,7 +25,7 @@ use crate::recorder::Outcome;
 /// Concurrent claims of a node.
 const CLAIMS_AT_ONCE: usize = 4;
 
-/// The longest wait before an unknown renewal is retried.
+/// The longest wait before a node claims its missing leases again.
 const RETRY: Duration = Duration::from_secs(1);
 
 pub(super) struct Node<S: Store> {
@@ -31,199 +33,156 @@ pub(super) struct Node<S: Store> {
     leases: Leases<S>,
     id: String,
     owner: String,
+    presence: Resource,
     /// The seats that it must hold.
     seats: Vec<Resource>,
-    held: Vec<Lease>,
-    presence: Option<Lease>,
-    /// The last listing that was started.
-    listing: Option<Task<()>>,
+    held: Mutex<HashMap<Resource, engine::Lease<S>>>,
+    lost: Notify,
+    first_beat: Instant,
+    /// The permit for one listing.
+    listing: Semaphore,
 }
 
 impl<S: Store> Node<S> {
-    pub(super) fn new(ctx: Context, leases: Leases<S>, id: String, seats: Vec<Resource>) -> Node<S> {
+    pub(super) fn new(
+        ctx: Context,
+        leases: Leases<S>,
+        id: String,
+        seats: Vec<Resource>,
+        first_beat: Instant,
+    ) -> Node<S> {
         let owner = format!("{id}:{:016x}", ctx.run.env.random());
-        Node { ctx, leases, id, owner, held: Vec::with_capacity(seats.len()), seats, presence: None, listing: None }
+        let presence = Resource::parse(&format!("node:{id}")).expect("a node's id makes a name");
+        let (held, lost, listing) = (Mutex::default(), Notify::new(), Semaphore::new(1));
+        Node { ctx, leases, id, owner, presence, seats, held, lost, first_beat, listing }
     }
 
-    /// Announces the node and claims its seats. Retries until all are held or the run is over.
-    pub(super) async fn bring_up(&mut self) {
-        let run = self.ctx.run.clone();
+    /// Holds its leases until the run is over. Drops `up` when it first holds all of them.
+    pub(super) async fn run(self, up: mpsc::Sender<()>) {
+        let (observer, mut bursts) = mpsc::unbounded_channel();
+        let keeper = Keeper::start(self.ctx.run.env.clone(), self.leases.clone(), self.first_beat, Some(observer));
+        let mut holding = Box::pin(async {
+            self.hold(&keeper, up).await;
+            // The seats stay for the final listing.
+            keeper.abandon().await;
+        });
+        let (mut recording, mut holds) = (FuturesUnordered::new(), true);
         loop {
-            self.announce().await;
-            self.sweep().await;
-            let is_up = self.held.len() == self.seats.len() && self.presence.is_some();
-            if run.is_over() || is_up || run.before(run.env.now() + run.env.jitter(RETRY)).await {
-                return;
+            tokio::select! {
+                biased;
+                Some(burst) = bursts.recv() => recording.push(self.record(burst)),
+                Some(()) = recording.next() => {}
+                () = &mut holding, if holds => {
+                    holds = false;
+                    bursts.close();
+                }
+                else => return,
             }
         }
     }
 
-    /// Renews at each heartbeat from `beat` on, without those that have passed, until the run is over.
-    pub(super) async fn run(mut self, mut beat: Instant) {
-        let (run, interval) = (self.ctx.run.clone(), self.ctx.heartbeat);
-        while beat <= run.env.now() {
-            beat = beat + interval;
-        }
-        while !run.before(beat).await {
-            self.beat(beat).await;
-            beat = beat + interval;
-            self.retry_missing(beat).await;
-        }
-        let missed = || std::iter::successors(Some(beat), |beat| Some(*beat + interval));
-        self.held.iter().for_each(|_| run.record_dropped(run.recorder.op("renew"), missed()));
-        self.presence.iter().for_each(|_| run.record_dropped(run.recorder.op("presence"), missed()));
-        if let Some(listing) = self.listing.take() {
-            listing.join().await;
-        }
-    }
-
-    /// Renews the seats in a burst, and the presence right behind them. Starts a listing as soon as the presence is renewed.
-    async fn beat(&mut self, due: Instant) {
-        let (ctx, leases) = (self.ctx.clone(), self.leases.clone());
-        let (presence, mut listing) = (self.presence.take(), self.listing.take());
-        let status = self.status();
-        let presence = async {
-            let (presence, extended) = renew_presence(&ctx, &leases, "presence", status, presence, due).await;
-            if let Some(presence) = presence.as_ref().filter(|_| extended) {
-                if listing.as_ref().is_some_and(|listing| !listing.is_finished()) {
-                    drop(ctx.run.recorder.op("membership/quorum").arrival(ctx.run.env.now()));
-                } else {
-                    let (ctx, leases, barrier) = (ctx.clone(), leases.clone(), leases.barrier(presence));
-                    let (op, due, began) = ("membership/quorum", ctx.run.env.now(), barrier.sent);
-                    let next = tasks::spawn(async move {
-                        membership::list(&ctx, &leases, op, due, &ReadConsistency::Quorum(barrier), began).await;
-                    });
-                    if let Some(ended) = listing.replace(next) {
-                        // A panic of the last listing continues here.
-                        ended.join().await;
-                    }
+    /// Claims the presence and the seats, and again after a loss, until the run is over.
+    async fn hold(&self, keeper: &Keeper<S>, up: mpsc::Sender<()>) {
+        let (run, mut up) = (&self.ctx.run, Some(up));
+        loop {
+            self.claim_missing(keeper, &self.presence).await;
+            let seats = stream::iter(&self.seats).take_while(|_| ready(!run.is_over()));
+            seats.for_each_concurrent(CLAIMS_AT_ONCE, |seat| self.claim_missing(keeper, seat)).await;
+            if self.held.lock().len() > self.seats.len() {
+                drop(up.take());
+                tokio::select! {
+                    () = self.lost.notified() => {}
+                    () = run.over() => return,
                 }
             }
-            (presence, listing)
-        };
-        let ((), (presence, listing)) = join(self.renew("renew", due, |_| true), presence).await;
-        (self.presence, self.listing) = (presence, listing);
-        self.announce().await;
-    }
-
-    /// The node's status in its presence.
-    fn status(&self) -> serde_json::Value {
-        serde_json::json!({ "node": self.id, "seats": self.held.len() })
-    }
-
-    /// Retries unknown renewals and claims lost leases again, until the next heartbeat.
-    async fn retry_missing(&mut self, next: Instant) {
-        let run = self.ctx.run.clone();
-        loop {
-            let unconfirmed = self.presence.iter().chain(&self.held).any(|lease| self.is_overdue(lease, next));
-            let missing = self.held.len() < self.seats.len() || self.presence.is_none();
-            let again = run.env.now() + RETRY / 2 + run.env.jitter(RETRY / 2);
-            if !unconfirmed && !missing || again >= next || run.before(again).await {
-                return;
-            }
-            if unconfirmed {
-                let overdue: Vec<bool> = self.held.iter().map(|lease| self.is_overdue(lease, next)).collect();
-                let (presence, confirmed) = match self.presence.take() {
-                    Some(presence) if self.is_overdue(&presence, next) => (Some(presence), None),
-                    confirmed => (None, confirmed),
-                };
-                let (ctx, leases, op, now) = (self.ctx.clone(), self.leases.clone(), "renew_retry", run.env.now());
-                let presence = renew_presence(&ctx, &leases, op, self.status(), presence, now);
-                let ((), (presence, _)) = join(self.renew(op, now, |i| overdue[i]), presence).await;
-                self.presence = presence.or(confirmed);
-            }
-            if missing {
-                self.announce().await;
-                self.sweep().await;
+            if run.before(run.env.now() + RETRY / 2 + run.env.jitter(RETRY / 2)).await {
+                return run.over().await;
             }
         }
     }
 
-    /// Whether a lease was not confirmed on the heartbeat before `next`.
-    fn is_overdue(&self, lease: &Lease, next: Instant) -> bool {
-        next.since(lease.confirmed()) > self.ctx.heartbeat + self.ctx.heartbeat / 4
-    }
-
-    /// Renews the selected leases in one burst, and drops those that are lost.
-    async fn renew(&mut self, op: &str, due: Instant, select: impl Fn(usize) -> bool) {
-        let all = std::mem::take(&mut self.held).into_iter().enumerate();
-        let (chosen, rest): (Vec<_>, Vec<_>) = all.partition(|(index, _)| select(*index));
-        self.held.extend(rest.into_iter().map(|(_, lease)| lease));
-        let chosen: Vec<Lease> = chosen.into_iter().map(|(_, lease)| lease).collect();
-        if chosen.is_empty() {
+    async fn claim_missing(&self, keeper: &Keeper<S>, resource: &Resource) {
+        if self.held.lock().contains_key(resource) {
             return;
         }
+        let mut request = LeaseRequest::new(resource.clone(), self.owner.as_str(), self.leases.lease_ttl());
+        if *resource == self.presence {
+            request.meta = Some(json!({ "node": self.id, "seats": self.seats.len() }));
+        } else {
+            request.preferred = Some(self.id.clone());
+        }
+        if let Some(lease) = claim(&self.ctx, &self.leases, &request).await {
+            self.held.lock().insert(request.resource, keeper.keep(lease, request.ttl));
+        }
+    }
+
+    /// The name of a renewal in the report.
+    fn op(&self, lease: &Lease, is_retry: bool) -> &'static str {
+        match is_retry {
+            true => "renew_retry",
+            false if *lease.resource() == self.presence => "presence",
+            false => "renew",
+        }
+    }
+
+    fn beats_after(&self, at: Instant) -> impl Iterator<Item = Instant> {
+        let (first, interval) = (self.first_beat, self.ctx.heartbeat);
+        let passed = (at.since(first).as_nanos() / interval.as_nanos()) as u32;
+        (passed..).map(move |number| first + interval * number).skip_while(move |beat| *beat <= at)
+    }
+
+    /// Records a burst, and tells the model. Lists the nodes if the burst renewed the presence.
+    async fn record(&self, Burst { renewals, sent, results }: Burst) {
         let Context { run, model, .. } = &self.ctx;
-        let (op, sent) = (run.recorder.op(op), run.env.now());
-        let started: Vec<_> = chosen.iter().map(|_| op.arrival(due).start(sent)).collect();
-        let (answers, cost) = Meter::measure(self.leases.renew_all(&chosen)).await;
-        // One request each. The first renewal also counts the others.
-        let mut extra = cost.requests.saturating_sub(chosen.len() as u64);
-        for ((lease, renewal), op) in chosen.into_iter().zip(answers).zip(started) {
-            let took = 1 + std::mem::take(&mut extra);
-            op.finish(Outcome::of(&renewal.answer, |r| *r == Renew::Extended), renewal.at, took);
-            match renewal.answer {
-                Ok(Renew::Extended) => model.extended(&lease),
-                Ok(Renew::Lost) => {
-                    model.lost(&lease, renewal.at);
-                    continue;
-                }
-                // An unknown renewal is not a lost lease.
-                Err(unknown) => tracing::debug!(node = self.id, %unknown, "seat_renew_unknown"),
+        let in_run = |at: Instant| run.end().is_none_or(|end| at < end);
+        let start = |due: &Due| {
+            in_run(due.at).then(|| run.recorder.op(self.op(&due.lease, due.is_retry)).arrival(due.at).start(sent))
+        };
+        let started: Vec<_> = renewals.iter().map(start).collect();
+        let Ok(results) = results.await else {
+            // The keeper has panicked.
+            run.found.lock().ops_unsettled += renewals.len() as u64;
+            return;
+        };
+        let mut presence = None;
+        for ((due, started), Renewed { renewal, requests, next }) in renewals.into_iter().zip(started).zip(results) {
+            let outcome = Outcome::of(&renewal.answer, |renew| *renew == Renew::Extended);
+            if outcome == Outcome::Ok {
+                model.extended(&due.lease);
+            } else if outcome == Outcome::Refused {
+                model.lost(&due.lease, renewal.at);
+            } else if next.is_none() && due.lease.good_until() <= run.env.now() {
+                model.lost(&due.lease, run.env.now());
             }
-            self.held.push(lease);
+            let Some(started) = started else { continue };
+            started.finish(outcome, renewal.at, requests);
+            // Retries and late bursts take the place of heartbeats, which count as dropped.
+            let until = next.filter(|_| in_run(renewal.at)).unwrap_or(renewal.at);
+            for beat in self.beats_after(due.at).take_while(|beat| *beat < until && in_run(*beat)) {
+                drop(run.recorder.op(self.op(&due.lease, false)).arrival(beat));
+            }
+            if next.is_none() {
+                if outcome == Outcome::Unknown {
+                    // The holder's own bound has ended the lease. The report counts ended leases as refusals.
+                    let retry = run.recorder.op("renew_retry").arrival(due.at).start(sent);
+                    retry.finish(Outcome::Refused, renewal.at, 0);
+                }
+                self.held.lock().remove(due.lease.resource());
+                self.lost.notify_one();
+            } else if outcome == Outcome::Ok && self.op(&due.lease, due.is_retry) == "presence" {
+                presence = Some(due.lease);
+            }
+        }
+        if let Some(presence) = presence {
+            self.list_nodes(&presence).await;
         }
     }
 
-    async fn announce(&mut self) {
-        if self.presence.is_none() {
-            let resource = Resource::parse(&format!("node:{}", self.id)).expect("a node's id makes a name");
-            let request = LeaseRequest::new(resource, self.owner.as_str(), self.leases.lease_ttl());
-            let request = LeaseRequest { meta: Some(self.status()), ..request };
-            self.presence = claim(&self.ctx, &self.leases, &request).await;
-        }
-    }
-
-    /// Claims every missing seat. When the run ends, no further claims start.
-    async fn sweep(&mut self) {
-        let held: HashSet<&Resource> = self.held.iter().map(Lease::resource).collect();
-        let missing: Vec<Resource> = self.seats.iter().filter(|seat| !held.contains(seat)).cloned().collect();
-        let (ctx, leases, owner, id) = (&self.ctx, &self.leases, &self.owner, &self.id);
-        let claimed: Vec<Option<Lease>> = stream::iter(missing)
-            .take_while(|_| ready(!ctx.run.is_over()))
-            .map(|seat| async move {
-                let request = LeaseRequest::new(seat, owner.as_str(), leases.lease_ttl());
-                claim(ctx, leases, &LeaseRequest { preferred: Some(id.clone()), ..request }).await
-            })
-            .buffer_unordered(CLAIMS_AT_ONCE)
-            .collect()
-            .await;
-        self.held.extend(claimed.into_iter().flatten());
-    }
-}
-
-/// Renews a presence. Returns it unless it is lost, and whether it was extended.
-async fn renew_presence<S: Store>(
-    ctx: &Context,
-    leases: &Leases<S>,
-    op: &str,
-    status: serde_json::Value,
-    presence: Option<Lease>,
-    due: Instant,
-) -> (Option<Lease>, bool) {
-    let Some(presence) = presence else { return (None, false) };
-    let renewed = |renew: &Renew| *renew == Renew::Extended;
-    match ctx.run.ask(op, due, renewed, leases.renew_with(&presence, status)).await {
-        Ok(Renew::Extended) => {
-            ctx.model.extended(&presence);
-            (Some(presence), true)
-        }
-        Ok(Renew::Lost) => {
-            ctx.model.lost(&presence, ctx.run.env.now());
-            (None, false)
-        }
-        // An unknown renewal is not a lost lease.
-        Err(_) => (Some(presence), false),
+    async fn list_nodes(&self, presence: &Lease) {
+        let (op, now, barrier) = ("membership/quorum", self.ctx.run.env.now(), self.leases.barrier(presence));
+        let Ok(_listing) = self.listing.try_acquire() else { return drop(self.ctx.run.recorder.op(op).arrival(now)) };
+        let began = barrier.sent;
+        membership::list(&self.ctx, &self.leases, op, now, &ReadConsistency::Quorum(barrier), began).await;
     }
 }
 

@@ -44,6 +44,23 @@ pub(crate) struct Joining {
     pub(crate) node: usize,
     /// The common start of all heartbeat intervals.
     pub(crate) beats_from: Instant,
+    /// How many groups of nodes run before this one.
+    pub(crate) group: usize,
+}
+
+impl Joining {
+    /// The wait from `now` until the group starts work that repeats after `period`. Groups start it at different times.
+    pub(crate) fn wait(&self, now: Instant, period: Duration) -> Duration {
+        let passed = (now.since(self.beats_from) + apart(self.group, period)).as_nanos() % period.as_nanos().max(1);
+        period - Duration::from_nanos(passed as u64)
+    }
+}
+
+/// An offset within `period`. Multiples of the golden ratio keep consecutive numbers apart, however many there are.
+fn apart(number: usize, period: Duration) -> Duration {
+    const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
+    let share = (number as u64).wrapping_mul(GOLDEN) >> 32;
+    Duration::from_nanos(((period.as_nanos() * u128::from(share)) >> 32) as u64)
 }
 
 impl Context {
@@ -68,22 +85,17 @@ impl Context {
     }
 
     /// The seats of a node, or of all nodes.
-    fn seats(&self, of: Option<usize>) -> impl Iterator<Item = Resource> {
+    pub(crate) fn seats(&self, of: Option<usize>) -> impl Iterator<Item = Resource> {
         let (first, step) = of.map_or((0, 1), |node| (node, self.nodes));
         let before = self.first_seat();
         (first..self.seats).step_by(step).map(move |number| seat(before + number))
     }
 
-    /// The first heartbeat of a node. Nodes that start at once are spread evenly. For nodes that join, multiples of the golden
-    /// ratio keep the heartbeats of all nodes apart at every size.
+    /// The first heartbeat of a node. The heartbeats of all nodes are spread over the interval.
     fn first_beat(&self, began: Instant, number: usize) -> Instant {
-        const GOLDEN: u64 = 0x9e37_79b9_7f4a_7c15;
         match self.joining {
             None => began + beat(self.heartbeat, number, self.nodes),
-            Some(Joining { node, beats_from, .. }) => {
-                let share = ((node + number) as u64).wrapping_mul(GOLDEN) >> 32;
-                beats_from + Duration::from_nanos(((self.heartbeat.as_nanos() * u128::from(share)) >> 32) as u64)
-            }
+            Some(joining) => joining.beats_from + apart(joining.node + number, self.heartbeat),
         }
     }
 
@@ -100,14 +112,14 @@ impl Context {
         let (up, mut all_up) = tokio::sync::mpsc::channel::<()>(1);
         let node = |(number, leases): (usize, &Leases<S>)| {
             let id = node_id(self.joining.map_or(0, |joining| joining.node) + number);
-            let mut node = Node::new(self.clone(), leases.clone(), id, self.seats(Some(number)).collect());
-            let (up, first_beat) = (up.clone(), self.first_beat(began, number));
-            tasks::spawn(async move {
-                node.bring_up().await;
-                drop(up);
-                // The node renews as soon as its own seats are up. A slow bring-up elsewhere costs it no lease.
-                node.run(first_beat).await;
-            })
+            let node = Node::new(
+                self.clone(),
+                leases.clone(),
+                id,
+                self.seats(Some(number)).collect(),
+                self.first_beat(began, number),
+            );
+            tasks::spawn(node.run(up.clone()))
         };
         // The first group counts for all.
         let counting = (self.first_seat() == 0).then(|| tasks::spawn(self.clone().count_seats()));
@@ -149,6 +161,11 @@ impl Context {
     /// How many of the seats the store still lists after the run; `None` when that is unknown or the run was interrupted. A missing
     /// seat is an anomaly while its lease is valid. Otherwise no renewal came through in time: the store was too slow.
     pub(crate) async fn final_listing<S: Store>(&self, leases: &Leases<S>) -> Option<usize> {
+        self.final_listing_of(leases, self.seats(None).collect()).await
+    }
+
+    /// As [`Context::final_listing`], for the seats of several groups.
+    pub(crate) async fn final_listing_of<S: Store>(&self, leases: &Leases<S>, seats: Vec<Resource>) -> Option<usize> {
         let run = &self.run;
         if run.is_interrupted() {
             return None;
@@ -157,10 +174,10 @@ impl Context {
         let views = run.final_read(FINAL_LISTING, list).await?;
         let now = run.env.now();
         let listed: HashSet<&str> = views.iter().map(|view| view.resource.name()).collect();
-        let missing: Vec<Resource> = self.seats(None).filter(|seat| !listed.contains(seat.name())).collect();
+        let (held, missing): (Vec<_>, Vec<_>) = seats.into_iter().partition(|seat| listed.contains(seat.name()));
         let is_valid = |seat: &&Resource| self.model.good_until(seat.name()).is_some_and(|until| until > now);
         run.found.lock().seats_not_held += missing.iter().filter(is_valid).count() as u64;
-        Some(self.seats - missing.len())
+        Some(held.len())
     }
 }
 

@@ -217,6 +217,26 @@ async fn an_outage_makes_unknowns_and_retries_but_no_anomaly() {
     assert!(retries.of(Outcome::Ok) == 11 && retries.scheduled <= 33, "a node's seats and its presence: {retries:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn unknown_burst_is_retried_as_one_burst_with_the_presence_last() {
+    let env = Env::seeded(42);
+    let (start, clock) = (env.now(), env.clone());
+    let retried: Arc<Mutex<Vec<(u128, bool)>>> = Arc::default();
+    let log = retried.clone();
+    let outage = move |call: &Call<'_>| match (clock.now().since(start).as_millis(), call.verb) {
+        (20_000..20_100, Verb::Put) => Fault::DropRequest,
+        (now @ 20_100..25_000, Verb::Put) if call.about.starts_with("seat.") || call.about.starts_with("node.") => {
+            log.lock().push((now, call.about.starts_with("node.")));
+            Fault::None
+        }
+        _ => Fault::None,
+    };
+    run(&env, Faulty::new(Memory::new(env.clone()), env.clone(), outage), std::future::pending()).await;
+    let retried = retried.lock();
+    let at = retried[0].0;
+    assert_eq!(*retried, [vec![(at, false); 10], vec![(at, true)]].concat());
+}
+
 /// Readings without an answer for ten seconds each, and a burst of renewals that was lost: what is unconfirmed is asked again
 /// within the second.
 #[tokio::test(start_paused = true)]
@@ -292,6 +312,8 @@ async fn an_outage_shorter_than_the_ttl_costs_nobody_a_lease() {
     assert_eq!(found(&fleet), (Anomalies::default(), Some(30)));
     let refused = |name| counts(&fleet, name).0.of(Outcome::Refused);
     assert_eq!(["renew", "renew_retry", "presence"].map(refused), [0, 0, 0]);
+    let (renewals, _) = counts(&fleet, "renew");
+    assert_eq!((renewals.scheduled, renewals.of(Outcome::Unknown)), (4 * 30, 30), "retries hide no heartbeat");
     assert_eq!(counts(&fleet, "sweep").0, Counts::default());
 }
 

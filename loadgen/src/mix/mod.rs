@@ -29,6 +29,7 @@ use engine::lease::Leases;
 use engine::store::Store;
 use engine::store::nats::Nats;
 use engine::tasks::{self, Task};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -180,7 +181,7 @@ impl Mix {
         }
         run.drain(std::mem::take(&mut group.tasks)).await;
         *self.seats_held.lock() = fleet.final_listing(&leases[0]).await;
-        group.check().await;
+        Group::check(&[&group]).await;
     }
 }
 
@@ -245,9 +246,10 @@ impl<S: Store> Group<S> {
     }
 
     /// Checks the company's records when no operation is in flight.
-    pub(crate) async fn check(&self) {
-        Box::pin(final_count(&self.ctx)).await;
-        followers::settled(&self.ctx).await;
+    pub(crate) async fn check(groups: &[&Group<S>]) {
+        let Some(first) = groups.first() else { return };
+        Box::pin(final_count(&first.ctx)).await;
+        join_all(groups.iter().map(|group| followers::settled(&group.ctx))).await;
     }
 }
 

@@ -21,9 +21,15 @@ pub(super) const ROUND: Duration = Duration::from_secs(2);
 /// The latest first start of any operation, so that a short run includes the rare ones.
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 
+/// A fleet that grows in steps omits company streams with a longer interval. They would load one step, and spare the others.
+const RARE: Duration = Duration::from_secs(60);
+
 /// How far apart the numbers of two groups begin, for each seat between them: a multiple of every [`Share`], and far more than a
 /// run of a day needs.
 const NUMBERS_A_SEAT: u64 = 1_000_000;
+
+/// Shifts the numbers of each group, so that groups make their side operations at different times. It is prime to every [`Share`].
+const SHIFT: u64 = 37;
 
 /// How often a side operation happens: one in this many turns, or other events.
 pub(super) struct Share;
@@ -131,11 +137,17 @@ impl Stream {
     /// starts are spread: this is schedule number `place` among `of`.
     pub(super) async fn flow<S: Store>(self, ctx: Arc<Context<S>>, from: Instant, (place, of): (usize, usize)) {
         let rate = self.in_all(ctx.seats, ctx.nodes.len());
+        if ctx.fleet.joining.is_some() && self.is_for_company() && rate.offset(1) > RARE {
+            return;
+        }
         let spread = rate.offset(1).min(BEGIN_WITHIN) * place as u32 / of as u32;
+        let joining = ctx.fleet.joining.filter(|_| !self.is_for_company());
+        let from = from + joining.map_or(Duration::ZERO, |joining| joining.wait(from, rate.offset(1)));
         let due = |number: u64| from + spread + rate.offset(number);
         // A separate task for each, so that a thousand turns can use both cores.
         // The names of records have these numbers, so each group has its own.
-        let before = ctx.fleet.first_seat() as u64 * NUMBERS_A_SEAT;
+        let before =
+            ctx.fleet.first_seat() as u64 * NUMBERS_A_SEAT + joining.map_or(0, |joining| joining.group as u64 * SHIFT);
         let start = |number, due| tasks::spawn(self.work(ctx.clone(), before + number, due)).join();
         ctx.run.open_loop(self.first, due, start).await;
     }

@@ -1,4 +1,4 @@
-use coordproto::answer::{Cause, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Resource;
 
 use super::*;

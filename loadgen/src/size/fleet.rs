@@ -10,6 +10,7 @@ use engine::env::Instant;
 use engine::lease::Leases;
 use engine::store::Store;
 use engine::tasks::{self, Task};
+use futures_util::future::join_all;
 
 use super::Load;
 use crate::fleet::{Context, Joining, Model, node_id};
@@ -17,6 +18,9 @@ use crate::mix;
 use crate::rate::Rate;
 use crate::run::Run;
 use crate::target::{Unavailable, first_then_all};
+
+/// The most seats in a group. With small groups, a fleet shrinks without claiming seats anew.
+const GROUP: usize = 1_000;
 
 pub(super) struct Fleet<S: Store, O> {
     run: Arc<Run>,
@@ -41,6 +45,14 @@ struct Group<S: Store> {
     _ends_with_run: Task<()>,
 }
 
+impl<S: Store> Group<S> {
+    /// Starts no more operations, and waits for those in flight.
+    async fn stop(&mut self) {
+        self.run.end_at(self.run.env.now());
+        self.run.drain(std::mem::take(&mut self.tasks)).await;
+    }
+}
+
 impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
     pub(super) fn new(run: &Arc<Run>, load: Load, heartbeat: Duration, open: O) -> Fleet<S, O> {
         let (model, beats_from) = (Model::new(&run.found), run.env.now());
@@ -53,16 +65,40 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
 
     /// Changes the number of seats. Returns whether all of them came up within a lease's TTL.
     pub(super) async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable> {
+        let mut leaving = Vec::new();
         while self.seats() > seats {
-            self.shrink().await;
+            leaving.extend(self.groups.pop());
         }
-        let more = seats - self.seats();
-        if more == 0 {
-            return Ok(true);
+        join_all(leaving.iter_mut().map(Group::stop)).await;
+        drop(leaving);
+        while self.seats() < seats {
+            // The first group creates the buckets and founds the company.
+            let at_once = if self.groups.is_empty() { 1 } else { usize::MAX };
+            let (mut planned, firsts) = (Vec::new(), (self.seats()..seats).step_by(GROUP).take(at_once));
+            for (group, first) in (self.groups.len()..).zip(firsts) {
+                let ((seat, node), more) = (self.named, GROUP.min(seats - first));
+                self.named = (seat + more, node + mix::nodes(more));
+                planned.push((Joining { seat, node, beats_from: self.beats_from, group }, more));
+            }
+            let started = join_all(planned.into_iter().map(|(joining, seats)| self.start(joining, seats))).await;
+            let mut all_up = Ok(true);
+            for group in started {
+                match group {
+                    Ok(Some(group)) => self.groups.push(group),
+                    Ok(None) => all_up = all_up.and(Ok(false)),
+                    Err(error) => all_up = Err(error),
+                }
+            }
+            if !all_up? {
+                return Ok(false);
+            }
         }
-        let nodes = mix::nodes(more);
-        let joining = Joining { seat: self.named.0, node: self.named.1, beats_from: self.beats_from };
-        self.named = (joining.seat + more, joining.node + nodes);
+        Ok(true)
+    }
+
+    /// Starts a group; `None` when its seats did not come up within a lease's TTL.
+    async fn start(&self, joining: Joining, seats: usize) -> Result<Option<Group<S>>, Unavailable> {
+        let nodes = mix::nodes(seats);
         let (run, all) = (self.run.part(), self.run.clone());
         let part = run.clone();
         let ends_with_run = tasks::spawn(async move {
@@ -71,7 +107,7 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
         });
         let stores = first_then_all(nodes, async |number| (self.open)(joining.node + number).await).await?;
         let (model, heartbeat) = (self.model.clone(), self.heartbeat);
-        let context = Context { run: run.clone(), model, heartbeat, seats: more, nodes, joining: Some(joining) };
+        let context = Context { run: run.clone(), model, heartbeat, seats, nodes, joining: Some(joining) };
         let opened =
             first_then_all(nodes, async |number| self.node(&run, joining.node + number, &stores[number]).await);
         let opened = match Box::pin(opened).await {
@@ -80,7 +116,7 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
             Err(error) if !self.groups.is_empty() => {
                 tracing::warn!(%error, "nodes_not_added");
                 run.end_at(run.env.now());
-                return Ok(false);
+                return Ok(None);
             }
             Err(error) => return Err(error),
         };
@@ -101,17 +137,18 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
             () = run.env.sleep(self.heartbeat * 3) => {
                 // The nodes that are up end in order.
                 run.end_at(run.env.now());
-                drop(start.as_mut().await);
+                if let Some((tasks, _)) = start.as_mut().await {
+                    run.drain(tasks).await;
+                }
                 None
             }
         };
         drop(start);
-        let Some((mut tasks, mix)) = started else { return Ok(false) };
+        let Some((mut tasks, mix)) = started else { return Ok(None) };
         if self.groups.is_empty() {
             tasks.push(context.watch(&leases, run.env.now()));
         }
-        self.groups.push(Group { run, context, leases, tasks, mix, _ends_with_run: ends_with_run });
-        Ok(true)
+        Ok(Some(Group { run, context, leases, tasks, mix, _ends_with_run: ends_with_run }))
     }
 
     async fn node(
@@ -128,30 +165,15 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
         Ok((leases, node))
     }
 
-    /// Ends the newest group.
-    async fn shrink(&mut self) {
-        let Some(mut group) = self.groups.pop() else { return };
-        group.run.end_at(group.run.env.now());
-        group.run.drain(std::mem::take(&mut group.tasks)).await;
-    }
-
     /// Ends all groups, and checks the seats and the company's records for the last time.
     pub(super) async fn end(mut self) {
-        let now = self.run.env.now();
-        for group in &mut self.groups {
-            group.run.end_at(now);
-        }
-        for group in &mut self.groups {
-            group.run.drain(std::mem::take(&mut group.tasks)).await;
-        }
+        join_all(self.groups.iter_mut().map(Group::stop)).await;
         if self.run.is_interrupted() {
             return;
         }
-        for group in &self.groups {
-            group.context.final_listing(&group.leases[0]).await;
-        }
-        if let Some(mix) = self.groups.first().and_then(|group| group.mix.as_ref()) {
-            mix.check().await;
-        }
+        let Some(first) = self.groups.first() else { return };
+        let seats = self.groups.iter().flat_map(|group| group.context.seats(None)).collect();
+        first.context.final_listing_of(&first.leases[0], seats).await;
+        mix::Group::check(&self.groups.iter().filter_map(|group| group.mix.as_ref()).collect::<Vec<_>>()).await;
     }
 }

@@ -61,14 +61,17 @@ const PROOF: u32 = 4;
 /// How many times as long the measurement after a broker's loss takes.
 const AFTER_LOSS: u32 = 2;
 
-/// How often a step is measured that does not hold, and one that other work disturbs.
-const TRIES: [usize; 2] = [2, 4];
+/// How often a step is measured that does not hold.
+const TRIES: usize = 2;
 
-/// How long the turns of new seats take to reach their usual number.
-const TURNS_SETTLE: Duration = Duration::from_secs(10);
+/// How often a step is measured that other work disturbs.
+const TRIES_DISTURBED: usize = 4;
+
+/// How long the turns of new seats take to reach their usual number: the length of a turn.
+const TURNS_SETTLE: Duration = Duration::from_secs(8);
 
 const EXAMPLES: &str = "\
-The search takes seven to ten minutes and needs an idle machine.
+The search takes about seven minutes and needs an idle machine.
 
 Examples:
   loadgen size
@@ -173,7 +176,8 @@ impl Size {
                 StepVerdict::TooSlow => false,
                 StepVerdict::Disturbed | StepVerdict::Wrong => return Ok(Answer::None),
             };
-            search.measured(next, holds);
+            let is_busy = self.state.lock().steps.last().is_some_and(step::is_busy);
+            search.measured(next, holds, is_busy);
             let limit = self.limit(&search, brokers).await;
             let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
             {
@@ -226,7 +230,7 @@ impl Size {
                 self.state.lock().steps.push(step);
                 return Ok(StepVerdict::TooSlow);
             }
-            let settles = if self.args.load == Load::Mix { TURNS_SETTLE } else { self.window() / 3 };
+            let settles = if self.args.load == Load::Mix && seats > before { TURNS_SETTLE } else { self.window() / 3 };
             run.before(run.env.now() + settles).await;
         }
         let length = self.window() * if stage == Stage::Prove { PROOF } else { 1 };
@@ -251,6 +255,8 @@ impl Size {
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), length)).await;
             let verdict = step.verdict;
+            // With free cores, a miss is often a short stall of the machine. It would cap the whole search.
+            let tries = TRIES + usize::from(stage == Stage::Double && !step::is_busy(&step));
             // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
             let is_clear = step.why.len() > step.slos.iter().filter(|slo| !slo.met).count();
             tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
@@ -260,8 +266,8 @@ impl Size {
             let is_final = match verdict {
                 StepVerdict::Holds | StepVerdict::Wrong => true,
                 // A proof is long enough to count.
-                StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow == TRIES[0],
-                StepVerdict::Disturbed => slow + disturbed >= TRIES[1],
+                StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= tries,
+                StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
             };
             if is_final || run.is_over() {
                 return Ok(verdict);

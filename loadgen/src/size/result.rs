@@ -134,7 +134,7 @@ pub struct Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stage {
-    /// The size doubles until one does not hold.
+    /// The size doubles until one does not hold. On busy cores it grows by a quarter.
     Double,
     /// The gap between the largest size that holds and the smallest that does not is halved.
     Halve,

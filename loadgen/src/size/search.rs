@@ -2,7 +2,7 @@
 
 use super::Stage;
 
-/// How often the gap is halved. The result is then at most an eighth below the limit.
+/// How often the gap is halved at most. The result is then at most an eighth below the limit.
 const HALVINGS: u32 = 3;
 
 /// Sizes are multiples of this.
@@ -18,12 +18,22 @@ pub(super) struct Search {
     too_many: Option<u64>,
     /// Whether the last measurement was a proof that failed.
     unproved: bool,
+    /// Whether the last step took most of the cores.
+    is_busy: bool,
 }
 
 impl Search {
     /// Begins with `first` seats, and never tries more than `most`.
     pub(super) fn new(first: u64, most: u64) -> Search {
-        Search { first: first.min(most), most, halved: 0, held: Vec::new(), too_many: None, unproved: false }
+        Search {
+            first: first.min(most),
+            most,
+            halved: 0,
+            held: Vec::new(),
+            too_many: None,
+            unproved: false,
+            is_busy: false,
+        }
     }
 
     /// The most seats that held.
@@ -40,7 +50,11 @@ impl Search {
     pub(super) fn next(&self) -> Option<(Stage, u64)> {
         let (holds, too_many) = match (self.holds(), self.too_many) {
             (None, None) => return Some((Stage::Double, self.first)),
-            (Some(holds), None) if holds < self.most => return Some((Stage::Double, (holds * 2).min(self.most))),
+            (Some(holds), None) if holds < self.most => {
+                // Seats that leave keep their records. A size far above the limit would slow down all later steps.
+                let more = if self.is_busy { holds / 4 / ROUND * ROUND } else { holds };
+                return Some((Stage::Double, (holds + more).min(self.most)));
+            }
             (Some(holds), None) => return Some((Stage::Prove, holds)),
             (holds, Some(too_many)) => (holds, too_many),
         };
@@ -50,14 +64,15 @@ impl Search {
             return Some((Stage::Prove, less));
         }
         let middle = (least + too_many) / 2 / ROUND * ROUND;
-        if self.halved < HALVINGS && middle > least {
+        if self.halved < HALVINGS && middle > least && too_many - least > too_many / 8 {
             return Some((Stage::Halve, middle));
         }
         holds.map(|holds| (Stage::Prove, holds))
     }
 
     /// Takes the result of a step.
-    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool) {
+    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, is_busy: bool) {
+        self.is_busy = is_busy;
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
         if holds {
@@ -75,11 +90,15 @@ mod tests {
 
     /// The steps of a search on brokers that carry this many seats.
     fn steps(carries: u64) -> (Search, Vec<(Stage, u64)>) {
+        steps_when_busy(carries, u64::MAX)
+    }
+
+    fn steps_when_busy(carries: u64, busy_from: u64) -> (Search, Vec<(Stage, u64)>) {
         let (mut search, mut steps) = (Search::new(2_000, 100_000), Vec::new());
         while let Some(next) = search.next() {
             steps.push(next);
             let holds = next.1 <= carries;
-            search.measured(next, holds);
+            search.measured(next, holds, next.1 >= busy_from);
             if next.0 == Stage::Prove && holds {
                 break;
             }
@@ -107,6 +126,13 @@ mod tests {
     }
 
     #[test]
+    fn search_on_busy_cores_grows_by_a_quarter() {
+        use Stage::{Double, Halve, Prove};
+        let last = [(Double, 16_000), (Double, 20_000), (Double, 25_000), (Halve, 22_500), (Prove, 20_000)];
+        assert_eq!(steps_when_busy(21_000, 16_000).1[3..], last);
+    }
+
+    #[test]
     fn the_largest_size_ends_the_search() {
         let (search, steps) = steps(u64::MAX);
         assert_eq!((search.holds(), search.too_many()), (Some(100_000), None));
@@ -123,14 +149,14 @@ mod tests {
     #[test]
     fn a_size_that_cannot_be_proved_gives_way_to_an_eighth_less() {
         let mut search = steps(13_500).0;
-        search.measured((Stage::Prove, 13_000), false);
+        search.measured((Stage::Prove, 13_000), false, false);
         assert_eq!((search.next(), search.too_many()), (Some((Stage::Prove, 12_000)), Some(13_000)));
         for less in [12_000, 10_500, 9_100, 8_000, 7_000, 6_100] {
             assert_eq!(search.next(), Some((Stage::Prove, less)));
-            search.measured((Stage::Prove, less), false);
+            search.measured((Stage::Prove, less), false, false);
         }
         while let Some(next) = search.next() {
-            search.measured(next, false);
+            search.measured(next, false, false);
         }
         assert_eq!(search.too_many(), Some(2_000));
     }

@@ -31,6 +31,15 @@ const WAITING_LEAST: f64 = 0.5;
 /// The share of the machine at which its cores are full.
 const FULL: f64 = 0.9;
 
+/// The share of the machine above which twice the seats would overload it.
+const BUSY: f64 = 0.6;
+
+/// Whether the brokers and the generator took most of the machine.
+pub(super) fn is_busy(step: &Step) -> bool {
+    let each = step.brokers.iter().filter_map(|broker| broker.cpu_percent).chain(step.generator_cpu_percent);
+    each.sum::<f64>() > BUSY * 100.0 * cores() as f64
+}
+
 /// Whether other work takes too much of the machine.
 pub(super) fn is_disturbed(other_cpu_percent: Option<f64>, cores: usize) -> bool {
     other_cpu_percent.is_some_and(|other| other > OTHER_MOST * 100.0 * cores as f64)

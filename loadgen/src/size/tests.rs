@@ -73,3 +73,15 @@ async fn a_search_ends_below_the_limit_of_the_store() {
     assert_eq!((answer, sizing.seats, sizing.too_many), (Answer::Carries, Some(3_200), Some(3_500)), "{sizes:?}");
     assert_eq!(*size.run.found.lock(), Anomalies::default());
 }
+
+#[tokio::test(start_paused = true)]
+async fn fleet_that_shrinks_claims_no_seat_anew() {
+    let env = Env::seeded(42);
+    let (store, run) = (Memory::new(env.clone()), crate::run::tests::run(&env, &Size::ops(), S * 60));
+    let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
+    assert!(fleet.resize(3_000).await.unwrap());
+    let claims = run.recorder.all().scheduled;
+    assert!(fleet.resize(2_000).await.unwrap());
+    assert_eq!(fleet.seats(), 2_000);
+    assert!(run.recorder.all().scheduled - claims < 10, "only a listing may run meanwhile");
+}

@@ -49,10 +49,10 @@ mod tests {
 
     #[test]
     fn event_that_another_thread_reached_first_is_captured() {
-        let event = || tracing::info!("reached_twice");
+        let event = || tracing::info!("reached twice");
         let (log, _logged) = Log::begin();
         crate::tasks::thread("other-test", event).unwrap().join().unwrap();
         event();
-        assert_eq!(log.take("reached_twice").len(), 1);
+        assert_eq!(log.take("reached twice").len(), 1);
     }
 }

@@ -3,6 +3,9 @@
 //! The instruction gate, the timed gate and criterion use this one list. A path has no randomness, no clock and no hash
 //! map, so that its number of instructions is constant.
 //!
+//! Inputs to parse are copied to the heap. The linker may put a literal at any address, and a search costs up to 6 % more when
+//! its text is unaligned.
+//!
 //! Tests: in this file.
 
 use std::hint::black_box;
@@ -39,8 +42,8 @@ const ESCAPED: &str = "seat:Équipe de nuit/α.1";
 
 /// All paths, in the order of the tables.
 pub const ALL: [Path; 33] = [
-    Path::quick("key: encode, plain", || on(PLAIN, |name| done(Resource::parse(name)))),
-    Path::quick("key: encode, escaped", || on(ESCAPED, |name| done(Resource::parse(name)))),
+    Path::quick("key: encode, plain", || on(PLAIN.to_owned(), |name| done(Resource::parse(name)))),
+    Path::quick("key: encode, escaped", || on(ESCAPED.to_owned(), |name| done(Resource::parse(name)))),
     Path::quick("key: decode, plain", || decoded(PLAIN)),
     Path::quick("key: decode, escaped", || decoded(ESCAPED)),
     Path::quick("lease record: encode", || on(record(), |record| done(record.encode()))),
@@ -49,8 +52,8 @@ pub const ALL: [Path; 33] = [
     Path::quick("epoch record: decode", || on(epoch().encode(), |wire| done(EpochRecord::decode(wire)))),
     Path::quick("budget record: encode", || on(budget(), |record| done(record.encode()))),
     Path::quick("budget record: decode", || on(budget().encode(), |wire| done(BudgetRecord::decode(wire)))),
-    Path::quick("acknowledgement: stored", || on(STORED, |reply| done(puback::parse(reply)))),
-    Path::quick("acknowledgement: refused", || on(REFUSED, |reply| done(puback::parse(reply)))),
+    Path::quick("acknowledgement: stored", || on(STORED.to_vec(), |reply| done(puback::parse(reply)))),
+    Path::quick("acknowledgement: refused", || on(REFUSED.to_vec(), |reply| done(puback::parse(reply)))),
     Path::quick("leader read", || {
         let subject = subject(42);
         on(leader_reply(), move |reply| done(message::parse(reply.as_bytes(), &subject)))
@@ -63,10 +66,10 @@ pub const ALL: [Path; 33] = [
     Path::quick("index: 100 keys", || indexed(100)),
     Path::long("index: 10,000 keys", || indexed(10_000)),
     Path::quick("verdict: a put is stored", || {
-        on(STORED, |reply| done(verdict::put(Some(7), None, puback::parse(reply))))
+        on(STORED.to_vec(), |reply| done(verdict::put(Some(7), None, puback::parse(reply))))
     }),
     Path::quick("verdict: a put is lost", || {
-        on(REFUSED, |reply| done(verdict::put(Some(7), None, puback::parse(reply))))
+        on(REFUSED.to_vec(), |reply| done(verdict::put(Some(7), None, puback::parse(reply))))
     }),
     Path::quick("verdict: the step of a claim", || {
         on(record(), |record| {
@@ -86,7 +89,9 @@ pub const ALL: [Path; 33] = [
         })
     }),
     Path::quick("window label: read", || {
-        on(["2026-01-02", "2026-W01", "2026-01"], |texts| texts.iter().for_each(|text| done(text.parse::<Label>())))
+        on(["2026-01-02", "2026-W01", "2026-01"].map(str::to_owned), |texts| {
+            texts.iter().for_each(|text| done(text.parse::<Label>()))
+        })
     }),
     Path::quick("tally: a charge is admitted", || charged(9_999_999)),
     Path::quick("tally: a charge is refused", || charged(1_000)),

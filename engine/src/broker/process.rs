@@ -7,7 +7,7 @@
 //!
 //! One lock guards signals and reaping, so that no signal can hit a new process with a reused id.
 //!
-//! Uses `output`. Tests: `engine/tests/broker.rs`.
+//! Uses `output`. Tests: `engine/tests/broker.rs` and in this file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
@@ -23,6 +23,10 @@ use tokio::sync::watch;
 use super::output::Tail;
 use crate::env::{Env, Instant};
 use crate::tasks;
+
+/// How late the kernel may end a server's sleep. It saves CPU: see decision 28 in `docs/decisions`.
+#[cfg(target_os = "linux")]
+const TIMER_SLACK_NS: u64 = 1_000_000;
 
 /// The exit of one server run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +60,11 @@ impl Spawner {
     pub(super) fn start(lock: Arc<File>) -> io::Result<Spawner> {
         let (requests, inbox) = mpsc::channel::<Request>();
         let thread = tasks::thread("broker-spawner", move || {
+            // Children inherit the timer slack of this thread.
+            #[cfg(target_os = "linux")]
+            if let Err(error) = rustix::thread::set_current_timer_slack(std::num::NonZero::new(TIMER_SLACK_NS)) {
+                tracing::warn!(%error, "broker_timer_slack_not_set");
+            }
             for (mut command, reply) in inbox {
                 bind_to_this_thread(&mut command, lock.clone());
                 let answer = reply.send(command.spawn());
@@ -303,5 +312,22 @@ fn as_pid(id: u32) -> Option<Pid> {
 fn join(watcher: JoinHandle<()>) {
     if watcher.join().is_err() {
         tracing::error!("broker_watcher_panicked");
+    }
+}
+
+#[cfg(test)]
+#[cfg(target_os = "linux")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spawn_sets_the_timer_slack_of_the_child_only() {
+        let own = rustix::thread::current_timer_slack().unwrap();
+        let spawner = Spawner::start(Arc::new(tempfile::tempfile().unwrap())).unwrap();
+        let mut command = Command::new("cat");
+        command.arg("/proc/self/timerslack_ns").stdout(Stdio::piped());
+        let output = spawner.spawn(command).unwrap().wait_with_output().unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "1000000\n");
+        assert_eq!(rustix::thread::current_timer_slack().unwrap(), own);
     }
 }

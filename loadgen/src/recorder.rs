@@ -168,6 +168,8 @@ struct Kind {
 struct State {
     measured: Measured,
     warmup: Counts,
+    /// Operations due before this instant are warm-up, also if they began as measured.
+    warmup_until: Option<Instant>,
     /// The total lateness and number of all started operations, including the warm-up.
     late: (Duration, u64),
     /// The intended starts that the current step measures, and its results.
@@ -178,6 +180,10 @@ impl State {
     /// The results of the step that began at `of`, if it is still the current one.
     fn step(&mut self, of: Option<Instant>) -> Option<&mut Measured> {
         self.step.as_mut().filter(|(due, _)| Some(due.start) == of).map(|(_, measured)| &mut **measured)
+    }
+
+    fn became_warmup(&self, intended: Instant) -> bool {
+        self.warmup_until.is_some_and(|until| intended < until)
     }
 
     fn counts(&mut self, measured: bool) -> &mut Counts {
@@ -234,13 +240,13 @@ impl Recorder {
         self.run.measured.read().until
     }
 
-    /// Measures only the operations with these intended starts. Earlier results become warm-up. None of their operations may
-    /// still be in flight.
+    /// Measures only the operations with these intended starts. Earlier results become warm-up.
     pub(crate) fn measure_only(&self, due: &Range<Instant>) {
         for op in self.ops.values() {
             let mut state = op.0.state.lock();
             let earlier = std::mem::take(&mut state.measured);
             state.warmup.add(&earlier.counts);
+            state.warmup_until = Some(due.start);
             state.measured.series = earlier.series;
         }
         // Last, so that no operation begins in the old results and ends in the new ones.
@@ -250,6 +256,23 @@ impl Recorder {
     /// Begins a step, which measures the operations with these intended starts. The results of the last step are dropped.
     pub(crate) fn begin_step(&self, due: &Range<Instant>) {
         self.ops.values().for_each(|op| op.0.state.lock().step = Some((due.clone(), Box::default())));
+    }
+
+    /// Ends the current step early. If the run measures only this step, the run's measurement ends too.
+    pub(crate) fn end_step(&self, at: Instant) {
+        for op in self.ops.values() {
+            if let Some((due, _)) = &mut op.0.state.lock().step {
+                due.end = due.end.min(at);
+            }
+        }
+        let mut measured = self.run.measured.write();
+        measured.until = measured.until.map(|until| until.min(at));
+    }
+
+    /// The corrected latencies of an operation's ok answers in the current step.
+    pub(crate) fn step_latency(&self, name: &str) -> Option<Samples> {
+        let state = self.ops.get(name)?.0.state.lock();
+        Some(state.step.as_ref()?.1.latency[Outcome::Ok as usize].as_ref()?.corrected.clone())
     }
 
     /// The results of the current step, by name. They have no warm-up.
@@ -335,6 +358,7 @@ impl Op {
         let Window { from, until } = *self.0.run.measured.read();
         let measured = from.is_some_and(|from| intended >= from) && until.is_none_or(|until| intended < until);
         let mut state = self.0.state.lock();
+        let measured = measured && !state.became_warmup(intended);
         state.counts(measured).scheduled += 1;
         let due = state.step.as_ref().map(|(due, _)| due).filter(|due| due.contains(&intended));
         let step = due.map(|due| due.start);
@@ -361,6 +385,7 @@ impl Arrival {
     pub fn start(self, sent: Instant) -> Started {
         let Arrival { op, intended, measured, step } = self;
         let mut state = op.0.state.lock();
+        let measured = measured && !state.became_warmup(intended);
         state.counts(measured).started += 1;
         state.late.0 += sent.since(intended);
         state.late.1 += 1;
@@ -395,12 +420,13 @@ impl Started {
         let stalled = run.stalls.within(self.sent, done);
         let phases_begun = run.phases.read().partition_point(|began| *began <= self.intended);
         let mut state = self.op.0.state.lock();
-        state.counts(self.measured).outcomes[outcome as usize] += 1;
+        let is_measured = self.measured && !state.became_warmup(self.intended);
+        state.counts(is_measured).outcomes[outcome as usize] += 1;
         state.measured.series.at(at).record(outcome, corrected);
         if let Some(step) = state.step(self.step) {
             step.count(outcome, requests, corrected, done.since(self.sent).saturating_sub(stalled));
         }
-        if !self.measured {
+        if !is_measured {
             return;
         }
         let measured = &mut state.measured;

@@ -9,7 +9,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::duration;
-use crate::histogram::nanos;
+use crate::histogram::{Percentile, Samples, nanos};
 use crate::report::{Judged, Measurements, Operation, Unit};
 
 /// A service level from the command line.
@@ -79,6 +79,22 @@ impl Slo {
         Judged { slo: self.text.clone(), measured, unit: self.unit, met: measured.is_some_and(keeps) }
     }
 
+    /// Whether a step misses this level even if all remaining answers are fast. `done` is the elapsed fraction of the step.
+    pub(crate) fn is_out_of_reach(&self, latencies: &Samples, done: f64) -> bool {
+        let percentile = match self.pointer.strip_prefix("/latency_ok/corrected/") {
+            Some("p50_ns") => Percentile::P50,
+            Some("p90_ns") => Percentile::P90,
+            Some("p99_ns") => Percentile::P99,
+            Some("p99_9_ns") => Percentile::P99_9,
+            _ => return false,
+        };
+        let mut at_best = latencies.clone();
+        let further = (latencies.count() as f64 * (1.0 / done - 1.0)) as u64;
+        at_best.histogram.saturating_record_n(0, further);
+        let misses = |samples: &Samples| samples.percentile(percentile).is_some_and(|at| nanos(at) as f64 > self.bound);
+        misses(latencies) && misses(&at_best)
+    }
+
     /// The value of the figure; `None` when it was not measured.
     fn measured(&self, op: &Operation) -> Option<f64> {
         let value = serde_json::to_value(op).ok()?.pointer(&self.pointer)?.as_f64()?;
@@ -111,6 +127,21 @@ mod tests {
 
     fn judged(slo: &str) -> Judged {
         slo.parse::<Slo>().unwrap().judge(&full(Anomalies::default()).measurements)
+    }
+
+    #[test]
+    fn slo_with_too_many_slow_answers_is_out_of_reach() {
+        let mut latencies = Samples::default();
+        (0..2_000).for_each(|n| latencies.record(std::time::Duration::from_millis(if n < 60 { 80 } else { 5 })));
+        for (slo, done, expected) in [
+            ("renew.p99<50ms", 0.5, true),
+            ("renew.p99<50ms", 0.25, false),
+            ("renew.p99<90ms", 0.5, false),
+            ("renew.p90<50ms", 0.5, false),
+            ("renew.refused.p99<50ms", 0.5, false),
+        ] {
+            assert_eq!(slo.parse::<Slo>().unwrap().is_out_of_reach(&latencies, done), expected, "{slo} at {done}");
+        }
     }
 
     #[test]

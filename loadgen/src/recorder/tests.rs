@@ -223,3 +223,15 @@ fn a_name_declared_twice_is_one_operation() {
     drop(again.arrival(origin));
     assert_eq!(only(&recorder).warmup.scheduled, 2);
 }
+
+#[test]
+fn operation_of_an_earlier_measurement_ends_as_warmup() {
+    let (recorder, op, origin) = recorder();
+    recorder.measure_only(&(origin..origin + S));
+    let (sent, due) = (op.arrival(origin).start(origin), op.arrival(origin));
+    recorder.measure_only(&(origin + S * 2..origin + S * 3));
+    sent.finish(Outcome::Ok, origin + S * 2, 1);
+    due.start(origin + S * 2).finish(Outcome::Ok, origin + S * 2, 1);
+    let Snapshot { measured, warmup, .. } = only(&recorder);
+    assert_eq!((measured.counts, warmup.started, warmup.ended()), (Counts::default(), 2, 2));
+}

@@ -71,7 +71,7 @@ const TRIES_DISTURBED: usize = 4;
 const TURNS_SETTLE: Duration = Duration::from_secs(8);
 
 const EXAMPLES: &str = "\
-The search takes seven to ten minutes and needs an idle machine.
+The search takes five to eight minutes and needs an idle machine.
 
 Examples:
   loadgen size
@@ -222,7 +222,7 @@ impl Size {
             self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
             let began = run.env.now();
             if !fleet.resize(seats as usize).await? {
-                let mut step = step::measure(run, &[], Vec::new(), (stage, seats), Duration::ZERO).await;
+                let mut step = step::measure(run, &[], Vec::new(), (stage, seats), Default::default()).await;
                 step.start_ns = nanos(began.since(run.recorder.origin()));
                 let within = duration::format(self.args.heartbeat * 3);
                 (step.verdict, step.why) =
@@ -244,32 +244,42 @@ impl Size {
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
         let run = &self.run;
-        let (mut slow, mut disturbed) = (0, 0);
+        let (mut held, mut slow, mut disturbed) = (0, 0, 0);
+        // The user needs the figures of the last step, also when it misses a service level.
+        let is_last = self.args.seats.is_some() || stage == Stage::BrokerLost;
+        let min_length = if is_last { length } else { self.window() };
         loop {
             run.enter(stage.name());
             self.doing(format!("{} seats: measuring for {}", shown(seats), duration::format(length)));
+            let began = run.env.now();
             if stage == Stage::Prove {
-                let now = run.env.now();
-                run.recorder.measure_only(&(now..now + length));
+                run.recorder.measure_only(&(began..began + length));
             }
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
-            let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), length)).await;
-            let verdict = step.verdict;
+            let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), (min_length, length))).await;
+            let (verdict, is_busy) = (step.verdict, step::is_busy(&step));
             // With free cores, a miss is often a short stall of the machine. It would cap the whole search.
-            let tries = TRIES + usize::from(stage == Stage::Double && !step::is_busy(&step));
+            let tries = TRIES + usize::from(stage == Stage::Double && !is_busy);
             // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
             let is_clear = step.why.len() > step.slos.iter().filter(|slo| !slo.met).count();
             tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
             self.state.lock().steps.push(step);
+            held += usize::from(verdict == StepVerdict::Holds);
             slow += usize::from(verdict == StepVerdict::TooSlow);
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
             let is_final = match verdict {
-                StepVerdict::Holds | StepVerdict::Wrong => true,
+                // Near the limit, one of two tries often holds by chance. The search would continue far above the limit.
+                StepVerdict::Holds => !is_busy || is_last || held > slow,
+                StepVerdict::Wrong => true,
                 // A proof is long enough to count.
                 StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= tries,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
             };
             if is_final || run.is_over() {
+                return Ok(verdict);
+            }
+            // Without this wait, one short job on the machine would disturb all tries.
+            if verdict == StepVerdict::Disturbed && run.before(began + length).await {
                 return Ok(verdict);
             }
         }

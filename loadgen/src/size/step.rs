@@ -16,6 +16,9 @@ use crate::units::{count, plural};
 /// How long to wait for the last answers of a step.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
+/// How often a step checks whether it can still hold.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
 /// The least share of the operations due that must be answered.
 const ANSWERED_LEAST: f64 = 0.99;
 
@@ -45,21 +48,38 @@ pub(super) fn is_disturbed(other_cpu_percent: Option<f64>, cores: usize) -> bool
     other_cpu_percent.is_some_and(|other| other > OTHER_MOST * 100.0 * cores as f64)
 }
 
-/// Measures all operations that are due in the next `length`. `brokers` are the processes on this machine.
+/// Measures all operations that are due in the next `length`. After `min_length`, the step ends as soon as a service level is out
+/// of reach. `brokers` are the processes on this machine.
 pub(super) async fn measure(
     run: &Run,
     slos: &[Slo],
     brokers: Vec<(String, u32)>,
     (stage, seats): (Stage, u64),
-    length: Duration,
+    (min_length, length): (Duration, Duration),
 ) -> Step {
     let wrong_before = run.found.lock().total();
     let mut waits = DiskWaits::new(&run.env, brokers);
     let from = run.env.now();
     run.recorder.begin_step(&(from..from + length));
     run.sampler.sample();
+    let is_out_of_reach = |slo: &Slo| {
+        let done = run.env.now().since(from).div_duration_f64(length);
+        run.recorder.step_latency(&slo.operation).is_some_and(|latencies| slo.is_out_of_reach(&latencies, done))
+    };
+    // A level on a rare operation would count as missed without its figure.
+    let has_all_figures = || {
+        let measurements = Measurements::of(&run.recorder.step());
+        slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
+    };
+    let missed = async {
+        run.env.sleep(min_length).await;
+        while !(slos.iter().any(is_out_of_reach) && has_all_figures()) {
+            run.env.sleep(CHECK_EVERY).await;
+        }
+    };
     tokio::select! {
         _over = run.before(from + length) => {}
+        () = missed => run.recorder.end_step(run.env.now()),
         never = waits.watch() => match never {},
     }
     run.sampler.sample();

@@ -34,12 +34,29 @@ async fn a_size_on_a_fast_store_fits_and_every_answer_is_right() {
     assert!(size.run.recorder.totals().scheduled > 1_600, "the results of the run are those of the proof");
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_size_on_a_slow_store_does_not_fit() {
-    let slow = |call: &Call<'_>| match call.verb {
+fn slow(call: &Call<'_>) -> Fault {
+    match call.verb {
         Verb::Put if call.about.starts_with("seat.s") => Fault::Delay(S / 10),
         _ => Fault::None,
-    };
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn proof_on_a_slow_store_ends_after_one_heartbeat() {
+    let env = Env::seeded(42);
+    let store = Faulty::new(Memory::new(env.clone()), env.clone(), slow);
+    let run = crate::run::tests::run(&env, &Size::ops(), S * 60);
+    let mut size = Size::new(parse("--load heartbeats").unwrap(), run.clone());
+    size.expect(&["renew.p99<50ms".parse().unwrap()]);
+    let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
+    let verdict = Box::pin(size.step(&mut fleet, (Stage::Prove, 400), None)).await.unwrap();
+    let step = size.sizing().steps.remove(0);
+    assert_eq!((verdict, step.end_ns - step.start_ns), (StepVerdict::TooSlow, nanos(S * 15)));
+    assert_eq!(run.recorder.measured_until(), run.recorder.measured_from().map(|from| from + S * 15));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_size_on_a_slow_store_does_not_fit() {
     let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, slow)).await;
     let sizing = size.sizing();
     assert_eq!((answer, sizing.too_many, sizing.steps.len()), (Answer::DoesNotFit, Some(400), 1));

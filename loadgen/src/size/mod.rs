@@ -41,7 +41,7 @@ use crate::table::Style;
 use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
-use search::Search;
+use search::{BUSY, SATURATED, Search};
 
 /// The first size of a search.
 const SEATS_FIRST: u64 = 2_000;
@@ -172,12 +172,13 @@ impl Size {
         while let Some(next) = search.next() {
             let holds = match self.step(fleet, next, brokers).await? {
                 _ if run.is_over() => return Ok(Answer::None),
+                _ if step::lasting_overload(&self.state.lock().steps).is_some() => return Ok(Answer::None),
                 StepVerdict::Holds => true,
                 StepVerdict::TooSlow => false,
                 StepVerdict::Disturbed | StepVerdict::Wrong => return Ok(Answer::None),
             };
-            let is_busy = self.state.lock().steps.last().is_some_and(step::is_busy);
-            search.measured(next, holds, is_busy);
+            let used = self.state.lock().steps.last().map_or(0.0, step::used);
+            search.measured(next, holds, used);
             let limit = self.limit(&search, brokers).await;
             let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
             {
@@ -257,7 +258,8 @@ impl Size {
             }
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), (min_length, length))).await;
-            let (verdict, is_busy) = (step.verdict, step::is_busy(&step));
+            let (verdict, used) = (step.verdict, step::used(&step));
+            let is_busy = used > BUSY;
             // With free cores, a miss is often a short stall of the machine. It would cap the whole search.
             let tries = TRIES + usize::from(stage == Stage::Double && !is_busy);
             // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
@@ -271,6 +273,8 @@ impl Size {
                 // Near the limit, one of two tries often holds by chance. The search would continue far above the limit.
                 StepVerdict::Holds => !is_busy || is_last || held > slow,
                 StepVerdict::Wrong => true,
+                // A second try would prolong the overload.
+                StepVerdict::TooSlow if used > SATURATED && !is_last => true,
                 // A proof is long enough to count.
                 StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= tries,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,

@@ -8,6 +8,12 @@ const HALVINGS: u32 = 3;
 /// Sizes are multiples of this.
 const ROUND: u64 = 100;
 
+/// The share of the machine above which twice the seats would overload it.
+pub(super) const BUSY: f64 = 0.45;
+
+/// The share of the machine at which requests queue for the cores.
+pub(super) const SATURATED: f64 = 0.8;
+
 #[derive(Debug)]
 pub(super) struct Search {
     first: u64,
@@ -18,22 +24,14 @@ pub(super) struct Search {
     too_many: Option<u64>,
     /// Whether the last measurement was a proof that failed.
     unproved: bool,
-    /// Whether the last step took most of the cores.
-    is_busy: bool,
+    /// The share of the machine that the last step took.
+    used: f64,
 }
 
 impl Search {
     /// Begins with `first` seats, and never tries more than `most`.
     pub(super) fn new(first: u64, most: u64) -> Search {
-        Search {
-            first: first.min(most),
-            most,
-            halved: 0,
-            held: Vec::new(),
-            too_many: None,
-            unproved: false,
-            is_busy: false,
-        }
+        Search { first: first.min(most), most, halved: 0, held: Vec::new(), too_many: None, unproved: false, used: 0.0 }
     }
 
     /// The most seats that held.
@@ -52,8 +50,12 @@ impl Search {
             (None, None) => return Some((Stage::Double, self.first)),
             (Some(holds), None) if holds < self.most => {
                 // Seats that leave keep their records. A size far above the limit would slow down all later steps.
-                let more = if self.is_busy { holds / 4 / ROUND * ROUND } else { holds };
-                return Some((Stage::Double, (holds + more).min(self.most)));
+                let more = match self.used {
+                    used if used <= BUSY => holds,
+                    used if used * 1.25 <= SATURATED => holds / 4,
+                    _ => holds / 8,
+                };
+                return Some((Stage::Double, (holds + more / ROUND * ROUND).min(self.most)));
             }
             (Some(holds), None) => return Some((Stage::Prove, holds)),
             (holds, Some(too_many)) => (holds, too_many),
@@ -71,8 +73,8 @@ impl Search {
     }
 
     /// Takes the result of a step.
-    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, is_busy: bool) {
-        self.is_busy = is_busy;
+    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, used: f64) {
+        self.used = used;
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
         if holds {
@@ -93,12 +95,12 @@ mod tests {
         steps_when_busy(carries, u64::MAX)
     }
 
-    fn steps_when_busy(carries: u64, busy_from: u64) -> (Search, Vec<(Stage, u64)>) {
+    fn steps_when_busy(carries: u64, full_at: u64) -> (Search, Vec<(Stage, u64)>) {
         let (mut search, mut steps) = (Search::new(2_000, 100_000), Vec::new());
         while let Some(next) = search.next() {
             steps.push(next);
             let holds = next.1 <= carries;
-            search.measured(next, holds, next.1 >= busy_from);
+            search.measured(next, holds, next.1 as f64 / full_at as f64);
             if next.0 == Stage::Prove && holds {
                 break;
             }
@@ -126,10 +128,10 @@ mod tests {
     }
 
     #[test]
-    fn search_on_busy_cores_grows_by_a_quarter() {
-        use Stage::{Double, Halve, Prove};
-        let last = [(Double, 16_000), (Double, 20_000), (Double, 25_000), (Halve, 22_500), (Prove, 20_000)];
-        assert_eq!(steps_when_busy(21_000, 16_000).1[3..], last);
+    fn search_on_busy_cores_grows_by_a_quarter_then_by_an_eighth() {
+        use Stage::{Double, Prove};
+        let last = [(Double, 16_000), (Double, 20_000), (Double, 22_500), (Prove, 20_000)];
+        assert_eq!(steps_when_busy(21_000, 28_000).1[3..], last);
     }
 
     #[test]
@@ -149,14 +151,14 @@ mod tests {
     #[test]
     fn a_size_that_cannot_be_proved_gives_way_to_an_eighth_less() {
         let mut search = steps(13_500).0;
-        search.measured((Stage::Prove, 13_000), false, false);
+        search.measured((Stage::Prove, 13_000), false, 0.0);
         assert_eq!((search.next(), search.too_many()), (Some((Stage::Prove, 12_000)), Some(13_000)));
         for less in [12_000, 10_500, 9_100, 8_000, 7_000, 6_100] {
             assert_eq!(search.next(), Some((Stage::Prove, less)));
-            search.measured((Stage::Prove, less), false, false);
+            search.measured((Stage::Prove, less), false, 0.0);
         }
         while let Some(next) = search.next() {
-            search.measured(next, false, false);
+            search.measured(next, false, 0.0);
         }
         assert_eq!(search.too_many(), Some(2_000));
     }

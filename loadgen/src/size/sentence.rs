@@ -27,7 +27,11 @@ pub(super) fn sentence(sizing: &Sizing) -> String {
         }
         Answer::None => {
             let held = if seats.is_empty() { String::new() } else { format!(" {seats} seats held before.") };
-            format!("**No answer**: {}.{held}", disturbance(sizing))
+            let why = match step::lasting_overload(steps) {
+                Some(seats) => format!("the brokers did not recover from {} seats", count(seats)),
+                None => disturbance(sizing),
+            };
+            format!("**No answer**: {why}.{held}")
         }
     }
 }
@@ -191,6 +195,10 @@ mod tests {
             let step =
                 Step { verdict: StepVerdict::Disturbed, other_cpu_percent: Some(107.0), stage: Stage::Halve, ..slow() };
             sizing.steps.push(step);
+        });
+        says("**No answer**: the brokers did not recover from 20,000 seats. 12,000 seats held before.", |sizing| {
+            sizing.answer = Answer::None;
+            sizing.steps.extend([Step { seats: 20_000, ..slow() }, Step { answers_per_second: 3.0, ..slow() }]);
         });
         says("**No answer**: the run ended early.", |sizing| {
             (sizing.answer, sizing.seats, sizing.steps) = (Answer::None, None, Vec::new());

@@ -34,13 +34,18 @@ const WAITING_LEAST: f64 = 0.5;
 /// The share of the machine at which its cores are full.
 const FULL: f64 = 0.9;
 
-/// The share of the machine above which twice the seats would overload it.
-const BUSY: f64 = 0.6;
-
-/// Whether the brokers and the generator took most of the machine.
-pub(super) fn is_busy(step: &Step) -> bool {
+/// The share of the machine that the brokers and the generator took.
+pub(super) fn used(step: &Step) -> f64 {
     let each = step.brokers.iter().filter_map(|broker| broker.cpu_percent).chain(step.generator_cpu_percent);
-    each.sum::<f64>() > BUSY * 100.0 * cores() as f64
+    each.sum::<f64>() / (100.0 * cores() as f64)
+}
+
+/// The size that overloaded the brokers, if they have not recovered: the last step got under half the answers of a smaller one.
+pub(super) fn lasting_overload(steps: &[Step]) -> Option<u64> {
+    let last = steps.last().filter(|last| last.verdict == StepVerdict::TooSlow)?;
+    let largest = steps.iter().map(|step| step.seats).max().filter(|largest| *largest > last.seats)?;
+    let mut smaller = steps.iter().filter(|step| step.seats <= last.seats);
+    smaller.any(|step| last.answers_per_second < step.answers_per_second / 2.0).then_some(largest)
 }
 
 /// Whether other work takes too much of the machine.
@@ -278,6 +283,15 @@ pub(super) mod tests {
         assert!(unanswered(&measurements)[0].ends_with(" operations were not answered"));
         measurements.ops.clear();
         assert_eq!(unanswered(&measurements), ["0 of 0 operations were not answered"]);
+    }
+
+    #[test]
+    fn overload_lasts_when_a_later_step_gets_few_answers() {
+        let step = |seats, answers_per_second| Step { seats, answers_per_second, ..slow() };
+        let steps = |answers| [step(16_000, 1_900.0), step(32_000, 100.0), step(24_000, answers)];
+        assert_eq!(lasting_overload(&steps(5.0)), Some(32_000));
+        assert_eq!(lasting_overload(&steps(2_800.0)), None);
+        assert_eq!(lasting_overload(&steps(5.0)[..2]), None, "the fleet has not shrunk yet");
     }
 
     #[test]

@@ -71,7 +71,7 @@ const TRIES_DISTURBED: usize = 4;
 const TURNS_SETTLE: Duration = Duration::from_secs(8);
 
 const EXAMPLES: &str = "\
-The search takes five to eight minutes and needs an idle machine.
+The search takes seven to ten minutes and needs an idle machine.
 
 Examples:
   loadgen size

@@ -165,7 +165,8 @@ mod tests {
         sweep(parent.path());
         assert!(used.exists() && others.iter().all(|dir| dir.exists()));
         assert!(!given_up.exists());
-        drop(held);
+        // A child that another test forks has a copy of the file, so closing it may keep the lock.
+        held.unlock().unwrap();
         sweep(parent.path());
         assert!(!used.exists());
     }

@@ -188,8 +188,11 @@ impl<'a> Asking<'a> {
         }
     }
 
-    /// Starts one more attempt. Skips it if there is no connection or its queue is full.
+    /// Starts one more attempt. Skips it if the connection has no resend left, is lost, or has a full queue.
     fn send(&mut self, open: usize) -> bool {
+        if !self.jetstream.take_resend(self.call.stream()) {
+            return false;
+        }
         let (attempt, reply) = Attempt::begin(self.jetstream, &self.call);
         let bytes = wire_len(&self.call.subject, None, &self.call.payload) + reply.len();
         let message = self.call.message(reply);
@@ -218,6 +221,7 @@ impl<'a> Asking<'a> {
                 match event {
                     Event::Reply(message) => {
                         if let Some(many) = self.take(n, message) {
+                            self.jetstream.record_reply(self.call.stream(), self.attempts[n].began);
                             return Poll::Ready(Step::Done(Ok(many)));
                         }
                         heard = true;

@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::counters::Stats;
 use super::reply_router::{Link, ReplyRouter};
+use super::resend::ResendLimit;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
@@ -108,6 +109,7 @@ struct Inner {
     desk: Arc<ReplyRouter>,
     /// The permits of each stream. A stream without a leader blocks no other stream.
     permits: Mutex<HashMap<Box<str>, StreamPermits>>,
+    resend_limit: Mutex<ResendLimit>,
     request_timeout: Duration,
     /// The highest known sequence of each stream.
     marks: Mutex<HashMap<Box<str>, StreamWatermark>>,
@@ -172,6 +174,7 @@ impl Jetstream {
             client,
             desk,
             permits: Mutex::default(),
+            resend_limit: Mutex::default(),
             request_timeout: options.request_timeout,
             marks: Mutex::default(),
             restarts: AtomicU64::new(0),
@@ -246,6 +249,16 @@ impl Jetstream {
         }
         let permits = &permits[about];
         if writes { permits.publishes.clone() } else { permits.requests.clone() }
+    }
+
+    /// Whether a request about `stream` may be sent again now. If so, it counts against the limit.
+    pub(super) fn take_resend(&self, stream: &str) -> bool {
+        self.connected() && self.0.resend_limit.lock().take(stream, self.0.env.now())
+    }
+
+    /// Records a usable reply to a repeatable request that was last sent at `sent`.
+    pub(super) fn record_reply(&self, stream: &str, sent: Instant) {
+        self.0.resend_limit.lock().replied(stream, self.0.env.now().since(sent));
     }
 
     /// The highest known sequence of `stream`.

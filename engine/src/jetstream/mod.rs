@@ -2,7 +2,7 @@
 //!
 //! Many tasks share one connection and one reply subscription. Every request has a deadline. Reads are sent again until
 //! their deadline, because a dead leader never answers. So are the creation and deletion of consumers, whose names the
-//! client chooses. A write is sent once. Without a trustworthy reply, it is unknown.
+//! client chooses. `resend` limits their rate. A write is sent once. Without a trustworthy reply, it is unknown.
 //!
 //! What this module guarantees:
 //! - A reply comes from the stream's leader, or from a member that believes to lead. A member that is cut off does so for
@@ -28,6 +28,7 @@ mod publish;
 mod read;
 mod reply_router;
 mod request;
+mod resend;
 mod stream;
 // Public only for the benches, which measure it without a broker.
 #[doc(hidden)]

@@ -20,11 +20,11 @@ use super::connection::Jetstream;
 use super::counters::{Kind, add};
 use super::pending::{Event, Room};
 use super::reply_router::Waiting;
+use super::resend::RESEND;
 use crate::env::Instant;
 use crate::meter::Meter;
 
-/// The shortest wait before a repeatable request is sent again. A random part is added.
-const RESEND: Duration = Duration::from_millis(100);
+/// The longest random wait that is added to [`RESEND`].
 const RESEND_JITTER: Duration = Duration::from_millis(200);
 /// How long a write waits for a better reply after one that may be stale.
 const GRACE: Duration = Duration::from_millis(50);
@@ -43,7 +43,7 @@ pub(super) struct Call<'a> {
 
 impl Call<'_> {
     /// The bucket of the request, or else its stream. Empty for other subjects.
-    fn stream(&self) -> &str {
+    pub(super) fn stream(&self) -> &str {
         match self.resource.strip_prefix("$KV.") {
             Some(record) => record.split_once('.').map_or(record, |(bucket, _)| bucket),
             None if self.is_message() => "",
@@ -120,7 +120,8 @@ impl Jetstream {
         judge: impl Fn(&Message) -> Judged<T>,
     ) -> Result<T, Unknown> {
         let _permit = self.permit(&call).await?;
-        let resend = call.repeats().then(|| self.next_resend());
+        let mut last_sent = call.repeats().then(|| self.env().now());
+        let resend = last_sent.map(|sent| self.resend_after(sent));
         let (waiting, reply) = self.desk().wait(call.by, resend, Room::Answer);
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !self.connected() {
@@ -141,7 +142,12 @@ impl Jetstream {
                 Event::Reply(message) => {
                     meter.received(message.length);
                     match judge(&message) {
-                        Judged::Final(result) => return self.told(&call, &message, result),
+                        Judged::Final(result) => {
+                            if let Some(sent) = last_sent {
+                                self.record_reply(call.stream(), sent);
+                            }
+                            return self.told(&call, &message, result);
+                        }
                         Judged::Wait(result) => best = Some(self.told(&call, &message, result)),
                     }
                     if !call.repeats() {
@@ -149,16 +155,21 @@ impl Jetstream {
                     }
                 }
                 Event::Resend => {
+                    let now = self.env().now();
                     // Skip the resend if the connection's queue is full.
-                    if self.connected()
+                    if self.take_resend(call.stream())
                         && self.client().publish_message(call.message(reply.clone())).now_or_never().is_some()
                     {
                         add(&counters.resends, 1);
                         add(&counters.bytes_out, bytes);
                         meter.resent();
                         meter.sent(bytes);
+                        last_sent = Some(now);
+                        waiting.resend_at(self.resend_after(now));
+                    } else {
+                        // The jitter gives every pending request a chance at the next resend.
+                        waiting.resend_at(now + RESEND / 2 + self.env().jitter(RESEND));
                     }
-                    waiting.resend_at(self.next_resend());
                 }
                 Event::Expired => {
                     return best.unwrap_or_else(|| {
@@ -176,8 +187,8 @@ impl Jetstream {
         }
     }
 
-    fn next_resend(&self) -> Instant {
-        self.env().now() + RESEND + self.env().jitter(RESEND_JITTER)
+    fn resend_after(&self, sent: Instant) -> Instant {
+        sent + RESEND + self.env().jitter(RESEND_JITTER)
     }
 
     /// Limits the pending requests of a stream, because the server drops its whole queue when it overflows. The wait for a

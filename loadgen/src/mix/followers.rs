@@ -46,7 +46,7 @@ pub(super) async fn follow<S: Store>(ctx: Arc<Context<S>>, index: usize) {
 }
 
 /// Waits until every node has exactly the pauses that the leader lists. A node that still differs after the timeout is an
-/// anomaly. Without an answer from the leader, the result is unsettled.
+/// anomaly. Without an answer from the leader, or with an interrupted watch, the result is unsettled.
 pub(super) async fn settled<S: Store>(ctx: &Context<S>) {
     let by = ctx.now() + HEARD_WITHIN;
     let list = async || ctx.nodes[0].pauses().list().await;
@@ -57,6 +57,10 @@ pub(super) async fn settled<S: Store>(ctx: &Context<S>) {
         ctx.run.env.sleep(LOOK).await;
     }
     for index in behind() {
+        if ctx.nodes[index].heard.lock().is_none() {
+            ctx.run.found.lock().ops_unsettled += 1;
+            continue;
+        }
         ctx.judge(holds(false, Violation::Record), format_args!("pauses that {} heard of", ctx.nodes[index].id));
     }
 }

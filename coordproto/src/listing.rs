@@ -190,11 +190,18 @@ pub struct Collected {
     delivered: Vec<(Key, Version)>,
     /// Whether `delivered` is sorted, with each key once at its newest revision.
     in_order: bool,
+    /// Whether the versions are from the index or later. Then a marker proves a removal.
+    is_current: bool,
     /// The keys that were read again: a version, or the stream's last sequence when there was none.
     read: BTreeMap<Key, Result<Version, u64>>,
 }
 
 impl Collected {
+    /// The versions of replicas that are proved to be at the index or later.
+    pub fn current(delivered: Vec<(Key, Version)>) -> Collected {
+        Collected { delivered, is_current: true, ..Collected::default() }
+    }
+
     /// Adds a delivered revision. A revision older than the known one changes nothing.
     pub fn take(&mut self, key: Key, version: Version) {
         self.delivered.push((key, version));
@@ -218,7 +225,9 @@ impl Collected {
         let mut delivered = self.delivered.iter().peekable();
         let doubtful = index.names().filter(|name| {
             while delivered.next_if(|(key, _)| key.as_str() < *name).is_some() {}
-            !delivered.peek().is_some_and(|(key, version)| key.as_str() == *name && version.value.is_some())
+            !delivered
+                .peek()
+                .is_some_and(|(key, version)| key.as_str() == *name && (version.value.is_some() || self.is_current))
         });
         doubtful.filter_map(|name| Key::parse(name).ok()).collect()
     }

@@ -324,6 +324,8 @@ impl<S: Store> Budgets<S> {
         let listing = bucket.list(&Filter::every(), &ReadConsistency::Leader, by).await.map_err(told)?;
         let mut usage = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
+            // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
+            tokio::task::coop::consume_budget().await;
             // Ignore keys that name no scope.
             let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
             let place = Place { scope, key };

@@ -338,16 +338,13 @@ async fn copy<B: Bucket>(bucket: &B, filter: &Filter, index: &Index, by: Instant
         },
         _ => None,
     };
-    let entries = match few {
+    let mut entries = match few {
         Some(entries) => entries,
         None => copies(bucket, &index.names().collect::<Vec<_>>(), proof, by).await?,
     };
-    let mut collected = Collected::default();
     let barrier = Key::barrier();
-    for (key, version) in entries.into_iter().filter(|(key, _)| *key != barrier) {
-        collected.take(key, version);
-    }
-    Ok(collected)
+    entries.retain(|(key, _)| *key != barrier);
+    Ok(Collected::current(entries))
 }
 
 async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: Instant) -> Result<Listing, Unknown> {
@@ -500,6 +497,18 @@ mod tests {
     use super::super::faulty::{Fault, Verb};
     use super::super::scripted::Scripted;
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_rereads_a_marker_from_a_scan_but_not_from_a_current_replica() {
+        let b = Scripted::new().await;
+        b.put(Write::Removal).await;
+        for (scan, reads) in [(Fault::None, 1), (Fault::DropRequest, 0)] {
+            b.befalls(Verb::KeyScan, [scan]);
+            let listing = list(&b.faulty, &Filter::every(), &ReadConsistency::Leader, b.faulty.deadline()).await;
+            assert_eq!(listing.unwrap().entries, []);
+            assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == Verb::Read).count(), reads, "{scan:?}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn copies_on_slow_brokers_go_one_at_a_time_while_the_deadline_allows() {

@@ -81,18 +81,29 @@ impl Slo {
 
     /// Whether a step misses this level even if all remaining answers are fast. `done` is the elapsed fraction of the step.
     pub(crate) fn is_out_of_reach(&self, latencies: &Samples, done: f64) -> bool {
-        let percentile = match self.pointer.strip_prefix("/latency_ok/corrected/") {
-            Some("p50_ns") => Percentile::P50,
-            Some("p90_ns") => Percentile::P90,
-            Some("p99_ns") => Percentile::P99,
-            Some("p99_9_ns") => Percentile::P99_9,
-            _ => return false,
-        };
+        let Some(percentile) = self.percentile() else { return false };
         let mut at_best = latencies.clone();
         let further = (latencies.count() as f64 * (1.0 / done - 1.0)) as u64;
         at_best.histogram.saturating_record_n(0, further);
         let misses = |samples: &Samples| samples.percentile(percentile).is_some_and(|at| nanos(at) as f64 > self.bound);
         misses(latencies) && misses(&at_best)
+    }
+
+    /// Whether the latency is too high to end a step early. The required margin shrinks from half of the limit to zero.
+    pub(crate) fn lacks_margin(&self, latencies: &Samples, done: f64) -> bool {
+        let measured = self.percentile().and_then(|percentile| latencies.percentile(percentile));
+        measured.is_some_and(|measured| nanos(measured) as f64 > self.bound * f64::midpoint(1.0, done))
+    }
+
+    /// The percentile of ok answers that this level limits, if any.
+    fn percentile(&self) -> Option<Percentile> {
+        match self.pointer.strip_prefix("/latency_ok/corrected/")? {
+            "p50_ns" => Some(Percentile::P50),
+            "p90_ns" => Some(Percentile::P90),
+            "p99_ns" => Some(Percentile::P99),
+            "p99_9_ns" => Some(Percentile::P99_9),
+            _ => None,
+        }
     }
 
     /// The value of the figure; `None` when it was not measured.

@@ -181,6 +181,13 @@ async fn outage_of_some_seconds_is_no_anomaly() {
     assert_eq!(*mix.run.found.lock(), Anomalies::default());
 }
 
+#[tokio::test(start_paused = true)]
+async fn watch_that_never_opens_is_unsettled_and_not_wrong() {
+    let no_scans = |call: &Call<'_>| if call.verb == Verb::KeyScan { Fault::DropRequest } else { Fault::None };
+    let (mix, _) = whole(|memory, env| Faulty::new(memory, env, no_scans)).await;
+    assert_eq!(*mix.run.found.lock(), Anomalies { ops_unsettled: 3, ..Anomalies::default() });
+}
+
 /// A kind of false answer.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Lie {

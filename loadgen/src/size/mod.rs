@@ -1,7 +1,7 @@
 //! `loadgen size`: finds how many seats the brokers carry at a service level.
 //!
-//! One fleet grows in steps, and each step measures it for a heartbeat. `search` chooses the sizes and `step` decides whether one
-//! holds. The size found is measured for a minute, and again after the loss of the broker that leads the leases.
+//! One fleet grows in steps, and each step measures it for one to four heartbeats. `search` chooses the sizes and `step` decides
+//! whether one holds. The size found is measured for a minute, and again after the loss of the broker that leads the leases.
 
 mod fleet;
 mod result;
@@ -41,7 +41,7 @@ use crate::table::Style;
 use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
-use search::{BUSY, SATURATED, Search};
+use search::{NEAR_LIMIT, Search};
 
 /// The first size of a search.
 const SEATS_FIRST: u64 = 2_000;
@@ -52,10 +52,10 @@ const SEATS_MOST: usize = 100_000;
 /// How long to look at the machine before the first step.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// The longest measurement of a step in the search. A longer heartbeat gives no better figure.
+/// A step measures at least one heartbeat, or this long. A longer heartbeat gives no better figure.
 const WINDOW_MOST: Duration = Duration::from_secs(15);
 
-/// How many times as long the proof takes.
+/// How many times as long the proof takes. A step of the search takes at most as long.
 const PROOF: u32 = 4;
 
 /// How many times as long the measurement after a broker's loss takes.
@@ -234,8 +234,7 @@ impl Size {
             let settles = if self.args.load == Load::Mix && seats > before { TURNS_SETTLE } else { self.window() / 3 };
             run.before(run.env.now() + settles).await;
         }
-        let length = self.window() * if stage == Stage::Prove { PROOF } else { 1 };
-        self.measure((stage, seats), length, brokers).await
+        self.measure((stage, seats), self.window() * PROOF, brokers).await
     }
 
     async fn measure(
@@ -245,13 +244,13 @@ impl Size {
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
         let run = &self.run;
-        let (mut held, mut slow, mut disturbed) = (0, 0, 0);
+        let (mut slow, mut disturbed) = (0, 0);
         // The user needs the figures of the last step, also when it misses a service level.
         let is_last = self.args.seats.is_some() || stage == Stage::BrokerLost;
         let min_length = if is_last { length } else { self.window() };
         loop {
             run.enter(stage.name());
-            self.doing(format!("{} seats: measuring for {}", shown(seats), duration::format(length)));
+            self.doing(format!("{} seats: measuring for up to {}", shown(seats), duration::format(length)));
             let began = run.env.now();
             if stage == Stage::Prove {
                 run.recorder.measure_only(&(began..began + length));
@@ -259,31 +258,26 @@ impl Size {
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), (min_length, length))).await;
             let (verdict, used) = (step.verdict, step::used(&step));
-            let is_busy = used > BUSY;
-            // With free cores, a miss is often a short stall of the machine. It would cap the whole search.
-            let tries = TRIES + usize::from(stage == Stage::Double && !is_busy);
             // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
             let is_clear = step.why.len() > step.slos.iter().filter(|slo| !slo.met).count();
             tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
             self.state.lock().steps.push(step);
-            held += usize::from(verdict == StepVerdict::Holds);
             slow += usize::from(verdict == StepVerdict::TooSlow);
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
             let is_final = match verdict {
-                // Near the limit, one of two tries often holds by chance. The search would continue far above the limit.
-                StepVerdict::Holds => !is_busy || is_last || held > slow,
-                StepVerdict::Wrong => true,
-                // A second try would prolong the overload.
-                StepVerdict::TooSlow if used > SATURATED && !is_last => true,
+                StepVerdict::Holds | StepVerdict::Wrong => true,
+                // A second try rules out a stall of the machine. Here the load explains the miss.
+                StepVerdict::TooSlow if used > NEAR_LIMIT && !is_last => true,
                 // A proof is long enough to count.
-                StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= tries,
+                StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= TRIES,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
             };
             if is_final || run.is_over() {
                 return Ok(verdict);
             }
             // Without this wait, one short job on the machine would disturb all tries.
-            if verdict == StepVerdict::Disturbed && run.before(began + length).await {
+            let pause = if stage == Stage::Prove { length } else { min_length };
+            if verdict == StepVerdict::Disturbed && run.before(began + pause).await {
                 return Ok(verdict);
             }
         }

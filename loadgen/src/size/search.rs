@@ -9,10 +9,10 @@ const HALVINGS: u32 = 3;
 const ROUND: u64 = 100;
 
 /// The share of the machine above which twice the seats would overload it.
-pub(super) const BUSY: f64 = 0.45;
+const BUSY: f64 = 0.45;
 
-/// The share of the machine at which requests queue for the cores.
-pub(super) const SATURATED: f64 = 0.8;
+/// The share of the machine above which a quarter more seats would overload it.
+pub(super) const NEAR_LIMIT: f64 = 0.64;
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -52,7 +52,7 @@ impl Search {
                 // Seats that leave keep their records. A size far above the limit would slow down all later steps.
                 let more = match self.used {
                     used if used <= BUSY => holds,
-                    used if used * 1.25 <= SATURATED => holds / 4,
+                    used if used <= NEAR_LIMIT => holds / 4,
                     _ => holds / 8,
                 };
                 return Some((Stage::Double, (holds + more / ROUND * ROUND).min(self.most)));

@@ -6,7 +6,7 @@ use engine::env::Instant;
 
 use super::result::{BrokerLoad, Limit, Resource, Stage, Step, StepVerdict};
 use super::waits::DiskWaits;
-use crate::histogram::nanos;
+use crate::histogram::{Samples, nanos};
 use crate::report::{Arrivals, Judged, Measurements, Server};
 use crate::run::Run;
 use crate::sampler::Usage;
@@ -16,7 +16,7 @@ use crate::units::{count, plural};
 /// How long to wait for the last answers of a step.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
-/// How often a step checks whether it can still hold.
+/// How often a step checks whether its result is clear.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The least share of the operations due that must be answered.
@@ -54,7 +54,7 @@ pub(super) fn is_disturbed(other_cpu_percent: Option<f64>, cores: usize) -> bool
 }
 
 /// Measures all operations that are due in the next `length`. After `min_length`, the step ends as soon as a service level is out
-/// of reach. `brokers` are the processes on this machine.
+/// of reach. A step of the search also ends when all levels have a margin. `brokers` are the processes on this machine.
 pub(super) async fn measure(
     run: &Run,
     slos: &[Slo],
@@ -67,24 +67,28 @@ pub(super) async fn measure(
     let from = run.env.now();
     run.recorder.begin_step(&(from..from + length));
     run.sampler.sample();
-    let is_out_of_reach = |slo: &Slo| {
+    let any_level = |test: fn(&Slo, &Samples, f64) -> bool| {
         let done = run.env.now().since(from).div_duration_f64(length);
-        run.recorder.step_latency(&slo.operation).is_some_and(|latencies| slo.is_out_of_reach(&latencies, done))
+        slos.iter().any(|slo| run.recorder.step_latency(&slo.operation).is_some_and(|so_far| test(slo, &so_far, done)))
     };
     // A level on a rare operation would count as missed without its figure.
     let has_all_figures = || {
         let measurements = Measurements::of(&run.recorder.step());
         slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
     };
-    let missed = async {
+    let is_decided = || {
+        let is_search = matches!(stage, Stage::Double | Stage::Halve);
+        is_search && !any_level(Slo::lacks_margin) || any_level(Slo::is_out_of_reach) && has_all_figures()
+    };
+    let decided = async {
         run.env.sleep(min_length).await;
-        while !(slos.iter().any(is_out_of_reach) && has_all_figures()) {
+        while !is_decided() {
             run.env.sleep(CHECK_EVERY).await;
         }
     };
     tokio::select! {
         _over = run.before(from + length) => {}
-        () = missed => run.recorder.end_step(run.env.now()),
+        () = decided => run.recorder.end_step(run.env.now()),
         never = waits.watch() => match never {},
     }
     run.sampler.sample();

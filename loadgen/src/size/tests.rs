@@ -41,18 +41,44 @@ fn slow(call: &Call<'_>) -> Fault {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn proof_on_a_slow_store_ends_after_one_heartbeat() {
+/// Measures 1,000 seats. `delay_ms` gives the delay of a renewal by its number. Returns each try with its length in seconds.
+async fn tries(stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVerdict, u64)>) {
     let env = Env::seeded(42);
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), slow);
+    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
     let run = crate::run::tests::run(&env, &Size::ops(), S * 60);
     let mut size = Size::new(parse("--load heartbeats").unwrap(), run.clone());
     size.expect(&["renew.p99<50ms".parse().unwrap()]);
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
-    let verdict = Box::pin(size.step(&mut fleet, (Stage::Prove, 400), None)).await.unwrap();
-    let step = size.sizing().steps.remove(0);
-    assert_eq!((verdict, step.end_ns - step.start_ns), (StepVerdict::TooSlow, nanos(S * 15)));
+    assert!(fleet.resize(1_000).await.unwrap());
+    let mut renewals = 0..;
+    store.choose(move |call| match slow(call) {
+        Fault::None => Fault::None,
+        _ => Fault::Delay(Duration::from_millis(delay_ms(renewals.next().unwrap()))),
+    });
+    Box::pin(size.step(&mut fleet, (stage, 1_000), None)).await.unwrap();
+    let of = |step: &Step| (step.verdict, (step.end_ns - step.start_ns) / nanos(S));
+    (run, size.sizing().steps.iter().map(of).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn proof_ends_early_only_when_it_cannot_hold() {
+    let (run, slow) = tries(Stage::Prove, |_| 100).await;
+    assert_eq!(slow, [(StepVerdict::TooSlow, 15)]);
     assert_eq!(run.recorder.measured_until(), run.recorder.measured_from().map(|from| from + S * 15));
+    assert_eq!(tries(Stage::Prove, |_| 5).await.1, [(StepVerdict::Holds, 60)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_step_near_the_limit_measures_longer() {
+    assert_eq!(tries(Stage::Double, |_| 5).await.1, [(StepVerdict::Holds, 15)]);
+    let near = tries(Stage::Double, |_| 45).await.1;
+    assert!(matches!(near[..], [(StepVerdict::Holds, 45..60)]), "{near:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_step_with_one_stall_holds_at_the_first_try() {
+    let stalled = tries(Stage::Double, |renewal| if (300..320).contains(&renewal) { 200 } else { 5 }).await.1;
+    assert!(matches!(stalled[..], [(StepVerdict::Holds, 25..40)]), "{stalled:?}");
 }
 
 #[tokio::test(start_paused = true)]

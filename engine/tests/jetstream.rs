@@ -340,6 +340,23 @@ async fn a_read_asks_again_until_its_deadline_and_a_write_does_not() {
 }
 
 #[tokio::test]
+async fn reads_of_a_silent_broker_share_few_resends() {
+    let server = server().await;
+    let js = bucket(&server).await;
+    server.freeze().await;
+    let (before, began) = (js.stats(), js.env().now());
+    let by = began + Duration::from_millis(1_500);
+    let read = async |_| tokio::join!(js.last(STREAM, "$KV.t.a", 0, by), js.last_many(STREAM, &["$KV.t.a"], by));
+    let answers = futures_util::future::join_all((0..30).map(read)).await;
+    assert!(answers.iter().all(|answers| matches!(answers, (Err(_), Err(_)))), "{answers:?}");
+    // 24 at once, and five a second. Without the limit, each of the 60 reads is sent again at least three times.
+    let most = 24 + 5 * (js.env().now().since(began).as_secs() + 1);
+    let resends = js.stats().since(&before).resends;
+    assert!((1..=most).contains(&resends), "{resends} of {most}");
+    server.thaw();
+}
+
+#[tokio::test]
 async fn a_frozen_broker_is_noticed() {
     let server = server().await;
     let js = bucket(&server).await;

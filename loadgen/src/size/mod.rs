@@ -41,7 +41,7 @@ use crate::table::Style;
 use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
-use search::{NEAR_LIMIT, Search};
+use search::{NEAR_CPU_LIMIT, Search};
 
 /// The first size of a search.
 const SEATS_FIRST: u64 = 2_000;
@@ -52,10 +52,10 @@ const SEATS_MOST: usize = 100_000;
 /// How long to look at the machine before the first step.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// A step measures at least one heartbeat, or this long. A longer heartbeat gives no better figure.
+/// A step's minimum length, its window, is one heartbeat, capped at this value.
 const WINDOW_MOST: Duration = Duration::from_secs(15);
 
-/// How many times as long the proof takes. A step of the search takes at most as long.
+/// The proof's length, in windows. It also caps a search step.
 const PROOF: u32 = 4;
 
 /// How many times as long the measurement after a broker's loss takes.
@@ -71,7 +71,7 @@ const TRIES_DISTURBED: usize = 4;
 const TURNS_SETTLE: Duration = Duration::from_secs(8);
 
 const EXAMPLES: &str = "\
-The search takes seven to ten minutes and needs an idle machine.
+The search takes about seven minutes and needs an idle machine.
 
 Examples:
   loadgen size
@@ -266,8 +266,8 @@ impl Size {
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
             let is_final = match verdict {
                 StepVerdict::Holds | StepVerdict::Wrong => true,
-                // A second try rules out a stall of the machine. Here the load explains the miss.
-                StepVerdict::TooSlow if used > NEAR_LIMIT && !is_last => true,
+                // Near the CPU limit, the load explains the miss. Skip the retry.
+                StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && !is_last => true,
                 // A proof is long enough to count.
                 StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= TRIES,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,

@@ -124,7 +124,7 @@ pub struct Step {
     pub generator_late_ns: Option<u64>,
     /// CPU of the generator; 100 is one core.
     pub generator_cpu_percent: Option<f64>,
-    /// CPU of all processes except the brokers and the generator.
+    /// CPU of all processes except the brokers and the generator: over the step, or over its last 15 s if that is more.
     pub other_cpu_percent: Option<f64>,
     /// The brokers on this machine.
     pub brokers: Vec<BrokerLoad>,

@@ -12,7 +12,7 @@ const ROUND: u64 = 100;
 const BUSY: f64 = 0.45;
 
 /// The share of the machine above which a quarter more seats would overload it.
-pub(super) const NEAR_LIMIT: f64 = 0.64;
+pub(super) const NEAR_CPU_LIMIT: f64 = 0.64;
 
 #[derive(Debug)]
 pub(super) struct Search {
@@ -52,7 +52,7 @@ impl Search {
                 // Seats that leave keep their records. A size far above the limit would slow down all later steps.
                 let more = match self.used {
                     used if used <= BUSY => holds,
-                    used if used <= NEAR_LIMIT => holds / 4,
+                    used if used <= NEAR_CPU_LIMIT => holds / 4,
                     _ => holds / 8,
                 };
                 return Some((Stage::Double, (holds + more / ROUND * ROUND).min(self.most)));

@@ -47,10 +47,18 @@ pub(super) fn summary(sizing: &Sizing, colour: bool) -> String {
         let [p50, p99] = [step.renew.p50_ns, step.renew.p99_ns].map(|ns| ns.map_or_else(|| "-".to_owned(), time));
         let verdict = if step.verdict == StepVerdict::Holds { "holds".to_owned() } else { reason(step) };
         let cores = of_a_core(brokers.filter(|_| !step.brokers.is_empty()));
-        vec![count(step.seats), p50, p99, count(step.answers_per_second as u64), cores, verdict]
+        vec![
+            count(step.seats),
+            step.stage.name().replace('_', " "),
+            p50,
+            p99,
+            count(step.answers_per_second as u64),
+            cores,
+            verdict,
+        ]
     };
     let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(STEPS)).map(row);
-    let header = ["seats", "renew p50", "p99", "answers/s", "brokers' CPU", "result"];
+    let header = ["seats", "step", "renew p50", "p99", "answers/s", "brokers' CPU", "result"];
     let steps = if sizing.steps.is_empty() { String::new() } else { table(header.iter(), rows) + "\n\n" };
     // Bold on a terminal, plain elsewhere.
     let mut sentence = String::new();

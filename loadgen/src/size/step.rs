@@ -28,6 +28,9 @@ const UNKNOWN_MOST: f64 = 0.001;
 /// The largest share of the machine that other work may take.
 const OTHER_MOST: f64 = 0.1;
 
+/// Other work is also checked over this last part of a step.
+const RECENT: Duration = Duration::from_secs(15);
+
 /// A broker needs at least this many waiting threads to be short of something.
 const WAITING_LEAST: f64 = 0.5;
 
@@ -111,7 +114,10 @@ fn judge(
     let cores = cores();
     let (sampler, origin) = (&run.sampler, run.recorder.origin());
     let slos: Vec<_> = slos.iter().map(|slo| slo.judge(measurements)).collect();
-    let other_cpu_percent = sampler.other_cpu_percent(from, to);
+    // A short job can end a long step, and the step's mean would hide it.
+    let recent = from + to.since(from).saturating_sub(RECENT);
+    let other_cpu_percent =
+        [from, recent].into_iter().filter_map(|from| sampler.other_cpu_percent(from, to)).reduce(f64::max);
     let missed =
         slos.iter().filter(|slo| !slo.met).map(|slo| format!("{} was {}", Judged::words_of(&slo.slo).0, slo.figure()));
     let mut why: Vec<String> = missed.chain(unanswered(measurements)).collect();

@@ -190,14 +190,14 @@ pub struct Collected {
     delivered: Vec<(Key, Version)>,
     /// Whether `delivered` is sorted, with each key once at its newest revision.
     in_order: bool,
-    /// Whether the versions are from the index or later. Then a marker proves a removal.
+    /// Whether the versions are at the index's revision or later. Then a marker proves a removal.
     is_current: bool,
     /// The keys that were read again: a version, or the stream's last sequence when there was none.
     read: BTreeMap<Key, Result<Version, u64>>,
 }
 
 impl Collected {
-    /// The versions of replicas that are proved to be at the index or later.
+    /// The versions of replicas that are proved to be at the index's revision or later.
     pub fn current(delivered: Vec<(Key, Version)>) -> Collected {
         Collected { delivered, is_current: true, ..Collected::default() }
     }

@@ -340,7 +340,7 @@ async fn a_read_asks_again_until_its_deadline_and_a_write_does_not() {
 }
 
 #[tokio::test]
-async fn reads_of_a_silent_broker_share_few_resends() {
+async fn resends_when_broker_is_silent_stay_within_limit() {
     let server = server().await;
     let js = bucket(&server).await;
     server.freeze().await;

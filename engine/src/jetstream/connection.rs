@@ -258,7 +258,7 @@ impl Jetstream {
 
     /// Records a usable reply to a repeatable request that was last sent at `sent`.
     pub(super) fn record_reply(&self, stream: &str, sent: Instant) {
-        self.0.resend_limit.lock().replied(stream, self.0.env.now().since(sent));
+        self.0.resend_limit.lock().record_reply(stream, self.0.env.now().since(sent));
     }
 
     /// The highest known sequence of `stream`.

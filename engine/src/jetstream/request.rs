@@ -222,8 +222,12 @@ impl Jetstream {
                     Poll::Pending => Poll::Pending,
                     Poll::Ready(Event::Expired) => Poll::Ready(Err(call.unsent(Cause::Timeout))),
                     Poll::Ready(Event::Failed) => Poll::Ready(Err(call.unsent(Cause::Disconnected))),
-                    // A resend is due before the first send: this is the first send.
-                    Poll::Ready(Event::Resend | Event::Reply(_)) => continue,
+                    // The timer fires only once, and the first send is still waiting.
+                    Poll::Ready(Event::Resend) => {
+                        waiting.resend_at(self.resend_after(self.env().now()));
+                        continue;
+                    }
+                    Poll::Ready(Event::Reply(_)) => continue,
                 };
             }
         })

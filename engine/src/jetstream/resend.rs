@@ -14,51 +14,61 @@ use crate::env::Instant;
 pub(super) const RESEND: Duration = Duration::from_millis(100);
 
 /// How many resends a fast reply earns. With more than one, the pending requests follow quickly after an election.
-const EARNED: u32 = 2;
+const EARNED_PER_REPLY: u32 = 2;
 
-/// The most resends that a stream saves. It starts with as many.
-const SAVED_MOST: u32 = 8;
+/// The most resends that a stream saves. Each stream starts with this number.
+const STREAM_BURST: u32 = 8;
 
-/// The mean time between shared resends. It is enough for one pending request.
+/// The mean time between shared resends. It matches the mean interval of one pending request.
 const SHARED_EVERY: Duration = Duration::from_millis(200);
 
 /// The most shared resends at once.
-const SHARED_MOST: u32 = 16;
+const SHARED_BURST: u32 = 16;
+
+/// A stream without a resend for this long may borrow one. Otherwise a stream with many pending requests would take all.
+const STARVED_AFTER: Duration = Duration::from_secs(1);
 
 /// The resends that one connection has left.
 #[derive(Default)]
 pub(super) struct ResendLimit {
-    /// How many of its own resends each stream has spent.
-    spent: HashMap<Box<str>, u32>,
+    streams: HashMap<Box<str>, StreamResends>,
     /// When all shared resends are available again.
     restored_at: Option<Instant>,
+}
+
+struct StreamResends {
+    /// How many of its own resends the stream has spent.
+    spent: u32,
+    /// The time of its last resend.
+    last: Instant,
 }
 
 impl ResendLimit {
     /// Takes a resend for a request about `stream`. Returns whether there was one.
     pub(super) fn take(&mut self, stream: &str, now: Instant) -> bool {
-        let spent = match self.spent.get_mut(stream) {
-            Some(spent) => spent,
-            None => self.spent.entry(stream.into()).or_default(),
+        let own = match self.streams.get_mut(stream) {
+            Some(own) => own,
+            None => self.streams.entry(stream.into()).or_insert(StreamResends { spent: 0, last: now }),
         };
-        if *spent < SAVED_MOST {
-            *spent += 1;
+        if own.spent < STREAM_BURST {
+            *own = StreamResends { spent: own.spent + 1, last: now };
             return true;
         }
+        let burst = if now.since(own.last) >= STARVED_AFTER { SHARED_BURST * 2 } else { SHARED_BURST };
         let restored_at = self.restored_at.map_or(now, |at| at.max(now)) + SHARED_EVERY;
-        let is_available = restored_at <= now + SHARED_EVERY * SHARED_MOST;
+        let is_available = restored_at <= now + SHARED_EVERY * burst;
         if is_available {
-            self.restored_at = Some(restored_at);
+            (self.restored_at, own.last) = (Some(restored_at), now);
         }
         is_available
     }
 
     /// Records a usable reply, which arrived `took` after the last send of its request.
-    pub(super) fn replied(&mut self, stream: &str, took: Duration) {
+    pub(super) fn record_reply(&mut self, stream: &str, took: Duration) {
         if took < RESEND
-            && let Some(spent) = self.spent.get_mut(stream)
+            && let Some(own) = self.streams.get_mut(stream)
         {
-            *spent = spent.saturating_sub(EARNED);
+            own.spent = own.spent.saturating_sub(EARNED_PER_REPLY);
         }
     }
 }
@@ -77,8 +87,9 @@ mod tests {
         let (mut limit, now) = (ResendLimit::default(), Env::seeded(1).now());
         let mut after = |seconds| ["a", "b"].map(|name| take_all(&mut limit, name, now + Duration::from_secs(seconds)));
         assert_eq!(after(0), [8 + 16, 8], "one stream cannot spend the resends of another");
-        assert_eq!(after(1), [5, 0]);
-        assert_eq!(after(3_600), [16, 0]);
+        assert_eq!(after(1), [5, 1], "the starved stream borrows one");
+        assert_eq!(after(2), [4, 1], "the busy stream repays it");
+        assert_eq!(after(3_600), [16, 1]);
     }
 
     #[tokio::test]
@@ -86,7 +97,7 @@ mod tests {
         let (mut limit, now) = (ResendLimit::default(), Env::seeded(1).now());
         take_all(&mut limit, "a", now);
         for (stream, took_ms, replies, earned) in [("a", 100, 9, 0), ("b", 1, 9, 0), ("a", 99, 1, 2), ("a", 1, 9, 8)] {
-            (0..replies).for_each(|_| limit.replied(stream, Duration::from_millis(took_ms)));
+            (0..replies).for_each(|_| limit.record_reply(stream, Duration::from_millis(took_ms)));
             assert_eq!(take_all(&mut limit, "a", now), earned, "{replies} of {stream} after {took_ms} ms");
         }
     }

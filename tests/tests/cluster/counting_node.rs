@@ -1,6 +1,7 @@
 //! The node that counts the company's charges is killed or frozen, and so is the leader of the budgets. The other nodes go on,
 //! and every charge counts once.
 
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use engine::env::Instant;
 use engine::slots::Settings;
 use engine::slots::budgets::{Budgets, Caps};
 use engine::store::{Bucket, Expect, Store, Write};
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -163,9 +165,11 @@ fn charges_are_exact_while_the_counting_node_or_the_leader_is_lost() {
                 });
             }
             tokio::task::block_in_place(|| {
-                let elections = tokio::runtime::Handle::current().block_on(faults(brokers, &settings, &nodes));
+                // The nodes must also end after a failure, because the scope waits for them.
+                let faults = AssertUnwindSafe(faults(brokers, &settings, &nodes)).catch_unwind();
+                let elections = tokio::runtime::Handle::current().block_on(faults);
                 over.store(true, SeqCst);
-                elections
+                elections.unwrap_or_else(|panic| resume_unwind(panic))
             })
         });
         let budgets = Budgets::open(&brokers.store().await, &settings).await.expect("the bucket opens");

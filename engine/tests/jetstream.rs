@@ -14,7 +14,7 @@ use engine::broker::{Cluster, Member, Settings};
 use engine::env::Env;
 use engine::jetstream::{Jetstream, Kind, Meter, Options, Tombstone, Values, Write};
 use engine::tasks;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 
 const STREAM: &str = "KV_t";
 
@@ -354,6 +354,25 @@ async fn resends_when_broker_is_silent_stay_within_limit() {
     let resends = js.stats().since(&before).resends;
     assert!((1..=most).contains(&resends), "{resends} of {most}");
     server.thaw();
+}
+
+#[tokio::test]
+async fn read_after_waiting_in_a_full_queue_is_resent() {
+    let server = server().await;
+    let (urls, base) = (server.0.access().urls(), server.options().await.client_capacity(1));
+    let js = Jetstream::connect(Env::seeded(1), urls, base, Options::named("test")).await.unwrap();
+    let _leaderless = member(&server, "$JS.API.STREAM.MSG.GET.KV_x", &[LEADERLESS]).await;
+    let read = || Box::pin(js.last("KV_x", "$KV.x.a", 0, js.env().now() + Duration::from_secs(60)));
+    // The first read fills the queue. The second reserves the next place and is never polled again, so the third waits.
+    let (mut blockers, mut blocked) = ([read(), read()], read());
+    assert!(blockers.iter_mut().all(|read| read.now_or_never().is_none()));
+    js.env().within(js.env().now() + Duration::from_millis(500), &mut blocked).await.unwrap_err();
+    assert_eq!(js.stats().resends, 0);
+    drop(blockers);
+    tokio::select! {
+        answer = blocked => panic!("ended without a resend: {answer:?}"),
+        () = until(&js, async || js.stats().resends > 0) => {}
+    }
 }
 
 #[tokio::test]

@@ -56,6 +56,11 @@ pub(super) fn is_disturbed(other_cpu_percent: Option<f64>, cores: usize) -> bool
     other_cpu_percent.is_some_and(|other| other > OTHER_MOST * 100.0 * cores as f64)
 }
 
+/// The CPU of other work over a step, or over its end if that is more. The mean of a long step would hide a short job.
+fn other_cpu_percent(length: Duration, mean_from: impl Fn(Duration) -> Option<f64>) -> Option<f64> {
+    [Duration::ZERO, length.saturating_sub(RECENT)].into_iter().filter_map(mean_from).reduce(f64::max)
+}
+
 /// Measures all operations that are due in the next `length`. After `min_length`, the step ends as soon as a service level is out
 /// of reach. A step of the search also ends when all levels have a margin. `brokers` are the processes on this machine.
 pub(super) async fn measure(
@@ -114,10 +119,7 @@ fn judge(
     let cores = cores();
     let (sampler, origin) = (&run.sampler, run.recorder.origin());
     let slos: Vec<_> = slos.iter().map(|slo| slo.judge(measurements)).collect();
-    // A short job can end a long step, and the step's mean would hide it.
-    let recent = from + to.since(from).saturating_sub(RECENT);
-    let other_cpu_percent =
-        [from, recent].into_iter().filter_map(|from| sampler.other_cpu_percent(from, to)).reduce(f64::max);
+    let other_cpu_percent = other_cpu_percent(to.since(from), |offset| sampler.other_cpu_percent(from + offset, to));
     let missed =
         slos.iter().filter(|slo| !slo.met).map(|slo| format!("{} was {}", Judged::words_of(&slo.slo).0, slo.figure()));
     let mut why: Vec<String> = missed.chain(unanswered(measurements)).collect();
@@ -302,6 +304,15 @@ pub(super) mod tests {
         assert_eq!(lasting_overload(&steps(5.0)), Some(32_000));
         assert_eq!(lasting_overload(&steps(2_800.0)), None);
         assert_eq!(lasting_overload(&steps(5.0)[..2]), None, "the fleet has not shrunk yet");
+    }
+
+    #[test]
+    fn short_job_at_the_end_of_a_long_step_is_a_disturbance() {
+        let length = Duration::from_secs(60);
+        // The job takes one core for the last 6 s.
+        let mean_from = |offset| Some(600.0 / length.saturating_sub(offset).as_secs_f64());
+        assert!(!is_disturbed(mean_from(Duration::ZERO), 2));
+        assert!(is_disturbed(other_cpu_percent(length, mean_from), 2));
     }
 
     #[test]

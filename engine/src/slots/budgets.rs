@@ -31,8 +31,8 @@ use tokio::sync::oneshot;
 
 use crate::slots::Settings;
 use crate::slots::budgets::counter::{Caller, Counter, record};
-use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store};
+use crate::store::listing::{LIST_WITHIN, paced};
+use crate::store::{Bucket, OpenError, Store};
 use crate::tasks;
 
 /// The budgets of a company. Clones share one queue of charges.
@@ -321,7 +321,7 @@ impl<S: Store> Budgets<S> {
         let bucket = &self.counter.bucket;
         let told = |unknown: Unknown| unknown.during(OP, bucket.name());
         let by = bucket.env().now() + LIST_WITHIN;
-        let listing = bucket.list(&Filter::every(), &ReadConsistency::Leader, by).await.map_err(told)?;
+        let listing = paced::list(bucket, &Filter::every(), by).await.map_err(told)?;
         let mut usage = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.

@@ -7,6 +7,8 @@
 //! Uses the decisions of [`coordproto::listing`]. Requests and proofs: "How a listing works" in `docs/architecture.md`. Tests:
 //! `tests/src/cases/listings.rs` and `listing_faults.rs`.
 
+pub(crate) mod paced;
+
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
@@ -92,7 +94,16 @@ pub(super) async fn list<B: Bucket>(
             ReadConsistency::Quorum(barrier) => quorum(bucket, filter, barrier, by).await,
         }
     });
-    // One deadline for the whole listing, and a moment more for the last request to return its cause.
+    within_deadline(bucket, filter, by, listing).await
+}
+
+/// One deadline for the whole listing, and a moment more for the last request to return its cause.
+async fn within_deadline<B: Bucket, T>(
+    bucket: &B,
+    filter: &Filter,
+    by: Instant,
+    listing: impl Future<Output = Result<T, Unknown>>,
+) -> Result<T, Unknown> {
     let listed = bucket.env().within(by + LAST_WORD, listing).await.unwrap_or_else(|_| Err(timeout()));
     listed.map_err(|unknown| unknown.during("list", describe(bucket, filter)))
 }
@@ -292,8 +303,7 @@ pub(super) async fn since<B: Bucket>(
     by: Instant,
 ) -> Result<Vec<(Key, Version)>, Unknown> {
     let held = Box::pin(resolve_missing(bucket, filter, keys.to_vec(), Proof::Sequence(seq), by));
-    let held = bucket.env().within(by + LAST_WORD, held).await.unwrap_or_else(|_| Err(timeout()));
-    held.map(|(held, _)| held).map_err(|unknown| unknown.during("list", describe(bucket, filter)))
+    Ok(within_deadline(bucket, filter, by, held).await?.0)
 }
 
 /// The versions under `keys`, late enough for `proof`. All other keys are proved absent up to the returned sequence, which is
@@ -338,13 +348,18 @@ async fn copy<B: Bucket>(bucket: &B, filter: &Filter, index: &Index, by: Instant
         },
         _ => None,
     };
-    let mut entries = match few {
+    let entries = match few {
         Some(entries) => entries,
         None => copies(bucket, &index.names().collect::<Vec<_>>(), proof, by).await?,
     };
+    Ok(current(entries))
+}
+
+/// The versions of up-to-date replicas, without the barrier.
+fn current(mut entries: Vec<(Key, Version)>) -> Collected {
     let barrier = Key::barrier();
     entries.retain(|(key, _)| *key != barrier);
-    Ok(Collected::current(entries))
+    Collected::current(entries)
 }
 
 async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: Instant) -> Result<Listing, Unknown> {

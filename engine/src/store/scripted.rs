@@ -24,6 +24,10 @@ pub(super) struct Scripted {
 
 impl Scripted {
     pub(super) async fn new() -> Scripted {
+        Scripted::with_replicas(1).await
+    }
+
+    pub(super) async fn with_replicas(replicas: u8) -> Scripted {
         let (env, script) = (Env::seeded(1), Arc::new(Mutex::new(Vec::<(Verb, Fault)>::new())));
         let store = Memory::new(env.clone());
         let calls: Arc<Mutex<Vec<Verb>>> = Arc::default();
@@ -34,7 +38,7 @@ impl Scripted {
             let found = script.iter().position(|(verb, _)| *verb == call.verb);
             found.map_or(Fault::None, |at| script.remove(at).1)
         });
-        let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
+        let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas };
         let (raw, faulty) = (store.open(&spec).await.unwrap(), faults.open(&spec).await.unwrap());
         Scripted { raw, faulty, key: Key::parse("k").unwrap(), script, calls }
     }

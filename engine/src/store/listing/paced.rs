@@ -1,0 +1,102 @@
+//! Lists many keys in small requests with pauses, so that renewals do not queue behind the replies.
+//!
+//! Uses the proofs of [`super`]. Tests: in this file.
+
+use coordproto::answer::Unknown;
+use coordproto::key::Filter;
+use coordproto::listing::{Collected, Index};
+
+use super::{COPY_KEYS, COPY_SLOW, Proof, certify, copies, copy, current, get_chunk, within_deadline};
+use crate::env::Instant;
+use crate::store::{Bucket, Listing, ReadConsistency};
+
+/// Keys in one batched direct get.
+const KEYS: usize = 200;
+
+/// Gives the same answer as a listing with [`ReadConsistency::Leader`].
+pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
+    if bucket.replicas() == 1 {
+        // A single replica may have `allow_direct` off.
+        return bucket.list(filter, &ReadConsistency::Leader, by).await;
+    }
+    let listing = Box::pin(async {
+        let index = bucket.index(filter, by).await?;
+        let collected = if index.len() > KEYS {
+            get_paced(bucket, &index, by).await?
+        } else {
+            copy(bucket, filter, &index, by).await?
+        };
+        let entries = certify(bucket, filter, &index, collected, by).await?.live;
+        Ok(Listing { entries, clock: index.clock, last_seq: index.last_seq })
+    });
+    within_deadline(bucket, filter, by, listing).await
+}
+
+async fn get_paced<B: Bucket>(bucket: &B, index: &Index, by: Instant) -> Result<Collected, Unknown> {
+    let env = bucket.env();
+    // The rest of the deadline is a reserve for stale or silent members.
+    let target = env.now() + by.since(env.now()) / 3;
+    let (names, proof) = (index.names().collect::<Vec<_>>(), Proof::Sequence(index.last_seq));
+    let (mut rest, mut entries) = (&names[..], Vec::with_capacity(names.len()));
+    while rest.len() > KEYS {
+        let sent = env.now();
+        // After a failure, `copies` requests these keys again.
+        let Ok(chunk) = get_chunk(bucket, &rest[..KEYS], proof, by).await else { break };
+        entries.extend(chunk);
+        rest = &rest[KEYS..];
+        let took = env.now().since(sent);
+        if env.now() + took * rest.len().div_ceil(COPY_KEYS) as u32 >= target {
+            break;
+        }
+        env.sleep(took.min(COPY_SLOW)).await;
+    }
+    entries.extend(copies(bucket, rest, proof, by).await?);
+    Ok(current(entries))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use coordproto::key::Key;
+
+    use super::*;
+    use crate::store::faulty::{Fault, Verb};
+    use crate::store::scripted::Scripted;
+    use crate::store::{Expect, Put, Write};
+
+    /// Lists six chunks, and checks that all keys are there. Returns the number of batched direct gets, and the time.
+    async fn listed(replicas: u8, faults: Vec<Fault>) -> (usize, Duration) {
+        let (b, keys) = (Scripted::with_replicas(replicas).await, KEYS * 6);
+        for number in 0..keys {
+            let key = Key::parse(&format!("k{number}")).unwrap();
+            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
+        }
+        b.befalls(Verb::Copy, faults);
+        let began = b.raw.env().now();
+        let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
+        assert_eq!(listing.entries.len(), keys);
+        let requests = b.calls.lock().iter().filter(|verb| **verb == Verb::Copy).count();
+        (requests, b.raw.env().now().since(began))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_pauses_while_its_deadline_allows() {
+        let ms = Duration::from_millis;
+        for (delay, requests, pauses) in [(10, 6, 5 * 10), (200, 6, 5 * 50), (3_000, 2, 0)] {
+            let expected = (requests as usize, ms(delay * requests + pauses));
+            assert_eq!(listed(3, vec![Fault::Delay(ms(delay)); 6]).await, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_after_a_short_or_lost_reply_is_complete() {
+        assert_eq!(listed(3, vec![Fault::Split(5)]).await.0, 6);
+        assert_eq!(listed(3, vec![Fault::None, Fault::DropRequest]).await.0, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_on_one_replica_needs_no_direct_get() {
+        assert_eq!(listed(1, Vec::new()).await.0, 0);
+    }
+}

@@ -21,6 +21,7 @@ use super::operators;
 use super::records::{Numbered, instant};
 use super::schedule::Share;
 use super::ticks::DOMAINS;
+use super::turn::Turn;
 
 /// The storage backend for the company's files.
 const BACKEND: &str = "nats";
@@ -194,7 +195,7 @@ pub(super) async fn founded<S: Store>(ctx: &Context<S>) {
     }
 }
 
-/// Admits the nodes, lets them agree on the files, and creates a mailbox for every seat.
+/// Admits the nodes, lets them agree on the files, and creates a mailbox and a budget counter for every seat.
 pub(super) async fn joined<S: Store>(ctx: &Context<S>) {
     let booted = ctx.nodes.iter().enumerate().map(async |(index, node)| {
         agree(ctx, node, BACKEND).await;
@@ -203,7 +204,10 @@ pub(super) async fn joined<S: Store>(ctx: &Context<S>) {
         }
         for seat in (index..ctx.seats).step_by(ctx.nodes.len()) {
             let mut mailbox = Monotonic::new(ctx.handle(seat));
-            ctx.write("mailboxes/create", node.mailboxes(), (&mut mailbox, 0), ctx.now()).await;
+            let created = ctx.write("mailboxes/create", node.mailboxes(), (&mut mailbox, 0), ctx.now());
+            // Otherwise `budgets/usage` lists more counters every minute, and a short run measures too little load.
+            let turn = Turn::of_seat(ctx, seat as u64, 0, ctx.now());
+            join(created, Box::pin(turn.post_charge())).await;
         }
     });
     join_all(booted).await;

@@ -61,7 +61,7 @@ pub(crate) const TURNS: &str = "1/5m";
 /// The fewest nodes: competing claims need two, and there are three brokers.
 const NODES_MIN: usize = 3;
 
-/// The phase that sets up the company: its first revision, its credentials, and a mailbox for every seat.
+/// The phase that sets up the company: its first revision, its credentials, and every seat's mailbox and counter.
 const FOUNDING: &str = "founding";
 
 /// How long to retry the final read of the spending.

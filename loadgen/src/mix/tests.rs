@@ -86,6 +86,17 @@ async fn a_right_store_is_found_right_and_every_family_had_its_part() {
     assert_eq!(snapshot.iter().filter(late).map(|op| op.name).collect::<Vec<_>>(), [] as [&str; 0]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn founding_gives_every_seat_a_budget_counter() {
+    let env = Env::seeded(42);
+    let store = Memory::new(env.clone());
+    let mix = Mix::new(parse("--seats 60 --turns 1/h").unwrap(), crate::run::tests::run(&env, &Mix::ops(), S));
+    let nodes = first_then_all(3, async |node| mix.connect(node, store.clone()).await).await.unwrap();
+    let group = Box::pin(Group::start(mix.nodes(), nodes, mix.args.turns, None)).await.unwrap();
+    let counters = group.ctx.nodes[0].budgets().usage(&group.ctx.windows).await.unwrap();
+    assert_eq!(counters.len(), 60 + 1, "the seats and the company");
+}
+
 /// The measured operations match the rates in the table.
 #[tokio::test(start_paused = true)]
 async fn the_streams_keep_their_proportions() {

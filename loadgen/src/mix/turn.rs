@@ -58,7 +58,10 @@ pub(super) struct Turn<'a, S: Store> {
 impl<'a, S: Store> Turn<'a, S> {
     /// The turn with this number. The seed determines its seat.
     pub(super) fn new(ctx: &'a Context<S>, number: u64, due: Instant) -> Turn<'a, S> {
-        let seat = Env::seeded(ctx.run.seed.wrapping_add(number)).below(ctx.seats as u64);
+        Turn::of_seat(ctx, Env::seeded(ctx.run.seed.wrapping_add(number)).below(ctx.seats as u64), number, due)
+    }
+
+    pub(super) fn of_seat(ctx: &'a Context<S>, seat: u64, number: u64, due: Instant) -> Turn<'a, S> {
         let capped = seat.is_multiple_of(Share::CAPPED);
         let handle = ctx.handle(usize::try_from(seat).unwrap_or(usize::MAX));
         Turn { ctx, number, due, handle, own: ctx.node(seat), other: ctx.node(seat + 1 + number), capped }
@@ -261,7 +264,7 @@ impl<'a, S: Store> Turn<'a, S> {
     }
 
     /// Records spending after the fact.
-    async fn post_charge(&self) {
+    pub(super) async fn post_charge(&self) {
         let (ctx, tokens) = (self.ctx, TOKENS / 10);
         let charge = self.own.budgets().post_charge(&self.handle, tokens, &ctx.windows);
         self.spend("budgets/post_charge", (ctx.now(), tokens), |_| true, charge, |counters| counters).await;

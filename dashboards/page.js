@@ -21,8 +21,12 @@ const note = (html) => `<p class="note">${html}</p>`;
 const every = (heartbeat) => text(heartbeat).replace(/(\d)([a-z])/g, "$1 $2");
 const operation = (name) => name === "renew" ? "renewals" : `\`${name}\` answers`;
 
+/* The kinds of wrong answers that occurred, with their counts. `ops_unsettled` counts missing answers. */
+const wrong_answers = (run) => Object.entries(run.anomalies).filter(([name, times]) => times > 0 && name !== "ops_unsettled");
+
 function answer(run) {
-  const wrong = sum(Object.values(run.anomalies)), result = run.params.sizing?.sentence ?? held(run);
+  const wrong = sum(wrong_answers(run).map(([, times]) => times)), missed = run.slos.filter((slo) => !slo.met).length;
+  const result = run.params.sizing?.sentence ?? `${held(run)}${missed ? ` **${plural(missed, "service level was", "service levels were")} missed.**` : ""}`;
   return wrong > 0 ? `**${plural(wrong, "answer was", "answers were")} wrong**, so do not plan with these figures. ${result}` : result;
 }
 
@@ -39,18 +43,27 @@ function held(run) {
 }
 
 const RESOURCES = { cores: "CPU", disk: "Disk", company_budget: "Company budget", generator: "Load generator" };
+/* A search without an answer has proved no size. */
+const proved = (size) => ["carries", "at_least", "fits"].includes(size?.answer) ? size.seats : null;
+
+function room(size) {
+  const failed = known(size.too_many) ? `${plural(size.too_many, "seat")} did not hold` : "";
+  if (size.answer === "carries") return [`under ${percent((size.too_many / size.seats - 1) * 100)}`, failed];
+  if (size.answer === "does_not_fit") return ["none", failed];
+  return ["not known", { at_least: "The brokers may carry more", fits: "This run had one size" }[size.answer]];
+}
+
 function summary(run) {
   const { params, environment } = run, size = params.sizing, name = main(run);
   if (size) {
-    const best = size.steps.findLast((step) => step.seats === size.seats && step.verdict === "holds" && step.stage !== "broker_lost");
+    const best = size.steps.findLast((step) => step.seats === proved(size) && step.verdict === "holds" && step.stage !== "broker_lost");
     const lost = size.lost_broker, limit = size.limit;
     return facts([
-      ["Seats", count(size.seats), `${size.load === "mix" ? "with all that a seat does" : "with heartbeats alone"}, renewed every ${clock(size.heartbeat_ns / 1e9)}`],
+      ["Seats", `${size.answer === "at_least" ? "at least " : ""}${count(proved(size))}`, `${size.load === "mix" ? "with all that a seat does" : "with heartbeats alone"}, renewed every ${clock(size.heartbeat_ns / 1e9)}`],
       ["Renewal p99", time(best?.renew.p99_ns), run.slos.filter((slo) => slo.slo.startsWith("renew.")).map((slo) => `limit: ${text(level(slo).words)}`).join("<br>")],
-      ["Room", !known(size.too_many) ? "limit not reached" : known(size.seats) ? `under ${percent((size.too_many / size.seats - 1) * 100)}` : "none",
-        known(size.too_many) ? `${plural(size.too_many, "seat")} did not hold` : ""],
+      ["Room", ...room(size)],
       ["Fills up first", limit ? RESOURCES[limit.resource] : "not known", limit?.broker ? `of ${text(limit.broker)}${limit.leads_leases ? ", which leads the leases" : ""}` : ""],
-      ...lost ? [["With one broker lost", lost.holds === null ? "not known" : lost.holds && lost.lapsed === 0 ? "still holds" : "does not hold",
+      ...lost ? [["With one broker lost", lost.holds === false || lost.lapsed > 0 ? "does not hold" : lost.holds ? "still holds" : "not known",
         `${known(lost.silence_ns) ? `no answer for ${time(lost.silence_ns)}, until another broker led. ` : ""}${lost.lapsed ? plural(lost.lapsed, "lease") : "No lease"} ended`]] : [],
     ]);
   }
@@ -68,34 +81,44 @@ function summary(run) {
 /* ---- Can it be trusted? */
 
 function levels(run) {
-  if (run.slos.length === 0) return note("None was set. <code>--slo 'renew.p99&lt;20ms'</code> sets one.");
-  const rows = run.slos.map((slo) => {
+  const size = run.params.sizing;
+  if (run.slos.length === 0) {
+    return note(size ? `Not measured: <code>${text(size.slos.join(", "))}</code>.` : "None was set. <code>--slo 'renew.p99&lt;20ms'</code> sets one.");
+  }
+  const last = (is_lost) => size.steps.findLast((step) => (step.stage === "broker_lost") === is_lost);
+  const of_step = (step) => step.slos.map((slo) => [slo, ` at ${plural(step.seats, "seat")}${step.stage === "broker_lost" ? ", one broker lost" : ""}`]);
+  const all = size ? [last(false), last(true)].filter(Boolean).flatMap(of_step) : run.slos.map((slo) => [slo, ""]);
+  const rows = all.map(([slo, where]) => {
     const { asked, limit, words } = level(slo);
     const result = slo.met ? `<span class="good">✓ kept</span>` : `<span class="bad">✗ ${known(slo.measured) ? "missed" : "missed: not measured"}</span>`;
-    return [text(asked), `<b>${figure(slo)}</b>${meter(slo.measured === null ? null : slo.measured / limit * 100)}`, text(words), result];
+    return [text(asked + where), `<b>${figure(slo)}</b>${meter(slo.measured === null ? null : slo.measured / limit * 100)}`, text(words), result];
   });
   return table(["Service level", "Measured", "Limit", "Result"], rows);
 }
 
 function checked(run) {
-  const wrong = Object.entries(run.anomalies).filter(([, times]) => times > 0), unknown = total(run, "unknown");
+  const wrong = wrong_answers(run), unknown = total(run, "unknown");
   const all = total(run, "ok") + total(run, "refused"), times = sum(wrong.map(([, n]) => n));
   const list = wrong.map(([name, n]) => `${count(n)} × <code>${text(name)}</code>`).join(", ");
+  const when = run.params.sizing ? " during the last proof" : "";
+  if (all + unknown + times === 0) return note("No answer was measured.");
   return facts([
-    ["Right", times ? "not all" : count(all), `of ${plural(all, "definite answer")}`],
+    ["Right", times ? "not all" : count(all), `of ${plural(all, "definite answer")}${when}`],
     ["Wrong", `<span class="${times ? "bad" : "good"}">${times ? "✗" : "✓"} ${count(times)}</span>`, list],
-    ["Unknown", `<span class="${unknown ? "warn" : ""}">${count(unknown)}</span>`, "no trustworthy answer in time"],
+    ["Unknown", `<span class="${unknown ? "warn" : ""}">${count(unknown)}</span>`, `no trustworthy answer in time${when}`],
   ]);
 }
 
 /* Other work beyond this share of the machine makes latencies useless for planning. */
 const OTHER_MOST = 10;
-const is_shared = (run) => run.own.other_cpu_percent / run.environment.cores > OTHER_MOST;
+const other_work = ({ own, params: { sizing } }) => own.other_cpu_percent ?? sizing?.steps.at(-1)?.other_cpu_percent ?? sizing?.before.other_cpu_percent;
+const is_shared = (run) => other_work(run) / run.environment.cores > OTHER_MOST;
 function warnings(run) {
   const { own, environment: { cores, profile } } = run, all = [], name = main(run), op = run.ops[name];
-  const other = own.other_cpu_percent;
+  const other = other_work(run), unsettled = run.anomalies.ops_unsettled;
   if (!known(other)) all.push("Other work on this machine was not measured.");
   else if (is_shared(run)) all.push(`<b>The machine was shared.</b> Other work took ${percent(other / cores)} of its CPU. On a machine of their own, the brokers answer faster.`);
+  if (unsettled) all.push(`<b>${plural(unsettled, "operation or final check", "operations or final checks")} got no answer.</b> The brokers were overloaded or gone.`);
   if (profile === "debug") all.push("<b>This was a debug build.</b> A release build needs less CPU.");
   if (run.interrupted) all.push(`<b>The run stopped early,</b> after ${time(run.duration_ns)} of measurement.`);
   if (op?.lateness.p99_ns > op?.latency_ok.corrected.p99_ns / 2) all.push(`<b>The load generator was late,</b> by ${time(op.lateness.p99_ns)} at p99. Latencies include that.`);
@@ -124,6 +147,7 @@ function loads(run) {
 }
 
 function reach(run) {
+  if (run.params.sizing?.steps.length === 0) return note("No size was measured.");
   if (run.params.sizing) return `${note("Each point is one size of the fleet. The latency is that of renewals.")}<div class="chart" aria-label="Latency of renewals by number of seats"></div>`;
   if (loads(run).length < 2) return note("The run was too short to compare loads.");
   return `${note(`This run had one size. Each point is ${clock(run.block_ns / 1e9)} of it: the latency of ${text(operation(main(run)).replaceAll("`", ""))} at that load. <code>loadgen size</code> finds the limit.`)}
@@ -144,7 +168,7 @@ function draw_reach(run, place) {
     x, lines, height: 17, at: { name: size ? "Seats" : "Answers", print: shown },
     scales: { x: { time: false, range: range("load", from, to) }, y: { ...logarithmic, range: range("reach", Math.min(...all), high, around) } },
     axes: [below({ values: (u, splits) => splits.map(short(shown)) }), axis({ splits: latencies, values: (u, splits) => splits.map(short(time)) })],
-    hooks: { draw: [limit_line(limit, bound ? `limit of p99: ${short(time)(limit)}` : ""), mark_line(size?.seats, `${count(size?.seats)} seats hold`)] },
+    hooks: { draw: [limit_line(limit, bound ? `limit of p99: ${short(time)(limit)}` : ""), mark_line(proved(size), `${count(proved(size))} seats hold`)] },
   });
 }
 
@@ -154,12 +178,15 @@ const machine_share = (run, step) => {
   const parts = [step.generator_cpu_percent, step.other_cpu_percent, ...step.brokers.map((broker) => broker.cpu_percent)];
   return parts.every(known) ? sum(parts) / run.environment.cores : null;
 };
-const VERDICTS = { holds: `<span class="good">✓ holds</span>`, too_slow: `<span class="bad">✗ too slow</span>`, disturbed: `<span class="warn">⚠ disturbed</span>`, wrong: `<span class="bad">✗ wrong answer</span>` };
+const VERDICTS = { holds: `<span class="good">✓ holds</span>`, too_slow: `<span class="bad">✗ too slow</span>`, disturbed: `<span class="warn">⚠ disturbed</span>`,
+  unmeasured: `<span class="warn">⚠ too few answers</span>`, wrong: `<span class="bad">✗ wrong answer</span>` };
 const threads = (n) => known(n) ? `${+n.toFixed(1)} threads` : none;
 
 function filling(run) {
   if (run.params.sizing) {
-    const steps = run.params.sizing.steps.toSorted((a, b) => a.seats - b.seats);
+    const steps = run.params.sizing.steps.toSorted((a, b) => a.seats - b.seats), { synced_write_ns } = run.params.sizing.before;
+    const disk = known(synced_write_ns) ? `A synced write to the idle disk took ${time(synced_write_ns)}.` : "The disk was not measured.";
+    if (steps.length === 0) return note(`No size was measured. ${disk}`);
     const name = ({ stage, start_ns, end_ns }, repeats) => stage === "broker_lost" ? ", one broker lost" : stage === "prove" ? `, for ${clock((end_ns - start_ns) / 1e9)}` : repeats ? ", again" : "";
     const rows = steps.map((step, at) => {
       const of = (field) => { const value = most(step.brokers.map((broker) => broker[field])); return Number.isFinite(value) ? value : null; };
@@ -167,7 +194,7 @@ function filling(run) {
       return [`${count(step.seats)}${name(step, steps[at - 1]?.seats === step.seats)}`, `<b>${time(step.renew.p99_ns)}</b>`, `${percent(cpu)}${meter(cpu)}`,
         threads(of("waited_for_core")), threads(of("waited_for_disk")), known(written) ? `${megabytes(written)}/s` : none, VERDICTS[step.verdict] + (step.why.length ? ` <span class="soft">${text(step.why.join(", "))}</span>` : "")];
     });
-    return note("Waits and writes are the highest of any broker. The result covers all service levels.") +
+    return note(`Waits and writes are the highest of any broker. The result covers all service levels. ${disk}`) +
       table(["Seats", "Renewal p99", "CPU used", "Waited for a core", "Waited for the disk", "Written", "Result"], rows);
   }
   const all = resources(run);
@@ -236,7 +263,7 @@ function over_time(run, i) {
   const events = [...run.faults.map((fault) => [fault.t_ns, `${text(fault.server)} was ${text(fault.detail)}`]),
     ...moved.map((led) => [led.t_ns, `${led.server ? `${text(led.server)} led` : "no broker led"} <code>${text(led.stream.replace(/^KV_loadgen_[0-9a-f]+_/, ""))}</code>`])].sort((a, b) => a[0] - b[0]);
   const shown = events.slice(0, 20).map(([t, html]) => `<li>${clock(t / 1e9)}: ${html}</li>`).join("");
-  return `${note("Darker cells have more of the answers. Bands are the phases of the run, and dashed lines are faults. Cells begin with the measurement.")}
+  return `${note("Darker cells have more of the answers. Bands are the phases of the run, and dashed lines are faults. Cells cover " + (run.params.sizing ? "the last proof." : "the measurement."))}
     <p><label>Latency of <select id="operation-${i}">${names.map((name) => `<option${name === main(run) ? " selected" : ""}>${text(name)}</option>`).join("")}</select></label></p>
     <div class="chart" data-of="latency" aria-label="Latency over time"></div>
     <h3>CPU, where 100 % is the whole machine</h3><div class="chart" data-of="cpu" aria-label="CPU over time"></div>

@@ -29,7 +29,7 @@ use crate::mix::Mix;
 use crate::page;
 use crate::recorder::Outcome;
 use crate::report::{
-    BringUp, Findings, Measurements, Own, Phase, PhaseLatency, Report, SchemaVersion, Verdict, command_line,
+    Anomalies, BringUp, Findings, Measurements, Own, Phase, PhaseLatency, Report, SchemaVersion, command_line,
     ensure_writable, write_distributions,
 };
 use crate::run::{DRAIN, OPENING, Run};
@@ -149,6 +149,12 @@ async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signals) -> Resu
 /// The time until the next partial report. Writing one delays operations, so it gets too small a share of the run to move a p99.
 fn partial_interval(took: Duration) -> Duration {
     (took * 1000).clamp(PARTIAL_EVERY, PARTIAL_EVERY * 60)
+}
+
+/// Whether the anomalies show a defect. Missing answers are expected when the scenario itself reports an overload.
+fn has_failed(anomalies: &Anomalies, scenario: Option<Exit>) -> bool {
+    let is_overloaded = scenario.is_some_and(|exit| exit != Exit::Ok);
+    anomalies.wrong() > 0 || anomalies.ops_unsettled > 0 && !is_overloaded
 }
 
 fn unavailable(error: Unavailable) -> Exit {
@@ -297,9 +303,10 @@ impl<S: Scenario> Session<'_, S> {
         ended_by: Option<Exit>,
     ) -> (Exit, String) {
         let mut report = self.report(interrupted);
+        let has_failed = has_failed(&report.findings.anomalies, self.scenario.exit());
         let mut exit = match ended_by {
             // An anomaly takes precedence over an interruption.
-            _ if report.findings.verdict == Verdict::Failed => Exit::Failed,
+            _ if has_failed => Exit::Failed,
             Some(signal) => signal,
             None if interrupted => Exit::Unavailable,
             None => floor.as_ref().err().copied().unwrap_or(Exit::Ok),
@@ -340,7 +347,7 @@ impl<S: Scenario> Session<'_, S> {
                 let style = Style::of_stdout();
                 let text = match S::summary(&report, &style) {
                     _ if self.common.table => table::render(&report, &remarks, &style),
-                    Some(text) if report.findings.verdict == Verdict::Ok => text,
+                    Some(text) if !has_failed => text,
                     _ => table::summary(&report, &remarks, &style),
                 };
                 compared.map_or_else(|| text.clone(), |compared| format!("{text}\n{compared}"))
@@ -416,5 +423,19 @@ impl<S: Scenario> Session<'_, S> {
         let results = self.scenario.results().into_iter().chain([("scenario", S::NAME.into())]);
         params.extend(results.map(|(name, value)| (name.to_owned(), value)));
         params
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overload_excuses_missing_answers_but_no_wrong_one() {
+        let missing = Anomalies { ops_unsettled: 3, ..Anomalies::default() };
+        let exits = [None, Some(Exit::Ok), Some(Exit::Missed), Some(Exit::Unavailable)];
+        assert_eq!(exits.map(|exit| has_failed(&missing, exit)), [true, true, false, false]);
+        assert_eq!(exits.map(|exit| has_failed(&Anomalies { double_holders: 1, ..missing }, exit)), [true; 4]);
+        assert_eq!(exits.map(|exit| has_failed(&Anomalies::default(), exit)), [false; 4]);
     }
 }

@@ -7,6 +7,7 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 use crate::duration;
 use crate::histogram::{Percentile, Samples, nanos};
@@ -89,10 +90,16 @@ impl Slo {
         misses(latencies) && misses(&at_best)
     }
 
-    /// Whether the latency is too high to end a step early. The required margin shrinks from half of the limit to zero.
+    /// Whether the latency is too high to end a step early, or needs more answers. The required margin shrinks from half of the
+    /// limit to zero.
     pub(crate) fn lacks_margin(&self, latencies: &Samples, done: f64) -> bool {
-        let measured = self.percentile().and_then(|percentile| latencies.percentile(percentile));
-        measured.is_some_and(|measured| nanos(measured) as f64 > self.bound * f64::midpoint(1.0, done))
+        let Some(percentile) = self.percentile() else { return false };
+        latencies.percentile(percentile).is_none_or(|at| nanos(at) as f64 > self.bound * f64::midpoint(1.0, done))
+    }
+
+    /// The limit, if this level is about a latency.
+    pub(crate) fn latency_limit(&self) -> Option<Duration> {
+        (self.unit == Unit::Ns).then(|| Duration::from_nanos(self.bound as u64))
     }
 
     /// The percentile of ok answers that this level limits, if any.
@@ -143,7 +150,7 @@ mod tests {
     #[test]
     fn slo_with_too_many_slow_answers_is_out_of_reach() {
         let mut latencies = Samples::default();
-        (0..2_000).for_each(|n| latencies.record(std::time::Duration::from_millis(if n < 60 { 80 } else { 5 })));
+        (0..2_000).for_each(|n| latencies.record(Duration::from_millis(if n < 60 { 80 } else { 5 })));
         for (slo, done, expected) in [
             ("renew.p99<50ms", 0.5, true),
             ("renew.p99<50ms", 0.25, false),

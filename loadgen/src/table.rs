@@ -45,8 +45,8 @@ impl Style {
 /// The text of `report`, with the scenario's remarks below the verdict.
 pub(crate) fn render(report: &Report, remarks: &[String], style: &Style) -> String {
     let mut text = format!("{}\n{}\n", verdict(report), findings(report, remarks));
-    if let Some(dropped) = dropped(report) {
-        text.push_str(&if style.colour { format!("\x1b[31m{dropped}\x1b[0m\n") } else { format!("{dropped}\n") });
+    if let Some(dropped) = dropped(report, style) {
+        text.push_str(&format!("{dropped}\n"));
     }
     for fault in &report.faults {
         text.push_str(&format!("fault at {}: {} was {}\n", time(fault.t_ns), fault.server, fault.detail));
@@ -74,6 +74,10 @@ fn verdict(report: &Report) -> String {
     let missing = seats_missing(report);
     if missing > 0 {
         line.push_str(&format!(", but too slow: {} had no holder at the end", plural(missing, "seat", "seats")));
+    }
+    let missed = report.slos.iter().filter(|slo| !slo.met).count() as u64;
+    if missed > 0 {
+        line.push_str(&format!(", but {} missed", plural(missed, "service level was", "service levels were")));
     }
     let cores = report.environment.cores.unwrap_or(1) as f64;
     if let Some(other) = report.own.other_cpu_percent.filter(|other| *other > OTHER_MOST * 100.0 * cores) {
@@ -141,12 +145,13 @@ fn unknown_when(report: &Report) -> String {
     }
 }
 
-fn dropped(report: &Report) -> Option<String> {
+fn dropped(report: &Report, style: &Style) -> Option<String> {
     let ops = report.measurements.ops.iter().filter(|(_, op)| op.arrivals.dropped > 0);
     let each: Vec<String> = ops
         .map(|(name, op)| format!("{name} {} of {}", count(op.arrivals.dropped), count(op.arrivals.scheduled)))
         .collect();
-    (!each.is_empty()).then(|| format!("dropped, scheduled and never started: {}", each.join(", ")))
+    let (red, plain) = if style.colour { ("\x1b[31m", "\x1b[0m") } else { ("", "") };
+    (!each.is_empty()).then(|| format!("{red}dropped, scheduled and never started: {}{plain}", each.join(", ")))
 }
 
 /// The operations that ran, by name.

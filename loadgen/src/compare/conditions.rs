@@ -10,7 +10,7 @@ use crate::units::{percent, plural, time};
 /// What may differ between two runs of one workload: the commit, and the results of any scenario among the parameters. Every other
 /// parameter is a setting of the run.
 const CAME_TO: &str = "git_commit schedule_digest floor claims_settled seats_held_at_end copies_differing listings charges \
-    figures ratios checks";
+    figures ratios checks sizing";
 
 /// Allowed difference in CPU use by other processes, in hundredths of a core. Brokers that wait for a core are slow in any build.
 const OTHER_WORK: f64 = 20.0;
@@ -41,6 +41,10 @@ pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
     for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
         differ(name, known(was.get(name)), known(is.get(name)));
     }
+    // The figures of a search are those of the size that it found.
+    let [was, is] =
+        [before, after].map(|report| known(report.params.get("sizing").and_then(|sizing| sizing.get("seats"))));
+    differ("seats that held", was, is);
     let (was, is) = (before.own.other_cpu_percent, after.own.other_cpu_percent);
     let alike = match (was, is) {
         (Some(was), Some(is)) => (was - is).abs() <= OTHER_WORK,

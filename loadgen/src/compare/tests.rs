@@ -65,6 +65,17 @@ fn what_got_slower_is_named_and_what_got_faster_too() {
 }
 
 #[test]
+fn size_runs_are_comparable_when_the_same_size_held() {
+    let sized = |seed: u64, seats: u64| {
+        let mut report = run(seed, 1.0);
+        report.params.insert("sizing".to_owned(), serde_json::json!({ "seats": seats, "steps": [seed] }));
+        report
+    };
+    assert_eq!(Comparison::of(&sized(1, 900), &sized(2, 900)).exit(), Exit::Ok);
+    assert_eq!(Comparison::of(&sized(1, 900), &sized(2, 800)).only_advice, ["seats that held: 900 before, 800 after"]);
+}
+
+#[test]
 fn a_difference_within_the_threshold_is_none() {
     let found = Comparison::of(&run(1, 1.0), &run(2, 1.04));
     assert_eq!((found.exit(), finding(&found, "renew", "p50")), (Exit::Ok, Finding::Same), "{}", found.render());

@@ -48,6 +48,11 @@ impl Anomalies {
     pub fn total(&self) -> u64 {
         self.each().values().sum()
     }
+
+    /// The wrong answers: all anomalies except missing answers, which an overload also causes.
+    pub(crate) fn wrong(&self) -> u64 {
+        self.total() - self.ops_unsettled
+    }
 }
 
 /// The anomalies of a run so far. Clones share them.

@@ -43,6 +43,11 @@ impl Judged {
         }
     }
 
+    /// The result in words: `renew p99 was 81.0 ms`.
+    pub(crate) fn in_words(&self) -> String {
+        format!("{} was {}", Judged::words_of(&self.slo).0, self.figure())
+    }
+
     /// The operation and the figure of a service level, and its limit: `renew p99` and `< 50 ms`.
     pub(crate) fn words_of(slo: &str) -> (String, String) {
         let (asked, bound) = slo.split_once('<').unwrap_or((slo, ""));

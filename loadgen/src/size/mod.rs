@@ -33,7 +33,7 @@ use crate::histogram::nanos;
 use crate::members::Members;
 use crate::mix::{self, Mix};
 use crate::recorder::Outcome;
-use crate::report::{Judged, Measurements, Report};
+use crate::report::{Fault, Judged, Measurements, Report};
 use crate::run::Run;
 use crate::scenario::Scenario;
 use crate::slo::Slo;
@@ -42,6 +42,7 @@ use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
 use search::{NEAR_CPU_LIMIT, Search};
+use step::Measuring;
 
 /// The first size of a search.
 const SEATS_FIRST: u64 = 2_000;
@@ -69,6 +70,9 @@ const TRIES_DISTURBED: usize = 4;
 
 /// How long the turns of new seats take to reach their usual number: the length of a turn.
 const TURNS_SETTLE: Duration = Duration::from_secs(8);
+
+/// The length of a measurement that ends with an event.
+const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
 The search takes about seven minutes and needs an idle machine.
@@ -154,6 +158,7 @@ impl Size {
             let verdict = self.step(fleet, next, brokers).await?;
             let mut state = self.state.lock();
             return Ok(match verdict {
+                _ if run.is_over() => Answer::None,
                 StepVerdict::Holds => {
                     state.seats = Some(next.1);
                     Answer::Fits
@@ -162,7 +167,7 @@ impl Size {
                     state.too_many = Some(next.1);
                     Answer::DoesNotFit
                 }
-                StepVerdict::Disturbed | StepVerdict::Wrong => Answer::None,
+                StepVerdict::Disturbed | StepVerdict::Unmeasured | StepVerdict::Wrong => Answer::None,
             });
         }
         if step::is_disturbed(before.other_cpu_percent, step::cores()) {
@@ -175,7 +180,7 @@ impl Size {
                 _ if step::lasting_overload(&self.state.lock().steps).is_some() => return Ok(Answer::None),
                 StepVerdict::Holds => true,
                 StepVerdict::TooSlow => false,
-                StepVerdict::Disturbed | StepVerdict::Wrong => return Ok(Answer::None),
+                StepVerdict::Disturbed | StepVerdict::Unmeasured | StepVerdict::Wrong => return Ok(Answer::None),
             };
             let used = self.state.lock().steps.last().map_or(0.0, step::used);
             search.measured(next, holds, used);
@@ -221,20 +226,26 @@ impl Size {
         if before != seats {
             run.enter("grow");
             self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
-            let began = run.env.now();
-            if !fleet.resize(seats as usize).await? {
-                let mut step = step::measure(run, &[], Vec::new(), (stage, seats), Default::default()).await;
-                step.start_ns = nanos(began.since(run.recorder.origin()));
+            let pids = brokers.map(Brokers::pids).unwrap_or_default();
+            let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
+            if !growing.during(Box::pin(fleet.resize(seats as usize))).await? {
                 let within = duration::format(self.args.heartbeat * 3);
-                (step.verdict, step.why) =
-                    (StepVerdict::TooSlow, vec![format!("not all seats came up within {within}")]);
-                self.state.lock().steps.push(step);
-                return Ok(StepVerdict::TooSlow);
+                return Ok(self.record(growing.fail(format!("not all seats came up within {within}"))));
             }
             let settles = if self.args.load == Load::Mix && seats > before { TURNS_SETTLE } else { self.window() / 3 };
             run.before(run.env.now() + settles).await;
         }
         self.measure((stage, seats), self.window() * PROOF, brokers).await
+    }
+
+    /// Adds a step to the result, unless a signal cut it short.
+    fn record(&self, step: Step) -> StepVerdict {
+        let Step { seats, verdict, .. } = step;
+        tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
+        if !self.run.is_over() {
+            self.state.lock().steps.push(step);
+        }
+        verdict
     }
 
     async fn measure(
@@ -256,16 +267,16 @@ impl Size {
                 run.recorder.measure_only(&(began..began + length));
             }
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
-            let step = Box::pin(step::measure(run, &self.slos, pids, (stage, seats), (min_length, length))).await;
-            let (verdict, used) = (step.verdict, step::used(&step));
+            let step =
+                Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, min_length)).await;
+            let used = step::used(&step);
             // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
             let is_clear = step.why.len() > step.slos.iter().filter(|slo| !slo.met).count();
-            tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
-            self.state.lock().steps.push(step);
+            let verdict = self.record(step);
             slow += usize::from(verdict == StepVerdict::TooSlow);
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
             let is_final = match verdict {
-                StepVerdict::Holds | StepVerdict::Wrong => true,
+                StepVerdict::Holds | StepVerdict::Unmeasured | StepVerdict::Wrong => true,
                 // Near the CPU limit, the load explains the miss. Skip the retry.
                 StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && !is_last => true,
                 // A proof is long enough to count.
@@ -308,7 +319,7 @@ impl Size {
         let killed = run.env.now();
         member.kill().await?;
         run.sampler.set_pid(member.name(), None);
-        run.recorder.begin_step(&(run.env.now()..killed + self.args.heartbeat * 100));
+        run.recorder.begin_step(&(run.env.now()..killed + UNLIMITED));
         let answered = || {
             let ok = |op| run.recorder.op(op).step_counts().of(Outcome::Ok);
             ok("renew") + ok("renew_retry") > 0
@@ -335,7 +346,7 @@ impl Size {
             lost.holds = match verdict {
                 StepVerdict::Holds => Some(true),
                 StepVerdict::TooSlow | StepVerdict::Wrong => Some(false),
-                StepVerdict::Disturbed => None,
+                StepVerdict::Disturbed | StepVerdict::Unmeasured => None,
             };
             self.state.lock().lost_broker = Some(lost);
         }
@@ -408,6 +419,7 @@ impl Scenario for Size {
         let mut fleet = Fleet::new(&self.run, self.args.load, self.args.heartbeat, open);
         let answer = Box::pin(self.search(&mut fleet, brokers.as_ref())).await;
         self.run.enter(crate::run::DRAIN);
+        self.doing("checking the seats and the company's records".to_owned());
         Box::pin(fleet.end()).await;
         let now = self.run.env.now();
         if !self.run.is_over() && self.run.recorder.measured_from().is_none() {
@@ -421,6 +433,16 @@ impl Scenario for Size {
         vec![("sizing", serde_json::to_value(self.sizing()).expect("a result always serialises"))]
     }
 
+    fn faults(&self) -> Vec<Fault> {
+        let killed = |lost: &LostBroker| Fault {
+            t_ns: lost.t_ns,
+            kind: "kill".into(),
+            server: lost.name.clone(),
+            detail: "killed by the run".into(),
+        };
+        self.state.lock().lost_broker.iter().map(killed).collect()
+    }
+
     fn progress(&self, _phase: &str) -> Option<String> {
         Some(self.state.lock().doing.clone())
     }
@@ -432,7 +454,9 @@ impl Scenario for Size {
     }
 
     fn exit(&self) -> Option<Exit> {
-        Some(match self.state.lock().answer? {
+        let state = self.state.lock();
+        Some(match state.answer? {
+            _ if state.lost_broker.as_ref().and_then(LostBroker::is_survived) == Some(false) => Exit::Missed,
             Answer::Carries | Answer::AtLeast | Answer::Fits => Exit::Ok,
             Answer::DoesNotFit => Exit::Missed,
             Answer::None => Exit::Unavailable,
@@ -441,7 +465,7 @@ impl Scenario for Size {
 
     fn summary(report: &Report, style: &Style) -> Option<String> {
         let sizing = report.params.get("sizing").cloned().and_then(|sizing| serde_json::from_value(sizing).ok())?;
-        Some(sentence::summary(&sizing, style.colour))
+        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, style.colour))
     }
 
     fn remarks(report: &Report) -> Vec<String> {

@@ -40,7 +40,7 @@ pub(super) fn sentence(sizing: &Sizing) -> String {
 const STEPS: usize = 15;
 
 /// The steps in a table, and the sentence at the end.
-pub(super) fn summary(sizing: &Sizing, colour: bool) -> String {
+pub(super) fn summary(sizing: &Sizing, unsettled: u64, colour: bool) -> String {
     let of_a_core = |cpu: Option<f64>| cpu.map_or_else(|| "-".to_owned(), percent);
     let row = |step: &Step| {
         let brokers: Option<f64> = step.brokers.iter().map(|broker| broker.cpu_percent).sum();
@@ -60,13 +60,20 @@ pub(super) fn summary(sizing: &Sizing, colour: bool) -> String {
     let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(STEPS)).map(row);
     let header = ["seats", "step", "renew p50", "p99", "answers/s", "brokers' CPU", "result"];
     let steps = if sizing.steps.is_empty() { String::new() } else { table(header.iter(), rows) + "\n\n" };
+    let mut facts = String::new();
+    if let Some(ns) = sizing.before.synced_write_ns {
+        facts.push_str(&format!("A synced write to the idle disk took {}.\n", time(ns)));
+    }
+    if unsettled > 0 {
+        facts.push_str(&format!("Operations or final checks without an answer: {}.\n", count(unsettled)));
+    }
     // Bold on a terminal, plain elsewhere.
     let mut sentence = String::new();
     for (index, part) in sizing.sentence.split("**").enumerate() {
         let bold = colour && index % 2 == 1;
         sentence.push_str(&if bold { format!("\x1b[1m{part}\x1b[0m") } else { part.to_owned() });
     }
-    format!("{steps}{sentence}\n")
+    format!("{steps}{facts}{sentence}\n")
 }
 
 fn level(sizing: &Sizing) -> String {
@@ -80,11 +87,11 @@ fn level(sizing: &Sizing) -> String {
 }
 
 fn lost(sizing: &Sizing) -> &'static str {
-    match &sizing.lost_broker {
-        Some(LostBroker { holds: Some(true), lapsed: 0, .. }) => ", also with one broker lost",
-        // Other work disturbed the measurement.
-        Some(LostBroker { holds: None, lapsed: 0, .. }) | None => "",
-        Some(_) => ", but not with one broker lost",
+    match sizing.lost_broker.as_ref().map(LostBroker::is_survived) {
+        Some(Some(true)) => ", also with one broker lost",
+        Some(Some(false)) => ", but not with one broker lost",
+        Some(None) => ", but the loss of a broker could not be measured",
+        None => "",
     }
 }
 
@@ -122,6 +129,9 @@ fn disturbance(sizing: &Sizing) -> String {
         }
         Some(step) if step.verdict == StepVerdict::Disturbed => other(step.other_cpu_percent),
         Some(step) if step.verdict == StepVerdict::Wrong => reason(step),
+        Some(step) if step.verdict == StepVerdict::Unmeasured => {
+            format!("{}, because {} seats gave too few answers", reason(step), count(step.seats))
+        }
         _ => "the run ended early".to_owned(),
     }
 }
@@ -178,10 +188,13 @@ mod tests {
         let mut sizing = found();
         sizing.sentence = sentence(&sizing);
         sizing.steps = vec![slow(); 40];
-        let text = summary(&sizing, false);
+        let text = summary(&sizing, 0, false);
         assert!(text.lines().count() <= 20 && text.ends_with("\n\nThis cluster carries 12,000 seats at renew p99 < 50 ms, also with one broker lost. At 14,000 the disk of n2, which leads `leases`, fills up first.\n"), "{text}");
         assert!(text.contains("14,000") && text.contains("81.0 ms") && text.contains("60.0 %"), "{text}");
-        assert!(summary(&sizing, true).contains("\x1b[1m12,000 seats\x1b[0m"));
+        assert!(summary(&sizing, 0, true).contains("\x1b[1m12,000 seats\x1b[0m"));
+        sizing.before.synced_write_ns = Some(210_000);
+        let text = summary(&sizing, 3, false);
+        assert!(text.lines().count() <= 20 && text.contains(" took 210 us.\n") && text.contains(": 3.\n"), "{text}");
     }
 
     #[test]

@@ -13,8 +13,9 @@ use crate::sampler::Usage;
 use crate::slo::Slo;
 use crate::units::{count, plural};
 
-/// How long to wait for the last answers of a step.
+/// The shortest and the longest wait for the last answers of a step.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
+const ANSWERED_WITHIN_MOST: Duration = Duration::from_secs(15);
 
 /// How often a step checks whether its result is clear.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -36,6 +37,9 @@ const WAITING_LEAST: f64 = 0.5;
 
 /// The share of the machine at which its cores are full.
 const FULL: f64 = 0.9;
+
+/// A charge makes two writes. When it takes this many times as long as a renewal, it has waited for the company's record.
+const CONTENDED: f64 = 4.0;
 
 /// The share of the machine that the brokers and the generator took.
 pub(super) fn used(step: &Step) -> f64 {
@@ -61,100 +65,130 @@ fn other_cpu_percent(length: Duration, mean_from: impl Fn(Duration) -> Option<f6
     [Duration::ZERO, length.saturating_sub(RECENT)].into_iter().filter_map(mean_from).reduce(f64::max)
 }
 
-/// Measures all operations that are due in the next `length`. After `min_length`, the step ends as soon as a service level is out
-/// of reach. A step of the search also ends when all levels have a margin. `brokers` are the processes on this machine.
-pub(super) async fn measure(
-    run: &Run,
-    slos: &[Slo],
-    brokers: Vec<(String, u32)>,
-    (stage, seats): (Stage, u64),
-    (min_length, length): (Duration, Duration),
-) -> Step {
-    let wrong_before = run.found.lock().total();
-    let mut waits = DiskWaits::new(&run.env, brokers);
-    let from = run.env.now();
-    run.recorder.begin_step(&(from..from + length));
-    run.sampler.sample();
-    let any_level = |test: fn(&Slo, &Samples, f64) -> bool| {
-        let done = run.env.now().since(from).div_duration_f64(length);
-        slos.iter().any(|slo| run.recorder.step_latency(&slo.operation).is_some_and(|so_far| test(slo, &so_far, done)))
-    };
-    // A level on a rare operation would count as missed without its figure.
-    let has_all_figures = || {
-        let measurements = Measurements::of(&run.recorder.step());
-        slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
-    };
-    let is_decided = || {
-        let is_search = matches!(stage, Stage::Double | Stage::Halve);
-        is_search && !any_level(Slo::lacks_margin) || any_level(Slo::is_out_of_reach) && has_all_figures()
-    };
-    let decided = async {
-        run.env.sleep(min_length).await;
-        while !is_decided() {
-            run.env.sleep(CHECK_EVERY).await;
-        }
-    };
-    tokio::select! {
-        _over = run.before(from + length) => {}
-        () = decided => run.recorder.end_step(run.env.now()),
-        never = waits.watch() => match never {},
-    }
-    run.sampler.sample();
-    let to = run.env.now();
-    run.before(to + ANSWERED_WITHIN).await;
-    let measurements = Measurements::of(&run.recorder.step());
-    let wrong = run.found.lock().total() - wrong_before;
-    judge(run, slos, (stage, seats), (from, to), &measurements, &waits, wrong)
+/// A measurement that has begun.
+pub(super) struct Measuring<'a> {
+    run: &'a Run,
+    stage: Stage,
+    seats: u64,
+    from: Instant,
+    length: Duration,
+    waits: DiskWaits,
+    wrong_before: u64,
 }
 
-fn judge(
-    run: &Run,
-    slos: &[Slo],
-    (stage, seats): (Stage, u64),
-    (from, to): (Instant, Instant),
-    measurements: &Measurements,
-    waits: &DiskWaits,
-    wrong: u64,
-) -> Step {
-    let cores = cores();
-    let (sampler, origin) = (&run.sampler, run.recorder.origin());
-    let slos: Vec<_> = slos.iter().map(|slo| slo.judge(measurements)).collect();
-    let other_cpu_percent = other_cpu_percent(to.since(from), |offset| sampler.other_cpu_percent(from + offset, to));
-    let missed =
-        slos.iter().filter(|slo| !slo.met).map(|slo| format!("{} was {}", Judged::words_of(&slo.slo).0, slo.figure()));
-    let mut why: Vec<String> = missed.chain(unanswered(measurements)).collect();
-    let verdict = match () {
-        () if wrong > 0 => {
-            why = vec![plural(wrong, "answer was wrong", "answers were wrong")];
-            StepVerdict::Wrong
+impl<'a> Measuring<'a> {
+    /// Measures the operations that are due in the next `length`. `brokers` are the processes on this machine.
+    pub(super) fn begin(
+        run: &'a Run,
+        brokers: Vec<(String, u32)>,
+        (stage, seats): (Stage, u64),
+        length: Duration,
+    ) -> Self {
+        let (from, wrong_before) = (run.env.now(), run.found.lock().wrong());
+        run.recorder.begin_step(&(from..from + length));
+        run.sampler.sample();
+        Measuring { run, stage, seats, from, length, waits: DiskWaits::new(&run.env, brokers), wrong_before }
+    }
+
+    /// Watches the brokers' disks until `work` ends.
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            done = work => done,
+            never = self.waits.watch() => match never {},
         }
-        () if why.is_empty() => StepVerdict::Holds,
-        () if is_disturbed(other_cpu_percent, cores) => StepVerdict::Disturbed,
-        () => StepVerdict::TooSlow,
-    };
-    let answered = sum(measurements, |op| op.ok + op.refused);
-    let renew = measurements.ops.get("renew");
-    let broker = |server: Server| BrokerLoad {
-        cpu_percent: server.usage.cpu_percent_mean,
-        written_bytes_per_second: written(&server.usage, nanos(from.since(origin)), nanos(to.since(origin))),
-        waited_for_core: server.usage.cpu_wait_percent_mean.map(|percent| percent / 100.0),
-        waited_for_disk: waits.mean(&server.name),
-        name: server.name,
-    };
-    Step {
-        stage,
-        seats,
-        start_ns: nanos(from.since(origin)),
-        end_ns: nanos(to.since(origin)),
-        verdict,
-        why,
-        slos,
-        renew: renew.map(|op| op.latency_ok.corrected.clone()).unwrap_or_default(),
-        answers_per_second: (answered as f64 / to.since(from).as_secs_f64().max(0.001)).round(),
-        generator_late_ns: renew.and_then(|op| op.lateness.p99_ns),
-        generator_cpu_percent: sampler.own(from, to).cpu_percent_mean,
-        other_cpu_percent,
-        brokers: sampler.servers(from, to).into_iter().map(broker).collect(),
+    }
+
+    /// Ends a step that failed for this reason before its service levels were measured.
+    pub(super) fn fail(self, why: String) -> Step {
+        self.run.sampler.sample();
+        let to = self.run.env.now();
+        self.judge(to, &[], |_| vec![why])
+    }
+
+    /// Checks the service levels. After `min_length`, the step ends as soon as one is out of reach. A step of the search also ends
+    /// when all levels have a margin.
+    pub(super) async fn check(mut self, slos: &[Slo], min_length: Duration) -> Step {
+        let Measuring { run, stage, from, length, .. } = self;
+        let any_level = |test: fn(&Slo, &Samples, f64) -> bool| {
+            let done = run.env.now().since(from).div_duration_f64(length);
+            slos.iter().any(|slo| test(slo, &run.recorder.step_latency(&slo.operation).unwrap_or_default(), done))
+        };
+        // A level on a rare operation needs more time for its figure.
+        let has_all_figures = || {
+            let measurements = Measurements::of(&run.recorder.step());
+            slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
+        };
+        let is_decided = || {
+            let is_search = matches!(stage, Stage::Double | Stage::Halve);
+            (is_search && !any_level(Slo::lacks_margin) || any_level(Slo::is_out_of_reach)) && has_all_figures()
+        };
+        let decided = async {
+            run.env.sleep(min_length).await;
+            while !is_decided() {
+                run.env.sleep(CHECK_EVERY).await;
+            }
+        };
+        self.during(async {
+            tokio::select! {
+                _over = run.before(from + length) => {}
+                () = decided => run.recorder.end_step(run.env.now()),
+            }
+        })
+        .await;
+        run.sampler.sample();
+        let to = run.env.now();
+        // An answer within its service level must not count as missing.
+        let allowed = slos.iter().filter_map(Slo::latency_limit).max().unwrap_or_default();
+        run.before(to + allowed.clamp(ANSWERED_WITHIN, ANSWERED_WITHIN_MOST)).await;
+        self.judge(to, slos, unanswered)
+    }
+
+    /// `failures` gives the reasons against the step, apart from its service levels.
+    fn judge(self, to: Instant, slos: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
+        let Measuring { run, stage, seats, from, waits, wrong_before, .. } = self;
+        let (sampler, origin) = (&run.sampler, run.recorder.origin());
+        let measurements = &Measurements::of(&run.recorder.step());
+        let wrong = run.found.lock().wrong() - wrong_before;
+        let slos: Vec<_> = slos.iter().map(|slo| slo.judge(measurements)).collect();
+        let other_cpu_percent =
+            other_cpu_percent(to.since(from), |offset| sampler.other_cpu_percent(from + offset, to));
+        let missed = slos.iter().filter(|slo| !slo.met);
+        let unmeasured = missed.clone().filter(|slo| slo.measured.is_none()).count();
+        let mut why: Vec<String> = missed.map(Judged::in_words).chain(failures(measurements)).collect();
+        let verdict = match () {
+            () if wrong > 0 => {
+                why = vec![plural(wrong, "answer was wrong", "answers were wrong")];
+                StepVerdict::Wrong
+            }
+            () if why.is_empty() => StepVerdict::Holds,
+            () if why.len() == unmeasured => StepVerdict::Unmeasured,
+            () if is_disturbed(other_cpu_percent, cores()) => StepVerdict::Disturbed,
+            () => StepVerdict::TooSlow,
+        };
+        let answered = sum(measurements, |op| op.ok + op.refused);
+        let renew = measurements.ops.get("renew");
+        let broker = |server: Server| BrokerLoad {
+            cpu_percent: server.usage.cpu_percent_mean,
+            written_bytes_per_second: written(&server.usage, nanos(from.since(origin)), nanos(to.since(origin))),
+            waited_for_core: server.usage.cpu_wait_percent_mean.map(|percent| percent / 100.0),
+            waited_for_disk: waits.mean(&server.name),
+            name: server.name,
+        };
+        Step {
+            stage,
+            seats,
+            start_ns: nanos(from.since(origin)),
+            end_ns: nanos(to.since(origin)),
+            verdict,
+            why,
+            slos,
+            renew: renew.map(|op| op.latency_ok.corrected.clone()).unwrap_or_default(),
+            answers_per_second: (answered as f64 / to.since(from).as_secs_f64().max(0.001)).round(),
+            generator_late_ns: renew.and_then(|op| op.lateness.p99_ns),
+            generator_cpu_percent: sampler.own(from, to).cpu_percent_mean,
+            other_cpu_percent,
+            brokers: sampler.servers(from, to).into_iter().map(broker).collect(),
+        }
     }
 }
 
@@ -206,7 +240,11 @@ pub(super) fn limit(step: &Step, cores: usize, leader: Option<&str>) -> Option<L
         Some(Limit { resource, broker: broker.map(str::to_owned), leads_leases: broker.is_some() && broker == leader })
     };
     let mut missed = step.slos.iter().filter(|slo| !slo.met).peekable();
-    if missed.peek().is_some() && missed.all(|slo| slo.slo.starts_with("budgets/")) {
+    let is_contended = |slo: &Judged| {
+        let is_charge = ["budgets/charge.", "budgets/post_charge."].iter().any(|op| slo.slo.starts_with(op));
+        is_charge && slo.measured.zip(step.renew.p99_ns).is_some_and(|(ns, renewal)| ns > renewal as f64 * CONTENDED)
+    };
+    if missed.peek().is_some() && missed.all(is_contended) {
         return of(Resource::CompanyBudget, None);
     }
     let own = step.generator_cpu_percent.unwrap_or_default();
@@ -277,11 +315,19 @@ pub(super) mod tests {
         assert_eq!(named(|step| step.brokers.truncate(1)), Some((Resource::Cores, false)), "n1 waits for nothing else");
         assert_eq!(named(|step| step.generator_late_ns = Some(60_000_000)), Some((Resource::Generator, false)));
         assert_eq!(named(|step| step.generator_cpu_percent = Some(130.0)), Some((Resource::Generator, false)));
-        assert_eq!(
-            named(|step| step.slos[0].slo = "budgets/charge.p99<1s".into()),
-            Some((Resource::CompanyBudget, false))
-        );
         assert_eq!(named(|step| step.brokers.clear()), None);
+    }
+
+    #[test]
+    fn budget_is_the_limit_only_when_charges_are_far_slower_than_renewals() {
+        for (slo, measured, expected) in [
+            ("budgets/charge.p99<100ms", 900e6, Resource::CompanyBudget),
+            ("budgets/charge.p99<100ms", 160e6, Resource::Disk),
+            ("budgets/used.p99<100ms", 900e6, Resource::Disk),
+        ] {
+            let slos = vec![Judged { slo: slo.into(), measured: Some(measured), unit: Unit::Ns, met: false }];
+            assert_eq!(limit(&Step { slos, ..slow() }, 2, None).unwrap().resource, expected, "{slo}: {measured}");
+        }
     }
 
     #[test]

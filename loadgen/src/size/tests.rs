@@ -12,13 +12,31 @@ const S: Duration = Duration::from_secs(1);
 
 /// Does what a run does, on a store that this function makes.
 async fn run<St: Store>(args: &str, store: impl FnOnce(Memory, Env) -> St) -> (Size, Answer) {
+    run_with(args, "renew.p99<50ms", None, store).await
+}
+
+/// As [`run`], with this service level. A signal interrupts the run after `ends_after`.
+async fn run_with<St: Store>(
+    args: &str,
+    slo: &str,
+    ends_after: Option<Duration>,
+    store: impl FnOnce(Memory, Env) -> St,
+) -> (Size, Answer) {
     let env = Env::seeded(42);
     let store = store(Memory::new(env.clone()), env.clone());
     let mut size = Size::new(parse(args).unwrap(), crate::run::tests::run(&env, &Size::ops(), S * 60));
-    size.expect(&["renew.p99<50ms".parse().unwrap()]);
+    size.expect(&[slo.parse().unwrap()]);
+    let run = size.run.clone();
+    let _signal = ends_after.map(|after| {
+        tasks::spawn(async move {
+            run.env.sleep(after).await;
+            run.interrupt();
+        })
+    });
     let mut fleet = Fleet::new(&size.run, size.args.load, size.args.heartbeat, async |_| Ok(store.clone()));
     let answer = Box::pin(size.search(&mut fleet, None)).await.unwrap();
     Box::pin(fleet.end()).await;
+    size.state.lock().answer = Some(answer);
     (size, answer)
 }
 
@@ -89,6 +107,71 @@ async fn a_size_on_a_slow_store_does_not_fit() {
     let p99 = sizing.steps[0].renew.p99_ns.unwrap();
     assert!((100_000_000..110_000_000).contains(&p99) && sizing.steps[0].why.len() == 1, "{:?}", sizing.steps);
     assert_eq!(*size.run.found.lock(), Anomalies::default());
+}
+
+#[tokio::test(start_paused = true)]
+async fn level_with_too_few_answers_gives_no_answer() {
+    let (size, _) = run("--seats 20 --load heartbeats", |memory, _| memory).await;
+    let expected = "**No answer**: renew p99 was not measured, because 20 seats gave too few answers.";
+    assert_eq!((size.sizing().sentence.as_str(), size.exit()), (expected, Some(Exit::Unavailable)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_step_without_its_figure_runs_to_its_end() {
+    // 2,000 seats have 20 nodes, which renew their presence 20 times in a window. A p99 needs 100 answers, a p90 only 10.
+    for (slo, verdict, seconds) in
+        [("presence.p90<50ms", StepVerdict::Holds, 15), ("presence.p99<50ms", StepVerdict::Unmeasured, 60)]
+    {
+        let (size, _) = run_with("--load heartbeats", slo, Some(S * 75), |memory, _| memory).await;
+        let first = &size.sizing().steps[0];
+        assert_eq!((first.verdict, (first.end_ns - first.start_ns) / nanos(S)), (verdict, seconds), "{slo}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_check_gives_no_answer() {
+    let (size, _) = run_with("--seats 400 --load heartbeats", "renew.p99<50ms", Some(S * 30), |memory, _| memory).await;
+    let sizing = size.sizing();
+    assert_eq!((sizing.sentence.as_str(), sizing.steps), ("**No answer**: the run ended early.", Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_answers_within_their_level_count_as_answered() {
+    let delayed = |call: &Call<'_>| match slow(call) {
+        Fault::None => Fault::None,
+        _ if call.bucket.ends_with("leases") => Fault::Delay(S * 19 / 10),
+        _ => Fault::None,
+    };
+    let env = Env::seeded(42);
+    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    let run = crate::run::tests::run(&env, &Size::ops(), S * 60);
+    let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
+    assert!(fleet.resize(3_000).await.unwrap());
+    store.choose(delayed);
+    let measuring = Measuring::begin(&run, Vec::new(), (Stage::Double, 3_000), S * 60);
+    let step = measuring.check(&["renew.p99<5s".parse().unwrap()], S * 15).await;
+    assert_eq!((step.verdict, step.why), (StepVerdict::Holds, Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn seats_that_come_up_too_slowly_are_measured_meanwhile() {
+    let delayed = |call: &Call<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S) } else { Fault::None };
+    let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, delayed)).await;
+    let step = &size.sizing().steps[0];
+    assert_eq!((answer, &step.why[..]), (Answer::DoesNotFit, &["not all seats came up within 45s".to_owned()][..]));
+    assert!(step.answers_per_second > 0.0, "{step:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_of_a_broker_is_a_fault_and_decides_the_status() {
+    let (size, _) = run("--seats 400 --load heartbeats", |memory, _| memory).await;
+    assert_eq!(size.faults(), []);
+    for (lapsed, holds, exit) in [(0, true, Exit::Ok), (0, false, Exit::Missed), (1, true, Exit::Missed)] {
+        let lost = LostBroker { name: "n2".into(), t_ns: 7, silence_ns: Some(1), lapsed, holds: Some(holds) };
+        size.state.lock().lost_broker = Some(lost);
+        assert_eq!(size.exit(), Some(exit), "{lapsed} lapsed, holds: {holds}");
+    }
+    assert!(matches!(&size.faults()[..], [fault] if fault.server == "n2" && fault.t_ns == 7));
 }
 
 /// Renewals are slow while more than 3,300 seats are renewed in a heartbeat.

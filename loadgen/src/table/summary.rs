@@ -1,6 +1,6 @@
 //! The result of a run in at most 20 lines. `--table` prints everything.
 
-use super::{Style, at, findings, met, table, verdict};
+use super::{Style, at, dropped, findings, met, table, verdict};
 use crate::histogram::Percentile;
 use crate::report::Report;
 use crate::units::{count, plural, time};
@@ -15,6 +15,7 @@ pub(crate) fn summary(report: &Report, remarks: &[String], style: &Style) -> Str
     let verdict = verdict(report);
     let mut lines = vec![if style.colour { format!("\x1b[1m{verdict}\x1b[0m") } else { verdict }];
     lines.extend(findings(report, remarks).lines().map(str::to_owned));
+    lines.extend(dropped(report, style));
     lines.extend(
         report
             .faults
@@ -67,6 +68,7 @@ verdict: ok
 0 anomalies, 37 unknown (all within 2.46 s after n2 was killed by signal 9)
 60 errors, 0 still in flight, 1 dropped, 1 fault
 7 leases ended
+dropped, scheduled and never started: renew 1 of 6,001
 fault at 10.0 s: n2 was killed by signal 9
 
 operation  answers  unknown      p50        p99      max

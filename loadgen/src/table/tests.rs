@@ -33,6 +33,9 @@ fn the_first_line_is_the_verdict() {
     let mut report = full(Anomalies::default());
     let first = |report: &Report| render(report, &[], &PLAIN).lines().next().unwrap().to_owned();
     assert_eq!(first(&report), "verdict: ok");
+    let mut slow = report.clone();
+    slow.slos = vec!["renew.p99<1us".parse::<crate::slo::Slo>().unwrap().judge(&report.measurements)];
+    assert_eq!(first(&slow), "verdict: ok, but 1 service level was missed");
     report.interrupted = true;
     report.duration_ns = 31_240_000_000;
     assert_eq!(first(&report), "verdict: ok (interrupted after 31.2 s)");

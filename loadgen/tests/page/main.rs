@@ -34,6 +34,24 @@ fn render(reports: &[PathBuf]) -> (TempDir, PathBuf) {
     (dir, page)
 }
 
+/// Opens the page of a changed report, and returns its text.
+async fn text_of(browser: &Browser, report: &Value) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("report.json");
+    std::fs::write(&path, report.to_string()).unwrap();
+    let (_dir, page) = render(&[path]);
+    browser.open(&page, 1280, "light").await;
+    assert_eq!(browser.console().await, json!([]));
+    browser.run("return document.body.innerText").await.as_str().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part} is not in\n{text}");
+    }
+}
+
 /// A time with three digits.
 fn time(ns: &Value) -> Option<String> {
     let ns = ns.as_f64()?;
@@ -104,6 +122,8 @@ async fn missed_service_level_is_not_green() {
                   .map((row) => [row.lastChild.innerText, row.querySelector('.good') !== null]).toArray()";
     let expected = json!([["✓ kept", true], ["✗ missed", false], ["✗ missed: not measured", false]]);
     assert_eq!(browser.run(levels).await, expected);
+    let headline = browser.run("return document.querySelector('h1').innerText").await;
+    assert_contains(headline.as_str().unwrap(), &["2 service levels were missed."]);
 }
 
 #[tokio::test]
@@ -116,18 +136,46 @@ async fn missing_measurement_is_named_and_not_drawn() {
     }
     report["servers"] = json!([]);
     report["own"]["other_cpu_percent"] = Value::Null;
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("report.json");
-    std::fs::write(&path, report.to_string()).unwrap();
-    let (_dir, page) = render(&[path]);
-    browser.open(&page, 1280, "light").await;
-    let text = browser.run("return document.body.innerText").await;
-    let text = text.as_str().unwrap();
-    for part in ["The brokers ran on other machines", "Other work on this machine was not measured", "Not recorded."] {
-        assert!(text.contains(part), "{part} is not in\n{text}");
-    }
+    let parts = ["The brokers ran on other machines", "Other work on this machine was not measured", "Not recorded."];
+    assert_contains(&text_of(&browser, &report).await, &parts);
     assert_eq!(browser.run("return document.querySelector('[data-of=seats]')").await, Value::Null);
-    assert_eq!(browser.console().await, json!([]));
+}
+
+#[tokio::test]
+async fn size_page_claims_only_what_was_proved() {
+    let browser = Browser::start().await;
+    let changed = |change: fn(&mut Value)| {
+        let mut report = read(&run("size"));
+        change(&mut report);
+        report
+    };
+    let at_least = changed(|report| report["params"]["sizing"]["answer"] = json!("at_least"));
+    assert_contains(&text_of(&browser, &at_least).await, &["Seats\nat least ", "Room\nnot known"]);
+
+    // The stored run has wrong answers.
+    let parts = ["3 answers were wrong, so do not plan with these figures.", "3 × epochs_reused"];
+    assert_contains(&text_of(&browser, &read(&run("size"))).await, &parts);
+
+    let overloaded = changed(|report| {
+        report["params"]["sizing"]["answer"] = json!("none");
+        (report["anomalies"]["epochs_reused"], report["anomalies"]["ops_unsettled"]) = (json!(0), json!(1));
+    });
+    let parts = ["Seats\n–", "Room\nnot known", "Wrong\n✓ 0", "1 operation or final check got no answer"];
+    assert_contains(&text_of(&browser, &overloaded).await, &parts);
+
+    let slow_after_loss = changed(|report| {
+        let steps = report["params"]["sizing"]["steps"].as_array_mut().unwrap();
+        steps.last_mut().unwrap()["slos"][0]["met"] = json!(false);
+    });
+    assert_contains(&text_of(&browser, &slow_after_loss).await, &["✓ kept", "✗ missed"]);
+
+    let busy = changed(|report| {
+        (report["slos"], report["ops"], report["own"]["other_cpu_percent"]) = (json!([]), json!({}), Value::Null);
+        let size = &mut report["params"]["sizing"];
+        (size["answer"], size["steps"], size["before"]["other_cpu_percent"]) = (json!("none"), json!([]), json!(107));
+    });
+    let parts = ["Not measured: renew.p99", "No answer was measured", "The machine was shared", "A synced write"];
+    assert_contains(&text_of(&browser, &busy).await, &parts);
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ function checked(run) {
   const wrong = wrong_answers(run), unknown = total(run, "unknown");
   const all = total(run, "ok") + total(run, "refused"), times = sum(wrong.map(([, n]) => n));
   const list = wrong.map(([name, n]) => `${count(n)} × <code>${text(name)}</code>`).join(", ");
-  const when = run.params.sizing ? " during the last proof" : "";
+  const when = run.params.sizing ? " during the last long measurement" : "";
   if (all + unknown + times === 0) return note("No answer was measured.");
   return facts([
     ["Right", times ? "not all" : count(all), `of ${plural(all, "definite answer")}${when}`],
@@ -263,7 +263,7 @@ function over_time(run, i) {
   const events = [...run.faults.map((fault) => [fault.t_ns, `${text(fault.server)} was ${text(fault.detail)}`]),
     ...moved.map((led) => [led.t_ns, `${led.server ? `${text(led.server)} led` : "no broker led"} <code>${text(led.stream.replace(/^KV_loadgen_[0-9a-f]+_/, ""))}</code>`])].sort((a, b) => a[0] - b[0]);
   const shown = events.slice(0, 20).map(([t, html]) => `<li>${clock(t / 1e9)}: ${html}</li>`).join("");
-  return `${note("Darker cells have more of the answers. Bands are the phases of the run, and dashed lines are faults. Cells cover " + (run.params.sizing ? "the last proof." : "the measurement."))}
+  return `${note("Darker cells have more of the answers. Bands are the phases of the run, and dashed lines are faults. Cells cover " + (run.params.sizing ? "the last long measurement." : "the measurement."))}
     <p><label>Latency of <select id="operation-${i}">${names.map((name) => `<option${name === main(run) ? " selected" : ""}>${text(name)}</option>`).join("")}</select></label></p>
     <div class="chart" data-of="latency" aria-label="Latency over time"></div>
     <h3>CPU, where 100 % is the whole machine</h3><div class="chart" data-of="cpu" aria-label="CPU over time"></div>

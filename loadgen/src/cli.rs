@@ -54,7 +54,7 @@ Exit codes:
   1    an anomaly was found, or loadgen itself failed
   2    invalid arguments, or a file that cannot be read
   3    a service level was missed, seats had no holder at the end, a soak found growth, `size` found that the seats do not fit (also after a broker's loss), or a figure is worse than the baseline (with --fail-on-regression)
-  4    the brokers did not start or answer, no seat or key came up for a minute, `size` has no answer, or the baseline is not comparable
+  4    the brokers did not start or answer, no seat or key came up for a minute, `size` ends with \"No answer\", or the baseline is not comparable
   130  interrupted (143: terminated), no anomaly; the report says how far the run got";
 
 #[derive(Debug, Subcommand)]

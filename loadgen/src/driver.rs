@@ -431,7 +431,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overload_excuses_missing_answers_but_no_wrong_one() {
+    fn run_when_overloaded_fails_only_on_wrong_answers() {
         let missing = Anomalies { ops_unsettled: 3, ..Anomalies::default() };
         let exits = [None, Some(Exit::Ok), Some(Exit::Missed), Some(Exit::Unavailable)];
         assert_eq!(exits.map(|exit| has_failed(&missing, exit)), [true, true, false, false]);

@@ -90,8 +90,8 @@ impl Slo {
         misses(latencies) && misses(&at_best)
     }
 
-    /// Whether the latency is too high to end a step early, or needs more answers. The required margin shrinks from half of the
-    /// limit to zero.
+    /// Whether a step must continue: the latency is too high, or the percentile has too few answers. The required margin shrinks
+    /// from half of the limit to zero.
     pub(crate) fn lacks_margin(&self, latencies: &Samples, done: f64) -> bool {
         let Some(percentile) = self.percentile() else { return false };
         latencies.percentile(percentile).is_none_or(|at| nanos(at) as f64 > self.bound * f64::midpoint(1.0, done))

@@ -41,7 +41,7 @@ pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
     for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
         differ(name, known(was.get(name)), known(is.get(name)));
     }
-    // The figures of a search are those of the size that it found.
+    // A search reports latencies at the size that it found, so both runs need the same size.
     let [was, is] =
         [before, after].map(|report| known(report.params.get("sizing").and_then(|sizing| sizing.get("seats"))));
     differ("seats that held", was, is);

@@ -1,6 +1,6 @@
 //! `loadgen size`: finds how many seats the brokers carry at a service level.
 //!
-//! One fleet grows in steps, and each step measures it for one to four heartbeats. `search` chooses the sizes and `step` decides
+//! One fleet grows in steps, and each step measures it for up to four heartbeats. `search` chooses the sizes and `step` decides
 //! whether one holds. The size found is measured for a minute, and again after the loss of the broker that leads the leases.
 
 mod fleet;
@@ -53,7 +53,7 @@ const SEATS_MOST: usize = 100_000;
 /// How long to look at the machine before the first step.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// A step's minimum length, its window, is one heartbeat, capped at this value.
+/// A window is one heartbeat, capped at this value. A step lasts at least one window, or a third of it on idle cores.
 const WINDOW_MOST: Duration = Duration::from_secs(15);
 
 /// The proof's length, in windows. It also caps a search step.
@@ -68,14 +68,14 @@ const TRIES: usize = 2;
 /// How often a step is measured that other work disturbs.
 const TRIES_DISTURBED: usize = 4;
 
-/// How long the turns of new seats take to reach their usual number: the length of a turn.
-const TURNS_SETTLE: Duration = Duration::from_secs(8);
+/// The wait after a resize or an election. The brokers finish the burst of claims or retries in this time.
+const SETTLE: Duration = Duration::from_secs(5);
 
 /// The length of a measurement that ends with an event.
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
-The search takes about seven minutes and needs an idle machine.
+The search takes about six minutes and needs an idle machine.
 
 Examples:
   loadgen size
@@ -228,12 +228,11 @@ impl Size {
             self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
-            if !growing.during(Box::pin(fleet.resize(seats as usize))).await? {
+            if !growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await? {
                 let within = duration::format(self.args.heartbeat * 3);
                 return Ok(self.record(growing.fail(format!("not all seats came up within {within}"))));
             }
-            let settles = if self.args.load == Load::Mix && seats > before { TURNS_SETTLE } else { self.window() / 3 };
-            run.before(run.env.now() + settles).await;
+            run.before(run.env.now() + SETTLE).await;
         }
         self.measure((stage, seats), self.window() * PROOF, brokers).await
     }
@@ -258,7 +257,13 @@ impl Size {
         let (mut slow, mut disturbed) = (0, 0);
         // The user needs the figures of the last step, also when it misses a service level.
         let is_last = self.args.seats.is_some() || stage == Stage::BrokerLost;
-        let min_length = if is_last { length } else { self.window() };
+        let is_idle =
+            stage == Stage::Double && brokers.is_some() && self.state.lock().steps.last().is_none_or(step::is_idle);
+        let min_length = match () {
+            () if is_last => length,
+            () if is_idle => self.window() / 3,
+            () => self.window(),
+        };
         loop {
             run.enter(stage.name());
             self.doing(format!("{} seats: measuring for up to {}", shown(seats), duration::format(length)));
@@ -330,8 +335,7 @@ impl Size {
             }
         }
         let silence = run.env.now().since(killed);
-        // Every node renews its seats again.
-        run.before(run.env.now() + self.args.heartbeat).await;
+        run.before(run.env.now() + SETTLE).await;
         let lapsed = step::lapsed(&Measurements::of(&run.recorder.step()));
         let mut lost = LostBroker {
             name: member.name().to_owned(),
@@ -456,7 +460,7 @@ impl Scenario for Size {
     fn exit(&self) -> Option<Exit> {
         let state = self.state.lock();
         Some(match state.answer? {
-            _ if state.lost_broker.as_ref().and_then(LostBroker::is_survived) == Some(false) => Exit::Missed,
+            _ if state.lost_broker.as_ref().and_then(LostBroker::fleet_survived) == Some(false) => Exit::Missed,
             Answer::Carries | Answer::AtLeast | Answer::Fits => Exit::Ok,
             Answer::DoesNotFit => Exit::Missed,
             Answer::None => Exit::Unavailable,

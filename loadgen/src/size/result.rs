@@ -47,7 +47,7 @@ pub enum Answer {
     Fits,
     /// The size that was asked about does not hold, or the smallest one does not.
     DoesNotFit,
-    /// Other work disturbed the measurement, a figure was missing, an answer was wrong, or the run ended early.
+    /// Other work disturbed the measurement, a service level had too few answers, an answer was wrong, or the run ended early.
     None,
 }
 
@@ -166,7 +166,7 @@ pub enum StepVerdict {
     TooSlow,
     /// The brokers were too slow while other work took part of the machine.
     Disturbed,
-    /// A service level had too few answers for its figure. All else held.
+    /// A service level had too few answers for its percentile. All other checks passed.
     Unmeasured,
     /// An answer was wrong.
     Wrong,
@@ -206,7 +206,7 @@ pub struct LostBroker {
 
 impl LostBroker {
     /// Whether the fleet survived the loss; `None` when that could not be measured.
-    pub(super) fn is_survived(&self) -> Option<bool> {
+    pub(super) fn fleet_survived(&self) -> Option<bool> {
         if self.lapsed > 0 { Some(false) } else { self.holds }
     }
 }

@@ -87,7 +87,7 @@ fn level(sizing: &Sizing) -> String {
 }
 
 fn lost(sizing: &Sizing) -> &'static str {
-    match sizing.lost_broker.as_ref().map(LostBroker::is_survived) {
+    match sizing.lost_broker.as_ref().map(LostBroker::fleet_survived) {
         Some(Some(true)) => ", also with one broker lost",
         Some(Some(false)) => ", but not with one broker lost",
         Some(None) => ", but the loss of a broker could not be measured",

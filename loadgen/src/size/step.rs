@@ -14,8 +14,8 @@ use crate::slo::Slo;
 use crate::units::{count, plural};
 
 /// The shortest and the longest wait for the last answers of a step.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
-const ANSWERED_WITHIN_MOST: Duration = Duration::from_secs(15);
+const ANSWER_WAIT_MIN: Duration = Duration::from_secs(1);
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(15);
 
 /// How often a step checks whether its result is clear.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -38,13 +38,22 @@ const WAITING_LEAST: f64 = 0.5;
 /// The share of the machine at which its cores are full.
 const FULL: f64 = 0.9;
 
-/// A charge makes two writes. When it takes this many times as long as a renewal, it has waited for the company's record.
+/// Below this share of the machine, twice the seats still leave much of it free.
+const IDLE: f64 = 0.3;
+
+/// A charge makes two writes. A higher ratio of its latency to a renewal's shows contention on the company's record.
 const CONTENDED: f64 = 4.0;
 
 /// The share of the machine that the brokers and the generator took.
 pub(super) fn used(step: &Step) -> f64 {
     let each = step.brokers.iter().filter_map(|broker| broker.cpu_percent).chain(step.generator_cpu_percent);
     each.sum::<f64>() / (100.0 * cores() as f64)
+}
+
+/// Whether a step held with most of the machine free.
+pub(super) fn is_idle(step: &Step) -> bool {
+    let is_measured = step.brokers.iter().all(|broker| broker.cpu_percent.is_some());
+    step.verdict == StepVerdict::Holds && is_measured && used(step) < IDLE
 }
 
 /// The size that overloaded the brokers, if they have not recovered: the last step got under half the answers of a smaller one.
@@ -91,7 +100,7 @@ impl<'a> Measuring<'a> {
     }
 
     /// Watches the brokers' disks until `work` ends.
-    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+    pub(super) async fn watch_disks_while<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             done = work => done,
             never = self.waits.watch() => match never {},
@@ -102,7 +111,7 @@ impl<'a> Measuring<'a> {
     pub(super) fn fail(self, why: String) -> Step {
         self.run.sampler.sample();
         let to = self.run.env.now();
-        self.judge(to, &[], |_| vec![why])
+        self.finish(to, &[], |_| vec![why])
     }
 
     /// Checks the service levels. After `min_length`, the step ends as soon as one is out of reach. A step of the search also ends
@@ -113,7 +122,7 @@ impl<'a> Measuring<'a> {
             let done = run.env.now().since(from).div_duration_f64(length);
             slos.iter().any(|slo| test(slo, &run.recorder.step_latency(&slo.operation).unwrap_or_default(), done))
         };
-        // A level on a rare operation needs more time for its figure.
+        // A level on a rare operation needs more time for its percentile.
         let has_all_figures = || {
             let measurements = Measurements::of(&run.recorder.step());
             slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
@@ -128,7 +137,7 @@ impl<'a> Measuring<'a> {
                 run.env.sleep(CHECK_EVERY).await;
             }
         };
-        self.during(async {
+        self.watch_disks_while(async {
             tokio::select! {
                 _over = run.before(from + length) => {}
                 () = decided => run.recorder.end_step(run.env.now()),
@@ -139,12 +148,12 @@ impl<'a> Measuring<'a> {
         let to = run.env.now();
         // An answer within its service level must not count as missing.
         let allowed = slos.iter().filter_map(Slo::latency_limit).max().unwrap_or_default();
-        run.before(to + allowed.clamp(ANSWERED_WITHIN, ANSWERED_WITHIN_MOST)).await;
-        self.judge(to, slos, unanswered)
+        run.before(to + allowed.clamp(ANSWER_WAIT_MIN, ANSWER_WAIT_MAX)).await;
+        self.finish(to, slos, unanswered)
     }
 
     /// `failures` gives the reasons against the step, apart from its service levels.
-    fn judge(self, to: Instant, slos: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
+    fn finish(self, to: Instant, slos: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
         let Measuring { run, stage, seats, from, waits, wrong_before, .. } = self;
         let (sampler, origin) = (&run.sampler, run.recorder.origin());
         let measurements = &Measurements::of(&run.recorder.step());
@@ -341,6 +350,18 @@ pub(super) mod tests {
         assert!(unanswered(&measurements)[0].ends_with(" operations were not answered"));
         measurements.ops.clear();
         assert_eq!(unanswered(&measurements), ["0 of 0 operations were not answered"]);
+    }
+
+    #[test]
+    fn step_is_idle_only_when_it_held_on_measured_free_cores() {
+        let idle = |verdict, broker_share: Option<f64>| {
+            let mut step = Step { verdict, generator_cpu_percent: Some(1.0), ..slow() };
+            step.brokers.truncate(1);
+            step.brokers[0].cpu_percent = broker_share.map(|share| share * 100.0 * cores() as f64);
+            is_idle(&step)
+        };
+        assert_eq!([Some(0.2), Some(0.4), None].map(|share| idle(StepVerdict::Holds, share)), [true, false, false]);
+        assert!(!idle(StepVerdict::TooSlow, Some(0.2)));
     }
 
     #[test]

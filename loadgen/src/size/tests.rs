@@ -117,7 +117,7 @@ async fn level_with_too_few_answers_gives_no_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn search_step_without_its_figure_runs_to_its_end() {
+async fn search_step_with_too_few_answers_runs_full_length() {
     // 2,000 seats have 20 nodes, which renew their presence 20 times in a window. A p99 needs 100 answers, a p90 only 10.
     for (slo, verdict, seconds) in
         [("presence.p90<50ms", StepVerdict::Holds, 15), ("presence.p99<50ms", StepVerdict::Unmeasured, 60)]
@@ -154,7 +154,7 @@ async fn slow_answers_within_their_level_count_as_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seats_that_come_up_too_slowly_are_measured_meanwhile() {
+async fn resize_when_too_slow_records_measurements() {
     let delayed = |call: &Call<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S) } else { Fault::None };
     let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, delayed)).await;
     let step = &size.sizing().steps[0];
@@ -163,7 +163,7 @@ async fn seats_that_come_up_too_slowly_are_measured_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn loss_of_a_broker_is_a_fault_and_decides_the_status() {
+async fn broker_loss_when_size_fails_records_fault_and_exits_3() {
     let (size, _) = run("--seats 400 --load heartbeats", |memory, _| memory).await;
     assert_eq!(size.faults(), []);
     for (lapsed, holds, exit) in [(0, true, Exit::Ok), (0, false, Exit::Missed), (1, true, Exit::Missed)] {

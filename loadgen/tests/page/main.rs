@@ -171,6 +171,7 @@ async fn size_page_claims_only_what_was_proved() {
 
     let busy = changed(|report| {
         (report["slos"], report["ops"], report["own"]["other_cpu_percent"]) = (json!([]), json!({}), Value::Null);
+        (report["verdict"], report["anomalies"]["epochs_reused"]) = (json!("ok"), json!(0));
         let size = &mut report["params"]["sizing"];
         (size["answer"], size["steps"], size["before"]["other_cpu_percent"]) = (json!("none"), json!([]), json!(107));
     });

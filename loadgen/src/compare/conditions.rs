@@ -18,6 +18,12 @@ const OTHER_WORK: f64 = 20.0;
 /// When other processes use more than this share of all cores, broker latency is mostly chance.
 const CROWDED: f64 = 0.25;
 
+/// How many faults may have changed the figures. `loadgen size` kills a broker only after it has measured them.
+pub(super) fn faults(report: &Report) -> u64 {
+    let is_size = report.params.contains_key("sizing");
+    report.faults.iter().filter(|fault| !is_size || fault.kind != "kill").count() as u64
+}
+
 /// Reasons why a difference between the figures may not come from the build.
 pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
     let mut all = Vec::new();
@@ -63,7 +69,7 @@ pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
         let wrong = [
             (report.interrupted, "was interrupted".to_owned()),
             (report.duration_ns == 0, "measured nothing".to_owned()),
-            (!report.faults.is_empty(), format!("had {}", plural(report.faults.len() as u64, "fault", "faults"))),
+            (faults(report) > 0, format!("had {}", plural(faults(report), "fault", "faults"))),
             (
                 crowded.is_some(),
                 format!("shared its machine with work that took {} of a core", percent(crowded.map_or(0.0, |c| c.0))),

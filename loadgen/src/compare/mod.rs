@@ -158,7 +158,7 @@ impl Comparison {
         let mut found = Comparison { only_advice: conditions::differing(before, after), ..Comparison::default() };
         found.anomalies(before, after);
         let mut pending = Vec::new();
-        let calm = before.faults.is_empty() && after.faults.is_empty();
+        let calm = conditions::faults(before) + conditions::faults(after) == 0;
         for (name, op) in before.measurements.ops.iter().filter(|(_, op)| op.arrivals.scheduled > 0) {
             match after.measurements.ops.get(name).filter(|op| op.arrivals.scheduled > 0) {
                 None => found.exact(name, "operations", op.arrivals.scheduled, "missing", Finding::Worse),

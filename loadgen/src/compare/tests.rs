@@ -69,6 +69,8 @@ fn size_runs_are_comparable_when_the_same_size_held() {
     let sized = |seed: u64, seats: u64| {
         let mut report = run(seed, 1.0);
         report.params.insert("sizing".to_owned(), serde_json::json!({ "seats": seats, "steps": [seed] }));
+        report.faults = full(Anomalies::default()).faults;
+        report.faults[0].kind = "kill".into();
         report
     };
     assert_eq!(Comparison::of(&sized(1, 900), &sized(2, 900)).exit(), Exit::Ok);

@@ -62,7 +62,7 @@ pub(crate) const TURNS: &str = "1/5m";
 const NODES_MIN: usize = 3;
 
 /// The phase that sets up the company: its first revision, its credentials, and every seat's mailbox and counter.
-const FOUNDING: &str = "founding";
+pub(crate) const FOUNDING: &str = "founding";
 
 /// How long to retry the final read of the spending.
 const FINAL_COUNT: Duration = Duration::from_secs(30);

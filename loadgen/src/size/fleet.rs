@@ -22,6 +22,9 @@ use crate::target::{Unavailable, first_then_all};
 /// The most seats in a group. With small groups, a fleet shrinks without claiming seats anew.
 const GROUP: usize = 1_000;
 
+/// Further time for a group that holds its seats and still creates their records.
+const FOUNDING_WITHIN: Duration = Duration::from_secs(90);
+
 pub(super) struct Fleet<S: Store, O> {
     run: Arc<Run>,
     load: Load,
@@ -132,9 +135,15 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
             Some((std::mem::take(&mut mix.tasks), Some(mix)))
         };
         let mut start = Box::pin(start);
+        let too_late = async {
+            run.env.sleep(self.heartbeat * 3).await;
+            if run.phase() == mix::FOUNDING {
+                run.env.sleep(FOUNDING_WITHIN).await;
+            }
+        };
         let started = tokio::select! {
             started = &mut start => started,
-            () = run.env.sleep(self.heartbeat * 3) => {
+            () = too_late => {
                 // The nodes that are up end in order.
                 run.end_at(run.env.now());
                 if let Some((tasks, _)) = start.as_mut().await {

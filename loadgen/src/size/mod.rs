@@ -68,7 +68,7 @@ const TRIES: usize = 2;
 /// How often a step is measured that other work disturbs.
 const TRIES_DISTURBED: usize = 4;
 
-/// The wait after a resize or an election. The brokers finish the burst of claims or retries in this time.
+/// The wait after a resize. The brokers finish the burst of claims in this time.
 const SETTLE: Duration = Duration::from_secs(5);
 
 /// The length of a measurement that ends with an event.
@@ -292,7 +292,7 @@ impl Size {
                 return Ok(verdict);
             }
             // Without this wait, one short job on the machine would disturb all tries.
-            let pause = if stage == Stage::Prove { length } else { min_length };
+            let pause = if stage == Stage::Prove { length } else { min_length.max(self.window()) };
             if verdict == StepVerdict::Disturbed && run.before(began + pause).await {
                 return Ok(verdict);
             }
@@ -335,7 +335,8 @@ impl Size {
             }
         }
         let silence = run.env.now().since(killed);
-        run.before(run.env.now() + SETTLE).await;
+        // Every node renews its seats again, and the other streams finish their elections.
+        run.before(run.env.now() + self.args.heartbeat).await;
         let lapsed = step::lapsed(&Measurements::of(&run.recorder.step()));
         let mut lost = LostBroker {
             name: member.name().to_owned(),

@@ -163,6 +163,17 @@ async fn resize_when_too_slow_records_measurements() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn size_with_a_founding_longer_than_a_lease_fits() {
+    let delayed = |call: &Call<'_>| match call.verb {
+        Verb::Put if call.bucket.ends_with("mailboxes") => Fault::Delay(S * 6 / 10),
+        _ => Fault::None,
+    };
+    let (size, answer) = run("--seats 300", |memory, env| Faulty::new(memory, env, delayed)).await;
+    let steps = size.sizing().steps;
+    assert!(answer == Answer::Fits && steps[0].start_ns > nanos(S * 60), "{steps:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn broker_loss_when_size_fails_records_fault_and_exits_3() {
     let (size, _) = run("--seats 400 --load heartbeats", |memory, _| memory).await;
     assert_eq!(size.faults(), []);

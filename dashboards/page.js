@@ -85,9 +85,9 @@ function levels(run) {
   if (run.slos.length === 0) {
     return note(size ? `Not measured: <code>${text(size.slos.join(", "))}</code>.` : "None was set. <code>--slo 'renew.p99&lt;20ms'</code> sets one.");
   }
-  const last = (is_lost) => size.steps.findLast((step) => (step.stage === "broker_lost") === is_lost);
+  const last = (stage) => size.steps.findLast((step) => step.stage === stage);
   const of_step = (step) => step.slos.map((slo) => [slo, ` at ${plural(step.seats, "seat")}${step.stage === "broker_lost" ? ", one broker lost" : ""}`]);
-  const all = size ? [last(false), last(true)].filter(Boolean).flatMap(of_step) : run.slos.map((slo) => [slo, ""]);
+  const all = size ? [last("prove") ?? size.steps.at(-1), last("broker_lost")].filter(Boolean).flatMap(of_step) : run.slos.map((slo) => [slo, ""]);
   const rows = all.map(([slo, where]) => {
     const { asked, limit, words } = level(slo);
     const result = slo.met ? `<span class="good">✓ kept</span>` : `<span class="bad">✗ ${known(slo.measured) ? "missed" : "missed: not measured"}</span>`;

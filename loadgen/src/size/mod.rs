@@ -184,15 +184,21 @@ impl Size {
             };
             let used = self.state.lock().steps.last().map_or(0.0, step::used);
             search.measured(next, holds, used);
+            if self.state.lock().steps.last().is_some_and(step::is_overloaded) {
+                search.overloaded();
+            }
             let limit = self.limit(&search, brokers).await;
             let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
             {
                 let mut state = self.state.lock();
                 (state.seats, state.too_many, state.limit) = (search.holds(), search.too_many(), limit);
             }
-            if holds && next.0 == Stage::Prove {
-                if let Some(brokers) = brokers.filter(|brokers| brokers.members.len() > 1) {
-                    self.lose_broker(next.1, brokers).await?;
+            if let Some(seats) = search.found() {
+                if self.resize(fleet, (Stage::Prove, seats), brokers).await?.is_some() {
+                    return Ok(Answer::None);
+                }
+                if let Some(brokers) = brokers.filter(|brokers| brokers.members.len() > 1 && !run.is_over()) {
+                    self.lose_broker(seats, brokers).await?;
                 }
                 return Ok(if generator || search.too_many().is_none() { Answer::AtLeast } else { Answer::Carries });
             }
@@ -222,6 +228,19 @@ impl Size {
         (stage, seats): (Stage, u64),
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
+        match self.resize(fleet, (stage, seats), brokers).await? {
+            Some(failed) => Ok(failed),
+            None => self.measure((stage, seats), self.window() * PROOF, brokers).await,
+        }
+    }
+
+    /// Brings the fleet to a size. Returns a verdict when its seats do not come up.
+    async fn resize<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>>(
+        &self,
+        fleet: &mut Fleet<S, O>,
+        (stage, seats): (Stage, u64),
+        brokers: Option<&Brokers<'_>>,
+    ) -> Result<Option<StepVerdict>, Unavailable> {
         let (run, before) = (&self.run, fleet.seats() as u64);
         if before != seats {
             run.enter("grow");
@@ -230,11 +249,11 @@ impl Size {
             let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
             if !growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await? {
                 let within = duration::format(self.args.heartbeat * 3);
-                return Ok(self.record(growing.fail(format!("not all seats came up within {within}"))));
+                return Ok(Some(self.record(growing.fail(format!("not all seats came up within {within}")))));
             }
             run.before(run.env.now() + SETTLE).await;
         }
-        self.measure((stage, seats), self.window() * PROOF, brokers).await
+        Ok(None)
     }
 
     /// Adds a step to the result, unless a signal cut it short.
@@ -274,9 +293,7 @@ impl Size {
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let step =
                 Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, min_length)).await;
-            let used = step::used(&step);
-            // More reasons than missed levels: the brokers did not answer in time, and no short disturbance explains that.
-            let is_clear = step.why.len() > step.slos.iter().filter(|slo| !slo.met).count();
+            let (used, is_overloaded) = (step::used(&step), step::is_overloaded(&step));
             let verdict = self.record(step);
             slow += usize::from(verdict == StepVerdict::TooSlow);
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
@@ -285,7 +302,7 @@ impl Size {
                 // Near the CPU limit, the load explains the miss. Skip the retry.
                 StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && !is_last => true,
                 // A proof is long enough to count.
-                StepVerdict::TooSlow => is_clear || stage == Stage::Prove || slow >= TRIES,
+                StepVerdict::TooSlow => is_overloaded || stage == Stage::Prove || slow >= TRIES,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
             };
             if is_final || run.is_over() {
@@ -454,7 +471,7 @@ impl Scenario for Size {
 
     fn slos(&self) -> Option<Vec<Judged>> {
         let state = self.state.lock();
-        let proof = state.steps.iter().rfind(|step| step.stage != Stage::BrokerLost);
+        let proof = state.steps.iter().rfind(|step| step.stage == Stage::Prove).or(state.steps.last());
         Some(proof.map(|step| step.slos.clone()).unwrap_or_default())
     }
 

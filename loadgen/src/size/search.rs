@@ -14,6 +14,9 @@ const BUSY: f64 = 0.45;
 /// The share of the machine above which a quarter more seats would overload it.
 pub(super) const NEAR_CPU_LIMIT: f64 = 0.64;
 
+/// The share of the machine above which a size is proved before the fleet grows. An overload would spoil later proofs.
+const PROVE_FIRST: f64 = 0.74;
+
 #[derive(Debug)]
 pub(super) struct Search {
     first: u64,
@@ -24,6 +27,8 @@ pub(super) struct Search {
     too_many: Option<u64>,
     /// Whether the last measurement was a proof that failed.
     unproved: bool,
+    /// The size of the last proof, if that held.
+    proved: Option<u64>,
     /// The share of the machine that the last step took.
     used: f64,
 }
@@ -31,7 +36,16 @@ pub(super) struct Search {
 impl Search {
     /// Begins with `first` seats, and never tries more than `most`.
     pub(super) fn new(first: u64, most: u64) -> Search {
-        Search { first: first.min(most), most, halved: 0, held: Vec::new(), too_many: None, unproved: false, used: 0.0 }
+        Search {
+            first: first.min(most),
+            most,
+            halved: 0,
+            held: Vec::new(),
+            too_many: None,
+            unproved: false,
+            proved: None,
+            used: 0.0,
+        }
     }
 
     /// The most seats that held.
@@ -44,11 +58,21 @@ impl Search {
         self.too_many
     }
 
+    /// The result: a proved size, when no larger one holds.
+    pub(super) fn found(&self) -> Option<u64> {
+        self.proved.filter(|proved| self.holds() == Some(*proved) && (self.too_many.is_some() || *proved == self.most))
+    }
+
+    /// Requires a new proof, because the brokers may not have recovered from an overload.
+    pub(super) fn overloaded(&mut self) {
+        self.proved = None;
+    }
+
     /// The next size to measure; `None` when not even the smallest holds.
     pub(super) fn next(&self) -> Option<(Stage, u64)> {
         let (holds, too_many) = match (self.holds(), self.too_many) {
             (None, None) => return Some((Stage::Double, self.first)),
-            (Some(holds), None) if holds < self.most => {
+            (Some(holds), None) if holds < self.most && (self.used <= PROVE_FIRST || self.proved == Some(holds)) => {
                 // Seats that leave keep their records. A size far above the limit would slow down all later steps.
                 let more = match self.used {
                     used if used <= BUSY => holds,
@@ -77,6 +101,9 @@ impl Search {
         self.used = used;
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
+        if stage == Stage::Prove {
+            self.proved = holds.then_some(seats);
+        }
         if holds {
             self.held.push(seats);
         } else {
@@ -101,7 +128,7 @@ mod tests {
             steps.push(next);
             let holds = next.1 <= carries;
             search.measured(next, holds, next.1 as f64 / full_at as f64);
-            if next.0 == Stage::Prove && holds {
+            if search.found().is_some() {
                 break;
             }
         }
@@ -132,6 +159,26 @@ mod tests {
         use Stage::{Double, Prove};
         let last = [(Double, 16_000), (Double, 20_000), (Double, 22_500), (Prove, 20_000)];
         assert_eq!(steps_when_busy(21_000, 28_000).1[3..], last);
+    }
+
+    #[test]
+    fn search_on_nearly_full_cores_proves_before_it_grows() {
+        use Stage::{Double, Prove};
+        let (mut search, steps) = steps_when_busy(24_000, 28_000);
+        assert_eq!(steps[5..], [(Double, 22_500), (Prove, 22_500), (Double, 25_300)]);
+        assert_eq!((search.found(), search.too_many()), (Some(22_500), Some(25_300)));
+        search.overloaded();
+        assert_eq!((search.found(), search.next()), (None, Some((Prove, 22_500))));
+    }
+
+    #[test]
+    fn proof_that_fails_above_a_proved_size_requires_a_new_proof() {
+        let mut search = Search::new(16_000, 100_000);
+        for holds in [true, true, true, false] {
+            search.measured(search.next().unwrap(), holds, 0.8);
+        }
+        // The report has the figures of the last proof.
+        assert_eq!((search.found(), search.next()), (None, Some((Stage::Prove, 16_000))));
     }
 
     #[test]

@@ -50,6 +50,11 @@ pub(super) fn used(step: &Step) -> f64 {
     each.sum::<f64>() / (100.0 * cores() as f64)
 }
 
+/// Whether a step failed for more than its service levels. No short disturbance explains that.
+pub(super) fn is_overloaded(step: &Step) -> bool {
+    step.why.len() > step.slos.iter().filter(|slo| !slo.met).count()
+}
+
 /// Whether a step held with most of the machine free.
 pub(super) fn is_idle(step: &Step) -> bool {
     let is_measured = step.brokers.iter().all(|broker| broker.cpu_percent.is_some());

@@ -187,14 +187,15 @@ function filling(run) {
     const steps = run.params.sizing.steps.toSorted((a, b) => a.seats - b.seats), { synced_write_ns } = run.params.sizing.before;
     const disk = known(synced_write_ns) ? `A synced write to the idle disk took ${time(synced_write_ns)}.` : "The disk was not measured.";
     if (steps.length === 0) return note(`No size was measured. ${disk}`);
-    const name = ({ stage, start_ns, end_ns }, repeats) => stage === "broker_lost" ? ", one broker lost" : stage === "prove" ? `, for ${clock((end_ns - start_ns) / 1e9)}` : repeats ? ", again" : "";
+    const name = ({ stage, start_ns, end_ns }, repeats) => stage === "broker_lost" ? ", one broker lost" : `${repeats ? ", again" : ""}, for ${clock(Math.round((end_ns - start_ns) / 1e9))}`;
     const rows = steps.map((step, at) => {
       const of = (field) => { const value = most(step.brokers.map((broker) => broker[field])); return Number.isFinite(value) ? value : null; };
       const cpu = machine_share(run, step), written = of("written_bytes_per_second");
       return [`${count(step.seats)}${name(step, steps[at - 1]?.seats === step.seats)}`, `<b>${time(step.renew.p99_ns)}</b>`, `${percent(cpu)}${meter(cpu)}`,
         threads(of("waited_for_core")), threads(of("waited_for_disk")), known(written) ? `${megabytes(written)}/s` : none, VERDICTS[step.verdict] + (step.why.length ? ` <span class="soft">${text(step.why.join(", "))}</span>` : "")];
     });
-    return note(`Waits and writes are the highest of any broker. The result covers all service levels. ${disk}`) +
+    const sharing = run.servers.length ? ` The brokers and the load generator share ${plural(run.environment.cores, "core")}, so a lost broker frees CPU.` : "";
+    return note(`Waits and writes are the highest of any broker. A size holds only if its last measurement meets all service levels.${sharing} ${disk}`) +
       table(["Seats", "Renewal p99", "CPU used", "Waited for a core", "Waited for the disk", "Written", "Result"], rows);
   }
   const all = resources(run);

@@ -140,17 +140,14 @@ impl Members {
             for (name, entries) in lags(&answers) {
                 sampler.lag(name, now, entries);
             }
-            // The leader of a stream may be the broker that did not answer.
-            if answers.len() == of {
-                sampler.leaders(now, leaders(&answers));
-            }
+            sampler.leaders(now, leaders(&answers, of));
             self.env.sleep_until(now + LAG_EVERY).await;
         }
     }
 
     /// Which of `of` brokers leads a stream. `None` without an answer from its leader.
     pub(crate) async fn leader(&self, of: usize, stream: &str) -> Option<String> {
-        leaders(&self.jsz(of).await).remove(stream).flatten()
+        leaders(&self.jsz(of).await, of).remove(stream).flatten()
     }
 
     async fn jsz(&self, of: usize) -> BTreeMap<String, Jsz> {
@@ -235,9 +232,9 @@ impl Copies<'_> {
     }
 }
 
-/// The leader of each stream. A broker leads a stream when it says so itself.
-fn leaders(answers: &BTreeMap<String, Jsz>) -> BTreeMap<String, Option<String>> {
-    let mut leaders = BTreeMap::new();
+/// The leader of each stream. A broker leads a stream when it says so itself. `of` brokers were asked.
+fn leaders(answers: &BTreeMap<String, Jsz>, of: usize) -> BTreeMap<String, Option<String>> {
+    let mut leaders: BTreeMap<String, Option<String>> = BTreeMap::new();
     for (name, jsz) in answers {
         for stream in jsz.account_details.iter().flat_map(|account| &account.stream_detail) {
             let leader = leaders.entry(stream.name.clone()).or_default();
@@ -246,6 +243,8 @@ fn leaders(answers: &BTreeMap<String, Jsz>) -> BTreeMap<String, Option<String>> 
             }
         }
     }
+    // A broker that did not answer may lead the remaining streams.
+    leaders.retain(|_, leader| leader.is_some() || answers.len() == of);
     leaders
 }
 
@@ -374,9 +373,10 @@ mod tests {
             [("n2".to_owned(), jsz("n2", 4)), ("n1".to_owned(), jsz("n2", 900))].into();
         assert_eq!(lags(&answers), [("n1", 0), ("n2", 0), ("n3", 4)].into());
         assert_eq!(lags(&BTreeMap::new()), BTreeMap::new());
-        assert_eq!(leaders(&answers), [("KV_a".to_owned(), Some("n2".to_owned()))].into());
+        assert_eq!(leaders(&answers, 3), [("KV_a".to_owned(), Some("n2".to_owned()))].into());
         let moved = [("n1".to_owned(), jsz("n2", 0)), ("n3".to_owned(), jsz("n2", 0))].into();
-        assert_eq!(leaders(&moved), [("KV_a".to_owned(), None)].into(), "n2 does not say that it leads");
+        assert_eq!(leaders(&moved, 2), [("KV_a".to_owned(), None)].into(), "n2 does not say that it leads");
+        assert_eq!(leaders(&moved, 3), BTreeMap::new(), "n2 did not answer");
     }
 
     #[test]

@@ -471,7 +471,7 @@ impl Scenario for Size {
 
     fn slos(&self) -> Option<Vec<Judged>> {
         let state = self.state.lock();
-        let proof = state.steps.iter().rfind(|step| step.stage == Stage::Prove).or(state.steps.last());
+        let proof = state.steps.iter().rfind(|step| step.stage == Stage::Prove).or_else(|| state.steps.last());
         Some(proof.map(|step| step.slos.clone()).unwrap_or_default())
     }
 

@@ -6,7 +6,7 @@
 //!
 //! Arguments select benchmarks whose names contain one of them. The last line then says that the run was partial.
 //!
-//! Uses [`benches`]. See `docs/benches.md`.
+//! Uses [`benches`]. See `docs/internals/benches.md`.
 
 use std::process::{Command, ExitCode, Stdio};
 

@@ -4,7 +4,7 @@
 //! - [`prove`] checks a replica against a barrier. Live keys may still be missing: see [`Index::missing_from`].
 //! - [`FullScan`] needs no index.
 //!
-//! Proofs: "How a listing works" in `docs/architecture.md`. Tests: `listing/tests.rs`.
+//! Proofs: "How a listing works" in `docs/internals/architecture.md`. Tests: `listing/tests.rs`.
 
 mod drained;
 

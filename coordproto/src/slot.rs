@@ -1,6 +1,6 @@
 //! The one table of buckets: retentions and their reasons, how records are removed, and the safe default for unknown.
 //!
-//! A bucket's age is fixed at its creation, so records with different retentions have different buckets. `docs/slots.md` is
+//! A bucket's age is fixed at its creation, so records with different retentions have different buckets. `docs/reference/slots.md` is
 //! written from this table. Tests: in this file.
 
 use std::fmt;
@@ -241,7 +241,7 @@ table! {
         age: Age::None,
         because: "a counter that restarts does not fence",
         removed_by: RemovedBy::Nothing,
-        on_unknown: OnUnknown::Closed("the engine never hands out an unacknowledged epoch, and the claim is not held"),
+        on_unknown: OnUnknown::Closed("the engine never hands out an unacknowledged token, and the claim is not held"),
     }
     CONFIG: "Which revision of the company is current: the pointer, whose revision is the fence, and the body" {
         name: "config",
@@ -331,7 +331,7 @@ table! {
         name: "integrations",
         age: Age::None,
         because: "a result is valid until the next one",
-        removed_by: RemovedBy::Operations("the reconcile loop, after the integration left the configuration"),
+        removed_by: RemovedBy::Operations("the program that wrote it, after the integration left the configuration"),
         on_unknown: OnUnknown::Unknown("the reconcile does not start; it would set up integrations twice"),
     }
     MAILBOXES: "Which mailboxes may exist, and since when a seat is missing" {

@@ -1,6 +1,6 @@
 //! What a caller does when an answer is unknown: each kind of answer has one safe default.
 //!
-//! `docs/slots.md` lists the defaults with their reasons. Tests: in this file, and `tests/tests/cluster/outage_defaults.rs`.
+//! `docs/reference/slots.md` lists the defaults with their reasons. Tests: in this file, and `tests/tests/cluster/outage_defaults.rs`.
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 

@@ -1,6 +1,6 @@
 //! Service levels: upper limits for the figures of a run, such as `renew.p99<20ms`.
 //!
-//! A service level is an operation, a dot, a figure, `<` or `<=`, and a limit with its unit. `docs/report.md` lists the figures. A
+//! A service level is an operation, a dot, a figure, `<` or `<=`, and a limit with its unit. `docs/measuring/report.md` lists the figures. A
 //! latency is the corrected one, from the intended start.
 //!
 //! A service level is missed when its figure was not measured: the operation never ran, or too rarely for the percentile.

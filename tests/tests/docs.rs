@@ -10,7 +10,9 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 11] = [
+const FOREIGN_FLAGS: [&str; 13] = [
+    "--git",
+    "--no-default-features",
     "--example",
     "--path",
     "--help",
@@ -205,10 +207,10 @@ fn every_name_is_in_the_sources() {
     assert!(checked > 30, "only {checked} names were found");
 }
 
-/// The operations page explains every log event.
+/// The reference explains every log event.
 #[test]
 fn every_event_is_explained() {
-    let page = tree::read("docs/operations.md");
+    let page = tree::read("docs/reference/log-events.md");
     let mut events = BTreeSet::new();
     for file in tree::files(&[".rs"]).into_iter().filter(|file| file.path.contains("/src/")) {
         for level in ["error", "warn", "info", "debug"] {
@@ -223,7 +225,7 @@ fn every_event_is_explained() {
     }
     assert!(events.len() > 30, "{events:?}");
     for event in events {
-        assert!(page.contains(&format!("`{event}`")), "docs/operations.md does not explain {event}");
+        assert!(page.contains(&format!("`{event}`")), "docs/reference/log-events.md does not explain {event}");
     }
 }
 
@@ -250,9 +252,8 @@ fn the_index_of_decisions_is_complete() {
 
 #[test]
 fn the_check_runs_what_the_readme_says() {
-    // The check leaves out the nodes, which take minutes to build.
-    let (readme, check) = (tree::read("README.md"), tree::read(".ci/run").replace(" --no-default-features", ""));
-    for command in ["cargo test --workspace", "cargo run --release -p loadgen -- fleet"] {
+    let (readme, check) = (tree::read("README.md"), tree::read(".ci/run"));
+    for command in ["cargo test --workspace", "cargo run --release -p loadgen --no-default-features -- fleet"] {
         assert!(readme.lines().any(|line| line == command), "README.md does not say {command}");
         assert!(check.contains(&format!("\nrun {command}")), ".ci/run does not run {command}");
     }
@@ -276,6 +277,17 @@ fn the_readme_quotes_the_lease_example() {
     let example = tree::read("engine/examples/lease.rs");
     let program = example.split_once("\n\n").expect("a header").1;
     assert!(tree::read("README.md").contains(program), "README.md has another program than engine/examples/lease.rs");
+}
+
+/// A reader finds every page in one step. The decisions have an index of their own.
+#[test]
+fn the_readme_links_every_page() {
+    let readme = tree::read("README.md");
+    let linked: BTreeSet<&str> = links(&readme).filter_map(|link| link.split('#').next()).collect();
+    let is_manual = |path: &str| path.starts_with("docs/") && !path.starts_with("docs/decisions/0");
+    for page in pages().iter().filter(|page| is_manual(&page.path)) {
+        assert!(linked.contains(page.path.as_str()), "README.md does not link {}", page.path);
+    }
 }
 
 #[test]

@@ -90,7 +90,7 @@ pub struct Integration {
     pub signing_secret: Template,
     /// The key before a rotation.
     pub previous_signing_secret: Option<PreviousSecret>,
-    /// How the sender learns this fleet's webhook URL.
+    /// Where the sender takes registrations. No node sends a request there.
     pub register: Option<Register>,
 }
 

@@ -73,7 +73,7 @@ const INTEGRATION: Shape = Shape::Fields(&[
         PREVIOUS_SECRET,
         "The key before a rotation. Deliveries in the queue still have its signature.",
     ),
-    field("register", REGISTER, "A request that tells the sender this fleet's webhook URL."),
+    field("register", REGISTER, "Checked and stored only: no node sends a request. Enter the URL at the sender."),
 ]);
 
 const PREVIOUS_SECRET: Shape = Shape::Fields(&[
@@ -82,8 +82,10 @@ const PREVIOUS_SECRET: Shape = Shape::Fields(&[
 ]);
 
 const REGISTER: Shape = Shape::Fields(&[
-    field("url", Shape::Text(Format::UrlTemplate), "Where to register.").required().secret(),
-    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers of the request.").secret(),
+    field("url", Shape::Text(Format::UrlTemplate), "The sender's address for registrations. Not used.")
+        .required()
+        .secret(),
+    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers for that address. Not used.").secret(),
 ]);
 
 const ROLE: Shape = Shape::Fields(&[

@@ -23,7 +23,11 @@ pub(super) const FILE: Shape = Shape::Fields(&[
 
 const NODE: Shape = Shape::Fields(&[
     field("id", ID, "Its name in the fleet. By default `CREWLET_NODE_ID`, or else `node-0`."),
-    field("roles", Shape::List(&Shape::OneOf(ROLES)), "What it does for the fleet. All by default."),
+    field(
+        "roles",
+        Shape::List(&Shape::OneOf(ROLES)),
+        "What it does for the fleet. All by default. `data` has no effect.",
+    ),
     field("labels", Shape::Named(Format::Id, &FREE), "What a seat's placement asks for."),
     field(
         "max_concurrent",

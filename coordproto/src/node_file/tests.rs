@@ -7,7 +7,7 @@ use super::*;
 use crate::company::tests::generated::value;
 use crate::company::tests::page::kind;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/operations.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/node-file.md");
 const REWRITE: &str = "UPDATE=1 cargo test -p coordproto node_file";
 const HEAD: &str = "| key | value | |\n| --- | --- | --- |\n";
 
@@ -83,7 +83,7 @@ proptest! {
 }
 
 #[test]
-fn table_on_the_operations_page_has_every_key() {
+fn table_on_the_reference_page_has_every_key() {
     let page = std::fs::read_to_string(PAGE).unwrap();
     let (before, rest) = page.split_once(HEAD).expect("the table of the node file");
     let (have, after) = rest.split_once("\n\n").expect("text after the table");
@@ -92,7 +92,7 @@ fn table_on_the_operations_page_has_every_key() {
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(PAGE, format!("{before}{HEAD}{rows}\n{after}")).unwrap();
     } else {
-        assert!(have == rows.trim_end(), "docs/operations.md is stale. To write its table anew: {REWRITE}");
+        assert!(have == rows.trim_end(), "docs/reference/node-file.md is stale. To write its table anew: {REWRITE}");
     }
 }
 

@@ -13,7 +13,7 @@ pub enum Work {
     SandboxCompletion,
     /// A tick of the scheduler.
     ScheduleTick,
-    /// A pass of the integration loop.
+    /// A pass of a program that reconciles integrations. No node runs one.
     IntegrationPass,
     /// Any other duty. A peer that applied the epoch may lack the role for it, so no posture stops it.
     OtherDuty,

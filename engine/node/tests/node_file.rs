@@ -118,9 +118,9 @@ fn member_listens_at_the_port_of_its_own_entry() {
 }
 
 #[test]
-fn node_file_of_the_readme_is_read() {
-    let readme = include_str!("../../../README.md");
-    let shown = readme.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
+fn node_file_of_the_production_guide_is_read() {
+    let guide = include_str!("../../../docs/operating/production.md");
+    let shown = guide.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     let files = Files::new();
     files.write("node.toml", &shown.replace("${CLUSTER_SECRET}", "${KEY}"));
     let Broker::Embedded(broker) = files.load(Some("node.toml")).unwrap().broker else { panic!("the default broker") };

@@ -9,7 +9,7 @@
 //! A seat's claim checks the protocol gate, and a lease with its own deadline reads the broker's clock. A claim that fails or
 //! is dropped takes its writes back; see [`rollback`](super::rollback).
 //!
-//! Each request: "How a claim works" in `docs/architecture.md`. Tests: in this file, and `tests/src/cases/lease_claim.rs`.
+//! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/lease_claim.rs`.
 
 use std::io;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 //! This pays only for a large class that fills most of its bucket, so every bucket remembers for which filters it does. After a
 //! failed full scan the usual listing follows, and the next listings skip the full scan too.
 //!
-//! Proof: "Full scans of large classes" in `docs/architecture.md`. Tests: in this file, and `tests/src/cases/drains.rs`.
+//! Proof: "Full scans of large classes" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/drains.rs`.
 
 use std::collections::HashMap;
 use std::time::Duration;

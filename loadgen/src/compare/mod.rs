@@ -1,6 +1,6 @@
 //! `loadgen compare`: finds operations that got slower, cost more or failed more often.
 //!
-//! `docs/report.md` explains which figures are compared exactly, and which by significance (see `stats`). Unknowns are compared only
+//! `docs/measuring/report.md` explains which figures are compared exactly, and which by significance (see `stats`). Unknowns are compared only
 //! in runs without faults.
 //!
 //! When environments, parameters or seeds differ, the outcome is only advice: neither a pass nor a failure. The same holds when

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// How often each kind of anomaly happened. Every report contains every kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(missing_docs, reason = "docs/report.md describes each kind")]
+#[expect(missing_docs, reason = "docs/measuring/report.md describes each kind")]
 pub struct Anomalies {
     pub double_holders: u64,
     pub epochs_reused: u64,

@@ -90,7 +90,7 @@ pub(crate) struct SizeArgs {
     #[arg(long, value_name = "N", value_parser = count::<1, SEATS_MOST>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     seats: Option<usize>,
-    /// What a seat does: mix is all of an ordinary hour, heartbeats is renewals alone.
+    /// What a seat does: mix is the load of `loadgen mix`, without inbox and history; heartbeats is renewals alone.
     #[arg(long, value_name = "mix|heartbeats", value_enum, hide_possible_values = true, default_value_t = Load::Mix)]
     load: Load,
     /// Interval between renewals of a seat; a lease lasts three intervals.

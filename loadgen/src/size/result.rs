@@ -55,7 +55,7 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Load {
-    /// Everything that a seat does in an ordinary hour, as in `loadgen mix`.
+    /// The load of `loadgen mix`. Its seats have no inbox and no history.
     #[default]
     Mix,
     /// Renewals and listings of the nodes.

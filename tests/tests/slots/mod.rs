@@ -95,12 +95,12 @@ fn fresh(path: &str, want: &str) {
 
 #[test]
 fn the_page_of_the_slots_is_written_from_the_table() {
-    fresh("docs/slots.md", &pages::slots(&Family::all()));
+    fresh("docs/reference/slots.md", &pages::slots(&Family::all()));
 }
 
 #[test]
 fn the_page_about_a_new_family_shows_what_is_built() {
-    fresh("docs/adding-a-family.md", &pages::adding(&tree::read("docs/adding-a-family.md")));
+    fresh("docs/internals/adding-a-family.md", &pages::adding(&tree::read("docs/internals/adding-a-family.md")));
 }
 
 /// Every family has the files and lines that the page requires.

@@ -22,7 +22,10 @@ const AGES: &str = "```
 
 A node opens all buckets at boot, or does not start (`engine/src/slots/buckets.rs`). The age of an existing bucket stays in
 force, and the node logs a difference. It refuses a bucket with too few replicas. To add one, see
-[adding a family](adding-a-family.md).
+[adding a family](../internals/adding-a-family.md).
+
+A node stores nothing in `rate`, `rebases`, `sandbox_runs`, `integrations`, `follows`, `custody` and `objects`. It opens no
+channel, and keeps only pauses in `positions`. Those records are for programs that use [the library](../library.md).
 
 ## What they hold, and for how long
 

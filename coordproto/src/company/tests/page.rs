@@ -1,4 +1,4 @@
-//! Writes `docs/company.md` from the table of fields, with an example that is read here.
+//! Writes `docs/reference/company.md` from the table of fields, with an example that is read here.
 
 use std::fmt::Write;
 
@@ -9,7 +9,7 @@ use super::super::format::Format;
 use super::super::shape::{Field, Shape};
 use super::super::*;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/company.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/company.md");
 
 const REWRITE: &str = "UPDATE=1 cargo test -p coordproto company::tests::page";
 
@@ -64,7 +64,7 @@ fn the_page_is_written_from_the_table() {
         std::fs::write(PAGE, &page).unwrap();
     }
     let have = std::fs::read_to_string(PAGE).unwrap_or_default();
-    assert!(have == page, "docs/company.md is stale. To write it anew: {REWRITE}");
+    assert!(have == page, "docs/reference/company.md is stale. To write it anew: {REWRITE}");
 }
 
 fn yaml(shape: &Shape, value: &Value, depth: usize, page: &mut String) {

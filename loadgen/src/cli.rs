@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
+use crate::baseline::FloorArgs;
 use crate::budgets::BudgetsArgs;
 use crate::compare::CompareArgs;
 use crate::duration;
@@ -63,6 +64,11 @@ pub(crate) enum Command {
     Listing(Order<ListingArgs>),
     Mix(Order<MixArgs>),
     Budgets(Order<BudgetsArgs>),
+    // A summary has no room for a line for each cell.
+    #[command(mut_arg("table", |arg| arg.hide(true).default_value("true")), mut_arg("floor", |arg| arg.hide(true)))]
+    #[command(mut_arg("creds", |arg| arg.hide(true).value_parser(not_raw)))]
+    #[command(mut_arg("tls_ca", |arg| arg.hide(true).value_parser(not_raw)))]
+    Floor(Order<FloorArgs>),
     #[cfg(feature = "rollout")]
     #[command(mut_arg("duration", |arg| arg.default_value("2m")))]
     #[command(mut_arg("url", |arg| arg.hide(true).value_parser(not_ours)))]
@@ -187,6 +193,10 @@ fn brokers(input: &str) -> Result<u8, String> {
 
 fn not_ours(_: &str) -> Result<String, String> {
     Err(Unavailable::NotOurs.to_string())
+}
+
+fn not_raw(_: &str) -> Result<PathBuf, &'static str> {
+    Err("raw requests support no TLS and no credentials file")
 }
 
 #[cfg(test)]

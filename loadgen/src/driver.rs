@@ -12,7 +12,7 @@ use engine::store::nats::Nats;
 use engine::tasks;
 use serde_json::{Map, Value};
 
-use crate::baseline::{self, BaselinePlan};
+use crate::baseline::{self, BaselinePlan, Floor};
 use crate::budgets::Charging;
 use crate::cli::{Cli, Command, Common, Order, Output};
 use crate::compare::{self, Comparison};
@@ -63,6 +63,7 @@ pub async fn main(Cli { command, .. }: Cli) -> ExitCode {
             Command::Listing(order) => drive::<Listing>(order, first).await,
             Command::Mix(order) => drive::<Mix>(order, first).await,
             Command::Budgets(order) => drive::<Charging>(order, first).await,
+            Command::Floor(order) => drive::<Floor>(order, first).await,
             #[cfg(feature = "rollout")]
             Command::Company(order) => drive::<crate::company::Company>(order, first).await,
             #[cfg(feature = "rollout")]

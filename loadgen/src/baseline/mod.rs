@@ -4,6 +4,7 @@
 //! its median, from the actual send, divided by the raw median. Tests: `loadgen/tests/scenarios/baseline.rs`.
 
 mod client;
+mod floor;
 mod testbed;
 mod workers;
 
@@ -13,6 +14,7 @@ use engine::store::nats::Nats;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+pub(crate) use floor::{Floor, FloorArgs};
 pub(crate) use testbed::{Measured, Testbed};
 
 use crate::histogram::{Percentile, nanos};
@@ -33,6 +35,22 @@ pub(crate) enum Request {
     KeyScan,
     /// A charge of a company and a seat: reads both records, then writes each with a compare-and-set.
     TwoWrites,
+    /// The same charge, with a company for each connection.
+    TwoWritesApart,
+    /// A read with one reply.
+    Single(Single),
+}
+
+/// A read that takes one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Single {
+    /// One key, from the leader.
+    LeaderRead,
+    /// One key, from any replica.
+    DirectGet,
+    /// The leader's index of the scanned class.
+    Index,
 }
 
 /// A raw request that is repeated at a fixed concurrency.
@@ -40,7 +58,7 @@ pub(crate) enum Request {
 pub(crate) struct Load {
     pub(crate) request: Request,
     pub(crate) connections: usize,
-    /// Total concurrent requests. Only [`Request::Cas`] has several for each connection.
+    /// Total concurrent requests. Only [`Request::Cas`] and [`Request::Single`] have several for each connection.
     pub(crate) in_flight: usize,
     /// Whether the next requests wait until the whole burst is answered.
     pub(crate) bursts: bool,

@@ -15,9 +15,10 @@ use engine::tasks::{self, Task};
 use futures_util::future::try_join_all;
 
 use super::client::{BaselineError, RawClient, User};
-use super::workers::Worker;
+use super::workers::{Answers, Worker};
 use super::{Load, Request};
 use crate::histogram::Samples;
+use crate::recorder::Op;
 use crate::run::Run;
 use crate::target::Unavailable;
 
@@ -67,26 +68,45 @@ impl Testbed {
     /// # Errors
     /// The first failure or wrong answer. There are no partial results.
     pub(crate) async fn measure(&self, load: &Load, length: Duration) -> Result<Measured, BaselineError> {
+        self.record(load, length, None).await
+    }
+
+    /// Repeats a load for `length`, and also records each answer as an operation of the run.
+    pub(super) async fn record(
+        &self,
+        load: &Load,
+        length: Duration,
+        op: Option<&Op>,
+    ) -> Result<Measured, BaselineError> {
         let mut workers = self.timely(PATIENCE, self.workers(load.connections)).await?;
+        workers.iter_mut().for_each(|worker| worker.answers.op = op.cloned());
         // Every load has subjects of its own, which begin without a revision.
         let prefix = format!("$KV.{}.l{:016x}", self.bucket, self.env.random());
-        let company = format!("{prefix}.company");
+        let company = |number: usize| format!("{prefix}.company{number}");
+        let class = format!("$KV.{}.scanned", self.bucket);
         let began = self.env.now();
         workers.iter_mut().for_each(|worker| worker.until = began + length);
         let each = load.in_flight / load.connections;
         let running = workers.into_iter().enumerate().map(|(number, worker)| match load.request {
             Request::Cas => tasks::spawn(worker.compare_and_sets(format!("{prefix}.{number}"), each, load.bursts)),
-            Request::KeyScan => tasks::spawn(worker.scans(format!("$KV.{}.scanned.>", self.bucket), self.keys as u64)),
-            Request::TwoWrites => tasks::spawn(worker.charges(company.clone(), format!("{prefix}.{number}"))),
+            Request::KeyScan => tasks::spawn(worker.scans(format!("{class}.>"), self.keys as u64)),
+            Request::TwoWrites => tasks::spawn(worker.charges(company(0), format!("{prefix}.{number}"))),
+            Request::TwoWritesApart => tasks::spawn(worker.charges(company(number), format!("{prefix}.{number}"))),
+            Request::Single(single) => {
+                // The connections begin at different keys.
+                let keys = (0..self.keys).cycle().skip(number * each);
+                tasks::spawn(worker.reads(single, class.clone(), keys, each))
+            }
         });
         let running: Vec<Task<Result<Samples, BaselineError>>> = running.collect();
         let all = try_join_all(running.into_iter().map(Task::join));
         let mut latency = Samples::default();
         self.timely(length + PATIENCE, all).await?.iter().for_each(|part| latency.add(part));
         let took = self.env.now().since(began);
-        if load.request == Request::TwoWrites {
+        if matches!(load.request, Request::TwoWrites | Request::TwoWritesApart) {
             let worker = self.workers(1).await?.remove(0);
-            let (counted, charges) = (self.timely(PATIENCE, worker.count(&company)).await?, latency.count());
+            let companies = (0..load.connections).map(company).collect();
+            let (counted, charges) = (self.timely(PATIENCE, worker.count(companies)).await?, latency.count());
             if counted != charges {
                 return Err(BaselineError::Unexpected(format!("{counted} charges instead of {charges}")));
             }
@@ -106,7 +126,8 @@ impl Testbed {
     async fn worker(&self, number: usize) -> Result<Worker, BaselineError> {
         let address = &self.addresses[number % self.addresses.len()];
         let client = RawClient::connect(address, self.user.as_ref(), self.env.random()).await?;
-        Ok(Worker { env: self.env.clone(), client, until: self.env.now(), stream: format!("KV_{}", self.bucket) })
+        let (env, stream) = (self.env.clone(), format!("KV_{}", self.bucket));
+        Ok(Worker { until: env.now(), env, client, stream, answers: Answers::default() })
     }
 
     /// Connects workers to the brokers in turn. A single worker connects to the stream's leader, which saves a hop.

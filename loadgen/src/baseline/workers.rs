@@ -9,9 +9,11 @@ use coordproto::api::requests::{self, ConsumerConfig};
 use coordproto::api::{Judged, Put, Reply, puback, reply, verdict};
 use engine::env::{Env, Instant};
 
+use super::Single;
 use super::client::{BaselineError, Message, RawClient};
 use super::testbed::VALUE;
 use crate::histogram::Samples;
+use crate::recorder::{Op, Outcome};
 
 /// When the broker deletes the consumer of an interrupted scan.
 const INACTIVE_THRESHOLD: Duration = Duration::from_secs(5);
@@ -22,6 +24,24 @@ pub(super) struct Worker {
     pub(super) client: RawClient,
     pub(super) until: Instant,
     pub(super) stream: String,
+    pub(super) answers: Answers,
+}
+
+/// Where a worker records its answers.
+#[derive(Default)]
+pub(super) struct Answers {
+    latency: Samples,
+    /// The run's operation, when the report shows the load.
+    pub(super) op: Option<Op>,
+}
+
+impl Answers {
+    fn record(&mut self, [sent, done]: [Instant; 2], outcome: Outcome, requests: u64) {
+        self.latency.record(done.since(sent));
+        if let Some(op) = &self.op {
+            op.arrival(sent).start(sent).finish(outcome, done, requests);
+        }
+    }
 }
 
 impl Worker {
@@ -32,21 +52,20 @@ impl Worker {
         in_flight: usize,
         bursts: bool,
     ) -> Result<Samples, BaselineError> {
-        let mut latency = Samples::default();
         let mut ready: Vec<usize> = (0..in_flight).collect();
-        // When each request was sent, and the revision of its subject.
-        let mut requests = vec![(self.env.now(), 0); in_flight];
+        // When each request was first sent, the revision of its subject, and how often it was sent.
+        let mut requests = vec![(self.env.now(), 0, 0); in_flight];
         loop {
             let now = self.env.now();
             if now < self.until && (!bursts || ready.len() == in_flight) {
                 for request in ready.drain(..) {
-                    requests[request].0 = now;
+                    (requests[request].0, requests[request].2) = (now, 1);
                     let subject = format_args!("{prefix}.{request}");
                     compare_and_set(&mut self.client, request as u32, subject, requests[request].1, VALUE);
                 }
             }
             if ready.len() == in_flight {
-                return Ok(latency);
+                return Ok(self.answers.latency);
             }
             let message = self.client.next().await?;
             let Some(request) = message.number().map(|number| number as usize) else { continue };
@@ -54,10 +73,50 @@ impl Worker {
                 // The broker can refuse a write that follows the acknowledgement of the last one at once.
                 let subject = format_args!("{prefix}.{request}");
                 compare_and_set(&mut self.client, request as u32, subject, requests[request].1, VALUE);
+                requests[request].2 += 1;
                 continue;
             };
-            latency.record(self.env.now().since(requests[request].0));
+            self.answers.record([requests[request].0, self.env.now()], Outcome::Ok, requests[request].2);
             requests[request].1 = revision;
+            ready.push(request);
+        }
+    }
+
+    /// Repeats `in_flight` reads of a class. `keys` has the numbers of the keys to read, and no end.
+    pub(super) async fn reads(
+        mut self,
+        single: Single,
+        class: String,
+        mut keys: impl Iterator<Item = usize>,
+        in_flight: usize,
+    ) -> Result<Samples, BaselineError> {
+        let (client, stream) = (&mut self.client, &self.stream);
+        let mut ready: Vec<usize> = (0..in_flight).collect();
+        let mut sent = vec![self.env.now(); in_flight];
+        let filter = format!(r#"{{"subjects_filter":"{class}.>"}}"#);
+        loop {
+            let now = self.env.now();
+            if now < self.until {
+                for (request, key) in ready.drain(..).zip(&mut keys) {
+                    sent[request] = now;
+                    let number = request as u32;
+                    match single {
+                        Single::LeaderRead => read(client, number, stream, &format!("{class}.{key}")),
+                        Single::DirectGet => {
+                            client.send(number, format_args!("$JS.API.DIRECT.GET.{stream}.{class}.{key}"), "", b"");
+                        }
+                        Single::Index => {
+                            client.send(number, format_args!("$JS.API.STREAM.INFO.{stream}"), "", filter.as_bytes());
+                        }
+                    }
+                }
+            }
+            if ready.len() == in_flight {
+                return Ok(self.answers.latency);
+            }
+            let message = client.next().await?;
+            let Some(request) = message.number().map(|number| number as usize) else { continue };
+            self.answers.record([sent[request], self.env.now()], outcome(single, &message)?, 1);
             ready.push(request);
         }
     }
@@ -67,7 +126,7 @@ impl Worker {
     pub(super) async fn scans(mut self, filter: String, keys: u64) -> Result<Samples, BaselineError> {
         const CREATE: u32 = 0;
         const DELETE: u32 = 1;
-        let (client, stream, mut latency) = (&mut self.client, &self.stream, Samples::default());
+        let (client, stream) = (&mut self.client, &self.stream);
         while self.env.now() < self.until {
             let began = self.env.now();
             let name = format!("s{:016x}", self.env.random());
@@ -105,20 +164,20 @@ impl Worker {
             if delivered != keys {
                 return Err(BaselineError::Unexpected(format!("{delivered} of {keys} keys")));
             }
-            latency.record(self.env.now().since(began));
+            self.answers.record([began, self.env.now()], Outcome::Ok, 2);
         }
-        Ok(latency)
+        Ok(self.answers.latency)
     }
 
     /// Repeats charges: reads the records of a company and a seat at once, then adds one to each, the company first. Only the
     /// company's record is shared. After a conflict the worker waits like the engine.
     pub(super) async fn charges(mut self, company: String, seat: String) -> Result<Samples, BaselineError> {
-        let (client, stream, mut latency) = (&mut self.client, &self.stream, Samples::default());
+        let (client, stream) = (&mut self.client, &self.stream);
         let subjects = [&company, &seat];
         while self.env.now() < self.until {
             let began = self.env.now();
             (0..).zip(subjects).for_each(|(number, subject)| read(client, number, stream, subject));
-            let mut found = [None; 2];
+            let (mut found, mut conflicts) = ([None; 2], 0);
             while found.contains(&None) {
                 let message = client.next().await?;
                 if let Some(number @ 0..=1) = message.number().map(|number| number as usize) {
@@ -132,21 +191,27 @@ impl Worker {
                     if client.reply(0, stored).await?.is_some() {
                         break;
                     }
+                    conflicts += 1;
                     let most = Duration::from_millis(1 << round.min(5));
                     self.env.sleep(most / 2 + self.env.jitter(most)).await;
                     read(client, 0, stream, subject);
                     (revision, count) = client.reply(0, |message| record(message, subject)).await?;
                 }
             }
-            latency.record(self.env.now().since(began));
+            // Each record and each conflict takes a read and a write.
+            self.answers.record([began, self.env.now()], Outcome::Ok, 2 * (2 + conflicts));
         }
-        Ok(latency)
+        Ok(self.answers.latency)
     }
 
-    /// The count in a company's record.
-    pub(super) async fn count(mut self, company: &str) -> Result<u64, BaselineError> {
-        read(&mut self.client, 0, &self.stream, company);
-        Ok(self.client.reply(0, |message| record(message, company)).await?.1)
+    /// The sum of the counts in the records of these companies.
+    pub(super) async fn count(mut self, companies: Vec<String>) -> Result<u64, BaselineError> {
+        let mut sum = 0;
+        for company in &companies {
+            read(&mut self.client, 0, &self.stream, company);
+            sum += self.client.reply(0, |message| record(message, company)).await?.1;
+        }
+        Ok(sum)
     }
 }
 
@@ -177,6 +242,19 @@ fn record(message: &Message<'_>, subject: &str) -> Result<(u64, u64), BaselineEr
             Ok((stored.revision, count.ok_or_else(|| message.unexpected())?))
         }
         Judged::Final(Ok(None)) => Ok((0, 0)),
+        _ => Err(message.unexpected()),
+    }
+}
+
+/// The outcome of a read. It decodes no JSON, which would add the client's time to the broker's.
+fn outcome(single: Single, message: &Message<'_>) -> Result<Outcome, BaselineError> {
+    let has = |part: &str| std::str::from_utf8(message.payload).is_ok_and(|text| text.contains(part));
+    match single {
+        Single::LeaderRead if has(r#""message":{"#) => Ok(Outcome::Ok),
+        Single::Index if has(r#""subjects":{"#) => Ok(Outcome::Ok),
+        Single::DirectGet if message.payload == VALUE => Ok(Outcome::Ok),
+        // A stale replica lacks the key.
+        Single::DirectGet if message.headers.starts_with(b"NATS/1.0 404") => Ok(Outcome::Refused),
         _ => Err(message.unexpected()),
     }
 }

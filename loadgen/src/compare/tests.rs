@@ -301,6 +301,7 @@ fn what_a_run_came_to_is_no_condition_of_it() {
         ("mix", "seats_held_at_end"),
         ("listing", "listings"),
         ("budgets", "charges"),
+        ("floor", "cells"),
         ("peers", "figures"),
         ("peers", "ratios"),
     ] {

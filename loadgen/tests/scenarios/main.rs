@@ -6,6 +6,7 @@ mod baseline;
 mod company;
 mod compare;
 mod fleet;
+mod floor;
 mod idle;
 mod listing;
 mod mix;

@@ -110,7 +110,7 @@ fn declared_flags() -> BTreeSet<String> {
         let mut long = false;
         for line in file.text.lines().map(str::trim) {
             if line.starts_with("#[arg(") {
-                long = line.contains("long");
+                long |= line.contains("long");
             } else if long
                 && !line.starts_with("#[")
                 && let Some((field, _)) = line.split_once(':')
@@ -178,6 +178,7 @@ fn every_flag_named_is_declared() {
                 assert!(known, "{}:{number}: no command line declares {word}", page.path);
                 if *word == "--features" {
                     let feature = words.get(at + 1).expect("a feature is named");
+                    let feature = feature.split_once('/').map_or(*feature, |(_package, feature)| feature);
                     assert!(
                         features.contains(&format!("\n{feature} = ")),
                         "{}:{number}: no feature {feature}",

@@ -154,6 +154,12 @@ async fn two_at_once_provision_one_copy_and_a_broken_one_is_replaced() {
     std::fs::File::options().write(true).open(&one.path).unwrap().set_len(whole / 2).unwrap();
     assert_eq!(resolve(&lookup, &env).await.unwrap().source, Source::Provisioned);
     assert_eq!(std::fs::metadata(&one.path).unwrap().len(), whole);
+
+    // A suitable server on the search path wins over the download, and an old one does not.
+    for (version, source) in [("2.15.1", Source::Path), ("2.10.0", Source::Cache)] {
+        script(&dir.path().join("bin"), "nats-server", &format!("echo nats-server: v{version}"));
+        assert_eq!(resolve(&lookup, &env).await.unwrap().source, source);
+    }
 }
 
 /// A search path with only the machine's `python3`.

@@ -1,7 +1,7 @@
 //! Charges a seat and its company until the day's budget is spent. Run it with `cargo run -p engine --example budget`.
 
-use coordproto::tally::Ceilings;
-use coordproto::window::{Windows, Zone};
+use engine::coordproto::tally::Ceilings;
+use engine::coordproto::window::{Windows, Zone};
 use engine::slots::budgets::{Caps, FailsClosed, Round};
 
 #[tokio::main]

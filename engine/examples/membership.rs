@@ -1,7 +1,7 @@
 //! Announces a node, lists the nodes, and follows them. Run it with `cargo run -p engine --example membership`.
 
 use engine::Acquire;
-use serde_json::json;
+use engine::serde_json::json;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -1,16 +1,47 @@
-//! The I/O around the decisions of `coordproto`.
+//! Leases with fencing tokens, exact budgets and one configuration for a fleet, on NATS JetStream.
 //!
-//! - [`lease`]: which node runs what, with a fencing token. Most callers need only this and [`store`].
-//! - [`slots`]: the other records, one file each.
+//! ```
+//! use std::time::Duration;
+//!
+//! use engine::Acquire;
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), engine::Error> {
+//!     let coordination = engine::embedded().node("n1").await?;
+//!     match coordination.acquire("worker:report", Duration::from_secs(30)).await? {
+//!         Acquire::Held(lease) => {
+//!             println!("working under fencing token {}", lease.token());
+//!             lease.release().await?;
+//!         }
+//!         Acquire::Refused(by) => println!("not now: {by}"),
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Where to begin
+//!
+//! - [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process.
+//! - [`Coordination`] is the handle that both return. It acquires, lists and watches leases, and opens every other record,
+//!   for example [`Coordination::budgets`].
+//! - [`Lease`] renews itself until it is released or dropped. [`Lease::lost`] resolves before another node can hold it.
+//!
+//! Every question has three answers. Yes and no are values. [`Unknown`] is an error, and the engine never turns it into no.
+//! A dropped future does not take back what it has sent, except for a claim.
+//!
+//! The types of [`coordproto`], [`bytes`], [`jiff`] and [`serde_json`] appear in this API. Use these crates from here, and
+//! their versions always fit.
+//!
+//! # The layers below
+//!
+//! - [`slots`]: the records other than leases, one module each.
+//! - [`lease`]: single claims and renewals, for a program with its own heartbeat.
 //! - [`store`]: the storage interface below all records, over NATS or in memory.
 //! - [`jetstream`]: the client for one connection: requests, deadlines, and checks of replies.
 //! - [`mod@broadcast`]: messages to every process that listens now.
 //! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
 //! - [`mod@env`] and [`tasks`]: the only clock and randomness, and the only place that starts tasks and threads.
 //! - [`hangup`]: whether the process ends when its terminal closes.
-//!
-//! An operation returns a value or [`Unknown`], which is never turned into "no". A dropped future
-//! does not take back what it has sent, except for a claim.
 
 pub mod broadcast;
 pub mod broker;
@@ -31,3 +62,4 @@ pub use coordination::keeper::Lease;
 pub use coordination::{Acquire, Connect, Coordination, Error, Request, Watch, connect, connect_to, embedded};
 pub use coordproto::answer::Unknown;
 pub use lease::{LeaseView, Refusal};
+pub use {bytes, coordproto, jiff, serde_json};

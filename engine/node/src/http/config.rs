@@ -39,6 +39,7 @@ pub(crate) struct Active {
 
 /// A revision without its document.
 #[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = RevisionRow)]
 pub(crate) struct Row {
     pub(crate) id: String,
     pub(crate) created_by: String,
@@ -209,6 +210,7 @@ pub(super) struct Page {
 
 /// The revisions that this node knows.
 #[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = Revisions)]
 pub(crate) struct Rows {
     pub(crate) revisions: Vec<Row>,
 }

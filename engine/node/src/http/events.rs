@@ -17,6 +17,7 @@ use crate::local::{EventQuery, EventRow};
 
 /// An event without its payload.
 #[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = EventRow)]
 pub(crate) struct Row {
     pub(crate) id: String,
     #[serde(rename = "type")]
@@ -54,6 +55,7 @@ pub(super) struct Filter {
 
 /// A page of events.
 #[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = Events)]
 pub(crate) struct Rows {
     pub(crate) events: Vec<Row>,
 }

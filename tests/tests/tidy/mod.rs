@@ -7,7 +7,7 @@ mod words;
 const LINES_MAX: usize = 600;
 
 /// Every entry of the workspace root.
-const TOP: [&str; 19] = [
+const TOP: [&str; 18] = [
     ".cargo",
     ".ci",
     ".gitignore",
@@ -20,7 +20,6 @@ const TOP: [&str; 19] = [
     "clippy.toml",
     "coordproto",
     "dashboards",
-    "deny.toml",
     "docs",
     "engine",
     "loadgen",

@@ -65,6 +65,7 @@ fn time(ns: &Value) -> Option<String> {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn page_shows_the_figures_of_its_report() {
     let browser = Browser::start().await;
     for name in RUNS {
@@ -91,6 +92,7 @@ async fn page_shows_the_figures_of_its_report() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn page_has_no_errors_fits_the_screen_and_is_accessible() {
     let browser = Browser::start().await;
     let axe = include_str!("axe.min.js");
@@ -114,6 +116,7 @@ async fn page_has_no_errors_fits_the_screen_and_is_accessible() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn missed_service_level_is_not_green() {
     let browser = Browser::start().await;
     let (_dir, page) = render(&[run("fleet")]);
@@ -127,6 +130,7 @@ async fn missed_service_level_is_not_green() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn missing_measurement_is_named_and_not_drawn() {
     let browser = Browser::start().await;
     let mut report = read(&run("fleet"));
@@ -142,6 +146,7 @@ async fn missing_measurement_is_named_and_not_drawn() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn size_page_claims_only_what_was_proved() {
     let browser = Browser::start().await;
     let changed = |change: fn(&mut Value)| {
@@ -180,6 +185,7 @@ async fn size_page_claims_only_what_was_proved() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn two_runs_stand_side_by_side_where_there_is_room() {
     let browser = Browser::start().await;
     let (_dir, page) = render(&[run("fleet"), run("mix")]);
@@ -195,6 +201,7 @@ async fn two_runs_stand_side_by_side_where_there_is_room() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
 async fn arrow_keys_read_a_chart() {
     const RIGHT: &str = "\u{e014}";
     let browser = Browser::start().await;

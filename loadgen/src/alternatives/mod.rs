@@ -58,6 +58,11 @@ pub(crate) struct PeersArgs {
     /// Nodes that hold the seats, each with its own connection.
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = count::<1, 1_000>)]
     nodes: usize,
+    /// Claims in flight at once, over the connections of the nodes; defaults to one for each node.
+    #[arg(long, value_name = "N", value_parser = count::<1, 10_000>)]
+    // Reports are comparable only with equal parameters, and those of 0.1.0 lack this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    claimers: Option<usize>,
     /// Interval in which each node renews all its seats once.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::parse)]
     #[serde(with = "duration")]
@@ -215,7 +220,10 @@ impl Alternatives {
         if operation == "list" {
             return spread(&fleet.list(turn).await).map(|(median, ..)| median);
         }
-        fleet.work(turn, round).await;
+        match operation {
+            "claim" => fleet.claim(turn, round).await,
+            _ => fleet.work(turn).await,
+        }
         match operation {
             "renew" => self.servers_cpu(turn.ends_with("/etcd"), from),
             _ => Some((answered() - before) as f64 / run.env.now().since(from).as_secs_f64()),

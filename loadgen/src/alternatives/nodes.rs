@@ -74,11 +74,39 @@ impl<L: Leases> Fleet<L> {
         }
     }
 
-    /// Does the operation of a turn on all nodes at once.
-    pub(super) async fn work(&mut self, turn: &'static str, round: usize) {
+    /// Claims all seats. Each claimer makes one claim after another, over the connection of the seat's node.
+    pub(super) async fn claim(&mut self, turn: &'static str, round: usize) {
+        let Node { run, args, design, .. } = &self.0[0];
+        let (seats, nodes, claimers) = (args.seats, args.nodes, args.claimers.unwrap_or(args.nodes));
+        let tasks = (0..claimers).map(|claimer| {
+            let (run, design) = (run.clone(), design.clone());
+            tasks::spawn(async move {
+                let mut claimed = Vec::new();
+                for number in (claimer..seats).step_by(claimers) {
+                    let (node, seat) = (number % nodes, format!("r{round}s{number}"));
+                    let sent = run.env.now();
+                    let answer = design.claim(node, &seat).await;
+                    let held = answer.map(|lease| lease.map(|lease| claimed.push((node, seat, lease))).is_some());
+                    record(&run, turn, [sent, sent], outcome(held));
+                }
+                claimed
+            })
+        });
+        let tasks: Vec<Task<_>> = tasks.collect();
+        self.0.iter_mut().for_each(|node| node.seats.clear());
+        for task in tasks {
+            for (node, seat, lease) in task.join().await {
+                self.0[node].seats.push(seat);
+                self.0[node].leases.push(lease);
+            }
+        }
+    }
+
+    /// Renews or releases on all nodes at once.
+    pub(super) async fn work(&mut self, turn: &'static str) {
         let tasks = std::mem::take(&mut self.0).into_iter().map(|mut node| {
             tasks::spawn(async move {
-                node.work(turn, round).await;
+                node.work(turn).await;
                 node
             })
         });
@@ -105,21 +133,11 @@ impl<L: Leases> Fleet<L> {
 }
 
 impl<L: Leases> Node<L> {
-    async fn work(&mut self, turn: &'static str, round: usize) {
-        let Node { run, args, design, number, seats, leases } = self;
+    async fn work(&mut self, turn: &'static str) {
+        let Node { run, args, design, number, leases, .. } = self;
         let (run, design, number, heartbeat) = (&**run, &*design, *number, args.heartbeat);
         let began = run.env.now();
         match turn.split('/').next() {
-            Some("claim") => {
-                seats.clear();
-                for seat in (number..args.seats).step_by(args.nodes).map(|seat| format!("r{round}s{seat}")) {
-                    let sent = run.env.now();
-                    let answer = design.claim(number, &seat).await;
-                    let held = answer.map(|lease| lease.map(|lease| leases.push(lease)).is_some());
-                    seats.extend(Some(seat).filter(|_| held == Ok(true)));
-                    record(run, turn, [sent, sent], outcome(held));
-                }
-            }
             Some("renew") => {
                 let at_once = if L::RENEWS_APART { 1 } else { leases.len().max(1) };
                 let bursts = leases.len().div_ceil(at_once) as f64;

@@ -16,6 +16,7 @@ async fn every_design_does_every_operation_and_leaves_no_server() {
     let report = ended.report();
     valid(&report);
     no_anomaly(&report);
+    assert_eq!(report["params"].get("claimers"), None, "a report of 0.1.0 has the same parameters");
     let with_etcd = report["params"]["etcd"].is_string();
     assert_eq!(ended.stdout.contains("etcd was left out"), !with_etcd);
     assert_eq!(servers.len(), if with_etcd { 6 } else { 3 });
@@ -44,4 +45,26 @@ async fn every_design_does_every_operation_and_leaves_no_server() {
         assert!(figures[turn].as_array().unwrap().iter().all(Value::is_number), "{turn}: {figures}");
     }
     until_gone(&servers).await;
+}
+
+/// By Little's law, the rate times the mean latency is the number in flight. A median is at most twice the mean.
+#[test]
+fn claimers_sets_the_claims_in_flight_whatever_the_nodes() {
+    for (claimers, nodes) in [(1, 16), (64, 1)] {
+        let rest = "--seats 320 --rounds 1 --heartbeat 1s --duration 1s --brokers 1";
+        let ended = Running::scenario("peers", &format!("--claimers {claimers} --nodes {nodes} {rest}")).end();
+        assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+        let report = ended.report();
+        valid(&report);
+        no_anomaly(&report);
+        assert_eq!(report["params"]["claimers"], json!(claimers));
+        for turn in ["claim/engine", "claim/kv", "release/engine"] {
+            assert_eq!(report["ops"][turn]["ok"], json!(320), "{turn}");
+        }
+        for turn in ["claim/engine", "claim/kv"] {
+            let rate = report["params"]["figures"][turn][0].as_f64().unwrap();
+            let in_flight = rate * report["ops"][turn]["latency_ok"]["corrected"]["p50_ns"].as_f64().unwrap() / 1e9;
+            assert_eq!(in_flight > 2.1, claimers > 1, "{turn}: about {in_flight} with --claimers {claimers}");
+        }
+    }
 }

@@ -58,8 +58,7 @@ fn provider_counts_the_tokens_of_its_answers() {
     }
     let count = json!({"answers": 3, "tokens": tokens, "failed": 0, "limited": 0, "abandoned": 0});
     assert_eq!(serde_json::from_str::<Value>(&ask(port, "GET /count", "")).unwrap(), count);
-    running.signal(Signal::INT);
-    let ended = running.end();
+    let ended = running.stop(Signal::INT);
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let lines: Vec<&str> = ended.stdout.lines().collect();
     assert_eq!(lines[0], format!("http://127.0.0.1:{port}/v1"));

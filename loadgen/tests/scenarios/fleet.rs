@@ -152,12 +152,11 @@ async fn standing_still_itself_it_tells_so_and_blames_nobody() {
 #[tokio::test]
 async fn a_signal_ends_it_in_order_with_a_report_of_what_was() {
     for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 143)] {
-        let mut running = start(&format!("{SMALL} --duration 600s"));
+        let mut running = Running::scenario_with_default_signals("fleet", &format!("{SMALL} --duration 600s"));
         running.until(" quiet ");
         running.until(" quiet ");
         let servers = running.servers();
-        running.signal(signal);
-        let ended = running.end();
+        let ended = running.stop(signal);
         assert_eq!(ended.code, Some(code), "{}", ended.stderr);
         let report = ended.report();
         valid(&report);
@@ -177,8 +176,7 @@ async fn a_bring_up_is_interrupted_too() {
     let mut running = start("--seats 100000 --nodes 4 --brokers 1");
     running.until(" bring_up ");
     let servers = running.servers();
-    running.signal(Signal::INT);
-    let ended = running.end();
+    let ended = running.stop(Signal::INT);
     assert_eq!(ended.code, Some(130), "{}", ended.stderr);
     let report = ended.report();
     valid(&report);
@@ -215,8 +213,7 @@ async fn killed_with_sigkill_it_leaves_no_server_and_a_report_that_can_be_read()
         running.until(" anomalies");
     }
     let servers = running.servers();
-    running.signal(Signal::KILL);
-    let ended = running.end();
+    let ended = running.stop(Signal::KILL);
     assert_eq!(ended.code, None, "{}", ended.status);
     let report = ended.report();
     valid(&report);
@@ -247,8 +244,7 @@ fn what_makes_no_sense_ends_with_2_and_names_input_and_rule() {
 async fn an_interruption_before_there_is_anything_to_report_ends_it_too() {
     let mut running = start("--url nats://127.0.0.1:1");
     running.until("external_broker_connecting");
-    running.signal(Signal::INT);
-    let ended = running.end();
+    let ended = running.stop(Signal::INT);
     assert_eq!((ended.code, ended.stdout.as_str()), (Some(130), ""), "{}", ended.stderr);
 }
 

@@ -15,8 +15,10 @@ use tempfile::TempDir;
 
 /// Timeout for output and for the end of a run: far longer than either takes.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Time limit of a whole run. `PATIENCE` limits only the time between two lines, and a run that ignores SIGHUP keeps printing.
+/// Time limit of a whole run. `PATIENCE` limits only the time between two lines.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
+/// Time limit from a signal to the end. The run waits up to 30 s for operations in flight.
+const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// A running `loadgen`. The end of the test kills it.
 pub(crate) struct Running {
@@ -38,8 +40,28 @@ pub(crate) struct Ended {
 impl Running {
     /// Starts `loadgen` with a scenario, its arguments, and `--out` with a temporary directory.
     pub(crate) fn scenario(name: &str, args: &str) -> Running {
+        Running::scenario_by(Command::new(env!("CARGO_BIN_EXE_loadgen")), name, args)
+    }
+
+    /// Starts a scenario with the default disposition of every signal.
+    ///
+    /// A child inherits ignored signals: SIGHUP from `nohup`, SIGINT from a background job. `loadgen` overrides all but SIGHUP.
+    pub(crate) fn scenario_with_default_signals(name: &str, args: &str) -> Running {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+        let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
+        let is_ignored = |signal: Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
+        // Not every `env` has this flag, so it runs only when needed. It replaces itself, and the process id stays.
+        if ![Signal::HUP, Signal::INT, Signal::TERM].into_iter().any(is_ignored) {
+            return Running::scenario(name, args);
+        }
+        let mut command = Command::new("env");
+        command.args(["--default-signal", env!("CARGO_BIN_EXE_loadgen")]);
+        Running::scenario_by(command, name, args)
+    }
+
+    fn scenario_by(mut command: Command, name: &str, args: &str) -> Running {
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
         command
             .args(["-v", name])
             .args(args.split_whitespace())
@@ -115,13 +137,25 @@ impl Running {
         }
     }
 
+    /// Sends a signal that must end the process soon.
     #[track_caller]
-    pub(crate) fn end(mut self) -> Ended {
+    pub(crate) fn stop(self, signal: Signal) -> Ended {
+        self.signal(signal);
+        self.end_within(STOP_TIMEOUT)
+    }
+
+    #[track_caller]
+    pub(crate) fn end(self) -> Ended {
+        self.end_within(RUN_TIMEOUT)
+    }
+
+    #[track_caller]
+    fn end_within(mut self, limit: Duration) -> Ended {
         let env = Env::system();
-        let until = env.now() + RUN_TIMEOUT;
+        let until = env.now() + limit;
         loop {
             assert!(env.now() < until, "it does not end:\n{}", self.heard.join("\n"));
-            match self.lines.recv_timeout(PATIENCE) {
+            match self.lines.recv_timeout(PATIENCE.min(until.since(env.now()))) {
                 Ok(line) => self.heard.push(line),
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => panic!("it does not end:\n{}", self.heard.join("\n")),
@@ -201,8 +235,7 @@ pub(crate) async fn until_gone(pids: &[u32]) {
 pub(crate) async fn interrupted(mut running: Running, once: &str) -> Value {
     running.until(once);
     let servers = running.servers();
-    running.signal(Signal::INT);
-    let ended = running.end();
+    let ended = running.stop(Signal::INT);
     assert_eq!(ended.code, Some(130), "{}", ended.stderr);
     let report = ended.report();
     valid(&report);

@@ -51,7 +51,13 @@ impl Running {
     }
 
     /// Waits for the exit. Returns the status and the rest of the output.
-    fn end(&mut self) -> (ExitStatus, String) {
+    async fn end(&mut self) -> (ExitStatus, String) {
+        let env = Env::system();
+        let deadline = env.now() + Duration::from_secs(45);
+        while self.child.try_wait().expect("it is ours to wait for").is_none() {
+            assert!(env.now() < deadline, "the command does not end");
+            env.sleep(Duration::from_millis(5)).await;
+        }
         let mut rest = String::new();
         self.stdout.read_to_string(&mut rest).expect("the rest");
         (self.child.wait().expect("it ends"), rest)
@@ -100,7 +106,7 @@ async fn it_prints_urls_that_work_and_ends_with_0_on_a_signal() {
     let servers = broker.children();
     assert_eq!(servers.len(), 3);
     broker.signal(Signal::TERM);
-    let (status, rest) = broker.end();
+    let (status, rest) = broker.end().await;
     assert_eq!((status.code(), rest.as_str()), (Some(0), ""));
     until_gone(&servers).await;
 }
@@ -117,10 +123,10 @@ async fn killed_with_sigkill_it_leaves_no_server_and_the_directory_can_be_used_a
     assert_eq!(passwords.permissions().mode() & 0o777, 0o600);
 
     let mut second = Running::start(&args, None);
-    assert_eq!(second.end().0.code(), Some(3), "the directory is in use");
+    assert_eq!(second.end().await.0.code(), Some(3), "the directory is in use");
 
     broker.signal(Signal::KILL);
-    broker.end();
+    broker.end().await;
     until_gone(&servers).await;
     let mut third = Running::start(&args, None);
     assert_eq!(third.line(), url, "other programs still have it");
@@ -128,7 +134,7 @@ async fn killed_with_sigkill_it_leaves_no_server_and_the_directory_can_be_used_a
     // The test kills the only server, so the command must fail.
     let server = Pid::from_raw(third.children()[0].cast_signed()).unwrap();
     kill_process(server, Signal::KILL).unwrap();
-    assert_eq!(third.end().0.code(), Some(1));
+    assert_eq!(third.end().await.0.code(), Some(1));
 }
 
 #[tokio::test]
@@ -151,24 +157,24 @@ async fn interrupted_before_it_is_ready_it_ends_with_130() {
     }
     let servers = broker.children();
     broker.signal(Signal::INT);
-    let (status, printed) = broker.end();
+    let (status, printed) = broker.end().await;
     assert_eq!((status.code(), printed.as_str()), (Some(130), ""));
     until_gone(&servers).await;
 }
 
-#[test]
-fn without_a_server_to_run_it_ends_with_4() {
-    assert_eq!(Running::start(&[], Some(Path::new("/nowhere"))).end().0.code(), Some(3));
+#[tokio::test]
+async fn without_a_server_to_run_it_ends_with_4() {
+    assert_eq!(Running::start(&[], Some(Path::new("/nowhere"))).end().await.0.code(), Some(3));
 }
 
-#[test]
-fn wrong_usage_ends_with_2() {
+#[tokio::test]
+async fn wrong_usage_ends_with_2() {
     for args in [
         &["--members", "2"][..],
         &["--sync-interval", "30"],
         &["--sync-interval", "-5s"],
         &["--memory", "--store-dir", "x"],
     ] {
-        assert_eq!(Running::start(args, None).end().0.code(), Some(2), "{args:?}");
+        assert_eq!(Running::start(args, None).end().await.0.code(), Some(2), "{args:?}");
     }
 }

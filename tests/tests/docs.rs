@@ -109,7 +109,9 @@ fn declared_flags() -> BTreeSet<String> {
     for file in tree::files(&[".rs"]) {
         let mut long = false;
         for line in file.text.lines().map(str::trim) {
-            if line.starts_with("#[arg(") {
+            if let Some(rest) = line.strip_prefix("#[arg(long = \"") {
+                flags.insert(format!("--{}", rest.split('"').next().unwrap_or_default()));
+            } else if line.starts_with("#[arg(") {
                 long |= line.contains("long");
             } else if long
                 && !line.starts_with("#[")

@@ -16,7 +16,7 @@ use futures_util::future::try_join_all;
 
 use super::client::{BaselineError, RawClient, User};
 use super::workers::{Answers, Worker};
-use super::{Load, Request};
+use super::{Load, Request, Single};
 use crate::histogram::Samples;
 use crate::recorder::Op;
 use crate::run::Run;
@@ -24,6 +24,9 @@ use crate::target::Unavailable;
 
 /// Timeout for connections, and for the last replies of a load.
 const PATIENCE: Duration = Duration::from_secs(5);
+
+/// More time for each key that the scans or indexes in flight must still deliver at the end of a load.
+const PER_KEY: Duration = Duration::from_micros(500);
 
 /// The value of every key.
 pub(super) const VALUE: &[u8] = &[b'v'; 200];
@@ -101,7 +104,9 @@ impl Testbed {
         let running: Vec<Task<Result<Samples, BaselineError>>> = running.collect();
         let all = try_join_all(running.into_iter().map(Task::join));
         let mut latency = Samples::default();
-        self.timely(length + PATIENCE, all).await?.iter().for_each(|part| latency.add(part));
+        let lists = matches!(load.request, Request::KeyScan | Request::Single(Single::Index));
+        let pending = if lists { PER_KEY.mul_f64((self.keys * load.in_flight) as f64) } else { Duration::ZERO };
+        self.timely(length + PATIENCE + pending, all).await?.iter().for_each(|part| latency.add(part));
         let took = self.env.now().since(began);
         if matches!(load.request, Request::TwoWrites | Request::TwoWritesApart) {
             let worker = self.workers(1).await?.remove(0);

@@ -1,0 +1,42 @@
+//! Data that released builds stored opens, whole. `tests/released/data/README.md` describes the samples.
+//!
+//! No result depends on today's date. A restored record starts its age again, and every call that judges a time gets the
+//! sample's time as its argument.
+#![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
+
+#[path = "stored/format_1.rs"]
+mod format_1;
+#[path = "stored/format_2.rs"]
+mod format_2;
+#[path = "stored/node.rs"]
+mod node;
+#[allow(dead_code, reason = "the turns' own tests use the rest")]
+#[path = "../src/turn/tests/provider.rs"]
+mod provider;
+#[path = "stored/running.rs"]
+mod running;
+#[path = "stored/sample.rs"]
+mod sample;
+
+use sample::Sample;
+
+#[tokio::test]
+async fn format_1_buckets_read_back_and_work_continues() {
+    let sample = Sample::restore("format-1/buckets.jsonl").await;
+    assert_eq!((sample.buckets(), sample.empty_buckets()), (21, vec![]));
+    let fleet = Box::pin(format_1::read(&sample)).await;
+    sample.assert_all_read();
+    Box::pin(format_1::continue_work(&fleet)).await;
+}
+
+#[tokio::test]
+async fn format_2_buckets_read_back_and_work_continues() {
+    let sample = Sample::restore("format-2/buckets.jsonl").await;
+    assert_eq!((sample.buckets(), sample.empty_buckets()), (24, vec![]));
+    let fleet = Box::pin(format_1::read(&sample)).await;
+    Box::pin(format_2::read(&sample, &fleet)).await;
+    sample.assert_all_read();
+    Box::pin(format_1::continue_work(&fleet)).await;
+    Box::pin(format_2::continue_work(&fleet)).await;
+}

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-use crate::baseline::FloorArgs;
 use crate::budgets::BudgetsArgs;
 use crate::compare::CompareArgs;
 use crate::duration;
 use crate::fleet::FleetArgs;
+use crate::floor::FloorArgs;
 use crate::listing::ListingArgs;
 use crate::mix::MixArgs;
 use crate::page::PageArgs;
@@ -83,11 +83,7 @@ pub(crate) enum Command {
     Provider(crate::provider::ProviderArgs),
     #[cfg(feature = "rollout")]
     Rollout(Order<crate::rollout::RolloutArgs>),
-    #[cfg(feature = "peers")]
-    Peers(Order<crate::alternatives::PeersArgs>),
-    /// Compares leases with those of other stores (needs a build with --features peers).
-    #[cfg(not(feature = "peers"))]
-    Peers(Unbuilt),
+    Peers(Order<crate::peers_args::PeersArgs>),
     /// Measures how fast a configuration reaches every node (needs a build with --features rollout).
     #[cfg(not(feature = "rollout"))]
     Rollout(Unbuilt),
@@ -112,7 +108,7 @@ pub(crate) enum Command {
 }
 
 /// The arguments of a command that this build lacks.
-#[cfg(not(all(feature = "peers", feature = "rollout")))]
+#[cfg(not(feature = "rollout"))]
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct Unbuilt {

@@ -12,7 +12,7 @@ use engine::store::nats::Nats;
 use engine::tasks;
 use serde_json::{Map, Value};
 
-use crate::baseline::{self, BaselinePlan, Floor};
+use crate::baseline::{self, BaselinePlan};
 use crate::budgets::Charging;
 use crate::cli::{Cli, Command, Common, Order, Output};
 use crate::compare::{self, Comparison};
@@ -20,6 +20,7 @@ use crate::console::{Progress, clear_progress, fail, print, progress, say, show_
 use crate::environment::Environment;
 use crate::exit::Exit;
 use crate::fleet::Fleet;
+use crate::floor::Floor;
 use crate::histogram::nanos;
 use crate::limits;
 use crate::listing::Listing;

@@ -19,6 +19,7 @@ mod duration;
 pub mod environment;
 mod exit;
 mod fleet;
+mod floor;
 mod hgrm;
 mod histogram;
 #[cfg(feature = "rollout")]
@@ -30,6 +31,7 @@ mod members;
 mod mix;
 mod outcome;
 mod page;
+mod peers_args;
 #[cfg(feature = "rollout")]
 mod provider;
 mod rate;

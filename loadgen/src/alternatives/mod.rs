@@ -15,15 +15,15 @@ use std::time::Duration;
 
 use ::engine::env::Instant;
 use ::engine::store::nats::Nats;
-use clap::Args;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::baseline::{self, Load, Measured, Request, Testbed};
-use crate::duration::{self, count};
+use crate::duration;
 use crate::fleet;
 use crate::histogram::Percentile;
+use crate::peers_args::PeersArgs;
 use crate::recorder::Outcome;
 use crate::report::Report;
 use crate::run::{OPENING, Run};
@@ -46,31 +46,6 @@ const TURNS: [&str; 5] = [
     "list/engine list/kv list/etcd list/baseline",
     "release/engine release/kv release/etcd",
 ];
-
-/// Compares the engine's leases with leases on the async-nats key-value store, on etcd, and with raw NATS requests.
-///
-/// etcd must be in PATH; the run leaves it out otherwise.
-#[derive(Clone, Debug, Args, Serialize)]
-pub(crate) struct PeersArgs {
-    /// Seats to claim, renew, list and release.
-    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = count::<1, 100_000>)]
-    seats: usize,
-    /// Nodes that hold the seats, each with its own connection.
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = count::<1, 1_000>)]
-    nodes: usize,
-    /// Claims in flight at once, over the connections of the nodes; defaults to one for each node.
-    #[arg(long, value_name = "N", value_parser = count::<1, 10_000>)]
-    // Reports are comparable only with equal parameters, and those of 0.1.0 lack this one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    claimers: Option<usize>,
-    /// Interval in which each node renews all its seats once.
-    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::parse)]
-    #[serde(with = "duration")]
-    heartbeat: Duration,
-    /// Rounds; in each, every design does every operation once.
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = count::<1, 100>)]
-    rounds: usize,
-}
 
 impl PeersArgs {
     /// How long to repeat an operation that has no end of its own: those turns divide the run's duration.

@@ -4,7 +4,6 @@
 //! its median, from the actual send, divided by the raw median. Tests: `loadgen/tests/scenarios/baseline.rs`.
 
 mod client;
-mod floor;
 mod testbed;
 mod workers;
 
@@ -14,7 +13,6 @@ use engine::store::nats::Nats;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-pub(crate) use floor::{Floor, FloorArgs};
 pub(crate) use testbed::{Measured, Testbed};
 
 use crate::histogram::{Percentile, nanos};

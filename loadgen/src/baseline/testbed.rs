@@ -75,7 +75,7 @@ impl Testbed {
     }
 
     /// Repeats a load for `length`, and also records each answer as an operation of the run.
-    pub(super) async fn record(
+    pub(crate) async fn record(
         &self,
         load: &Load,
         length: Duration,

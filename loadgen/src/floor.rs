@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{Load, Request, Single, Testbed};
+use crate::baseline::{self, Load, Request, Single, Testbed};
 use crate::duration::{self, count};
 use crate::histogram::nanos;
 use crate::report::Report;
@@ -186,7 +186,7 @@ impl Scenario for Floor {
     }
 
     fn buckets() -> Vec<&'static str> {
-        vec![super::BUCKET]
+        vec![baseline::BUCKET]
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {

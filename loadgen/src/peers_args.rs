@@ -1,0 +1,35 @@
+//! The arguments of `loadgen peers`. Every build has them, so that every build shows and checks the same flags.
+//!
+//! Tests: `loadgen/tests/surface`.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::duration::{self, count};
+
+/// Compares the engine's leases with leases on the async-nats key-value store, on etcd, and with raw NATS requests.
+///
+/// Needs a build with --features peers. etcd must be in PATH; the run leaves it out otherwise.
+#[derive(Clone, Debug, Args, Serialize)]
+pub(crate) struct PeersArgs {
+    /// Seats to claim, renew, list and release.
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = count::<1, 100_000>)]
+    pub(crate) seats: usize,
+    /// Nodes that hold the seats, each with its own connection.
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = count::<1, 1_000>)]
+    pub(crate) nodes: usize,
+    /// Claims in flight at once, over the connections of the nodes; defaults to one for each node.
+    #[arg(long, value_name = "N", value_parser = count::<1, 10_000>)]
+    // Reports are comparable only with equal parameters, and those of 0.1.0 lack this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) claimers: Option<usize>,
+    /// Interval in which each node renews all its seats once.
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::parse)]
+    #[serde(with = "duration")]
+    pub(crate) heartbeat: Duration,
+    /// Rounds; in each, every design does every operation once.
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = count::<1, 100>)]
+    pub(crate) rounds: usize,
+}

@@ -70,7 +70,7 @@ pub(super) struct WriteOptions {
     /// Asks every live node whether it can apply the document. A fault refuses the change.
     #[serde(default)]
     rehearse: bool,
-    /// Undoes the change after so many seconds, unless it is confirmed.
+    /// Undoes the change after this number of seconds, unless it is confirmed.
     confirm_within: Option<u32>,
     /// Activates content that was undone.
     #[serde(default)]

@@ -1,0 +1,151 @@
+//! Writes the reference pages of commands and routes.
+
+use std::collections::BTreeMap;
+
+use reqwest::StatusCode;
+use serde_json::Value;
+
+use crate::commands::Help;
+use crate::{Facts, schema, scope, tree};
+
+const UPDATE: &str = "UPDATE=1 cargo test --workspace --test surface";
+
+/// An option of this many commands stands once on the page.
+const SHARED_BY: usize = 5;
+
+/// Compares a page with its current text, or replaces it.
+pub(crate) fn check(path: &str, written: &str) {
+    let whole = tree::top().join(path);
+    let page = std::fs::read_to_string(&whole).unwrap_or_default();
+    if std::env::var_os("UPDATE").is_some() {
+        return std::fs::write(whole, written).unwrap();
+    }
+    let differs = written.lines().zip(page.lines()).find(|(new, old)| new != old);
+    assert!(written == page, "{path} differs from the code, first in {differs:?}. Run: {UPDATE}");
+}
+
+fn head(title: &str, lead: &str) -> String {
+    format!("# {title}\n\n<!-- A test writes this page from the code: {UPDATE} -->\n\n{lead}\n")
+}
+
+fn row(entry: &str) -> String {
+    let (name, meaning) = entry.split_once('\t').unwrap();
+    format!("| `{}` | {} |\n", name.replace('|', "\\|"), meaning.replace('|', "\\|").replace('<', "\\<"))
+}
+
+fn table<'a>(entries: impl IntoIterator<Item = &'a String>) -> String {
+    let rows: String = entries.into_iter().map(|entry| row(entry)).collect();
+    if rows.is_empty() { rows } else { format!("\n| argument | meaning |\n| --- | --- |\n{rows}") }
+}
+
+fn names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    names.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
+}
+
+pub(crate) fn commands(helps: &[Help]) -> String {
+    let lead = "Every command of [crewlet](#crewlet) and [loadgen](#loadgen). `--help` also has examples. \
+                [Exit statuses](exit-statuses.md) has what they return.";
+    let mut page = head("Commands", lead);
+    let options = |help: &Help| -> Vec<String> {
+        help.entries("Options:").into_iter().filter(|entry| !entry.starts_with("-h, ")).collect()
+    };
+    for program in helps.iter().filter(|help| !help.command.contains(' ')) {
+        let is_leaf = |help: &&Help| help.command.starts_with(&program.command) && help.entries("Commands:").is_empty();
+        let leaves: Vec<&Help> = helps.iter().filter(is_leaf).collect();
+        let mut counts = BTreeMap::new();
+        for entry in leaves.iter().flat_map(|help| options(help)) {
+            *counts.entry(entry).or_insert(0) += 1;
+        }
+        counts.retain(|_, count| *count >= SHARED_BY);
+        page += &format!("\n## {}\n\nOptions that many commands share:\n{}", program.command, table(counts.keys()));
+        for help in leaves {
+            page += &format!("\n### {}\n", help.command);
+            let (shared, own): (Vec<_>, Vec<_>) =
+                options(help).into_iter().partition(|entry| counts.contains_key(entry));
+            page += &format!(
+                "\n```\n{}\n```\n\n{}.\n",
+                help.usage(),
+                help.text.lines().next().unwrap().trim_end_matches('.')
+            );
+            page += &table(help.entries("Arguments:").iter().chain(&own));
+            if !shared.is_empty() {
+                let flags =
+                    shared.iter().filter_map(|entry| entry.split_whitespace().find(|word| word.starts_with("--")));
+                page += &format!("\n[Shared options](#{}): {}.\n", program.command, names(flags));
+            }
+        }
+    }
+    page
+}
+
+/// The facts of one scope that begin with `kind`, without it.
+fn of<'a>(facts: &'a Facts, within: &str, kind: &str) -> Vec<&'a str> {
+    let prefix = format!("{within}: {kind} ");
+    facts.iter().filter_map(|fact| fact.strip_prefix(&prefix)).collect()
+}
+
+/// Fields on one line, and those of each inner object on a line below.
+fn fields(title: &str, paths: &[&str]) -> String {
+    let mut objects: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for path in paths {
+        let (object, key) = path.rsplit_once('.').unwrap_or(("", path));
+        objects.entry(object).or_default().push(key);
+    }
+    let line = |(object, keys): (&str, Vec<&str>)| match object {
+        "" => format!("- {title}: {}\n", names(keys)),
+        "[]" => format!("- {title}, a list of: {}\n", names(keys)),
+        _ => format!("  - `{object}`: {}\n", names(keys)),
+    };
+    objects.into_iter().map(line).collect()
+}
+
+pub(crate) fn routes(openapi: &Value, facts: &Facts) -> String {
+    let lead = "The HTTP API of a node. `GET /openapi.json` describes it for programs.\n\n\
+                Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics and \
+                the webhooks need none. A field without a value is null or absent. Later releases may add fields.";
+    let mut page = head("Routes", lead);
+    for (route, operation) in schema::operations(openapi) {
+        let summary = operation["summary"].as_str().unwrap_or_default().replace('\n', " ");
+        page += &format!("\n## {route}\n\n{summary}\n\n");
+        for parameter in operation["parameters"].as_array().into_iter().flatten().filter(|found| found["in"] == "query")
+        {
+            let [name, about] = ["name", "description"].map(|key| parameter[key].as_str().unwrap_or_default());
+            let required = if parameter["required"] == true { ", required" } else { "" };
+            page += format!("- Parameter `{name}`{required}. {about}").trim_end();
+            page += "\n";
+        }
+        page += &fields("Request", &of(facts, &format!("{route} request"), "field"));
+        for (status, response) in
+            operation["responses"].as_object().unwrap().iter().filter(|(status, _)| *status < &"300".to_owned())
+        {
+            let mut paths = of(facts, &format!("{route} {status}"), "field");
+            if let Some(named) = response["content"]["application/json"]["schema"]["$ref"].as_str() {
+                paths.extend(of(facts, &format!("schema {}", named.rsplit('/').next().unwrap()), "field"));
+            }
+            paths.sort_unstable();
+            paths.dedup();
+            page += &fields("Reply", &paths);
+        }
+        page += &format!("- Statuses: {}\n", of(facts, &route, "status").join(", "));
+    }
+
+    page += "\n## Errors\n\nEvery error is a JSON object. Programs read its code in `error`.\n\n";
+    page += &fields("Fields", &of(facts, "schema ApiError", "field"));
+    page += "\n| status | codes |\n| --- | --- |\n";
+    let errors = of(facts, "api", "error");
+    for status in (400..600).map(|number| StatusCode::from_u16(number).unwrap()) {
+        let name = format!(" {}", status.canonical_reason().unwrap_or("-").to_uppercase().replace(' ', "_"));
+        let codes: Vec<&str> = errors.iter().filter_map(|error| error.strip_suffix(&name)).collect();
+        if !codes.is_empty() {
+            page += &format!("| {} | {} |\n", status.as_u16(), names(codes));
+        }
+    }
+
+    page += "\n## Events\n\nThe `type` of each event, and the fields of its `payload`.\n\n";
+    let mut events: Vec<&str> = facts.iter().filter_map(|fact| scope(fact).strip_prefix("event ")).collect();
+    events.dedup();
+    for event in events {
+        page += &fields(&format!("`{event}`"), &of(facts, &format!("event {event}"), "field"));
+    }
+    page
+}

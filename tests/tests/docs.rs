@@ -197,7 +197,9 @@ fn every_name_is_in_the_sources() {
     let sources = sources();
     let words: BTreeSet<&str> = sources.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
     let mut checked = 0;
-    for page in pages() {
+    for mut page in pages() {
+        // That section lists names that are gone.
+        page.text.truncate(page.text.find("\n## Upgrade from commit ").unwrap_or(page.text.len()));
         for (number, span) in spans(&page) {
             let name = span.split([':', '=', ' ']).next().unwrap_or_default();
             let ours = is_snake(name) || name.starts_with("CREWLET_");

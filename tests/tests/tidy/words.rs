@@ -40,7 +40,8 @@ fn idioms(words: &[String]) -> Vec<&'static str> {
 #[test]
 fn pages_have_no_idioms() {
     for file in tree::files(&[".md"]) {
-        let found = idioms(&words(&file.text));
+        // Text in backticks is a name.
+        let found = idioms(&words(&file.text.split('`').step_by(2).collect::<Vec<_>>().join(" ")));
         assert!(found.is_empty(), "{}: {found:?}", file.path);
     }
 }

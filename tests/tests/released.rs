@@ -1,0 +1,35 @@
+//! Programs of release 0.1.0 work unchanged. `.ci/api` compares the examples with that commit.
+
+use std::path::Path;
+use std::process::Command;
+
+use coordproto::slot::{SLOTS, Slot};
+
+/// `lease` is also the program in that release's README.
+#[test]
+fn released_examples_print_what_they_printed() {
+    let test = std::env::current_exe().expect("this test");
+    let built = test.ancestors().nth(2).expect("the target's directory").join("examples");
+    let examples = [
+        ("budget", "spent today: 800\nthe budget is spent"),
+        ("lease", "the report is written under token 1\n"),
+        ("membership", "0 nodes at first\nnode:n1 came, and says {\"seats\":3}\nlisted: 1\n0 nodes in the end\n"),
+        ("singleton", " runs under token 3\n"),
+    ];
+    let sources = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released/examples"));
+    assert_eq!(sources.expect("the examples").count(), examples.len());
+    for (name, expected) in examples {
+        let ended = Command::new(built.join(format!("released_{name}"))).output().expect("it is built with the tests");
+        let (printed, errors) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+        assert!(ended.status.success() && printed.contains(expected), "{name}: {printed}{errors}");
+    }
+}
+
+/// A program may name the array's type, or an index of it.
+#[test]
+fn slots_keep_their_number_and_order() {
+    let slots: [&Slot; 24] = SLOTS;
+    let names = "leases duties epochs config status ledger claims rate cooldowns budgets channels fires rebases sandbox_runs \
+                 secrets integrations mailboxes follows custody objects positions inbox histories changes";
+    assert_eq!(slots.map(|slot| slot.name).join(" "), names);
+}

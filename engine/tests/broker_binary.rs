@@ -160,6 +160,9 @@ async fn two_at_once_provision_one_copy_and_a_broken_one_is_replaced() {
         script(&dir.path().join("bin"), "nats-server", &format!("echo nats-server: v{version}"));
         assert_eq!(resolve(&lookup, &env).await.unwrap().source, source);
     }
+    let later = script(dir.path(), "nats-server", "echo nats-server: v2.15.1");
+    let path = std::env::join_paths([&dir.path().join("bin"), dir.path()]).unwrap();
+    assert_eq!(resolve(&Lookup { path, ..lookup }, &env).await.unwrap().path, later);
 }
 
 /// A search path with only the machine's `python3`.

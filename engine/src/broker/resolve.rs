@@ -2,7 +2,7 @@
 //!
 //! 1. The given path. If it is not usable, the search ends.
 //! 2. The binary inside this executable (feature `bundled`).
-//! 3. `nats-server` on `PATH`, if it is new enough. The operator's own server wins over a third party's download.
+//! 3. The first `nats-server` on `PATH` that is new enough. The operator's own server wins over a third party's download.
 //! 4. The earlier download in the user's cache directory.
 //! 5. A download with pip.
 //!
@@ -49,12 +49,13 @@ impl Lookup {
         }
     }
 
-    /// The first executable of this name on the search path. Skips relative entries, which depend on the working directory.
-    pub(super) fn on_path(&self, name: &str) -> Option<PathBuf> {
+    /// The executables of this name on the search path, in order. Skips relative entries, which depend on the working directory.
+    pub(super) fn on_path(&self, name: &str) -> Vec<PathBuf> {
         let executable = |path: &PathBuf| {
             path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
         };
-        std::env::split_paths(&self.path).filter(|dir| dir.is_absolute()).map(|dir| dir.join(name)).find(executable)
+        let dirs = std::env::split_paths(&self.path).filter(|dir| dir.is_absolute());
+        dirs.map(|dir| dir.join(name)).filter(executable).collect()
     }
 }
 
@@ -166,12 +167,15 @@ pub async fn resolve(lookup: &Lookup, env: &Env) -> Result<Binary, Unresolved> {
         Ok(path) => return Ok(found(path, wheel::VERSION.to_owned(), Source::Bundled)),
         Err(reason) => miss(Source::Bundled, reason),
     }
-    match lookup.on_path("nats-server") {
-        Some(path) => match usable(&path, env).await {
+    let on_path = lookup.on_path("nats-server");
+    if on_path.is_empty() {
+        miss(Source::Path, "no nats-server on PATH".to_owned());
+    }
+    for path in on_path {
+        match usable(&path, env).await {
             Ok(version) => return Ok(found(path, version, Source::Path)),
             Err(reason) => miss(Source::Path, reason),
-        },
-        None => miss(Source::Path, "no nats-server on PATH".to_owned()),
+        }
     }
     match provision::cached(lookup).await {
         Ok(path) => return Ok(found(path, wheel::VERSION.to_owned(), Source::Cache)),

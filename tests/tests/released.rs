@@ -2,8 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use coordproto::slot::{SLOTS, Slot};
+use coordproto::window::{Windows, Zone};
+use engine::slots::budgets::Caps;
 
 /// `lease` is also the program in that release's README.
 #[test]
@@ -32,4 +35,25 @@ fn slots_keep_their_number_and_order() {
     let names = "leases duties epochs config status ledger claims rate cooldowns budgets channels fires rebases sandbox_runs \
                  secrets integrations mailboxes follows custody objects positions inbox histories changes";
     assert_eq!(slots.map(|slot| slot.name).join(" "), names);
+}
+
+/// A program may run these in a task. rustdoc does not show whether a future is `Send`.
+#[tokio::test]
+async fn lease_and_budget_calls_run_in_a_task() {
+    let task = engine::tasks::spawn(async {
+        let (coordination, ttl) = (engine::embedded().await?, Duration::from_secs(30));
+        let lease = coordination.wait_for("worker:a", ttl).await?;
+        let _presence = coordination.announce(serde_json::Value::Null).await?;
+        assert!(matches!(coordination.acquire("worker:a", ttl).await?, engine::Acquire::Refused(_)));
+        assert!(coordination.holder("worker:a").await?.is_some());
+        assert_eq!(coordination.watch("worker")?.changed().await?.len(), coordination.list("worker").await?.len());
+        let (now, zone) = (coordination.now(), Zone::parse("zone", "UTC")?);
+        coordination.budgets().charge("a", 1, &Windows::at(now, &zone)?, &Caps::default(), now).await?;
+        tokio::select! {
+            biased;
+            () = lease.lost() => panic!("the lease is lost"),
+            () = async {} => Ok::<bool, engine::Error>(lease.release().await?),
+        }
+    });
+    assert!(task.join().await.expect("every call has an answer"));
 }

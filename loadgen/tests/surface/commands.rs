@@ -66,7 +66,8 @@ impl Help {
         let required = self.usage().split(' ').filter(|word| word.starts_with("--") && word.len() > 2);
         facts.extend(required.map(|name| format!("requires {name}")));
         let statuses = self.entries("Exit codes:");
-        facts.extend(statuses.iter().filter_map(|entry| entry.split('\t').next()).map(|code| format!("status {code}")));
+        let codes = statuses.iter().filter_map(|entry| entry.split('\t').next()?.parse::<u8>().ok());
+        facts.extend(codes.map(|code| format!("status {code}")));
         facts.into_iter().map(|fact| format!("{}: {fact}", self.command)).collect()
     }
 }

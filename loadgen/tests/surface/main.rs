@@ -66,7 +66,7 @@ async fn surface_keeps_every_release_and_is_in_the_reference() {
         assert!(breaks.is_empty(), "this build breaks {}:\n{}", list.path, breaks.join("\n"));
     }
     pages::check("docs/reference/commands.md", &pages::commands(&helps));
-    pages::check("docs/reference/routes.md", &pages::routes(&tour.openapi, &current));
+    pages::check("docs/reference/routes.md", &pages::routes(&tour, &current));
 }
 
 #[test]

@@ -3,12 +3,23 @@
 use std::collections::BTreeMap;
 
 use reqwest::StatusCode;
-use serde_json::Value;
 
 use crate::commands::Help;
+use crate::tour::Tour;
 use crate::{Facts, schema, scope, tree};
 
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --test surface";
+
+const ROUTES_LEAD: &str = "\
+The HTTP API of a node, with its [errors](#errors), [events](#events) and [metrics](#metrics). `GET /openapi.json` describes it for
+programs.
+
+- Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics, the webhooks and
+  that description need none.
+- A company document is JSON, or YAML with a `Content-Type` that says so. `PUT` and `PATCH /config` need a summary of the change, in
+  the header `X-Summary` or the key `_summary`. With `dry_run=true` they answer 200, as `POST /config/plan` does.
+- `ETag` has the revision's id. A change with `If-Match` needs that revision to be active, and one with `If-None-Match: *` needs none to be.
+- A time is written as `2026-01-31T09:00:00Z`. A field without a value is null or absent. Later releases may add fields.";
 
 /// An option of this many commands stands once on the page.
 const SHARED_BY: usize = 5;
@@ -99,11 +110,8 @@ fn fields(title: &str, paths: &[&str]) -> String {
     objects.into_iter().map(line).collect()
 }
 
-pub(crate) fn routes(openapi: &Value, facts: &Facts) -> String {
-    let lead = "The HTTP API of a node. `GET /openapi.json` describes it for programs.\n\n\
-                Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics and \
-                the webhooks need none. A field without a value is null or absent. Later releases may add fields.";
-    let mut page = head("Routes", lead);
+pub(crate) fn routes(Tour { openapi, metrics, .. }: &Tour, facts: &Facts) -> String {
+    let mut page = head("Routes", ROUTES_LEAD);
     for (route, operation) in schema::operations(openapi) {
         let summary = operation["summary"].as_str().unwrap_or_default().replace('\n', " ");
         page += &format!("\n## {route}\n\n{summary}\n\n");
@@ -111,7 +119,9 @@ pub(crate) fn routes(openapi: &Value, facts: &Facts) -> String {
         {
             let [name, about] = ["name", "description"].map(|key| parameter[key].as_str().unwrap_or_default());
             let required = if parameter["required"] == true { ", required" } else { "" };
-            page += format!("- Parameter `{name}`{required}. {about}").trim_end();
+            let kind =
+                parameter["schema"]["type"].as_str().or_else(|| parameter["schema"]["type"][0].as_str()).unwrap();
+            page += format!("- Parameter `{name}` ({kind}{required}). {about}").trim_end();
             page += "\n";
         }
         page += &fields("Request", &of(facts, &format!("{route} request"), "field"));
@@ -146,6 +156,11 @@ pub(crate) fn routes(openapi: &Value, facts: &Facts) -> String {
     events.dedup();
     for event in events {
         page += &fields(&format!("`{event}`"), &of(facts, &format!("event {event}"), "field"));
+    }
+
+    page += "\n## Metrics\n\n| metric | labels | meaning |\n| --- | --- | --- |\n";
+    for (metric, about) in metrics {
+        page += &format!("| `{metric}` | {} | {about} |\n", names(of(facts, &format!("metric {metric}"), "label")));
     }
     page
 }

@@ -17,7 +17,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// One value, or each value of a list.
 fn each(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().filter(|value| !value.is_null())
+    value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice).iter().filter(|value| !value.is_null())
 }
 
 /// The fields that a value has, and their types. A null has no type.

@@ -2,6 +2,8 @@
 //!
 //! The OpenAPI description calls many replies only an object. A new route needs a call here, and the test says so.
 
+use std::collections::BTreeMap;
+
 use coordproto::company::Plan;
 use coordproto::posture::Decision;
 use coordproto::record::change::FleetChange;
@@ -30,12 +32,15 @@ const EVENTS: [&str; 7] = [
 pub(crate) struct Tour {
     pub(crate) openapi: Value,
     pub(crate) facts: Facts,
+    /// What each metric measures.
+    pub(crate) metrics: BTreeMap<String, String>,
 }
 
 struct Guide {
     node: Node,
     openapi: Value,
     facts: Facts,
+    metrics: BTreeMap<String, String>,
     /// Each route, a pattern of its requests, and whether it was called.
     routes: Vec<(String, Regex, bool)>,
 }
@@ -48,7 +53,7 @@ pub(crate) async fn take() -> Tour {
         let requests = Regex::new(&format!(r"^{}(\?.*)?$", placeholder.replace_all(&route, "[^/]+"))).unwrap();
         (route, requests, false)
     });
-    let mut guide = Guide { node, routes: routes.collect(), openapi, facts: Facts::new() };
+    let mut guide = Guide { node, routes: routes.collect(), openapi, facts: Facts::new(), metrics: BTreeMap::new() };
     guide.configure().await;
     guide.work().await;
     guide.observe().await;
@@ -56,7 +61,7 @@ pub(crate) async fn take() -> Tour {
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;
     let missed: Vec<&String> = guide.routes.iter().filter(|(.., called)| !called).map(|(route, ..)| route).collect();
     assert!(missed.is_empty(), "the tour does not call {missed:?}");
-    Tour { openapi: guide.openapi, facts: guide.facts }
+    Tour { openapi: guide.openapi, facts: guide.facts, metrics: guide.metrics }
 }
 
 impl Guide {
@@ -138,6 +143,7 @@ impl Guide {
         let mut next = company;
         (next["budget"], next["mcp_servers"]) = (json!({"day": 5}), json!({"own": {"command": "false"}}));
         next["roles"] = json!({"alpha": {"budget": {"day": 5}, "placement": {"labels": {"zone": "a"}}}, "new": {}});
+        self.call("PUT /config?dry_run=true", next.clone(), 200).await;
         self.call("POST /config/plan", next, 200).await;
         // These replies are the company document and its schema, whose keys are facts of their own.
         for request in ["GET /config", "GET /config/schema"] {
@@ -182,6 +188,9 @@ impl Guide {
         let label = Regex::new(r#"[{,]([a-z_]+)=""#).unwrap();
         let mut name = "";
         for line in metrics.as_str().unwrap().lines() {
+            if let Some((metric, about)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
+                self.metrics.insert(metric.to_owned(), about.to_owned());
+            }
             if let Some((metric, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
                 name = metric;
                 self.facts.insert(format!("metric {name}: {kind}"));

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+/// The crates whose types the other libraries use.
+const OWN: [&str; 3] = ["coordproto", "engine", "crewlet"];
+
 /// The public items of one crate.
 pub(crate) struct Items<'a> {
     doc: &'a Value,
@@ -41,7 +44,7 @@ impl<'a> Items<'a> {
         let inherent = blocks.filter(|block| block["trait"].is_null());
         let mut members: Vec<&Value> = inherent.flat_map(|block| self.all(&block["items"])).collect();
         members.retain(|member| is_public(member));
-        let own = self.all(members_at(item).and_then(|at| item.pointer(at)).unwrap_or(&inner["items"]));
+        let own = self.all(members_at(item).and_then(|at| item.pointer(at)).unwrap_or_else(|| &inner["items"]));
         // The members of the other kinds are as public as their parent.
         members.extend(own.into_iter().filter(|member| !matches!(kind, "module" | "struct") || is_public(member)));
         for member in members {
@@ -53,30 +56,60 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// The types that a caller depends on. `None` for an item without any, such as a module.
-    pub(crate) fn signature(&self, item: &Value) -> Option<Value> {
-        let written = match kind(item) {
-            ("function", inner) => json!({
-                "arguments": arguments(item).map(|(_, of)| of).collect::<Vec<&Value>>(),
-                "result": inner["sig"]["output"],
-                "generics": inner["generics"],
-                "async": inner["header"]["is_async"],
-            }),
-            ("constant" | "static" | "type_alias" | "assoc_const", inner) => inner["type"].clone(),
-            ("struct_field", inner) => inner.clone(),
-            _ => return None,
-        };
-        Some(self.with_names(&written))
+    /// What a caller depends on: the item's own types, and each implementation that is written for it.
+    pub(crate) fn signatures(&self, item: &Value) -> Vec<Value> {
+        let mut written = Vec::from_iter(own_types(item));
+        for block in self.implementations(item) {
+            let members = self.all(&block["items"]).into_iter();
+            let (of, generics) = (&block["trait"], &block["generics"]);
+            if of.is_null() {
+                let methods = members.filter(|member| is_public(member));
+                written.extend(methods.map(|method| json!([name(method), block["for"], generics])));
+            } else {
+                let types = members.filter_map(|member| member["inner"]["assoc_type"].get("type"));
+                written.push(
+                    json!({"trait": of, "for": block["for"], "generics": generics, "types": Vec::from_iter(types)}),
+                );
+            }
+        }
+        written.iter().map(|written| self.with_names(written)).collect()
     }
 
-    /// Ids differ between two builds, and a type may move between private modules. Its own name stays.
+    /// Without those that the compiler adds, and those of traits that a program cannot name.
+    fn implementations(&self, item: &Value) -> impl Iterator<Item = &'a Value> {
+        let blocks = self.all(&kind(item).1["impls"]).into_iter().map(|block| &block["inner"]["impl"]);
+        blocks.filter(|block| {
+            let of = self.get(&block["trait"]["id"]);
+            block["is_synthetic"] == false && block["blanket_impl"].is_null() && (of.is_null() || is_public(of))
+        })
+    }
+
+    /// The names of the traits that are implemented for this type.
+    pub(crate) fn traits(&self, item: &Value) -> Vec<String> {
+        let ids = self.implementations(item).filter_map(|block| block["trait"].get("id"));
+        ids.map(|id| self.name_of(id)).collect()
+    }
+
+    /// The path of a definition. In our own crates only the crate and the name count, because a type may move to another file.
+    pub(crate) fn name_of(&self, id: &Value) -> String {
+        let path = self.doc["paths"][id.to_string()]["path"].as_array().into_iter().flatten();
+        match path.filter_map(Value::as_str).collect::<Vec<&str>>().as_slice() {
+            [root, .., name] if self.is_own(root) => format!("{root}::{name}"),
+            path => path.join("::"),
+        }
+    }
+
+    pub(crate) fn is_own(&self, path: &str) -> bool {
+        let root = path.split("::").next().unwrap_or_default();
+        OWN.contains(&root) || root == name(self.get(&self.doc["root"]))
+    }
+
+    /// Replaces ids, which differ between two builds.
     fn with_names(&self, written: &Value) -> Value {
         match written {
             Value::Array(values) => values.iter().map(|value| self.with_names(value)).collect(),
             Value::Object(fields) if fields.contains_key("id") => {
-                let path = self.doc["paths"][written["id"].to_string()]["path"].as_array();
-                let name = path.and_then(|path| path.last()).unwrap_or(&written["path"]);
-                json!({"name": name, "args": self.with_names(&written["args"])})
+                json!({"name": self.name_of(&written["id"]), "args": self.with_names(&written["args"])})
             }
             Value::Object(fields) => fields.iter().map(|(key, value)| (key.clone(), self.with_names(value))).collect(),
             other => other.clone(),
@@ -94,16 +127,28 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// Whether serde reads or writes this type.
-    pub(crate) fn is_format(&self, item: &Value) -> bool {
-        let mut traits = self.all(&kind(item).1["impls"]).into_iter().map(|block| &block["inner"]["impl"]["trait"]);
-        traits.any(|of| matches!(self.with_names(of)["name"].as_str(), Some("Serialize" | "Deserialize")))
+    /// A public function that has the type of this name in an argument other than `self`.
+    pub(crate) fn acceptor(&self, name: &str) -> Option<String> {
+        let name = format!("\"{name}\"");
+        let mentions =
+            |(argument, of): (&Value, &Value)| argument != "self" && self.with_names(of).to_string().contains(&name);
+        self.by_path.iter().find(|(_, function)| arguments(function).any(mentions)).map(|(path, _)| path.clone())
     }
+}
 
-    /// A public function that has this type in an argument other than `self`.
-    pub(crate) fn acceptor(&self, item: &Value) -> Option<&str> {
-        let accepts = |function| arguments(function).any(|(name, of)| name != "self" && mentions(of, &item["id"]));
-        self.by_path.iter().find(|(_, function)| accepts(function)).map(|(path, _)| path.as_str())
+/// `None` for an item without any types of its own, such as a module.
+fn own_types(item: &Value) -> Option<Value> {
+    match kind(item) {
+        ("function", inner) => Some(json!({
+            "arguments": arguments(item).map(|(_, of)| of).collect::<Vec<&Value>>(),
+            "result": inner["sig"]["output"],
+            "generics": inner["generics"],
+            "async": inner["header"]["is_async"],
+        })),
+        ("constant" | "static" | "type_alias" | "assoc_const", inner) => Some(inner["type"].clone()),
+        ("struct" | "enum" | "trait" | "assoc_type", inner) => Some(json!([inner["generics"], inner["bounds"]])),
+        ("struct_field", inner) => Some(inner.clone()),
+        _ => None,
     }
 }
 
@@ -135,12 +180,4 @@ fn is_public(item: &Value) -> bool {
 /// The name and the type of each argument of a function.
 fn arguments(item: &Value) -> impl Iterator<Item = (&Value, &Value)> {
     item["inner"]["function"]["sig"]["inputs"].as_array().into_iter().flatten().map(|input| (&input[0], &input[1]))
-}
-
-fn mentions(written: &Value, id: &Value) -> bool {
-    match written {
-        Value::Array(values) => values.iter().any(|value| mentions(value, id)),
-        Value::Object(fields) => fields.get("id") == Some(id) || fields.values().any(|value| mentions(value, id)),
-        _ => false,
-    }
 }

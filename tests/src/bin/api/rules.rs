@@ -6,62 +6,74 @@ use serde_json::Value;
 
 use crate::items::{Items, members_at};
 
-/// Returns how many signatures were compared, and what breaks a rule. Removes the tolerated members from `current`.
-pub(crate) fn check(released: &Value, current: &mut Value, tolerated: &[&str]) -> (usize, Vec<String>) {
+pub(crate) struct Checked {
+    /// How many signatures both builds have.
+    pub(crate) compared: usize,
+    pub(crate) findings: Vec<String>,
+    /// The current crate as cargo-semver-checks gets it.
+    pub(crate) without_tolerated: Value,
+}
+
+/// `all` are the current libraries, whose functions may accept a type of this one.
+pub(crate) fn check(released: &Value, current: &Value, all: &[Value], tolerated: &[&str]) -> Checked {
     let (old, new) = (Items::of(released), Items::of(current));
     let (mut compared, mut findings) = (0, Vec::new());
-    for (path, item) in &new.by_path {
-        // cargo-semver-checks reports the items that are gone.
-        match old.by_path.get(path).map(|before| old.signature(before)) {
-            Some(None) => {}
-            Some(before) => {
-                compared += 1;
-                if before != new.signature(item) {
-                    findings.push(format!("{path}: its types differ from the release; add a new item beside it"));
-                }
+    for (path, item) in &old.by_path {
+        let Some(now) = new.by_path.get(path) else {
+            findings.push(format!("{path}: it is gone"));
+            continue;
+        };
+        let kept = new.signatures(now);
+        for signature in old.signatures(item) {
+            compared += 1;
+            if !kept.contains(&signature) {
+                let what = signature["trait"]["name"].as_str().map(|name| format!(" in its implementation of {name}"));
+                findings.push(format!("{path}: its types differ from the release{}", what.unwrap_or_default()));
             }
-            None if new.is_exhaustive(item) && !is_released(item, &old, &new) => {
-                findings.push(format!("{path}: a new public type needs #[non_exhaustive]"));
-            }
-            None => {}
         }
     }
+    let is_released = |item: &Value| {
+        new.by_path.iter().any(|(path, other)| other["id"] == item["id"] && old.by_path.contains_key(path))
+    };
+    let exhaustive = new.by_path.iter().filter(|(_, item)| new.is_exhaustive(item) && !is_released(item));
+    findings.extend(exhaustive.map(|(path, _)| format!("{path}: a new public type needs #[non_exhaustive]")));
 
-    let mut hidden = Vec::new();
+    let mut without_tolerated = current.clone();
     let is_of_this_crate = |path: &&&str| path.split("::").next().is_some_and(|root| new.by_path.contains_key(root));
     for path in tolerated.iter().filter(is_of_this_crate) {
-        match tolerate(path, &old, &new) {
-            Ok(member) => hidden.push(member),
+        match tolerate(path, &old, &new, all) {
+            Ok((list, id)) => {
+                let ids = without_tolerated.pointer_mut(&list).and_then(Value::as_array_mut);
+                ids.into_iter().for_each(|ids| ids.retain(|other| other != id));
+            }
             Err(why) => findings.push(format!("{path}: cannot be tolerated: {why}")),
         }
     }
-    for (list, id) in hidden {
-        if let Some(Value::Array(ids)) = current.pointer_mut(&list) {
-            ids.retain(|other| *other != id);
-        }
-    }
-    (compared, findings)
-}
-
-/// Whether the release has this item under one of its paths.
-fn is_released(item: &Value, old: &Items, new: &Items) -> bool {
-    new.by_path.iter().any(|(path, other)| other["id"] == item["id"] && old.by_path.contains_key(path))
+    Checked { compared, findings, without_tolerated }
 }
 
 /// The list that has an added field or variant, as a JSON pointer, and the member's id.
-fn tolerate(path: &str, old: &Items, new: &Items) -> Result<(String, Value), String> {
-    let parent = path.rsplit_once("::").and_then(|(parent, _)| new.by_path.get(parent));
-    let (Some(parent), Some(member)) = (parent, new.by_path.get(path)) else {
+fn tolerate<'a>(path: &str, old: &Items, new: &Items<'a>, all: &[Value]) -> Result<(String, &'a Value), String> {
+    let mut above = path.rmatch_indices("::").filter_map(|(end, _)| new.by_path.get(&path[..end]));
+    let (Some(parent), Some(member)) = (above.next(), new.by_path.get(path)) else {
         return Err("the crate has no such field or variant".to_owned());
     };
     if old.by_path.contains_key(path) {
         return Err("the release has it already; delete the line".to_owned());
     }
-    let Some(at) = members_at(parent).filter(|_| new.is_format(parent)) else {
+    let of_type = above.next().filter(|_| parent["inner"]["variant"].is_object()).unwrap_or(parent);
+    let traits = new.traits(of_type);
+    let is_format = traits.iter().any(|name| name.ends_with("::Serialize") || name.ends_with("::Deserialize"));
+    let Some(at) = members_at(parent).filter(|_| is_format) else {
         return Err("its type describes no file and no reply".to_owned());
     };
-    match new.acceptor(parent) {
+    // A generic function accepts every type that has the trait of its bound.
+    if let Some(own) = traits.iter().find(|name| new.is_own(name)) {
+        return Err(format!("the functions of {own} accept its type"));
+    }
+    let name = new.name_of(&of_type["id"]);
+    match all.iter().find_map(|library| Items::of(library).acceptor(&name)) {
         Some(function) => Err(format!("{function} accepts its type")),
-        None => Ok((format!("/index/{}{at}", parent["id"]), member["id"].clone())),
+        None => Ok((format!("/index/{}{at}", parent["id"]), &member["id"])),
     }
 }

@@ -42,7 +42,7 @@ impl Posture {
     }
 }
 
-/// The name of the log event when the integration loop stops or resumes between two passes.
+/// The name of the log event when an integration loop stops or resumes between two passes. No node runs such a loop.
 pub fn integration_event(before: Posture, after: Posture) -> Option<&'static str> {
     match (before.admits_work(), after.admits_work()) {
         (true, false) => Some("integration_reconcile_shed"),

@@ -1,7 +1,8 @@
 //! The reconcile state of each outside surface: its phase, its findings, and whether an operator asked to disconnect it.
 //!
-//! An operator's request is a `put`. The reconcile pass updates only the revision that it listed, so a request that was
-//! written meanwhile survives. The bucket has no age, because a state is valid until the next pass.
+//! An operator's request is a `put`. A program's reconcile pass updates only the revision that it listed, so a request that was
+//! written meanwhile survives. No node runs such a pass.
+//! The bucket has no age, because a state is valid until the next pass.
 //!
 //! Uses [`table`](super::table). Tests: `tests/src/cases/integrations.rs`.
 

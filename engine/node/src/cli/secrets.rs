@@ -40,7 +40,7 @@ pub(crate) enum Command {
     },
     /// Lists the secrets, without their values
     List,
-    /// Seals all secrets, configurations and histories with the active key
+    /// Seals all secrets, configurations and stored revisions with the active key
     ///
     /// Every live node needs the key in its file. You can interrupt the command, and run it again.
     Rekey,

@@ -115,7 +115,7 @@ pub(super) async fn delete(
     }
 }
 
-/// Seals secrets, configurations and histories with the active key, for some seconds. Repeat it while the answer says `more`.
+/// Seals secrets, configurations and stored revisions with the active key, for some seconds. Repeat it while the answer says `more`.
 #[utoipa::path(post, path = "/rekey", responses(
     (status = 200, body = Object), (status = 409, body = ApiError), (status = 503, body = ApiError)
 ))]

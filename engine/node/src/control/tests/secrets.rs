@@ -38,7 +38,7 @@ async fn rotated_secret_reaches_every_node_with_a_reload() {
     assert_eq!(stored["providers"]["main"]["api_keys"][0], "${KEY}");
 }
 
-/// The store holds ciphertext, and a document that people read has masks.
+/// With a key, the store holds ciphertext, and a document that people read has masks.
 #[tokio::test(start_paused = true)]
 async fn literal_credential_is_neither_stored_nor_shown_in_plain_text() {
     const PLANTED: &str = "TOK_SECRET123";

@@ -48,7 +48,8 @@ async fn lease_and_budget_calls_run_in_a_task() {
         assert!(coordination.holder("worker:a").await?.is_some());
         assert_eq!(coordination.watch("worker")?.changed().await?.len(), coordination.list("worker").await?.len());
         let (now, zone) = (coordination.now(), Zone::parse("zone", "UTC")?);
-        coordination.budgets().charge("a", 1, &Windows::at(now, &zone)?, &Caps::default(), now).await?;
+        let charge = coordination.budgets().charge("a", 1, &Windows::at(now, &zone)?, &Caps::default(), now).await;
+        let _counted = charge.expect("an answer");
         tokio::select! {
             biased;
             () = lease.lost() => panic!("the lease is lost"),

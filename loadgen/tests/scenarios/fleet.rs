@@ -75,6 +75,7 @@ fn a_run_reports_the_same_on_stdout_and_on_disk_and_one_seed_is_one_schedule() {
 }
 
 #[test]
+#[ignore = "waits over a minute: .ci/long runs it"]
 fn a_broker_killed_on_the_way_costs_answers_and_no_correctness() {
     let args = "--seats 60 --nodes 6 --heartbeat 8s --warmup 1s --claims 120 --claimers 8 --brokers 3 --duration 64s";
     let mut running = start(args);

@@ -3,6 +3,7 @@
 use crate::support::{Running, no_anomaly, valid};
 
 #[test]
+#[ignore = "waits over a minute: .ci/long runs it"]
 fn idle_company_moves_no_seat() {
     let ended = Running::scenario("idle", "--nodes 3 --seats 30 --brokers 1 --duration 16s").end();
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);

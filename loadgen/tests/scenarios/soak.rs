@@ -30,6 +30,7 @@ fn a_soak_looks_at_everything_and_one_that_is_too_short_does_not_pass() {
 }
 
 #[test]
+#[ignore = "waits over a minute: .ci/long runs it"]
 fn a_leak_is_found_and_named() {
     let args = "--seats 200 --nodes 4 --heartbeat 1s --warmup 4s --brokers 1 --duration 60s";
     let ended =

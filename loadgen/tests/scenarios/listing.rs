@@ -55,7 +55,8 @@ fn a_pass_alone_is_short_on_a_broker_and_the_others_are_not() {
 
 #[test]
 fn three_brokers_are_listed_at_a_rate_and_told_of_in_lines() {
-    let args = "--keys 50 --churned 10 --churn 200/s --duration 3s --strategy quorum,leader --brokers 3";
+    // With this many keys, the second strategy begins after 10 listings. A busy machine may not reach 100 in time.
+    let args = "--keys 1000 --churned 10 --churn 200/s --duration 3s --strategy quorum,leader --brokers 3";
     let ended = start(args).end();
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let report = ended.report();

@@ -55,8 +55,7 @@ fn a_pass_alone_is_short_on_a_broker_and_the_others_are_not() {
 
 #[test]
 fn three_brokers_are_listed_at_a_rate_and_told_of_in_lines() {
-    // With this many keys, the second strategy begins after 10 listings. A busy machine may not reach 100 in time.
-    let args = "--keys 1000 --churned 10 --churn 200/s --duration 3s --strategy quorum,leader --brokers 3";
+    let args = "--keys 50 --churned 10 --churn 200/s --duration 3s --strategy quorum,leader --brokers 3";
     let ended = start(args).end();
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let report = ended.report();
@@ -66,6 +65,12 @@ fn three_brokers_are_listed_at_a_rate_and_told_of_in_lines() {
         ["write", "remove", "create"].map(|op| report["ops"][op]["scheduled"].as_u64().unwrap()).iter().sum();
     assert_eq!(written, 600);
     assert_eq!(report["ops"]["listing/naive"]["scheduled"], json!(0));
+    assert!(ended.stdout.contains("\nquorum: of "), "{}", ended.stdout);
+
+    // A busy machine may not reach the second strategy within a duration. A count always does.
+    let ended = start(&args.replace("--duration 3s", "--count 10")).end();
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+    no_anomaly(&ended.report());
     for line in ["leader: of ", "quorum: of "] {
         assert!(ended.stdout.contains(&format!("\n{line}")), "{line} in\n{}", ended.stdout);
     }

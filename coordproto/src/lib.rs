@@ -13,6 +13,8 @@
 //! - [`window`]: the calendar windows of a token budget, on a company's clock.
 //! - [`tally`]: counts a charge in a budget record, and admits or refuses it.
 //! - [`company`]: the company document, its rules, and the changes between two of them.
+//! - [`chat`]: what a provider answered, and whose fault its failure is.
+//! - [`wait`]: why the deliveries of a seat wait.
 //! - [`node_file`]: the file that describes one node to itself.
 //! - [`placement`]: which node holds which seat.
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
@@ -23,6 +25,7 @@ pub mod answer;
 pub mod api;
 pub mod attempt;
 pub mod batch;
+pub mod chat;
 pub mod company;
 pub mod key;
 pub mod lease;
@@ -33,4 +36,5 @@ pub mod posture;
 pub mod record;
 pub mod slot;
 pub mod tally;
+pub mod wait;
 pub mod window;

@@ -24,6 +24,7 @@ pub mod mailbox;
 pub mod named;
 pub mod objects;
 mod opaque;
+pub mod outcome;
 mod pair;
 pub mod position;
 pub mod rate;

@@ -40,3 +40,4 @@ pub mod seal;
 pub mod seats;
 pub mod turn;
 pub mod values;
+mod waits;

@@ -12,6 +12,16 @@ use crate::runtime::Applied;
 pub(super) async fn faults(next: &Applied) -> Vec<String> {
     let (mut programs, mut faults) = (Vec::new(), Vec::new());
     for (name, server) in &next.company.mcp_servers {
+        if let Some(url) = &server.url {
+            // A rehearsal sends no request: whether a server answers now says little about the document.
+            let fault = match next.values.resolve(url) {
+                Ok(url) if is_endpoint(url.trim()) => continue,
+                Ok(_) => "its value on this node is no http or https URL".to_owned(),
+                Err(unset) => unset.to_string(),
+            };
+            faults.push(format!("mcp_servers.{name}.url: {fault}"));
+            continue;
+        }
         match next.values.resolve(&server.command) {
             Ok(program) => programs.push((name.clone(), program.to_string())),
             Err(unset) => faults.push(format!("mcp_servers.{name}.command: {unset}")),
@@ -29,6 +39,10 @@ fn missing(programs: &[(String, String)], path: &str) -> Vec<String> {
     lacks.map(|(name, _)| format!("mcp_servers.{name}.command: this node has no such program")).collect()
 }
 
+fn is_endpoint(url: &str) -> bool {
+    reqwest::Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+}
+
 fn is_program(program: &str, path: &str) -> bool {
     if program.contains('/') {
         return is_executable(Path::new(program));
@@ -44,6 +58,22 @@ fn is_executable(file: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn server_with_a_url_needs_no_program_and_a_valid_url() {
+        let servers = serde_json::json!({"good": {"url": "${GOOD}"}, "bad": {"url": "${BAD}"}});
+        let company = coordproto::company::Company::adopt(&serde_json::json!({"name": "a", "mcp_servers": servers}));
+        let variables =
+            |name: &str| Some(if name == "GOOD" { "http://127.0.0.1:1/mcp\n" } else { "hunter2" }.to_owned());
+        let next = Applied {
+            epoch: 1,
+            revision: "cfg-1".to_owned(),
+            activated_at: jiff::Timestamp::UNIX_EPOCH,
+            company: company.unwrap(),
+            values: crate::values::Values::new([].into(), std::sync::Arc::new(variables)),
+        };
+        assert_eq!(faults(&next).await, ["mcp_servers.bad.url: its value on this node is no http or https URL"]);
+    }
 
     #[test]
     fn program_is_found_by_its_path_or_its_name() {

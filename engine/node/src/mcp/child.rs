@@ -1,22 +1,21 @@
 //! One process of an MCP server: its start, its connection and its end. Tests: `engine/node/tests/run/mcp.rs`.
 
+use std::io;
+use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Env;
 use engine::tasks;
-use rmcp::ServiceExt;
-use rmcp::model::{ClientCapabilities, ClientConfig, Implementation};
 use rustix::process::{Signal, test_kill_process_group};
+use tokio::net::unix::pipe;
 
+use super::client::{self, Changes, Client};
 use super::output;
 use super::spec::Spec;
-use super::tools::Client;
 use crate::group::Group;
 
-/// How long a server may take to answer after its start. Some download themselves first.
-const START_WITHIN: Duration = Duration::from_secs(60);
 /// How long each step of its end may take.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
 
@@ -28,7 +27,7 @@ pub(super) async fn run(
     spec: &Arc<Spec>,
     moved: impl Future<Output = ()>,
     killed: impl Future<Output = ()>,
-    running: impl FnOnce(Client),
+    publish: impl Fn(Client),
 ) -> Option<String> {
     let mut command = spec.command();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -42,25 +41,21 @@ pub(super) async fn run(
         unreachable!("all three are pipes")
     };
     let _log = tasks::spawn(output::log(env.clone(), server.to_owned(), spec.clone(), errors));
-    let this = ClientConfig::new(
-        ClientCapabilities::default(),
-        Implementation::new(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION")),
-    );
-    let served = async {
-        // Its messages can hold secrets, so no error quotes them.
-        let begun = async {
-            let child = this.serve((output, input)).await.map_err(|_| "it does not answer as an MCP server")?;
-            let client = Client::of(&child).await.map_err(|_| "it does not list its tools")?;
-            Ok::<_, &str>((child, client))
+    // A failed handshake closes its transport. Copies keep the pipes open for the second one.
+    let pipes = move || {
+        let copies = || {
+            let output = pipe::Receiver::from_owned_fd(output.as_fd().try_clone_to_owned()?)?;
+            io::Result::Ok((output, pipe::Sender::from_owned_fd(input.as_fd().try_clone_to_owned()?)?))
         };
-        match env.within(env.now() + START_WITHIN, Box::pin(begun)).await {
-            Ok(Ok((child, client))) => {
-                running(client);
-                let _closed = child.waiting().await;
-                "it closed its output".to_owned()
-            }
-            Ok(Err(why)) => why.to_owned(),
-            Err(_) => format!("it did not answer within {} s", START_WITHIN.as_secs()),
+        copies().map_err(|error| format!("it cannot be started: {error}"))
+    };
+    let served = async {
+        match client::connect(env, spec, Changes::default(), pipes).await {
+            Ok((service, client)) => tokio::select! {
+                why = Box::pin(client.follow(env, server, publish)) => why,
+                _closed = service.waiting() => "it closed its output".to_owned(),
+            },
+            Err(why) => why,
         }
     };
     let mut failed = tokio::select! {

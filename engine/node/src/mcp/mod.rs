@@ -1,12 +1,17 @@
-//! The MCP servers of a node: one child process for each that all seats share, and those that a seat has for itself.
+//! The MCP servers of a node: one child process or HTTP connection for each that all seats share, and those that a seat has for itself.
 //!
-//! After an apply, a server restarts only if its command, arguments or environment moved. They are compared in memory after
-//! their references were resolved, so a rotated secret restarts exactly the servers that use it. A server that fails is a row,
-//! and is started again. Uses `crate::group`. Tests: `engine/node/tests/run/mcp.rs`, and in each file.
+//! After an apply, a server restarts only if its command, arguments, environment, URL or headers moved. They are compared in
+//! memory after their references were resolved, so a rotated secret restarts exactly the servers that use it. A server that
+//! fails is a row, and is started again. Uses `crate::group`. Tests: `engine/node/tests/run/mcp.rs`, and in each file.
 
+mod call;
 mod child;
+mod client;
+mod content;
+mod http;
 mod output;
 mod own;
+mod remote;
 mod server;
 mod spec;
 mod tools;
@@ -23,8 +28,10 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 
+pub(crate) use self::call::{Called, Meta, Target};
 use self::spec::Spec;
 use self::tools::Clients;
+pub(crate) use self::tools::{Missing, Serving};
 use crate::control::stage::{Part, Stage, Step};
 pub use crate::control::{ServerState as State, ServerView as Summary};
 use crate::runtime::Applied;
@@ -90,6 +97,8 @@ struct Shared {
     servers: Mutex<BTreeMap<String, Server>>,
     rows: watch::Sender<Rows>,
     clients: Clients,
+    /// The tools that the last warning about a seat has named.
+    warned: Mutex<BTreeMap<String, Vec<String>>>,
 }
 
 struct Server {
@@ -104,7 +113,7 @@ impl Servers {
     /// No servers yet.
     pub fn new(env: Env) -> Servers {
         let (servers, rows, clients) = (Mutex::default(), watch::Sender::default(), Clients::default());
-        Servers(Arc::new(Shared { env, servers, rows, clients }))
+        Servers(Arc::new(Shared { env, servers, rows, clients, warned: Mutex::default() }))
     }
 
     /// The rows as they change.
@@ -122,11 +131,24 @@ impl Servers {
         let mut servers = self.0.servers.lock();
         for (name, server) in servers.iter_mut().filter(|(name, _)| own::seat_of(name).is_none()) {
             // An unchanged specification ends the wait of a failed server, and leaves a running one alone.
-            server.wanted.send_replace(wanted.remove(name));
+            self.want(name, server, wanted.remove(name));
         }
         for (name, spec) in wanted {
             servers.insert(name.clone(), self.start(name, spec));
         }
+        // A turn may wait for a server that is no longer wanted.
+        self.0.clients.send_modify(|_| {});
+    }
+
+    fn want(&self, name: &str, server: &Server, spec: Option<Arc<Spec>>) {
+        let is_new = spec.is_some() && spec != *server.wanted.borrow();
+        // The last failure says nothing about a new specification, so a turn that begins now waits for its start.
+        self.0.rows.send_if_modified(|rows| {
+            let Some(row) = rows.get_mut(name).filter(|row| is_new && row.state == State::Failed) else { return false };
+            (row.state, row.error, row.since) = (State::Starting, None, self.0.env.wall());
+            true
+        });
+        server.wanted.send_replace(spec);
     }
 
     fn start(&self, server: String, spec: Arc<Spec>) -> Server {

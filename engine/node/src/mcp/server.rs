@@ -6,9 +6,10 @@ use std::time::Duration;
 use engine::env::Env;
 use tokio::sync::watch;
 
+use super::client::Client;
 use super::spec::Spec;
-use super::tools::{Client, Clients};
-use super::{Row, Rows, State, child};
+use super::tools::Clients;
+use super::{Row, Rows, State, child, remote};
 
 /// The longest wait before the first new start.
 const FIRST: Duration = Duration::from_secs(1);
@@ -27,16 +28,26 @@ pub(super) struct Report {
 impl Report {
     /// Replaces the row. A repeated state keeps its time.
     pub(super) fn set(&self, state: State, error: Option<String>) {
-        if state != State::Running {
-            self.clients.lock().remove(&self.server);
+        self.show(state, error, 0);
+        self.clients.send_modify(|clients| drop(clients.remove(&self.server)));
+    }
+
+    /// Shows the server as running, with this connection and its tools.
+    fn publish(&self, client: Client) {
+        if !self.clients.borrow().contains_key(&self.server) {
+            tracing::info!(server = self.server, "mcp_server_running");
         }
+        self.show(State::Running, None, client.tools.len());
+        self.clients.send_modify(|clients| drop(clients.insert(self.server.clone(), client)));
+    }
+
+    fn show(&self, state: State, error: Option<String>, tools: usize) {
         self.rows.send_if_modified(|rows| {
             let known = rows.get(&self.server);
-            if known.is_some_and(|row| row.state == state && row.error == error) {
+            if known.is_some_and(|row| row.state == state && row.error == error && row.tools == tools) {
                 return false;
             }
             let since = known.filter(|row| row.state == state).map_or_else(|| self.env.wall(), |row| row.since);
-            let tools = self.clients.lock().get(&self.server).map_or(0, Client::tools);
             let row = Row { server: self.server.clone(), state, error, since, tools };
             rows.insert(self.server.clone(), row);
             true
@@ -44,8 +55,8 @@ impl Report {
     }
 
     fn remove(&self) {
-        self.clients.lock().remove(&self.server);
         self.rows.send_if_modified(|rows| rows.remove(&self.server).is_some());
+        self.clients.send_modify(|clients| drop(clients.remove(&self.server)));
     }
 }
 
@@ -70,11 +81,7 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
         let moved = async {
             let _other = wanted.wait_for(|wanted| wanted.as_ref() != Some(&spec)).await;
         };
-        let running = |client: Client| {
-            tracing::info!(server, "mcp_server_running");
-            report.clients.lock().insert(server.to_owned(), client);
-            report.set(State::Running, None);
-        };
+        let publish = |client| report.publish(client);
         let mut killed = report.killed.clone();
         let killed = async {
             // A server that is not killed ends in its own time.
@@ -82,7 +89,11 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
                 std::future::pending::<()>().await;
             }
         };
-        let Some(error) = child::run(env, server, &spec, moved, killed, running).await else {
+        let ended = match spec.endpoint() {
+            Some(endpoint) => Box::pin(remote::run(env, server, (&spec, endpoint), moved, killed, publish)).await,
+            None => Box::pin(child::run(env, server, &spec, moved, killed, publish)).await,
+        };
+        let Some(error) = ended else {
             failures = 0;
             continue;
         };
@@ -93,7 +104,12 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
         tokio::select! {
             () = env.sleep(wait) => {}
             // Any apply is a reason to try at once: the operator may have corrected the node.
-            _ = wanted.changed() => {}
+            _ = wanted.changed() => {
+                // A turn waits for the first start with a corrected specification.
+                if wanted.borrow().as_ref() != Some(&spec) {
+                    failures = 0;
+                }
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How to start an MCP server, with every reference resolved.
+//! How to start or reach an MCP server, with every reference resolved.
 //!
 //! It stays in memory, and has neither a digest nor a printed form. Tests: in this file.
 
@@ -22,26 +22,47 @@ pub(super) struct Spec {
     program: Text,
     args: Vec<Text>,
     env: BTreeMap<String, Text>,
+    endpoint: Option<Endpoint>,
     /// What its output must not show.
     pub(super) secrets: Secrets,
+}
+
+/// Where a server speaks Streamable HTTP.
+#[derive(PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub(super) url: Text,
+    pub(super) headers: BTreeMap<String, Text>,
 }
 
 impl Spec {
     /// Resolves the references of a server.
     pub(super) fn resolve(server: &McpServer, values: &Values) -> Result<Spec, Unset> {
-        let McpServer { command, args, env, .. } = server;
+        let McpServer { command, args, env, url, headers, .. } = server;
         let resolved_env = env.iter().map(|(name, value)| Ok((name.clone(), values.resolve(value)?)));
         let resolved_env: BTreeMap<String, Text> = resolved_env.collect::<Result<_, Unset>>()?;
-        let texts = args.iter().chain(env.values()).chain([command]);
+        // A secret that was read from a file often ends with a line break.
+        let trimmed = |text| values.resolve(text).map(|text| Zeroizing::new(text.trim().to_owned()));
+        let resolved_headers = headers.iter().map(|(name, value)| Ok((name.clone(), trimmed(value)?)));
+        let resolved_headers: BTreeMap<String, Text> = resolved_headers.collect::<Result<_, Unset>>()?;
+        // A server that quotes a credential leaves out its scheme, such as `Bearer`.
+        let credentials = resolved_headers.values().filter_map(|value| value.rsplit(' ').next());
+        let credentials = credentials.map(|value| Zeroizing::new(value.to_owned()));
+        let texts = args.iter().chain(env.values()).chain([command]).chain(url).chain(headers.values());
         let references: BTreeSet<&str> = texts.flat_map(Template::references).collect();
         let referenced = references.into_iter().filter_map(|name| values.get(name));
-        let secrets = Secrets::new(referenced.chain(resolved_env.values().cloned()));
+        let secrets = Secrets::new(referenced.chain(resolved_env.values().cloned()).chain(credentials));
         Ok(Spec {
             program: values.resolve(command)?,
             args: args.iter().map(|text| values.resolve(text)).collect::<Result<_, _>>()?,
             env: resolved_env,
+            endpoint: url.as_ref().map(trimmed).transpose()?.map(|url| Endpoint { url, headers: resolved_headers }),
             secrets,
         })
+    }
+
+    /// Where to reach it. `None` for a child process.
+    pub(super) fn endpoint(&self) -> Option<&Endpoint> {
+        self.endpoint.as_ref()
     }
 
     /// The command that starts it.

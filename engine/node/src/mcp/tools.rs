@@ -1,75 +1,107 @@
-//! The tools of the servers, as turns call them. Each call goes to the server's current child. Tests: `turn/tests`.
+//! The servers of a seat and their tools, as a turn finds them. Tests: `turn/tests/tools`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use rmcp::model::{CallToolRequestParams, CallToolResult, JsonObject, Tool};
-use rmcp::{Peer, RoleClient, ServiceError};
+use jiff::Timestamp;
+use rmcp::model::Tool;
+use tokio::sync::watch;
 
-use super::own::seat_of;
-use super::{Row, Servers, State};
+use super::client::{Client, LIST_WITHIN, START_WITHIN};
+use super::{Servers, State};
+use crate::runtime::Applied;
 
-/// How long a tool may take.
-const CALL_WITHIN: Duration = Duration::from_secs(120);
+/// Covers the end of a server's old process, and the start of its new one.
+const RESTART_WITHIN: Duration = START_WITHIN.saturating_add(Duration::from_secs(15));
 
-/// The connections to the children that run, by server.
-pub(super) type Clients = Arc<Mutex<BTreeMap<String, Client>>>;
+/// The connections to the servers that run, by the names of their rows. Every change of a row is a change here too.
+pub(super) type Clients = watch::Sender<BTreeMap<String, Client>>;
 
-/// The connection to a child, and its tools.
-#[derive(Clone)]
-pub(super) struct Client {
-    peer: Peer<RoleClient>,
-    tools: Arc<[Tool]>,
+/// A server that a seat should have, and that does not run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Missing {
+    /// Its name in the company.
+    pub(crate) server: String,
+    /// The cause. It holds no secret.
+    pub(crate) why: String,
+    pub(crate) since: Timestamp,
 }
 
-impl Client {
-    /// Asks a child for its tools.
-    pub(super) async fn of(peer: &Peer<RoleClient>) -> Result<Client, ServiceError> {
-        let has_tools = peer.peer_info().is_some_and(|server| server.capabilities.tools.is_some());
-        let tools = if has_tools { peer.list_all_tools().await? } else { Vec::new() };
-        Ok(Client { peer: peer.clone(), tools: tools.into() })
-    }
-
-    /// How many tools it serves.
-    pub(super) fn tools(&self) -> usize {
-        self.tools.len()
-    }
+/// A server that runs.
+pub(crate) struct Serving {
+    /// Its name in the company.
+    pub(crate) server: String,
+    /// The name of its row.
+    pub(crate) row: String,
+    pub(crate) tools: Arc<[Tool]>,
 }
 
 impl Servers {
-    /// The tools that a seat can call, by server. Waits for servers that are about to start.
-    pub(crate) async fn tools(&self, seat: &str) -> BTreeMap<String, Arc<[Tool]>> {
-        let is_for_seat = |server: &str| seat_of(server).is_none_or(|(owner, _)| owner == seat);
-        let starts = |row: &Row| row.state == State::Starting && is_for_seat(&row.server);
-        let mut rows = self.rows();
-        // The sender lives as long as this handle, and each start has a deadline.
-        drop(rows.wait_for(|rows| !rows.values().any(starts)).await);
-        let clients = self.0.clients.lock();
-        let own = clients.iter().filter(|(server, _)| is_for_seat(server));
-        own.map(|(server, client)| (server.clone(), client.tools.clone())).collect()
+    /// The tools of these servers of a seat. Starts and stops the seat's own servers as the company says, and waits for
+    /// starts and for announced changes.
+    pub(crate) async fn serving(
+        &self,
+        applied: &Applied,
+        seat: &str,
+        servers: &[&str],
+    ) -> Vec<Result<Serving, Missing>> {
+        let unresolved = self.follow_own(seat, applied);
+        let mut all = Vec::new();
+        // The servers start side by side, so these waits overlap.
+        for &server in servers {
+            let server = server.to_owned();
+            let is_shared = applied.company.mcp_servers.get(&server).is_some_and(|server| server.shared);
+            let row = if is_shared { server.clone() } else { format!("{seat}/{server}") };
+            if let Some(client) = self.listed(&row).await {
+                all.push(Ok(Serving { server, row, tools: client.tools }));
+                continue;
+            }
+            let (why, since) = match self.0.rows.borrow().get(&row) {
+                Some(row) if row.state == State::Failed => (row.error.clone(), row.since),
+                Some(_) => (Some("it is between two starts".to_owned()), self.0.env.wall()),
+                None => (unresolved.get(&row).cloned(), applied.activated_at),
+            };
+            let why = why.unwrap_or_else(|| "this node has not started it".to_owned());
+            all.push(Err(Missing { server, why, since }));
+        }
+        all
     }
 
-    /// Calls a tool, and returns what the model reads. An error is such a text too.
-    pub(crate) async fn call(&self, server: &str, tool: &str, arguments: JsonObject) -> String {
-        let (env, client) = (&self.0.env, self.0.clients.lock().get(server).cloned());
-        let called = async {
-            let client = client.ok_or("the server does not run")?;
-            let request = CallToolRequestParams::new(tool.to_owned()).with_arguments(arguments);
-            let answer = env.within(env.now() + CALL_WITHIN, client.peer.call_tool(request)).await;
-            let answer = answer.map_err(|_| format!("no answer within {} s", CALL_WITHIN.as_secs()))?;
-            let answer = answer.map_err(|error| error.to_string())?;
-            if answer.is_error == Some(true) { Err(text(&answer)) } else { Ok(text(&answer)) }
-        };
-        called.await.unwrap_or_else(|error: String| format!("MCP tool error ({server}/{tool}): {error}"))
+    /// The connection to a server, after a start that is under way. `None` if it does not run.
+    pub(super) async fn started(&self, row: &str) -> Option<Client> {
+        let (env, mut changes) = (&self.0.env, self.0.clients.subscribe());
+        let by = env.now() + RESTART_WITHIN;
+        loop {
+            let client = changes.borrow_and_update().get(row).cloned();
+            let wanted = self.0.servers.lock().get(row)?.wanted.borrow().clone()?;
+            // A connection with the credentials from before an apply is about to end.
+            if let Some(client) = client.filter(|client| client.spec == wanted) {
+                return (!client.peer.is_transport_closed()).then_some(client);
+            }
+            let has_failed = self.0.rows.borrow().get(row).is_some_and(|row| row.state == State::Failed);
+            if has_failed || env.within(by, changes.changed()).await.is_err() {
+                return None;
+            }
+        }
     }
-}
 
-/// The texts of an answer. A model that reads texts cannot use the rest.
-fn text(answer: &CallToolResult) -> String {
-    let mut texts: Vec<&str> = answer.content.iter().filter_map(|part| Some(&*part.as_text()?.text)).collect();
-    let structured = answer.structured_content.as_ref().filter(|_| texts.is_empty()).map(ToString::to_string);
-    texts.extend(structured.as_deref());
-    texts.join("\n")
+    /// As [`Servers::started`], with the changes of its tools that the server has announced.
+    async fn listed(&self, row: &str) -> Option<Client> {
+        // rmcp hands over an announcement in a task of its own, which may be ready to run.
+        tokio::task::yield_now().await;
+        let is_current = self.started(row).await?.is_current();
+        let (env, mut clients) = (&self.0.env, self.0.clients.subscribe());
+        let listed = async { drop(clients.wait_for(|clients| clients.get(row).is_none_or(&is_current)).await) };
+        // A slow list leaves the turn with the earlier one.
+        let _late = env.within(env.now() + LIST_WITHIN, listed).await;
+        self.started(row).await
+    }
+
+    /// Notes the warnings about a seat's tools. Returns whether they differ from the last ones.
+    pub(crate) fn is_news(&self, seat: &str, names: Vec<String>) -> bool {
+        let mut warned = self.0.warned.lock();
+        let before = if names.is_empty() { warned.remove(seat) } else { warned.insert(seat.to_owned(), names.clone()) };
+        before.unwrap_or_default() != names
+    }
 }

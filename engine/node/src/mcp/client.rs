@@ -1,0 +1,210 @@
+//! The connection to an MCP server over either transport: its handshake, and its list of tools.
+//!
+//! Tests: `turn/tests/tools`.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::env::Env;
+use rmcp::model::{ClientCapabilities, ClientConfig, Implementation, ProtocolVersion, SubscriptionFilter, Tool};
+use rmcp::service::{ClientInitializeError, NotificationContext, RunningService};
+use rmcp::transport::IntoTransport;
+use rmcp::{ClientCacheConfig, ClientHandler, ClientLifecycleMode, ClientServiceExt, Peer, RoleClient};
+use tokio::sync::watch;
+
+use super::http::Fault;
+use super::spec::Spec;
+
+/// How long a server may take to answer after its start. Some download themselves first.
+pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
+/// How long a running server may take to list its tools.
+pub(super) const LIST_WITHIN: Duration = Duration::from_secs(10);
+/// How often a server over HTTP lists its tools. That shows whether it is still there.
+const PROBE_EVERY: Duration = Duration::from_secs(30);
+/// The pause after a list. Some servers announce a change with every list.
+const LIST_PAUSE: Duration = Duration::from_millis(100);
+
+/// The open connection. Dropping it closes the transport.
+pub(super) type Service = RunningService<RoleClient, Changes>;
+
+/// Counts the reasons to list a server's tools again.
+#[derive(Clone, Default)]
+pub(super) struct Changes(watch::Sender<u64>);
+
+impl Changes {
+    pub(super) fn announce(&self) {
+        self.0.send_modify(|count| *count += 1);
+    }
+
+    fn count(&self) -> u64 {
+        *self.0.borrow()
+    }
+}
+
+impl ClientHandler for Changes {
+    fn get_info(&self) -> ClientConfig {
+        let this = Implementation::new(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));
+        ClientConfig::new(ClientCapabilities::default(), this)
+            .with_protocol_version(ProtocolVersion::LATEST_WITH_INITIALIZE)
+    }
+
+    async fn on_tool_list_changed(&self, _: NotificationContext<RoleClient>) {
+        self.announce();
+    }
+}
+
+/// A server that answers, and its tools.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) peer: Peer<RoleClient>,
+    pub(super) spec: Arc<Spec>,
+    pub(super) tools: Arc<[Tool]>,
+    /// Each running call holds a receiver.
+    pub(super) calls: watch::Sender<()>,
+    changes: Changes,
+    /// The count of `changes` that `tools` includes.
+    listed: u64,
+}
+
+/// Connects to a server, and lists its tools. `transport` is called again for a server that refuses `initialize`.
+///
+/// A server's messages can hold secrets, so no error quotes them.
+pub(super) async fn connect<T, E, A>(
+    env: &Env,
+    spec: &Arc<Spec>,
+    changes: Changes,
+    transport: impl FnMut() -> Result<T, String>,
+) -> Result<(Service, Client), String>
+where
+    T: IntoTransport<RoleClient, E, A>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    let connected = async {
+        let service = handshake(&changes, transport).await?;
+        // A cached list would hide a server that has gone.
+        service.set_response_cache_config(ClientCacheConfig::disabled()).await;
+        let (peer, listed) = (service.peer().clone(), changes.count());
+        let tools = list(&peer).await?;
+        Ok((service, Client { peer, spec: spec.clone(), tools, calls: watch::Sender::default(), changes, listed }))
+    };
+    let connected = env.within(env.now() + START_WITHIN, Box::pin(connected)).await;
+    connected.unwrap_or_else(|_| Err(format!("it did not answer within {} s", START_WITHIN.as_secs())))
+}
+
+/// Sends `initialize` before `server/discover`. An old server may ignore an unknown first request, or end at it.
+async fn handshake<T, E, A>(
+    changes: &Changes,
+    mut transport: impl FnMut() -> Result<T, String>,
+) -> Result<Service, String>
+where
+    T: IntoTransport<RoleClient, E, A>,
+    E: std::error::Error + Send + Sync + 'static,
+{
+    use ClientInitializeError::{JsonRpcError, NoCompatibleProtocolVersion, TransportError, UncorrelatedErrorResponse};
+    let why = |error: &ClientInitializeError| match error {
+        TransportError { error, .. } => Fault::of(error).map(Fault::to_string),
+        NoCompatibleProtocolVersion { .. } => Some("it speaks no revision of MCP that this node knows".to_owned()),
+        _ => None,
+    };
+    let old = changes.clone().serve_with_lifecycle(transport()?, ClientLifecycleMode::Initialize);
+    let why = match Box::pin(old).await {
+        Ok(service) => return Ok(service),
+        Err(
+            first @ (JsonRpcError(_)
+            | UncorrelatedErrorResponse { .. }
+            | NoCompatibleProtocolVersion { .. }
+            | TransportError { .. }),
+        ) => {
+            let mode = ClientLifecycleMode::Discover { preferred_versions: vec![ProtocolVersion::V_2026_07_28] };
+            let new = changes.clone().serve_with_lifecycle(transport()?, mode);
+            match Box::pin(new).await {
+                Ok(service) => return Ok(service),
+                Err(second) => why(&second).or_else(|| why(&first)),
+            }
+        }
+        Err(_) => None,
+    };
+    Err(why.unwrap_or_else(|| "it does not answer as an MCP server".to_owned()))
+}
+
+async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
+    if peer.peer_info().is_none_or(|server| server.capabilities.tools.is_none()) {
+        return Ok(Arc::default());
+    }
+    peer.list_all_tools().await.map(Arc::from).map_err(|error| match Fault::of_request(&error) {
+        Some(fault) => fault.to_string(),
+        None => "it does not list its tools".to_owned(),
+    })
+}
+
+impl Client {
+    /// A test for later states of this server: whether their tools include every change that is known now.
+    pub(super) fn is_current(&self) -> impl Fn(&Client) -> bool + use<> {
+        let (changes, count) = (self.changes.clone(), self.changes.count());
+        move |later| later.listed >= count || !later.changes.0.same_channel(&changes.0)
+    }
+
+    /// Publishes the server's tools, now and after each change. Returns why a server over HTTP counts as gone.
+    pub(super) async fn follow(mut self, env: &Env, server: &str, publish: impl Fn(Client)) -> String {
+        let (peer, changes) = (self.peer.clone(), self.changes.clone());
+        let is_remote = self.spec.endpoint().is_some();
+        let lists = async {
+            let (mut announced, mut probes) = (changes.0.subscribe(), is_remote);
+            loop {
+                publish(self.clone());
+                env.sleep(LIST_PAUSE).await;
+                let listed = self.listed;
+                tokio::select! {
+                    () = async { drop(announced.wait_for(|count| *count > listed).await) } => {}
+                    () = env.sleep(PROBE_EVERY), if probes => {}
+                }
+                self.listed = changes.count();
+                let error = match env.within(env.now() + LIST_WITHIN, Box::pin(list(&peer))).await {
+                    Ok(Ok(tools)) => {
+                        (self.tools, probes) = (tools, is_remote);
+                        continue;
+                    }
+                    // Some servers answer one request at a time.
+                    Err(_) if self.calls.receiver_count() > 0 => {
+                        probes = true;
+                        continue;
+                    }
+                    Ok(Err(error)) => error,
+                    Err(_) => format!("it did not list its tools within {} s", LIST_WITHIN.as_secs()),
+                };
+                if is_remote {
+                    return error;
+                }
+                tracing::warn!(server, error, "mcp_tools_not_listed");
+                probes = true;
+            }
+        };
+        tokio::select! {
+            why = lists => why,
+            () = Box::pin(subscribe(env, &peer, &changes)) => unreachable!("it never ends"),
+        }
+    }
+}
+
+/// From revision 2026-07-28 on, a server announces changes only to a subscription. Never ends.
+async fn subscribe(env: &Env, peer: &Peer<RoleClient>, changes: &Changes) {
+    let needs_one = peer.peer_info().is_some_and(|server| {
+        let announces = server.capabilities.tools.as_ref().is_some_and(|tools| tools.list_changed == Some(true));
+        announces && !server.protocol_version.has_initialize()
+    });
+    if !needs_one {
+        return pending().await;
+    }
+    loop {
+        if let Ok(mut subscription) = peer.listen(SubscriptionFilter::builder().tools_list_changed().build()).await {
+            // The tools may have changed before the subscription began.
+            changes.announce();
+            while let Ok(Some(_)) = subscription.next().await {
+                changes.announce();
+            }
+            changes.announce();
+        }
+        env.sleep(PROBE_EVERY).await;
+    }
+}

@@ -1,0 +1,131 @@
+//! The tools that a model may call in one turn. Uses [`crate::mcp`]. Tests: `turn/tests/tools`.
+
+mod names;
+mod schema;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coordproto::record::status::cut;
+use serde_json::{Map, Value, json};
+
+pub(super) use crate::mcp::{Called, Meta, Missing};
+use crate::mcp::{Servers, Serving, Target};
+use crate::runtime::Applied;
+
+/// The most tools that OpenAI accepts in a request.
+const OFFERED_MAX: usize = 128;
+
+/// The tools that a model may call. They stay the same for the whole turn.
+pub(super) struct Toolbox {
+    servers: Servers,
+    /// The tool and whether it is repeatable, by the name that the model uses.
+    named: BTreeMap<String, (Target, bool)>,
+    /// The tools, as a request lists them.
+    pub(super) offered: Vec<Value>,
+    /// The servers that the seat should have, and that do not run.
+    pub(super) missing: Vec<Missing>,
+}
+
+/// A call that can be sent.
+#[derive(Clone, Debug)]
+pub(super) struct Prepared {
+    target: Target,
+    arguments: Map<String, Value>,
+    /// The tool declares itself read-only or idempotent.
+    pub(super) is_repeatable: bool,
+}
+
+impl Toolbox {
+    /// The tools that a seat has now, as its role chooses them.
+    pub(super) async fn of(servers: &Servers, applied: &Applied, seat: &str) -> Toolbox {
+        let company = &applied.company;
+        let is_own = |name: &str| company.roles.get(seat).is_some_and(|role| role.mcp_servers.contains_key(name));
+        let all = company.mcp_servers.iter().filter(|(name, server)| server.shared || is_own(name));
+        let all: Vec<&str> = all.map(|(name, _)| name.as_str()).collect();
+        let choice = Choice(company.agent(seat).tools.as_deref());
+        let chosen: Vec<&str> = all.iter().copied().filter(|server| choice.uses(server)).collect();
+
+        let (mut named, mut offered, mut missing) = (BTreeMap::new(), Vec::new(), Vec::new());
+        let (mut left_out, mut unknown) = (Vec::new(), Vec::new());
+        for serving in servers.serving(applied, seat, &chosen).await {
+            let Serving { server, row, tools } = match serving {
+                Ok(serving) => serving,
+                Err(server) => {
+                    missing.push(server);
+                    continue;
+                }
+            };
+            let within = Duration::from_secs(company.mcp_servers[&server].timeout_seconds);
+            let listed: Vec<&str> = tools.iter().map(|tool| &*tool.name).collect();
+            unknown.extend(
+                choice.of(&server).filter(|tool| !listed.contains(tool)).map(|tool| format!("{server}/{tool}")),
+            );
+            for (tool, name) in tools.iter().zip(names::of(&server, &listed, &all)) {
+                if !choice.has(&server, &tool.name) || named.contains_key(&name) {
+                    continue;
+                }
+                if offered.len() < OFFERED_MAX {
+                    let description = tool.description.as_deref().unwrap_or_default();
+                    let parameters = schema::accepted(&tool.input_schema);
+                    let function = json!({"name": name, "description": description, "parameters": parameters});
+                    offered.push(json!({"type": "function", "function": function}));
+                } else {
+                    left_out.push(format!("{server}/{}", tool.name));
+                }
+                // A tool above the limit stays callable: another node may have offered it earlier in this turn.
+                let hints = tool.annotations.iter().flat_map(|hints| [hints.read_only_hint, hints.idempotent_hint]);
+                let is_repeatable = hints.flatten().any(|hint| hint);
+                named.insert(name, (Target { row: row.clone(), tool: tool.name.to_string(), within }, is_repeatable));
+            }
+        }
+        if servers.is_news(seat, [&left_out[..], &unknown].concat()) {
+            if !left_out.is_empty() {
+                tracing::warn!(seat, limit = OFFERED_MAX, tools = left_out.join(", "), "tools_above_limit");
+            }
+            if !unknown.is_empty() {
+                tracing::warn!(seat, tools = unknown.join(", "), "chosen_tools_unknown");
+            }
+        }
+        Toolbox { servers: servers.clone(), named, offered, missing }
+    }
+
+    /// Checks a call of the model, and sends nothing. The error is the text that the model reads.
+    pub(super) fn prepare(&self, name: &str, arguments: &str) -> Result<Prepared, String> {
+        let Some((target, is_repeatable)) = self.named.get(name) else {
+            return Err(format!("there is no tool {}", cut(name, 200)));
+        };
+        // Some models send an empty text for a call without arguments.
+        let arguments = if arguments.trim().is_empty() { Ok(Map::new()) } else { serde_json::from_str(arguments) };
+        let arguments = arguments.map_err(|_| target.error("the arguments are no JSON object"))?;
+        Ok(Prepared { target: target.clone(), arguments, is_repeatable: *is_repeatable })
+    }
+
+    /// Sends a call once. A timeout cancels it, and so does dropping the future.
+    pub(super) async fn call(&self, prepared: Prepared, meta: Meta<'_>) -> Called {
+        self.servers.call(&prepared.target, prepared.arguments, meta).await
+    }
+}
+
+/// A role's `tools`: entries `SERVER` and `SERVER/TOOL`. `None` chooses all.
+#[derive(Clone, Copy)]
+struct Choice<'a>(Option<&'a [String]>);
+
+impl<'a> Choice<'a> {
+    /// The single tools of a server that it names.
+    fn of(self, server: &str) -> impl Iterator<Item = &'a str> {
+        self.0.into_iter().flatten().filter_map(move |entry| entry.strip_prefix(server)?.strip_prefix('/'))
+    }
+
+    fn has_all(self, server: &str) -> bool {
+        self.0.is_none_or(|entries| entries.iter().any(|entry| entry == server))
+    }
+
+    fn uses(self, server: &str) -> bool {
+        self.has_all(server) || self.of(server).next().is_some()
+    }
+
+    fn has(self, server: &str, tool: &str) -> bool {
+        self.has_all(server) || self.of(server).any(|chosen| chosen == tool)
+    }
+}

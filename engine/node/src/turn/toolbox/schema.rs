@@ -1,0 +1,91 @@
+//! Turns a tool's input schema into one that providers accept. Tests: in this file.
+//!
+//! One refused schema fails the whole request. A change only widens a schema: the server still checks the arguments.
+
+use serde_json::{Map, Value, json};
+
+/// Keywords whose value is a list of schemas.
+const BRANCHES: [&str; 3] = ["allOf", "anyOf", "oneOf"];
+
+/// An object schema with `properties`, without alternatives at its top, and with `items` in each array.
+pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
+    let mut top = schema.clone();
+    let mut properties = top.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
+    for keyword in BRANCHES {
+        let Some(Value::Array(branches)) = top.remove(keyword) else { continue };
+        let mut offered: Map<String, Value> = Map::new();
+        for (name, property) in branches.iter().filter_map(|branch| branch["properties"].as_object()).flatten() {
+            match offered.get_mut(name) {
+                Some(known) if known != property => *known = json!({"anyOf": [known.take(), property]}),
+                Some(_) => {}
+                None => drop(offered.insert(name.clone(), property.clone())),
+            }
+        }
+        for (name, property) in offered {
+            properties.entry(name).or_insert(property);
+        }
+    }
+    top.retain(|keyword, value| !value.is_null() && !matches!(&**keyword, "enum" | "not"));
+    top.insert("type".to_owned(), "object".into());
+    top.insert("properties".to_owned(), properties.into());
+    let mut top = Value::Object(top);
+    add_items(&mut top);
+    top
+}
+
+fn add_items(schema: &mut Value) {
+    let Value::Object(schema) = schema else { return };
+    let is_array = |kind: &Value| kind == "array" || kind.as_array().is_some_and(|all| all.contains(&"array".into()));
+    if schema.get("type").is_some_and(is_array) {
+        schema.entry("items").or_insert_with(|| json!({}));
+    }
+    // Other keywords, such as `default`, hold data that only looks like a schema.
+    for (keyword, value) in schema {
+        match (&**keyword, value) {
+            ("properties" | "$defs" | "definitions", Value::Object(named)) => named.values_mut().for_each(add_items),
+            ("allOf" | "anyOf" | "oneOf" | "prefixItems", Value::Array(all)) => all.iter_mut().for_each(add_items),
+            ("items" | "additionalProperties", one) => add_items(one),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(schema: &Value) -> Value {
+        accepted(schema.as_object().unwrap())
+    }
+
+    #[test]
+    fn schema_without_properties_gets_them() {
+        for bare in [json!({}), json!({"type": "object"}), json!({"properties": null, "required": null})] {
+            assert_eq!(of(&bare), json!({"type": "object", "properties": {}}), "{bare}");
+        }
+    }
+
+    #[test]
+    fn accepted_schema_stays_as_it_is() {
+        let free = json!({"type": "object", "default": {"type": "array"}});
+        let schema = json!({"type": "object", "properties": {"enum": free}, "required": ["enum"]});
+        assert_eq!(of(&schema), schema);
+    }
+
+    #[test]
+    fn array_without_items_gets_them_at_any_depth() {
+        let with = |list: Value| json!({"type": "object", "properties": {"a": {"anyOf": [{"items": list}]}}});
+        assert_eq!(
+            of(&with(json!({"type": ["array", "null"]}))),
+            with(json!({"type": ["array", "null"], "items": {}}))
+        );
+    }
+
+    #[test]
+    fn alternatives_at_the_top_become_properties() {
+        let (by_id, by_name) = (json!({"by": {"const": "id"}, "id": {}}), json!({"by": {"const": "name"}}));
+        let schema = json!({"oneOf": [{"properties": by_id, "required": ["id"]}, {"properties": by_name}]});
+        let properties = json!({"by": {"anyOf": [{"const": "id"}, {"const": "name"}]}, "id": {}});
+        assert_eq!(of(&schema), json!({"type": "object", "properties": properties}));
+    }
+}

@@ -83,6 +83,14 @@ impl Broadcast {
         }
     }
 
+    /// How many requests of the connection got no reply in time. A message from that time may be missing, too.
+    pub fn timeouts(&self) -> u64 {
+        match &self.medium {
+            Medium::Nats(jetstream) => jetstream.stats().timeouts,
+            Medium::Memory(_) => 0,
+        }
+    }
+
     /// Sends a message to everyone who listens to `subject`.
     ///
     /// # Errors

@@ -5,6 +5,8 @@
 //!
 //! Tests: in this file, and `tests/src/cases/config.rs`.
 
+pub mod schedules;
+
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};

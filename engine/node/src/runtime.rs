@@ -3,13 +3,17 @@
 //! An apply builds the next company beside the current one, and replaces it in one step. A reader takes one [`Arc`] and works
 //! with it to its end, so it never sees a mixture. Tests: in this file.
 
+mod doubts;
+
 use std::fmt;
 use std::sync::Arc;
 
-use coordproto::company::Company;
+use coordproto::company::{Company, Schedule};
+use coordproto::record::config::schedules;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
+pub(crate) use self::doubts::{Doubts, Signs};
 use crate::values::Values;
 
 /// A company as this node applied it.
@@ -26,6 +30,19 @@ pub struct Applied {
     pub values: Values,
 }
 
+impl Applied {
+    /// Each schedule with its seat, its name and its digest.
+    pub(crate) fn schedules(&self) -> impl Iterator<Item = (&str, &str, &Schedule, String)> {
+        let zone = self.company.time_zone.name();
+        self.company.roles.iter().flat_map(move |(seat, role)| {
+            role.schedules.iter().map(move |(name, schedule)| {
+                let digest = schedules::digest(seat, name, &schedule.cron, zone, &schedule.message);
+                (seat.as_str(), name.as_str(), schedule, digest)
+            })
+        })
+    }
+}
+
 impl fmt::Debug for Applied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Applied").field("epoch", &self.epoch).field("revision", &self.revision).finish_non_exhaustive()
@@ -34,11 +51,11 @@ impl fmt::Debug for Applied {
 
 /// The handle to the applied company. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Runtime(watch::Sender<Option<Arc<Applied>>>);
+pub struct Runtime(watch::Sender<Option<Arc<Applied>>>, Doubts);
 
 impl Default for Runtime {
     fn default() -> Runtime {
-        Runtime(watch::Sender::new(None))
+        Runtime(watch::Sender::new(None), Doubts::default())
     }
 }
 
@@ -51,6 +68,17 @@ impl Runtime {
     /// The company as it changes.
     pub fn watch(&self) -> watch::Receiver<Option<Arc<Applied>>> {
         self.0.subscribe()
+    }
+
+    /// Waits until the node has read the pointer and applied its revision, if it may have missed an activation. Otherwise it
+    /// returns at once. A failed apply ends the wait, and so does the posture's grace.
+    pub(crate) async fn confirmed(&self) {
+        self.1.clear().await;
+    }
+
+    /// The control plane's side of [`Runtime::confirmed`].
+    pub(crate) fn doubts(&self) -> &Doubts {
+        &self.1
     }
 
     /// Replaces the company for every later reader.

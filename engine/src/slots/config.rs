@@ -16,6 +16,7 @@
 
 pub mod kept;
 mod reseal;
+mod schedules;
 
 use std::fmt;
 use std::time::Duration;

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
-use coordproto::answer::{Cause, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::company::Company;
 use coordproto::posture::ATTEMPTS_MAX;
 use coordproto::posture::track::Event;
+use coordproto::record::config::schedules::ScheduleStarts;
 use coordproto::record::kept::{EarlierActivation, Keep, KeptRecord};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use engine::slots::config::Target;
@@ -21,7 +22,7 @@ use super::Shared;
 use super::document::Content;
 use super::stage::Stage;
 use crate::local::{Active, LocalError};
-use crate::plane::on;
+use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 use crate::values::Values;
 
@@ -119,6 +120,12 @@ impl Shared {
             // Only a node that joins while the pointer names a bad revision needs the copy.
             if let Err(error) = on!(&self.deps.plane, store => store.config().keep(Keep::Proven, &copy).await) {
                 tracing::warn!(%error, "proven_revision_not_kept");
+            }
+            // The node that sends the schedules' messages may never apply this revision.
+            if let Some(applied) = self.deps.runtime.current()
+                && let Err(error) = start_schedules(&self.deps.plane, &applied).await
+            {
+                tracing::warn!(%error, "schedule_starts_unknown");
             }
         } else if self.deps.runtime.current().is_none() {
             Box::pin(self.serve_last_good(target)).await;
@@ -331,6 +338,12 @@ impl Shared {
         };
         Ok(Some(Candidate { was, content }))
     }
+}
+
+/// Tells the fleet which schedules a company has. Returns since when each is unchanged.
+pub(crate) async fn start_schedules(plane: &Plane, applied: &Applied) -> Result<ScheduleStarts, Error> {
+    let digests: Vec<String> = applied.schedules().map(|(.., digest)| digest).collect();
+    on!(plane, store => store.config().start_schedules(applied.activated_at, &digests).await)
 }
 
 fn refused(stage: Stage, faults: Vec<String>, done: &[Stage]) -> Failed {

@@ -7,6 +7,7 @@ mod activate;
 mod apply;
 mod boot;
 mod budgets;
+mod confirm;
 pub mod document;
 mod events;
 mod explain;
@@ -42,6 +43,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub use self::activate::{ActivateError, Activated, Author, AuthorKind, COMPANY_VERSION, Change, Expect};
+pub(crate) use self::apply::start_schedules;
 pub use self::boot::{BootError, Seed};
 pub use self::budgets::{BudgetView, WindowView};
 pub use self::explain::Explained;

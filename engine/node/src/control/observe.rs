@@ -64,7 +64,14 @@ impl Shared {
                     self.wake.notify_one();
                 }
             }
-            Ok(Err(_)) | Err(_) => self.note(Event::PointerUnknown),
+            Ok(Err(unknown)) => {
+                self.note(Event::PointerUnknown);
+                self.doubt(&unknown);
+            }
+            Err(_) => {
+                self.note(Event::PointerUnknown);
+                self.deps.runtime.doubts().unread();
+            }
         }
     }
 

@@ -29,6 +29,7 @@ impl Reconciler {
     pub async fn run(self) -> Result<(), BootError> {
         let shared = &*self.0;
         Box::pin(shared.boot()).await?;
+        let _answering = shared.deps.runtime.doubts().answer(shared.deps.plane.broadcast().clone());
         let (poll, observe) = (Box::pin(shared.poll()), Box::pin(shared.observe()));
         let (rehearse, explain) = (Box::pin(shared.answer_rehearsals()), Box::pin(shared.answer_explains()));
         let (record, missed) = (Box::pin(shared.record_events()), Box::pin(shared.answer_missed()));
@@ -40,6 +41,7 @@ impl Reconciler {
             record,
             missed,
             shared.listen(),
+            shared.limit_waits(),
             Box::pin(shared.follow()),
             Box::pin(shared.sweep_events()),
             Box::pin(shared.watch_trials()),
@@ -56,8 +58,10 @@ impl Shared {
     async fn poll(&self) {
         let env = &self.deps.env;
         loop {
-            let began = env.now();
-            if let Err(unknown) = self.tick().await {
+            let (began, signs) = (env.now(), self.deps.runtime.doubts().signs());
+            let polled = self.tick().await;
+            self.confirm(signs, &polled);
+            if let Err(unknown) = polled {
                 tracing::warn!(%unknown, "reconcile_tick_failed");
             }
             self.polled.send_replace(true);
@@ -73,12 +77,13 @@ impl Shared {
         self.options.timing.jittered(random)
     }
 
-    /// Waits until `next`, or until a nudge. The interval after a nudge is a full one again.
+    /// Waits until `next`, a nudge, or a turn that needs a poll. The interval after a nudge is a full one again.
     async fn wait(&self, began: Instant, next: Instant) {
         let env = &self.deps.env;
         tokio::select! {
             () = env.sleep_until(next) => {}
             () = self.wake.notified() => env.sleep_until(began + POLLS_APART).await,
+            _ = self.deps.runtime.doubts().asked() => env.sleep_until(began + POLLS_APART).await,
         }
     }
 
@@ -88,6 +93,7 @@ impl Shared {
             Ok(target) => target,
             Err(unknown) => {
                 self.note(Event::PointerUnknown);
+                self.doubt(&unknown);
                 self.look.notify_one();
                 return Err(unknown);
             }

@@ -3,11 +3,13 @@
 mod activation;
 mod apply;
 mod boot;
+mod confirm;
 mod offline;
 mod placement;
 mod posture;
 mod rehearsal;
 mod rekey;
+mod schedules;
 mod secrets;
 mod stopping;
 mod trial;

@@ -1,7 +1,8 @@
 //! The messages of the company's schedules. Each due time is sent once in the fleet.
 //!
 //! After downtime, the node sends only the latest message of each schedule. The node that sends holds the lease
-//! `worker:scheduler`, and claims each time in the slot `fires` first. Tests: `inbox/tests.rs`.
+//! `worker:scheduler`, and claims each time in the slot `fires` first. A schedule ignores the times before the activation that
+//! added or changed it. Tests: `inbox/tests.rs`, `control/tests/schedules.rs`.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::company;
 use coordproto::posture::gate::Work;
+use coordproto::record::config::schedules::ScheduleStarts;
 use coordproto::record::delivery::Delivery;
 use engine::slots::fires::Fire;
 use engine::tasks;
@@ -17,8 +19,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::Retry;
 use super::duty::Duty;
-use crate::control::Control;
-use crate::plane::on;
+use crate::control::{Control, start_schedules};
+use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 
 /// The work of the node that sends.
@@ -29,7 +31,7 @@ const TICK: Duration = Duration::from_secs(10);
 const LATE_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// How long a claimed message is sent again while the store does not answer.
 const SEND_WITHIN: Duration = Duration::from_secs(3600);
-/// A due time this shortly before the activation still counts, because the node checks every 10 s.
+/// A due time this shortly before its schedule's start still counts, because the node checks every 10 s.
 const BEFORE: SignedDuration = SignedDuration::from_secs(15);
 
 /// Sends the messages that are due while this node may, and no other one does. It never ends.
@@ -39,11 +41,12 @@ pub async fn run(control: &Control) {
 
 async fn follow(control: &Control) {
     let deps = control.deps();
-    let mut handled = HashSet::new();
+    let (mut handled, mut starts) = (HashSet::new(), Starts::default());
     loop {
         let mut seen = HashSet::new();
         if let Some(applied) = deps.runtime.current() {
-            for due in due(&applied, deps.env.wall()) {
+            starts.read(&deps.plane, &applied).await;
+            for due in due(&applied, starts.known.as_ref(), deps.env.wall()) {
                 let fire = format!("{}/{}@{}", due.seat, due.schedule, due.at);
                 if handled.contains(&fire) || send(control, &due, &fire).await {
                     seen.insert(fire);
@@ -55,6 +58,31 @@ async fn follow(control: &Control) {
     }
 }
 
+/// Since when the schedules are unchanged.
+#[derive(Default)]
+struct Starts {
+    /// The activation that needs no further read.
+    of: Option<Timestamp>,
+    /// Without it, only the times after the activation are certain.
+    known: Option<ScheduleStarts>,
+}
+
+impl Starts {
+    /// Asks the store once for each activation, and again after an unknown answer.
+    async fn read(&mut self, plane: &Plane, applied: &Applied) {
+        if self.of == Some(applied.activated_at) {
+            return;
+        }
+        *self = match start_schedules(plane, applied).await {
+            Ok(known) => Starts { of: Some(applied.activated_at), known: Some(known) },
+            Err(error) => {
+                tracing::warn!(%error, "schedule_starts_unknown");
+                Starts { of: matches!(error, Error::BadArgument(_)).then_some(applied.activated_at), known: None }
+            }
+        };
+    }
+}
+
 /// The last due time of a schedule.
 struct Due<'a> {
     seat: &'a str,
@@ -63,18 +91,17 @@ struct Due<'a> {
     at: Timestamp,
 }
 
-fn due(applied: &Applied, now: Timestamp) -> Vec<Due<'_>> {
-    let company = &applied.company;
-    let zone = TimeZoneDatabase::bundled().get(company.time_zone.name()).expect("the document was checked");
+fn due<'a>(applied: &'a Applied, starts: Option<&ScheduleStarts>, now: Timestamp) -> Vec<Due<'a>> {
+    let zone = TimeZoneDatabase::bundled().get(applied.company.time_zone.name()).expect("the document was checked");
     let now_there = now.to_zoned_datetime(zone);
-    let schedules = company.roles.iter().flat_map(|(seat, role)| role.schedules.iter().map(move |known| (seat, known)));
-    let last = schedules.filter_map(|(seat, (schedule, known))| {
+    let last = applied.schedules().filter_map(|(seat, schedule, known, digest)| {
         // A pattern such as 30 February has no time.
         let at = company::cron(&known.cron)?.find_previous_occurrence(&now_there, true).ok()?.timestamp();
-        Some(Due { seat, schedule, message: &known.message, at })
+        let start = starts.and_then(|starts| starts.of(&digest)).unwrap_or(applied.activated_at);
+        let is_due = now.duration_since(at) < LATE_MAX && start.duration_since(at) < BEFORE;
+        is_due.then_some(Due { seat, schedule, message: &known.message, at })
     });
-    last.filter(|due| now.duration_since(due.at) < LATE_MAX && applied.activated_at.duration_since(due.at) < BEFORE)
-        .collect()
+    last.collect()
 }
 
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.

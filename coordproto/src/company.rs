@@ -5,7 +5,6 @@
 //! One table in `company/fields.rs` describes every field. The reader, the schema, the list of references and the redaction
 //! follow it, so they cannot disagree about a field.
 
-use serde::Deserialize;
 use serde_json::Value;
 
 mod document;
@@ -14,6 +13,7 @@ pub(crate) mod format;
 mod plan;
 pub(crate) mod problem;
 mod redact;
+mod requests;
 mod rules;
 mod schema;
 pub(crate) mod shape;
@@ -22,7 +22,8 @@ mod template;
 pub(crate) mod tests;
 
 pub use document::{
-    Company, Integration, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role, Schedule,
+    Agent, Company, Integration, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role, Schedule,
+    Scheme,
 };
 pub use plan::{BudgetChange, Change, ChildChange, Plan, REMOVED_PERCENT_MAX, SeatMove, plan};
 pub use problem::{Problem, Problems, nearest};
@@ -34,7 +35,7 @@ use problem::At;
 use shape::{Shape, Unknown};
 
 /// The newest version of the document that this build knows. A new field raises it.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 
 /// Reads a schedule's pattern as [`Company::read`] does. `None` for a pattern that it refuses.
 pub fn cron(pattern: &str) -> Option<croner::Cron> {
@@ -68,9 +69,10 @@ fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
     let mut problems = Vec::new();
     let sound = fields::COMPANY.check(value, &At::Root, unknown, &mut problems);
     if let Some(sound) = &sound {
-        match Company::deserialize(sound) {
+        match Company::typed(sound) {
             Ok(mut company) => {
                 rules::check(&company, &mut problems);
+                requests::check(&company, &mut problems);
                 if problems.is_empty() {
                     company.warnings = rules::warnings(&company);
                     collect(&fields::COMPANY, sound, false, &At::Root, &mut company);
@@ -100,6 +102,9 @@ fn collect(shape: &Shape, value: &Value, secret: bool, at: &At, company: &mut Co
                     "the document states this value itself; `crewlet secrets set` keeps it out of every revision";
                 company.warnings.push(at.problem(rule));
             }
+        }
+        (Shape::Object(_), _) if template::references(&value.to_string()).next().is_some() => {
+            company.warnings.push(at.problem("sent verbatim; a reference is not resolved here"));
         }
         _ => each_part(shape, value, at, &mut |part, value, inner, at| {
             collect(part, value, secret || inner, at, company);

@@ -3,10 +3,12 @@
 //! `company/fields.rs` has the rules of each field. Tests: `company/tests.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use super::problem::Problem;
 use super::template::{Template, Unset};
@@ -39,6 +41,9 @@ pub struct Company {
     /// The seats, by handle.
     #[serde(default)]
     pub roles: BTreeMap<String, Role>,
+    /// Only the roles that differ from the default.
+    #[serde(skip)]
+    pub(super) agents: BTreeMap<String, Agent>,
     #[serde(skip)]
     pub(super) references: BTreeMap<String, Vec<String>>,
     #[serde(skip)]
@@ -60,12 +65,20 @@ pub struct Provider {
     /// The longest wait for one reply.
     #[serde(default = "timeout_seconds")]
     pub timeout_seconds: u64,
+    /// Fields that are merged into each request. `null` removes one.
+    #[serde(default)]
+    pub body: Map<String, Value>,
+    /// Headers of each request.
+    #[serde(default)]
+    pub headers: BTreeMap<String, Template>,
+    /// The header that takes the bare key. Without it, `Authorization` takes the key as a bearer token.
+    pub api_key_header: Option<String>,
 }
 
-/// An MCP server: how to start one child.
+/// An MCP server: how to start one child, or where to reach it.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct McpServer {
-    /// The program.
+    /// The program. Empty for a server with a `url`.
     #[serde(default)]
     pub command: Template,
     /// Its arguments.
@@ -77,6 +90,14 @@ pub struct McpServer {
     /// Whether all seats of a node share one child.
     #[serde(default = "yes")]
     pub shared: bool,
+    /// Where it speaks Streamable HTTP.
+    pub url: Option<Template>,
+    /// Headers of each request to `url`.
+    #[serde(default)]
+    pub headers: BTreeMap<String, Template>,
+    /// The longest wait for one call.
+    #[serde(default = "timeout_seconds")]
+    pub timeout_seconds: u64,
 }
 
 /// A sender of webhooks.
@@ -92,6 +113,31 @@ pub struct Integration {
     pub previous_signing_secret: Option<PreviousSecret>,
     /// Where the sender takes registrations. No node sends a request there.
     pub register: Option<Register>,
+    /// How the sender signs.
+    #[serde(default)]
+    pub scheme: Scheme,
+}
+
+/// How a sender signs its webhooks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Scheme {
+    /// As GitHub does.
+    #[default]
+    Github,
+    /// As Jira Cloud does.
+    Jira,
+    /// As GitLab does.
+    Gitlab,
+    /// As Shopify does.
+    Shopify,
+    /// As Stripe does.
+    Stripe,
+    /// As Slack does.
+    Slack,
+    /// As the specification Standard Webhooks says.
+    StandardWebhooks,
 }
 
 /// A signing key that is accepted for some time after its rotation.
@@ -142,6 +188,20 @@ pub struct Role {
     pub mcp_servers: BTreeMap<String, OwnServer>,
 }
 
+/// What a role adds to its requests, and which tools it gets. [`Company::agent`] returns it.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct Agent {
+    /// Fields that are merged into each request, after those of the provider. `null` removes one.
+    #[serde(default)]
+    pub body: Map<String, Value>,
+    /// Headers over those of the provider.
+    #[serde(default)]
+    pub headers: BTreeMap<String, Template>,
+    /// Its tools, each as `SERVER` or `SERVER/TOOL`. `None` stands for all.
+    pub tools: Option<Vec<String>>,
+}
+
 /// The nodes that may hold a seat. Every node may, by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Placement {
@@ -170,9 +230,30 @@ pub struct OwnServer {
     /// Environment variables over those of the server.
     #[serde(default)]
     pub env: BTreeMap<String, Template>,
+    /// Headers over those of the server.
+    #[serde(default)]
+    pub headers: BTreeMap<String, Template>,
 }
 
 impl Company {
+    /// Decodes the parts of a document that keep the rules of their fields.
+    pub(super) fn typed(sound: &Value) -> Result<Company, serde_json::Error> {
+        let mut company = Company::deserialize(sound)?;
+        for (handle, role) in sound["roles"].as_object().into_iter().flatten() {
+            let agent = Agent::deserialize(role)?;
+            if agent != Agent::default() {
+                company.agents.insert(handle.clone(), agent);
+            }
+        }
+        Ok(company)
+    }
+
+    /// What a role adds to its requests, and its tools. The default for a role that states neither.
+    pub fn agent(&self, handle: &str) -> &Agent {
+        static PLAIN: LazyLock<Agent> = LazyLock::new(Agent::default);
+        self.agents.get(handle).unwrap_or(&PLAIN)
+    }
+
     /// The provider of a seat, with its name. `None` when the company has no provider.
     pub fn provider(&self, role: &Role) -> Option<(&str, &Provider)> {
         let found = match &role.provider {

@@ -8,6 +8,10 @@ use super::shape::{COUNT_MAX, Shape, field};
 const FREE: Shape = Shape::Text(Format::Free);
 const NAME: Shape = Shape::Text(Format::Name);
 const TEMPLATE: Shape = Shape::Text(Format::Template);
+const HEADERS: Shape = Shape::Named(Format::Header, &TEMPLATE);
+/// The node reads one whole answer with one choice, and offers the tools itself.
+const BODY: Shape =
+    Shape::Object(&["function_call", "functions", "messages", "n", "stream", "stream_options", "tools"]);
 
 /// The whole document.
 pub(super) const COMPANY: Shape = Shape::Fields(&[
@@ -36,19 +40,22 @@ const BUDGET: Shape = Shape::Fields(&[
 ]);
 
 const PROVIDER: Shape = Shape::Fields(&[
-    field("base_url", Shape::Text(Format::UrlTemplate), "The URL before /chat/completions.").required(),
+    field("base_url", Shape::Text(Format::UrlTemplate), "The URL before /chat/completions, or with it. A query is kept.").required(),
     field("model", TEMPLATE, "The model's name at the provider.").required(),
     field(
         "api_keys",
         Shape::List(&TEMPLATE),
-        "The API keys. After status 401, 402, 403 or 429, a key cools down, and the next one is used.",
+        "The API keys. A key that the provider refuses cools down, and the next one is used.",
     )
     .secret(),
     field("timeout_seconds", Shape::Count(1, 3600), "The longest wait for one reply. 120 by default."),
+    field("body", BODY, "Fields that are merged into each request, such as temperature. null removes a field. They are sent verbatim, and shown in answers.").since(2),
+    field("headers", HEADERS, "Headers of each request.").secret().since(2),
+    field("api_key_header", Shape::Text(Format::Header), "The header that takes the bare key, such as api-key. By default, Authorization takes it as a bearer token.").since(2),
 ]);
 
 const MCP_SERVER: Shape = Shape::Fields(&[
-    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output.").required(),
+    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output. State command or url."),
     field("args", Shape::List(&TEMPLATE), "Its arguments. They are shown in answers: put secrets into env."),
     field(
         "env",
@@ -61,6 +68,9 @@ const MCP_SERVER: Shape = Shape::Fields(&[
         Shape::Flag,
         "true, the default: one process on each node, for all its seats. false: one process for each seat that lists the server.",
     ),
+    field("url", Shape::Text(Format::UrlTemplate), "Where it speaks MCP over Streamable HTTP. It is shown in answers: use a reference for a secret part.").since(2),
+    field("headers", HEADERS, "Headers of each request to url.").secret().since(2),
+    field("timeout_seconds", Shape::Count(1, 86_400), "The longest wait for one call of a tool. 120 by default.").since(2),
 ]);
 
 const ENV: Shape = Shape::Named(Format::Variable, &TEMPLATE);
@@ -74,7 +84,10 @@ const INTEGRATION: Shape = Shape::Fields(&[
         "The key before a rotation. Deliveries in the queue still have its signature.",
     ),
     field("register", REGISTER, "Checked and stored only: no node sends a request. Enter the URL at the sender."),
+    field("scheme", SCHEME, "How the sender signs. github by default.").since(2),
 ]);
+
+const SCHEME: Shape = Shape::OneOf(&["github", "jira", "gitlab", "shopify", "stripe", "slack", "standard_webhooks"]);
 
 const PREVIOUS_SECRET: Shape = Shape::Fields(&[
     field("secret", TEMPLATE, "The key.").required().secret(),
@@ -101,6 +114,14 @@ const ROLE: Shape = Shape::Fields(&[
         Shape::Named(Format::Name, &OWN_SERVER),
         "The servers of which the seat gets a child of its own.",
     ),
+    field(
+        "tools",
+        Shape::List(&Shape::Text(Format::Tool)),
+        "The tools that the agent gets. SERVER stands for all tools of a server. All by default.",
+    )
+    .since(2),
+    field("body", BODY, "Fields that are merged into each request, after those of the provider.").since(2),
+    field("headers", HEADERS, "Headers of each request, over those of the provider.").secret().since(2),
 ]);
 
 const PLACEMENT: Shape = Shape::Fields(&[
@@ -114,5 +135,7 @@ const SCHEDULE: Shape = Shape::Fields(&[
     field("message", FREE, "The delivery's text.").required(),
 ]);
 
-const OWN_SERVER: Shape =
-    Shape::Fields(&[field("env", ENV, "Environment variables of this child, over those of the server.").secret()]);
+const OWN_SERVER: Shape = Shape::Fields(&[
+    field("env", ENV, "Environment variables of this child, over those of the server.").secret(),
+    field("headers", HEADERS, "Headers of this seat's requests to url, over those of the server.").secret().since(2),
+]);

@@ -37,6 +37,8 @@ pub(crate) enum Format {
     Template,
     /// A [`Format::Template`] that is an HTTP URL.
     UrlTemplate,
+    /// An MCP server, or one of its tools.
+    Tool,
 }
 
 impl Format {
@@ -57,6 +59,8 @@ impl Format {
             Format::Variable => "letters, digits and _, not starting with a digit",
             Format::Header if rest(b"-") => return None,
             Format::Header => "letters, digits and -",
+            Format::Tool if is_tool(text) => return None,
+            Format::Tool => "SERVER or SERVER/TOOL",
             Format::TimeZone => return Zone::parse("time_zone", text).err().map(|error| error.rule.to_string()),
             Format::Cron if cron(text).is_some() => return None,
             Format::Cron => "a cron pattern of five fields: minute, hour, day of month, month, day of week",
@@ -85,11 +89,17 @@ impl Format {
             Format::Id => Some("^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$".to_owned()),
             Format::Variable => Some("^[A-Za-z_][A-Za-z0-9_]*$".to_owned()),
             Format::Header => Some("^[A-Za-z0-9-]+$".to_owned()),
+            Format::Tool => Some(r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}(?:/[\s\S]+)?$".to_owned()),
             Format::Url => Some(format!("^{URL}")),
             Format::Template => Some(TEMPLATE.to_owned()),
             Format::UrlTemplate => Some(format!(r"(?={TEMPLATE})(?:^\$\{{|^{URL})")),
         }
     }
+}
+
+fn is_tool(text: &str) -> bool {
+    let (server, tool) = text.split_once('/').map_or((text, None), |(server, tool)| (server, Some(tool)));
+    Format::Name.broken_rule(server).is_none() && tool != Some("")
 }
 
 /// A host is there, and no user name or password, which every answer would show.

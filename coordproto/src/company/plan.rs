@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::document::{Company, OwnServer, Placement};
+use super::document::{Company, McpServer, Placement, Role};
 use crate::tally::Ceilings;
 use crate::window::Period;
 
@@ -35,6 +35,9 @@ pub struct Plan {
     pub own_children_outdated: Vec<String>,
     /// Ceilings that change.
     pub budgets: Vec<BudgetChange>,
+    /// Seats whose next turn has other `tools` or own MCP servers, or another `body` or `headers`, of the role or of its provider.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub agents_changed: Vec<String>,
 }
 
 /// A seat with a new placement.
@@ -118,21 +121,37 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
             let (from, to) = (earlier.placement.clone(), role.placement.clone());
             plan.seats_moved.push(SeatMove { seat: handle.clone(), from, to });
         }
-        if from.map(|from| own_children(from, &earlier.mcp_servers)) != Some(own_children(to, &role.mcp_servers)) {
+        let mut kept = role.mcp_servers.keys().filter(|name| earlier.mcp_servers.contains_key(*name));
+        if kept.any(|name| from.map(|from| own_child(from, earlier, name)) != Some(own_child(to, role, name))) {
             plan.own_children_outdated.push(handle.clone());
+        }
+        if from.map(|from| agent(from, handle, earlier)) != Some(agent(to, handle, role)) {
+            plan.agents_changed.push(handle.clone());
         }
     }
     plan
 }
 
-/// All that a seat's own children are started from.
-fn own_children<'a>(company: &'a Company, own: &'a BTreeMap<String, OwnServer>) -> impl PartialEq + use<'a> {
-    own.iter().map(|(name, own)| (name, own, company.mcp_servers.get(name))).collect::<Vec<_>>()
+/// A seat's choice of tools, and all that is added to its requests.
+fn agent<'a>(company: &'a Company, handle: &str, role: &'a Role) -> impl PartialEq + use<'a> {
+    let added = company.provider(role).map(|(_, provider)| (&provider.body, &provider.headers));
+    let own: Vec<_> = role.mcp_servers.keys().collect();
+    (company.agent(handle), own, added.filter(|(body, headers)| !body.is_empty() || !headers.is_empty()))
+}
+
+/// All that a seat's own child is started from.
+fn own_child<'a>(company: &Company, role: &'a Role, name: &str) -> impl PartialEq + use<'a> {
+    (role.mcp_servers.get(name), company.mcp_servers.get(name).map(started_from))
+}
+
+/// A new timeout restarts nothing: the next turn reads it.
+fn started_from(server: &McpServer) -> McpServer {
+    McpServer { timeout_seconds: 0, ..server.clone() }
 }
 
 fn children(from: Option<&Company>, to: &Company) -> Vec<ChildChange> {
     let shared = |company: Option<&Company>, name: &str| {
-        company.and_then(|company| company.mcp_servers.get(name)).filter(|server| server.shared).cloned()
+        company.and_then(|company| company.mcp_servers.get(name)).filter(|server| server.shared).map(started_from)
     };
     let before = from.into_iter().flat_map(|company| company.mcp_servers.keys());
     let names: BTreeSet<&String> = before.chain(to.mcp_servers.keys()).collect();

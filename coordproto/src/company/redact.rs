@@ -69,6 +69,8 @@ fn walk(
         (Shape::Text(_), Value::String(text)) if !secret || template::is_bare(text) => {}
         (Shape::Text(_), value @ Value::String(_)) => mask(value, index),
         (Shape::Count(..), Value::Number(_)) | (Shape::Flag, Value::Bool(_)) => {}
+        (Shape::OneOf(known), Value::String(text)) if known.contains(&text.as_str()) => {}
+        (Shape::Object(_), Value::Object(_)) => {}
         // A value of the wrong kind belongs to a newer build, or is a slip that may be a secret.
         (_, value) => mask(value, index),
     }

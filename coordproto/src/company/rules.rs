@@ -49,7 +49,7 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     problems.append(&mut found);
 }
 
-fn check_name<T>(found: &mut Vec<Problem>, at: &At, what: &str, known: &BTreeMap<String, T>, name: &str) {
+pub(super) fn check_name<T>(found: &mut Vec<Problem>, at: &At, what: &str, known: &BTreeMap<String, T>, name: &str) {
     if known.contains_key(name) {
         return;
     }

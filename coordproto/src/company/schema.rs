@@ -31,6 +31,7 @@ fn of(shape: &Shape) -> Value {
             "propertyNames": {"pattern": names.pattern()},
             "additionalProperties": of(entry),
         }),
+        Shape::Object(reserved) => json!({"type": "object", "propertyNames": {"not": {"enum": reserved}}}),
         Shape::Fields(fields) => {
             let properties: Map<String, Value> = fields.iter().map(property).collect();
             let required: Vec<&str> = fields.iter().filter(|field| field.required).map(|field| field.name).collect();

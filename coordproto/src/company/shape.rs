@@ -24,6 +24,8 @@ pub(crate) enum Shape {
     Named(Format, &'static Shape),
     /// Known fields. Keys that begin with `x-` are free for notes and YAML anchors.
     Fields(&'static [Field]),
+    /// Any JSON object without these keys, which the node controls.
+    Object(&'static [&'static str]),
 }
 
 /// One field of a document.
@@ -51,6 +53,10 @@ impl Field {
 
     pub(crate) const fn secret(self) -> Field {
         Field { secret: true, ..self }
+    }
+
+    pub(crate) const fn since(self, since: u32) -> Field {
+        Field { since, ..self }
     }
 }
 
@@ -107,6 +113,11 @@ impl Shape {
             (Shape::Fields(fields), Value::Object(entries)) => {
                 Some(check_fields(fields, entries, at, unknown, problems).into())
             }
+            (Shape::Object(reserved), Value::Object(entries)) => {
+                let stated = reserved.iter().filter(|key| entries.contains_key(**key));
+                problems.extend(stated.map(|key| at.key(key).problem("the node controls this field; leave it out")));
+                Some(value.clone())
+            }
             (_, Value::Null) => refuse(format!("null; it is {}. Leave the field out for its default", self.kind())),
             // A wrong value may be a misplaced secret, so no rule quotes it.
             _ => refuse(self.kind().to_owned()),
@@ -119,7 +130,7 @@ impl Shape {
             Shape::Count(..) => "a whole number",
             Shape::Flag => "true or false",
             Shape::List(_) => "a list",
-            Shape::Named(..) | Shape::Fields(_) => "an object",
+            Shape::Named(..) | Shape::Fields(_) | Shape::Object(_) => "an object",
         }
     }
 }

@@ -4,13 +4,14 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod additions;
 mod changes;
 pub(crate) mod generated;
 pub(crate) mod page;
 
 const SECRET: &str = "TOK_SECRET123";
 
-/// A document that uses every field.
+/// A document that uses every field of version 1.
 fn acme() -> Value {
     json!({
         "name": "Acme",
@@ -78,7 +79,7 @@ fn a_document_is_read_whole() {
     assert_eq!(warned[..2], ["providers.fast.api_keys[1]", "mcp_servers.wiki.env.REGION"]);
     assert_eq!(warned[2..], ["integrations.shop.previous_signing_secret.secret", "integrations.shop.register.url"]);
     assert!(!format!("{company:?}").contains(SECRET));
-    assert_eq!(version(&acme()), VERSION);
+    assert_eq!(version(&acme()), 1);
 }
 
 #[test]

@@ -25,6 +25,7 @@ fn text(format: Format) -> BoxedStrategy<String> {
         Format::TimeZone => prop::sample::select(vec!["UTC", "Europe/Berlin", "Asia/Kolkata"]).prop_map_into().boxed(),
         Format::Cron => prop::sample::select(vec!["* * * * *", "0 9 * * 1-5", "0 9,17 1 * *"]).prop_map_into().boxed(),
         Format::Instant => Just("2026-09-23T18:00:00Z".to_owned()).boxed(),
+        Format::Tool => "[ab_]{0,2}/?[a /]{0,2}".boxed(),
         Format::Url => url.boxed(),
         Format::Template => prop_oneof!["\\$\\{[AB]\\}", template].boxed(),
         Format::UrlTemplate => prop_oneof!["\\$\\{A\\}/v1", url, template, "https://\\$\\{A\\}/v1"].boxed(),
@@ -51,6 +52,9 @@ pub(crate) fn value(shape: &'static Shape) -> BoxedStrategy<Value> {
         Shape::Named(names, of) => {
             let entries = prop::collection::vec((text(*names), value(of)), 0..3);
             entries.prop_map(|entries| entries.into_iter().collect::<Map<_, _>>().into()).boxed()
+        }
+        Shape::Object(_) => {
+            prop::sample::select(vec![json!({"a": {"b": null}}), json!({"seed": 1}), json!({"stream": true})]).boxed()
         }
         Shape::Fields(fields) => object(fields),
     };
@@ -96,7 +100,7 @@ proptest! {
         prop_assert_eq!(SCHEMA.is_valid(&document), problems.is_empty(), "{:?}", problems);
         // What the table accepts, the typed document holds.
         if let Some(sound) = sound {
-            prop_assert!(Company::deserialize(&sound).is_ok(), "{}", sound);
+            prop_assert!(Company::typed(&sound).is_ok(), "{}", sound);
         }
         let read = Company::read(&document);
         prop_assert!(read.is_err() || SCHEMA.is_valid(&document));

@@ -21,6 +21,7 @@ One document describes a company to every node: its seats, providers, MCP server
   where the value is used. `$${` stands for `${` itself.
 - An unknown key is refused. Keys that begin with `x-` are free for notes and YAML anchors.
 - The API masks secrets in its replies. If a new document contains the mask, the secret stays unchanged.
+- A field of version 2 needs nodes newer than release 0.1.0. A fleet with an older node refuses the document, and names the node.
 
 ## Example
 ";
@@ -100,9 +101,10 @@ fn tables(shape: &Shape, path: &str, page: &mut String) {
     let Shape::Fields(fields) = shape else { return };
     let title = if path.is_empty() { "The document".to_owned() } else { format!("`{path}`") };
     write!(page, "\n## {title}\n| field | value | |\n| --- | --- | --- |\n").unwrap();
-    for Field { name, about, shape, required, .. } in *fields {
+    for Field { name, about, shape, required, since, .. } in *fields {
         let required = if *required { ", required" } else { "" };
-        writeln!(page, "| `{name}` | {}{required} | {about} |", kind(shape)).unwrap();
+        let since = if *since > 1 { format!("; version {since}") } else { String::new() };
+        writeln!(page, "| `{name}` | {}{required}{since} | {about} |", kind(shape)).unwrap();
     }
     for field in *fields {
         let path = if path.is_empty() { field.name.to_owned() } else { format!("{path}.{}", field.name) };
@@ -121,6 +123,7 @@ pub(crate) fn kind(shape: &Shape) -> String {
             Format::TimeZone => "time zone",
             Format::Cron => "cron pattern",
             Format::Instant => "instant",
+            Format::Tool => "`SERVER` or `SERVER/TOOL`",
             Format::Url => "URL",
             Format::Template => "text with references",
             Format::UrlTemplate => "URL with references",
@@ -133,5 +136,6 @@ pub(crate) fn kind(shape: &Shape) -> String {
         Shape::List(of) => format!("list: {}", kind(of)),
         Shape::Named(_, of) => format!("by name: {}", kind(of)),
         Shape::Fields(_) => "object".to_owned(),
+        Shape::Object(reserved) => format!("any object without `{}`", reserved.join("`, `")),
     }
 }

@@ -217,6 +217,21 @@ async fn document_of_a_newer_version_is_refused_beside_older_builds() {
     nodes[0].control.0.check_builds(2).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_field_is_refused_while_a_node_of_the_first_release_runs() {
+    let fleet = Fleet::new();
+    let (new, old) = (fleet.node("n1").await, fleet.node("n2").await);
+    let knows = |version: u32| json!({ crate::control::COMPANY_VERSION: version });
+    new._presence.describe(knows(coordproto::company::VERSION)).await.unwrap();
+    old._presence.describe(knows(1)).await.unwrap();
+    new.apply("one").await;
+    let document = json!({"name": "two", "roles": {"ada": {"tools": []}}});
+    let refused = new.control.activate(changed(document.clone())).await.unwrap_err();
+    assert_eq!(refused.to_string(), "the document needs a newer build than that of n2");
+    old._presence.describe(knows(coordproto::company::VERSION)).await.unwrap();
+    new.control.activate(changed(document)).await.unwrap();
+}
+
 /// A fleet of a hundred nodes shares three brokers, so an idle node has to be quiet.
 #[tokio::test(start_paused = true)]
 async fn idle_node_sends_few_requests() {

@@ -1,7 +1,18 @@
 //! The chat-completions protocol as providers speak it: what an answer says, and whose fault a failure is.
+//!
+//! [`read`] is the one reader of replies. Tests: `chat/tests`.
+
+mod answer;
+mod failure;
+#[cfg(test)]
+mod tests;
+mod words;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+pub use self::answer::{Completion, estimate, read};
+pub use self::failure::Failure;
 
 /// Whose fault a failure is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

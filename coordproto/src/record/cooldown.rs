@@ -132,7 +132,7 @@ fn seconds(header: &str) -> Option<SignedDuration> {
 }
 
 /// An HTTP date in any of the three forms that a recipient must accept (RFC 9110, section 5.6.7).
-fn date(header: &str) -> Option<Timestamp> {
+pub(crate) fn date(header: &str) -> Option<Timestamp> {
     if let Ok(at) = rfc2822::DateTimeParser::new().parse_timestamp(header) {
         return Some(at);
     }

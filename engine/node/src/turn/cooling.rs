@@ -37,10 +37,10 @@ impl Cooling {
     }
 
     /// Takes note of a refusal, and tells the other nodes.
-    pub(super) async fn report(&self, credential: &Credential, until: Timestamp) {
+    pub(super) async fn report(&self, credential: &Credential, until: Timestamp, why: &str) {
         self.extend(credential, until);
         let (provider, hint) = (credential.entry(), credential.hint());
-        tracing::warn!(provider, hint, %until, "credential_cools");
+        tracing::warn!(provider, hint, %until, why, "credential_cools");
         if let Err(unknown) = on!(&self.plane, store => store.cooldowns().report(credential, until).await) {
             tracing::warn!(provider, hint, %unknown, "credential_cooldown_not_reported");
         }
@@ -93,7 +93,7 @@ mod tests {
 
         let credential = Credential::new("main", b"key").unwrap();
         let until = retry_after(Some("3600"), env.wall());
-        one.report(&credential, until).await;
+        one.report(&credential, until, "refused").await;
         assert!(one.has(&credential) && !two.has(&credential));
         env.sleep(PULL_EVERY).await;
         assert!(two.has(&credential));

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use axum::extract::State;
 use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use engine::tasks::{self, Task};
@@ -25,6 +25,8 @@ pub(crate) enum Reply {
     Limited(&'static str),
     /// This status and error message.
     Fails(u16, String),
+    /// This status, these headers and this body.
+    Raw(u16, Vec<(&'static str, &'static str)>, String),
     /// Nothing, for ever.
     Silent,
 }
@@ -34,6 +36,9 @@ pub(crate) enum Reply {
 pub(crate) struct Request {
     pub(crate) key: String,
     pub(crate) body: Value,
+    pub(crate) headers: HeaderMap,
+    /// The path and the query.
+    pub(crate) uri: String,
 }
 
 impl Request {
@@ -65,7 +70,7 @@ impl Provider {
         let script = Script { answer: Mutex::new(Box::new(answer)), requests: Mutex::default(), tokens: 0.into() };
         let (script, listener) = (Arc::new(script), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let url = format!("http://{}/v1", listener.local_addr().unwrap());
-        let router = Router::new().route("/v1/chat/completions", post(complete)).with_state(script.clone());
+        let router = Router::new().route("/{*path}", post(complete)).with_state(script.clone());
         let serving = tasks::spawn(async move { axum::serve(listener, router).await.unwrap() });
         Provider { url, script, _serving: serving }
     }
@@ -86,9 +91,17 @@ impl Provider {
     }
 }
 
-async fn complete(State(script): State<Arc<Script>>, headers: HeaderMap, Json(body): Json<Value>) -> Response {
+async fn complete(
+    State(script): State<Arc<Script>>,
+    uri: Uri,
+    headers: HeaderMap,
+    Json(body): Json<Value>,
+) -> Response {
     let key = headers.get(AUTHORIZATION).and_then(|value| value.to_str().unwrap().strip_prefix("Bearer "));
-    let request = Request { key: key.unwrap_or_default().to_owned(), body };
+    if !uri.path().ends_with("/chat/completions") {
+        return StatusCode::NOT_FOUND.into_response();
+    }
+    let request = Request { key: key.unwrap_or_default().to_owned(), body, headers, uri: uri.to_string() };
     let reply = (*script.answer.lock())(&request);
     let nth = {
         let mut requests = script.requests.lock();
@@ -106,6 +119,9 @@ async fn complete(State(script): State<Arc<Script>>, headers: HeaderMap, Json(bo
         Reply::Fails(status, message) => {
             return (StatusCode::from_u16(status).unwrap(), Json(json!({"error": {"message": message}})))
                 .into_response();
+        }
+        Reply::Raw(status, headers, body) => {
+            return (StatusCode::from_u16(status).unwrap(), AppendHeaders(headers), body).into_response();
         }
         Reply::Silent => pending::<Value>().await,
     };

@@ -1,0 +1,208 @@
+//! Sends a request to a chat-completions provider, with the first API key that works.
+//!
+//! Uses [`coordproto::chat`] to read the reply, and [`super::cooling`]. Tests: `turn/tests/providers.rs`.
+
+mod limits;
+mod provider;
+
+use std::collections::HashMap;
+use std::error::Error as _;
+use std::time::Duration;
+
+use bytes::Bytes;
+pub(super) use coordproto::chat::estimate;
+use coordproto::chat::{self, Answer, Owner};
+use coordproto::record::cooldown::{Credential, FLOOR};
+use engine::env::{Env, Instant};
+use parking_lot::Mutex;
+use reqwest::StatusCode;
+use reqwest::header::HeaderMap;
+use reqwest::redirect::Policy;
+
+use self::limits::{Next, Seen};
+use self::provider::Key;
+pub(super) use self::provider::Provider;
+use super::cooling::Cooling;
+
+/// The longest answer that is read.
+const ANSWER_BYTES_MAX: usize = 8 << 20;
+
+/// A host that takes no connection is an outage. The longer wait for an answer would count it as a billed request.
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+
+/// Spreads the requests that wait for the same key.
+const SPREAD: Duration = Duration::from_millis(250);
+
+/// How often one request tries one key: once, and once more after a short wait.
+const TRIES_MAX: u8 = 2;
+
+/// Why there is no answer.
+#[derive(Debug)]
+pub(super) struct NoAnswer {
+    /// [`Owner::Key`] only when every key cools down.
+    pub(super) owner: Owner,
+    /// One line with the provider's name and words, without secrets.
+    pub(super) why: String,
+    /// What the provider may bill all the same, as an estimate. 0 if it did not work on the request.
+    pub(super) tokens: u64,
+    /// Whether a shorter request may work.
+    pub(super) is_too_long: bool,
+}
+
+impl NoAnswer {
+    fn new(provider: &Provider, owner: Owner, why: &str, tokens: u64) -> NoAnswer {
+        let why = format!("the provider {}: {}", provider.name(), provider.shown(why));
+        NoAnswer { owner, why, tokens, is_too_long: false }
+    }
+}
+
+/// The connections to all providers.
+pub(super) struct Client {
+    env: Env,
+    /// Fails on a machine without root certificates.
+    http: Result<reqwest::Client, String>,
+    pub(super) cooling: Cooling,
+    seen: Mutex<HashMap<Credential, Seen>>,
+}
+
+impl Client {
+    pub(super) fn new(env: Env, cooling: Cooling) -> Client {
+        // Another part of the process may have installed it.
+        let _installed = rustls::crypto::ring::default_provider().install_default();
+        // A redirect could carry the credential to another host.
+        let http = reqwest::Client::builder().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
+        let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
+        Client { env, http, cooling, seen: Mutex::default() }
+    }
+
+    /// Sends a request. If the provider refuses a key, it goes on with the next one, or after a short wait.
+    pub(super) async fn ask(&self, provider: &Provider, request: &Bytes) -> Result<Answer, NoAnswer> {
+        let (mut tries, mut last_words) = (vec![0; provider.keys.len()], String::new());
+        while let Some((index, rests_until)) = self.next_key(provider, &tries) {
+            let key = &provider.keys[index];
+            tries[index] += 1;
+            if let Some(until) = rests_until {
+                self.env.sleep_until(until + self.env.jitter(SPREAD)).await;
+                if self.cooling.has(&key.credential) {
+                    continue;
+                }
+            }
+            let sent_at = self.env.now();
+            let (status, headers, body) = self.send(provider, key, request).await?;
+            let header = |name: &str| headers.get(name)?.to_str().ok();
+            let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.env.wall()) {
+                Ok(read) => {
+                    if read.is_miscounted {
+                        tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
+                    }
+                    self.with_seen(key, |seen| seen.served(request.len()));
+                    return Ok(read.answer);
+                }
+                Err(failure) => failure,
+            };
+            last_words = describe(status, &failure.words);
+            let owner = match failure.owner {
+                // There is no key to blame: the provider needs one, or a header is wrong.
+                Owner::Key if key.header.is_none() && !failure.is_rate_limit => Owner::Configuration,
+                // The caller has to charge this attempt before the next one.
+                Owner::Key if failure.tokens > 0 => Owner::Outage,
+                owner => owner,
+            };
+            if owner != Owner::Key {
+                let none = NoAnswer::new(provider, owner, &last_words, failure.tokens);
+                return Err(NoAnswer { is_too_long: failure.is_too_long, ..none });
+            }
+            match self.with_seen(key, |seen| seen.refused(&failure, request.len(), sent_at, self.env.now())) {
+                Next::Rest => {}
+                Next::Skip => tries[index] = TRIES_MAX,
+                Next::Cool => {
+                    tries[index] = TRIES_MAX;
+                    let words = provider.shown(&last_words);
+                    self.with_seen(key, |seen| seen.words = Some(words.clone()));
+                    let until = self.env.wall() + failure.wait.unwrap_or(FLOOR).max(FLOOR);
+                    self.cooling.report(&key.credential, until, &words).await;
+                }
+            }
+        }
+        Err(self.without_key(provider, &last_words))
+    }
+
+    /// The first key that is ready, or else the one whose short wait ends first, with that end.
+    fn next_key(&self, provider: &Provider, tries: &[u8]) -> Option<(usize, Option<Instant>)> {
+        let now = self.env.now();
+        let keys = provider.keys.iter().enumerate();
+        keys.filter(|(index, key)| tries[*index] < TRIES_MAX && !self.cooling.has(&key.credential))
+            .map(|(index, key)| (index, self.with_seen(key, |seen| seen.rests_until).filter(|until| *until > now)))
+            .min_by_key(|(_, rests_until)| *rests_until)
+    }
+
+    /// Why a request has no key left to try.
+    fn without_key(&self, provider: &Provider, last_words: &str) -> NoAnswer {
+        if !provider.keys.iter().all(|key| self.cooling.has(&key.credential)) {
+            // A key still serves other requests, so only this one backs off.
+            let why = if last_words.is_empty() { "its rate limit is reached" } else { last_words };
+            return NoAnswer::new(provider, Owner::Outage, why, 0);
+        }
+        let words = provider.keys.iter().rev().find_map(|key| self.with_seen(key, |seen| seen.words.clone()));
+        let words = words.as_deref().unwrap_or("another node reported it, in the log event credential_cools");
+        NoAnswer::new(provider, Owner::Key, &format!("all API keys are in cooldown: {words}"), 0)
+    }
+
+    fn with_seen<T>(&self, key: &Key, work: impl FnOnce(&mut Seen) -> T) -> T {
+        work(self.seen.lock().entry(key.credential.clone()).or_default())
+    }
+
+    async fn send(
+        &self,
+        provider: &Provider,
+        key: &Key,
+        request: &Bytes,
+    ) -> Result<(StatusCode, HeaderMap, Vec<u8>), NoAnswer> {
+        let none = |owner, why: &str, bytes| NoAnswer::new(provider, owner, why, estimate(bytes));
+        let http = self.http.as_ref().map_err(|why| none(Owner::Configuration, why, 0))?;
+        let mut headers = provider.headers.clone();
+        headers.extend(key.header.clone());
+        let post = http.post(provider.url.as_str()).headers(headers).body(request.clone());
+        let exchange = async {
+            let (mut reply, mut body) = (post.send().await?, Vec::new());
+            while body.len() <= ANSWER_BYTES_MAX
+                && let Some(more) = reply.chunk().await?
+            {
+                body.extend_from_slice(&more);
+            }
+            Ok::<_, reqwest::Error>((reply.status(), std::mem::take(reply.headers_mut()), body))
+        };
+        match self.env.within(self.env.now() + provider.answer_within, exchange).await {
+            Err(_) => Err(none(Owner::Outage, "no answer in time", request.len())),
+            Ok(Err(error)) => {
+                let why = cause(&error);
+                Err(match error.is_builder() || why.contains("certificate") {
+                    true => none(Owner::Configuration, &why, 0),
+                    false => none(Owner::Outage, &why, if error.is_connect() { 0 } else { request.len() }),
+                })
+            }
+            Ok(Ok((status, _, body))) if status.is_success() && body.len() > ANSWER_BYTES_MAX => {
+                Err(none(Owner::Request, "its answer is too large", request.len() + body.len()))
+            }
+            Ok(Ok(reply)) => Ok(reply),
+        }
+    }
+}
+
+fn describe(status: StatusCode, words: &str) -> String {
+    match (status.is_success(), words) {
+        (_, "") => format!("status {status}"),
+        (true, _) => words.to_owned(),
+        (false, _) => format!("status {status}: {words}"),
+    }
+}
+
+/// The first cause of an error, which has no URL.
+fn cause(error: &reqwest::Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    // The outermost error shows the URL.
+    if error.source().is_none() { "the request cannot be sent".to_owned() } else { cause.to_string() }
+}

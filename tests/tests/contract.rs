@@ -296,6 +296,13 @@ contract! {
         webhooks_wait_apart_from_deliveries
         bad_delivery_is_refused_before_anything_is_asked
     }
+    journal {
+        head_has_one_writer_for_each_revision
+        entry_is_created_once_and_removed_with_its_turn
+        dead_letter_takes_its_turn_into_its_replay
+        outcome_is_written_once_and_counts_as_worked
+        long_inbox_is_read_in_order_and_within_its_bytes
+    }
     fires {
         a_fire_is_claimed_once
         of_many_who_claim_a_fire_one_fires
@@ -467,6 +474,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("integrations", include_str!("../src/cases/integrations.rs")),
         ("mailboxes", include_str!("../src/cases/mailboxes.rs")),
         ("inbox", include_str!("../src/cases/inbox.rs")),
+        ("journal", include_str!("../src/cases/journal.rs")),
         ("fires", include_str!("../src/cases/fires.rs")),
         ("rebases", include_str!("../src/cases/rebases.rs")),
         ("custody", include_str!("../src/cases/custody.rs")),

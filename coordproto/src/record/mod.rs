@@ -16,6 +16,7 @@ pub mod fire;
 pub mod follow;
 pub mod history;
 pub mod integration;
+pub mod journal;
 pub mod kept;
 pub mod keyed;
 pub mod lease;

@@ -1,20 +1,30 @@
 //! Deliveries that wait for a seat. The holder of the seat's lease reads them, oldest first, and removes what it handled.
 //!
-//! The same bucket has the dead letters, and the webhooks that wait for their verification. Decision 26 in `docs/decisions` says
-//! why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
+//! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification. Decision 26 in
+//! `docs/decisions` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
+
+mod intake;
+mod journal;
+mod letters;
+mod queue;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
 use coordproto::record::delivery::{DeadLetter, Delivery, FailedTurns, Hook, Waiting, seat_of};
+use coordproto::record::journal::{Head, entries_of};
 use coordproto::record::keyed::Keyed;
 use coordproto::record::status::cut;
 use coordproto::slot::INBOX;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+pub use self::intake::Offered;
+pub use self::letters::Letter;
+pub use self::queue::{Backlog, Front};
 use super::table::{Change, Create, Row, Table};
 use crate::env::Instant;
 use crate::slots::Settings;
@@ -37,17 +47,21 @@ pub struct Inbox<S: Store> {
     bucket: S::Bucket,
     dead_letters: Table<S, DeadLetter>,
     failed: Table<S, FailedTurns>,
+    intake: Arc<intake::Intake>,
+    /// Held during a read that may return many large deliveries.
+    large_read: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl<S: Store> Clone for Inbox<S> {
     fn clone(&self) -> Self {
-        Inbox::on(self.bucket.clone())
+        Inbox { intake: self.intake.clone(), large_read: self.large_read.clone(), ..Inbox::on(self.bucket.clone()) }
     }
 }
 
 impl<S: Store> Inbox<S> {
     fn on(bucket: S::Bucket) -> Inbox<S> {
-        Inbox { dead_letters: Table::on(bucket.clone()), failed: Table::on(bucket.clone()), bucket }
+        let (dead_letters, failed) = (Table::on(bucket.clone()), Table::on(bucket.clone()));
+        Inbox { dead_letters, failed, bucket, intake: Arc::default(), large_read: Arc::default() }
     }
 
     /// Opens the bucket. Creates it if it is missing.
@@ -124,15 +138,23 @@ impl<S: Store> Inbox<S> {
     pub async fn clear(&self, seat: &str) -> Result<usize, Error> {
         let mut cleared = 0;
         for filter in [Waiting::of(seat)?, DeadLetter::of(seat)?, Filter::only(&FailedTurns::key_of(seat)?)] {
-            let index = self.bucket.index(&filter, self.bucket.deadline()).await;
-            let index = index.map_err(|unknown| unknown.during("clear", filter.as_str()))?;
-            let purge = async |key: Key| purge_revision(&self.bucket, &key, index.last_seq).await;
-            let purged = stream::iter(index.keys()).map(purge).buffer_unordered(PURGES_AT_ONCE);
-            let purged: Vec<bool> =
-                purged.try_collect().await.map_err(|unknown| unknown.during("clear", filter.as_str()))?;
-            cleared += purged.len();
+            cleared += self.purge_all(&filter).await?;
+        }
+        for filter in [entries_of(seat, None)?, Filter::only(&Head::key_of(seat)?)] {
+            cleared += self.purge_all(&filter).await?;
         }
         Ok(cleared)
+    }
+
+    /// Purges what a filter selects now. Returns how many records that was.
+    async fn purge_all(&self, filter: &Filter) -> Result<usize, Error> {
+        let index = self.bucket.index(filter, self.bucket.deadline()).await;
+        let index = index.map_err(|unknown| unknown.during("clear", filter.as_str()))?;
+        let purge = async |key: Key| purge_revision(&self.bucket, &key, index.last_seq).await;
+        let purged = stream::iter(index.keys()).map(purge).buffer_unordered(PURGES_AT_ONCE);
+        let purged: Vec<bool> =
+            purged.try_collect().await.map_err(|unknown| unknown.during("clear", filter.as_str()))?;
+        Ok(purged.len())
     }
 
     /// Removes a delivery or a webhook that was handled.
@@ -210,24 +232,6 @@ impl<S: Store> Inbox<S> {
     /// Unknown, also when one cannot be read. Never a shorter list.
     pub async fn dead_letters(&self) -> Result<Vec<Row<DeadLetter>>, Unknown> {
         self.dead_letters.list().await
-    }
-
-    /// Puts a dead letter back into its seat's inbox. Returns whether there was one.
-    ///
-    /// # Errors
-    /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
-    pub async fn replay(&self, seat: &str, id: &str) -> Result<bool, Error> {
-        let Some(dead) = self.dead_letters.get((seat, id)).await? else { return Ok(false) };
-        // Its old failures would make it a dead letter again at once.
-        let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
-        // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
-        let old = Waiting::key_of((seat, id))?;
-        let removed = purge_revision(&self.bucket, &old, dead.revision).await;
-        removed.map_err(|unknown| unknown.during("replay", old.as_str()))?;
-        self.send(seat, &dead.record.delivery).await?;
-        // A conflict means that it was replayed, and failed again.
-        let _dead = self.dead_letters.delete((seat, id), dead.revision).await?;
-        Ok(true)
     }
 
     /// Stores a webhook until it is verified.

@@ -8,11 +8,14 @@
 //!
 //! Uses [`crate::store`]. Tests: `tests/src/cases/ledger.rs`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use coordproto::answer::{BadArgument, Error, Unknown};
+use bytes::Bytes;
+use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::key::Key;
 use coordproto::record::ledger::{self, LedgerRecord};
+use coordproto::record::outcome::{End, Outcome};
 use coordproto::slot::LEDGER;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
@@ -20,8 +23,9 @@ use jiff::Timestamp;
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::create::create;
-use crate::store::outcome::Create;
-use crate::store::{Bucket, OpenError, Store};
+use crate::store::outcome::{Change, Create, Row};
+use crate::store::replace::replace;
+use crate::store::{Bucket, OpenError, Store, Write};
 
 /// The most reads of one call at the same time.
 const READS_AT_ONCE: usize = 64;
@@ -91,6 +95,57 @@ impl<S: Store> Ledger<S> {
         let created = created.map_err(|error| error.during("record", format!("{scope} {key}")))?;
         Ok(matches!(created, Create::Created(_)))
     }
+
+    /// How a seat's delivery ended, or `None`. A dead letter has its outcome in the inbox.
+    ///
+    /// # Errors
+    /// An empty or too long handle or id, before anything is sent. Unknown.
+    pub async fn outcome(&self, seat: &str, id: &str) -> Result<Option<Outcome>, Error> {
+        let key = ledger::key(seat, id)?;
+        let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("outcome", key.as_str()))?;
+        Ok(Row::live(found).map(|row| decode(&key, &row.record)).transpose()?)
+    }
+
+    /// Records that a delivery was worked, with its outcome. Returns whether it is stored.
+    ///
+    /// An existing outcome stays, except `dropped`: a drop does not stop a running turn.
+    ///
+    /// # Errors
+    /// An empty or too long handle or id, before anything is sent. Unknown.
+    pub async fn conclude(&self, seat: &str, id: &str, outcome: &Outcome) -> Result<bool, Error> {
+        let (key, value) = (ledger::key(seat, id)?, self.fitting(outcome));
+        let created = create(&self.bucket, &key, value.clone()).await;
+        let Create::Exists(row) = created.map_err(|error| error.during("record", key.as_str()))? else {
+            return Ok(true);
+        };
+        let is_dropped = matches!(decode(&key, &row.record), Ok(Outcome { end: End::Dropped, .. }));
+        if !is_dropped || outcome.end == End::Dropped {
+            return Ok(false);
+        }
+        Ok(matches!(replace(&self.bucket, &key, Write::Value(value), row.revision).await?, Change::Applied(_)))
+    }
+
+    /// Encodes an outcome. A broker with a low `max_payload` gets a shorter one.
+    fn fitting(&self, outcome: &Outcome) -> Bytes {
+        let mut outcome = Cow::Borrowed(outcome);
+        loop {
+            let value = serde_json::to_vec(&outcome).expect("it has a JSON form");
+            let reply = outcome.reply.as_ref().map_or(0, String::len);
+            if value.len() <= self.bucket.value_bytes_max() || reply + outcome.calls.len() == 0 {
+                return value.into();
+            }
+            let shorter = outcome.to_mut();
+            if reply > 0 {
+                shorter.shorten_reply(reply / 2);
+            } else {
+                shorter.calls_left_out += shorter.calls.drain(shorter.calls.len() / 2..).count() as u64;
+            }
+        }
+    }
+}
+
+fn decode(key: &Key, value: &[u8]) -> Result<Outcome, Unknown> {
+    serde_json::from_slice(value).map_err(|error| Unknown::settled("outcome", key.as_str(), Cause::undecodable(error)))
 }
 
 /// No trigger counts as worked. At worst a turn runs twice.

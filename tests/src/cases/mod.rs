@@ -17,6 +17,7 @@ pub mod follows;
 pub mod histories;
 pub mod inbox;
 pub mod integrations;
+pub mod journal;
 pub mod lease_claim;
 pub mod lease_faults;
 pub mod lease_renew;

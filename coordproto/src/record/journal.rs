@@ -1,0 +1,235 @@
+//! The journal of a turn that calls tools: one head for each seat, and one entry for each answer and result.
+//!
+//! The head changes by compare-and-set, and an entry is created once. `docs/internals/delivery.md` has the protocol.
+//! Tests: `journal/tests.rs`.
+
+#[cfg(test)]
+mod tests;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::keyed::{Keyed, key_of};
+use super::outcome::{CallResult, End, Outcome, REPLY_BYTES_MAX, ToolCall};
+use super::status::cut;
+use crate::answer::BadArgument;
+use crate::chat::{Answer, Call, Finish};
+use crate::key::{Class, Filter, Key};
+use crate::slot::{INBOX, Slot};
+
+/// A turn that has a journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Turn {
+    /// Its id. The ids of its calls begin with it.
+    pub id: String,
+    /// The ids of the deliveries that it works, in their order.
+    pub deliveries: Vec<String>,
+    /// The position of the last call that began. A call's position is that of the entry with its result.
+    pub begun: Option<u64>,
+    /// How often a new holder found a call without a result.
+    pub interrupted: u64,
+}
+
+impl Turn {
+    /// A turn before its first call. `number` is random.
+    pub fn new(number: u64, deliveries: Vec<String>) -> Turn {
+        Turn { id: format!("{number:016x}"), deliveries, begun: None, interrupted: 0 }
+    }
+
+    /// Whether the call at a position began.
+    pub fn has_begun(&self, position: usize) -> bool {
+        self.begun.is_some_and(|begun| begun >= position as u64)
+    }
+
+    /// The id of the call at a position. It is the same in every attempt.
+    pub fn call_id(&self, position: usize) -> String {
+        format!("{}-{position}", self.id)
+    }
+}
+
+/// The head of a seat's journal. It stays after the turn, so that it fences earlier holders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Head {
+    /// The seat's handle.
+    pub seat: String,
+    /// The fencing token of the holder that wrote it.
+    pub token: u64,
+    /// The turn that has not ended.
+    pub turn: Option<Turn>,
+    /// The id of the turn that just ended. Its entries are left if its node died then.
+    pub ended: Option<String>,
+}
+
+impl Head {
+    /// The head that a holder writes.
+    pub fn new(seat: &str, token: u64, turn: Option<Turn>) -> Head {
+        Head { seat: seat.to_owned(), token, turn, ended: None }
+    }
+}
+
+impl Keyed for Head {
+    const SLOT: &'static Slot = &INBOX;
+
+    type Name<'a> = &'a str;
+
+    fn name(&self) -> &str {
+        &self.seat
+    }
+
+    fn key_of(seat: &str) -> Result<Key, BadArgument> {
+        key_of(&[("class", "journal"), ("seat", seat)])
+    }
+
+    fn filter() -> Filter {
+        Class::parse("journal").expect("it is made of literal bytes").filter()
+    }
+}
+
+/// The key of the entry at a position of a turn's journal.
+///
+/// # Errors
+/// An empty or too long handle or id.
+pub fn entry_key(seat: &str, turn: &str, position: usize) -> Result<Key, BadArgument> {
+    key_of(&[("class", "entry"), ("seat", seat), ("turn", turn), ("position", &position.to_string())])
+}
+
+/// Selects the entries of one turn, or of all turns of a seat.
+///
+/// # Errors
+/// As [`entry_key`].
+pub fn entries_of(seat: &str, turn: Option<&str>) -> Result<Filter, BadArgument> {
+    let segments = [("class", "entry"), ("seat", seat)].into_iter().chain(turn.map(|turn| ("turn", turn)));
+    Ok(Filter::below(&key_of(&segments.collect::<Vec<_>>())?))
+}
+
+/// An entry of a journal. The results of an answer's calls follow it, in their order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Entry {
+    /// The model answered.
+    Round(Round),
+    /// A call ended, or its end is unknown.
+    Called {
+        /// What is known of it.
+        result: CallResult,
+        /// What the model reads.
+        text: String,
+    },
+}
+
+/// An answer of the model, as a journal keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Round {
+    /// When it came, on the clock of its node.
+    pub at: Timestamp,
+    /// The name of the provider that sent it.
+    pub provider: String,
+    /// The answer. The last one of a turn has no calls, and may have only the beginning of its text.
+    pub answer: Answer,
+    /// The length of the whole text in bytes.
+    pub text_bytes: u64,
+    /// How the turn ended with it. `None`: its calls run.
+    pub end: Option<End>,
+    /// The MCP servers whose tools the request lacked.
+    pub missing_servers: Vec<String>,
+}
+
+impl Round {
+    /// Decides whether the turn ends with an answer. `is_last`: no later round would read a result.
+    pub fn new(at: Timestamp, provider: &str, mut answer: Answer, is_last: bool, missing: Vec<String>) -> Round {
+        let end = match answer.finish {
+            Finish::Cut => Some(End::Cut),
+            Finish::Filtered => Some(End::Filtered),
+            Finish::Refused => Some(End::Refused),
+            Finish::Complete if answer.calls.is_empty() => Some(End::Done),
+            Finish::Complete => is_last.then_some(End::OutOfRounds),
+        };
+        let text_bytes = answer.text.len() as u64;
+        if end.is_some() {
+            answer.calls.clear();
+            answer.returned.clear();
+            answer.text.truncate(answer.text.floor_char_boundary(REPLY_BYTES_MAX));
+        }
+        Round { at, provider: provider.to_owned(), answer, text_bytes, end, missing_servers: missing }
+    }
+}
+
+impl Entry {
+    /// Halves the text of an entry that does not fit a record. Returns `false` if the turn needs all of it.
+    pub fn shorten(&mut self) -> bool {
+        match self {
+            Entry::Called { text, .. } if text.len() > 64 => *text = cut(text, text.len() / 2).into_owned(),
+            Entry::Round(Round { answer: Answer { text, .. }, end: Some(_), .. }) if !text.is_empty() => {
+                text.truncate(text.floor_char_boundary(text.len() / 2));
+            }
+            Entry::Called { .. } | Entry::Round(_) => return false,
+        }
+        true
+    }
+}
+
+/// What a turn does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Next<'a> {
+    /// Asks the provider. This is the number of the round, from 1.
+    Ask(u64),
+    /// Makes a call.
+    Call(&'a Call),
+    /// Ends, at the time of its last answer.
+    End(End, Timestamp),
+}
+
+/// What a turn does after these entries.
+pub fn next(entries: &[Entry]) -> Next<'_> {
+    let Some((position, last)) = rounds(entries).next_back() else { return Next::Ask(1) };
+    match (last.end, last.answer.calls.get(entries.len() - position - 1)) {
+        (Some(end), _) => Next::End(end, last.at),
+        (None, Some(call)) => Next::Call(call),
+        (None, None) => Next::Ask(rounds(entries).count() as u64 + 1),
+    }
+}
+
+/// The answers among the entries, with their positions.
+pub fn rounds(entries: &[Entry]) -> impl DoubleEndedIterator<Item = (usize, &Round)> {
+    entries.iter().enumerate().filter_map(|(position, entry)| match entry {
+        Entry::Round(round) => Some((position, round)),
+        Entry::Called { .. } => None,
+    })
+}
+
+/// The outcome of a turn that ends after these entries. A turn without calls has no `turn`.
+pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) -> Outcome {
+    let mut outcome = Outcome::new(end, at);
+    let (mut tokens, mut count) = (0_u64, 0);
+    for (position, round) in rounds(entries) {
+        (tokens, count) = (tokens.saturating_add(round.answer.tokens), count + 1);
+        outcome.missing_servers.extend_from_slice(&round.missing_servers);
+        let Some(turn) = turn else { continue };
+        for (position, call) in (position + 1..).zip(&round.answer.calls) {
+            let result = match entries.get(position) {
+                Some(Entry::Called { result, .. }) => *result,
+                _ if turn.has_begun(position) => CallResult::Unknown,
+                _ => break,
+            };
+            outcome.add_call(ToolCall::new(turn.call_id(position), &call.name, result));
+        }
+    }
+    (outcome.tokens, outcome.rounds) = (Some(tokens), Some(count));
+    outcome.missing_servers.sort_unstable();
+    outcome.missing_servers.dedup();
+    if let Some((_, last)) = rounds(entries).next_back().filter(|(_, last)| last.end.is_some()) {
+        // Some models say everything beside their calls, and nothing after the results.
+        let mut said = rounds(entries).map(|(_, round)| round).filter(|round| !round.answer.text.is_empty());
+        let replied = said.next_back().filter(|_| matches!(end, End::Done | End::OutOfRounds)).unwrap_or(last);
+        outcome.set_reply(replied.answer.text.clone());
+        if replied.text_bytes > replied.answer.text.len() as u64 {
+            outcome.reply_bytes = Some(replied.text_bytes);
+        }
+    }
+    outcome
+}

@@ -1,0 +1,155 @@
+//! Single deliveries and dead letters, with what their records say of an earlier turn.
+//!
+//! These fields stand beside those of release 0.1.0, which ignores them. Tests: `tests/src/cases/journal.rs`.
+
+use bytes::Bytes;
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::key::Key;
+use coordproto::record::delivery::{DeadLetter, Waiting};
+use coordproto::record::journal::Turn;
+use coordproto::record::keyed::Keyed;
+use coordproto::record::outcome::{End, Outcome};
+use serde::{Deserialize, Serialize};
+
+use super::Inbox;
+use crate::slots::table::{Change, Create, Row};
+use crate::store::create::create;
+use crate::store::replace::{purge_revision, replace};
+use crate::store::{Bucket, Store, Write};
+
+/// A delivery that waits, or a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Letter<R> {
+    /// The record.
+    pub row: Row<R>,
+    /// The turn that gave it up after a tool call. The next attempt goes on from that turn's journal.
+    pub turn: Option<Turn>,
+    /// How that turn ended. Only a dead letter has it, and none that release 0.1.0 wrote.
+    pub outcome: Option<Outcome>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Earlier {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    turn: Option<Turn>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<Outcome>,
+}
+
+impl Earlier {
+    fn beside(&self, record: &impl Serialize) -> Bytes {
+        #[derive(Serialize)]
+        struct Both<'a, R> {
+            #[serde(flatten)]
+            record: &'a R,
+            #[serde(flatten)]
+            earlier: &'a Earlier,
+        }
+        serde_json::to_vec(&Both { record, earlier: self }).expect("it has a JSON form").into()
+    }
+}
+
+impl<R: Keyed> Letter<R> {
+    pub(super) fn decode(key: &Key, Row { record: value, revision }: Row) -> Result<Letter<R>, Unknown> {
+        let unreadable = |cause| Unknown::settled("read", key.as_str(), cause);
+        let record = R::decode(key, &value).map_err(unreadable)?;
+        let Earlier { turn, outcome } =
+            serde_json::from_slice(&value).map_err(Cause::undecodable).map_err(unreadable)?;
+        Ok(Letter { row: Row { record, revision }, turn, outcome })
+    }
+}
+
+impl Letter<DeadLetter> {
+    /// The outcome of the dead letter.
+    pub fn into_outcome(self) -> Outcome {
+        let DeadLetter { error, given_up_at, .. } = self.row.record;
+        let mut outcome = self.outcome.unwrap_or_else(|| Outcome::new(End::DeadLetter, given_up_at));
+        outcome.error = Some(error);
+        outcome
+    }
+}
+
+impl<S: Store> Inbox<S> {
+    /// A delivery that waits, or `None`.
+    ///
+    /// # Errors
+    /// An empty or too long handle or id, before anything is sent. Unknown.
+    pub async fn delivery(&self, seat: &str, id: &str) -> Result<Option<Letter<Waiting>>, Error> {
+        self.letter(&Waiting::key_of((seat, id))?).await
+    }
+
+    /// A dead letter, or `None`.
+    ///
+    /// # Errors
+    /// As [`Inbox::delivery`].
+    pub async fn dead_letter(&self, seat: &str, id: &str) -> Result<Option<Letter<DeadLetter>>, Error> {
+        self.letter(&DeadLetter::key_of((seat, id))?).await
+    }
+
+    async fn letter<R: Keyed>(&self, key: &Key) -> Result<Option<Letter<R>>, Error> {
+        let found = self.bucket.get(key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
+        Ok(Row::live(found).map(|row| Letter::decode(key, row)).transpose()?)
+    }
+
+    /// As [`Inbox::give_up`], with the outcome, and the turn whose journal a replay goes on from.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn give_up_turn(
+        &self,
+        waiting: &Row<Waiting>,
+        outcome: &Outcome,
+        turn: Option<&Turn>,
+    ) -> Result<(), Error> {
+        let (Waiting { seat, delivery }, mut outcome) = (waiting.record.clone(), outcome.clone());
+        let dead =
+            DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
+        let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
+        let mut value = earlier.beside(&dead);
+        if value.len() > self.bucket.value_bytes_max() {
+            // The largest delivery leaves room for little more than the error. It was alone in its turn.
+            earlier.outcome = None;
+            value = earlier.beside(&dead);
+        }
+        let created = create(&self.bucket, &key, value.clone()).await;
+        if let Create::Exists(older) = created.map_err(|error| error.during("give up", key.as_str()))?
+            && older.revision < waiting.revision
+        {
+            // A sender used the id of a dead letter again. A conflict means that an operator replayed or dropped the older one.
+            let replaced = replace(&self.bucket, &key, Write::Value(value.clone()), older.revision).await?;
+            if matches!(replaced, Change::Absent) {
+                let _stored = create(&self.bucket, &key, value).await?;
+            }
+        }
+        self.remove(waiting).await
+    }
+
+    /// Puts a dead letter back into its seat's inbox. Returns whether there was one.
+    ///
+    /// # Errors
+    /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
+    pub async fn replay(&self, seat: &str, id: &str) -> Result<bool, Error> {
+        let Some(Letter { row: dead, turn, .. }) = self.dead_letter(seat, id).await? else { return Ok(false) };
+        // Its old failures would make it a dead letter again at once.
+        let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
+        // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
+        let key = Waiting::key_of((seat, id))?;
+        let removed = purge_revision(&self.bucket, &key, dead.revision).await;
+        removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
+        let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
+        let sent = create(&self.bucket, &key, Earlier { turn, outcome: None }.beside(&waiting)).await;
+        let _stored = sent.map_err(|error| error.during("replay", key.as_str()))?;
+        // A conflict means that it was replayed, and failed again.
+        let _dead = self.dead_letters.delete((seat, id), dead.revision).await?;
+        Ok(true)
+    }
+
+    /// Deletes a dead letter. Returns whether there was one.
+    ///
+    /// # Errors
+    /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
+    pub async fn delete_dead_letter(&self, seat: &str, id: &str) -> Result<bool, Error> {
+        self.dead_letters.delete_current((seat, id)).await
+    }
+}

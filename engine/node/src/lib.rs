@@ -34,6 +34,7 @@ pub mod local;
 pub mod mcp;
 pub mod plane;
 mod redact;
+mod retry;
 pub mod run;
 pub mod runtime;
 pub mod seal;

@@ -1,12 +1,16 @@
 //! How deliveries reach the seats of this node, and leave their inboxes.
 //!
-//! [`work`](Inboxes::work) is the loop of one held seat. One node of the fleet verifies all webhooks ([`ingress`]), one sends the
+//! [`work`](Inboxes::work) is the loop of one held seat, in `worker.rs`. One node of the fleet verifies all webhooks ([`ingress`]), one sends the
 //! messages of schedules ([`schedule`]), and one deletes what is left over ([`maintenance`]). Uses the slot `inbox`, whose
 //! deliveries are records: decision 26 in `docs/decisions`. Tests: `inbox/tests.rs`.
 
+mod attempts;
 mod duty;
+mod fate;
 pub mod ingress;
+pub(crate) mod intake;
 pub mod maintenance;
+mod rest;
 pub mod schedule;
 mod signature;
 #[cfg(test)]
@@ -19,25 +23,25 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::record::delivery::Delivery;
+use coordproto::record::outcome::{End, Outcome};
+use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use self::worker::Worker;
+pub(crate) use self::fate::{Found, discard, find};
+pub(crate) use self::worker::Agents;
+use self::worker::{Agent, Worker};
 use crate::plane::{Plane, on};
+use crate::retry::Retry;
 use crate::runtime::{Applied, Runtime};
 use crate::seats::Seat;
-use crate::turn::Ended;
+use crate::turn::{Ended, Journal, Spent, Stop};
+use crate::waits::Waits;
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
-
-/// The first wait before something is tried again, and the longest.
-const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-
-/// How long a node tries to take back that a turn was counted as failed, after it lost the seat.
-const SPARE_WITHIN: Duration = Duration::from_secs(3600);
 
 /// Whether the fleet has no newer company than this one.
 async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, Unknown> {
@@ -53,6 +57,7 @@ struct Shared {
     env: Env,
     plane: Plane,
     runtime: Runtime,
+    waits: Waits,
     /// One permit for each turn that may run at once.
     permits: Semaphore,
     /// Wakes the loops of this node's seats, by handle.
@@ -62,27 +67,40 @@ struct Shared {
 impl Inboxes {
     /// The inboxes of a node that holds no seat yet. At most `max_concurrent` seats run a turn at once, and the others wait.
     pub fn new(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize) -> Inboxes {
+        let waits = Waits::new(env.clone());
+        Inboxes::with_waits(env, plane, runtime, max_concurrent, waits)
+    }
+
+    /// As [`Inboxes::new`]. Says in `waits` why deliveries wait.
+    pub(crate) fn with_waits(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize, waits: Waits) -> Inboxes {
         let permits = Semaphore::new(max_concurrent);
-        Inboxes(Arc::new(Shared { env, plane, runtime, permits, seats: Mutex::default() }))
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats: Mutex::default() }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
     ///
     /// After a voluntary end it finishes the running turn. After a fenced one it drops the turn at once.
     pub async fn work<F: Future<Output = Ended>>(&self, seat: Seat, run: impl Fn(Seat, Vec<Delivery>) -> F) {
-        let Shared { env, plane, runtime, permits, seats } = &*self.0;
+        self.serve(&seat, &Given(&self.0.env, run)).await;
+    }
+
+    /// As [`Inboxes::work`], with an agent that keeps a journal.
+    pub(crate) async fn serve(&self, seat: &Seat, agent: &impl Agent) {
+        let Shared { env, plane, waits, seats, .. } = &*self.0;
         let (wake, announced) = (Arc::new(Notify::new()), subject(seat.handle()));
         seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
-        let mut worker = Worker::new(env, plane, runtime, permits, &seat, &wake);
+        let mut worker = Worker::new(&self.0, seat);
         tokio::select! {
             biased;
             () = seat.fenced() => {}
-            () = worker.run(&run) => {}
+            () = worker.run(agent, &wake) => {}
             () = listen(env, plane, &announced, &wake) => {}
         }
-        if let Some(turn) = worker.cut_off() {
+        waits.clear(seat.handle());
+        waits.run(seat.handle(), Vec::new());
+        if let Some(turn) = worker.attempts.cut_off() {
             // The seat does not wait for this, because its lease may be over.
-            tasks::detach(spare(env.clone(), plane.clone(), seat.handle().to_owned(), turn));
+            tasks::detach(attempts::spare_cut_off(env.clone(), plane.clone(), seat.handle().to_owned(), turn));
         }
     }
 
@@ -115,19 +133,28 @@ impl Inboxes {
     }
 }
 
-/// Takes back that a turn was counted as failed. The node lost the seat during the turn, so its deliveries are not at fault.
-async fn spare(env: Env, plane: Plane, seat: String, turn: u64) {
-    let (mut retry, until) = (Retry::default(), env.now() + SPARE_WITHIN);
-    let spare = async || {
-        let known = on!(&plane, store => store.inbox().failed_turns(&seat).await)?;
-        on!(&plane, store => store.inbox().spare(&known, turn).await)
-    };
-    while let Err(error) = spare().await {
-        tracing::debug!(seat, %error, "failed_turn_not_taken_back");
-        if env.now() >= until {
-            return;
+/// The agent that a caller of [`Inboxes::work`] gives.
+struct Given<'a, R>(&'a Env, R);
+
+impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given<'_, R> {
+    async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        _: &mut Journal<'_>,
+        _: &mut Spent,
+    ) -> Result<Outcome, Stop> {
+        match (self.1)(seat.clone(), deliveries.to_vec()).await {
+            Ended::Done { reply } => {
+                let mut outcome = Outcome::new(End::Done, self.0.wall());
+                outcome.set_reply(reply);
+                Ok(outcome)
+            }
+            Ended::Deferred { why } => Err(Stop::Waits(Reason::Outage, why)),
+            Ended::NoBudget(refused) => Err(Stop::NoBudget(refused)),
+            Ended::Failed { error } => Err(Stop::Failed { error, is_charged: false }),
+            Ended::Fenced => Err(Stop::Fenced),
         }
-        retry.wait(&env).await;
     }
 }
 
@@ -178,17 +205,5 @@ async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Notify) {
             Err(unknown) => tracing::debug!(subject, %unknown, "inbox_not_heard"),
         }
         retry.wait(env).await;
-    }
-}
-
-/// The waits between attempts: they double, with jitter.
-#[derive(Default)]
-struct Retry(u32);
-
-impl Retry {
-    async fn wait(&mut self, env: &Env) {
-        let most = (RETRY_AFTER.0 * 2_u32.saturating_pow(self.0)).min(RETRY_AFTER.1);
-        self.0 = (self.0 + 1).min(16);
-        env.sleep(most / 2 + env.jitter(most / 2)).await;
     }
 }

@@ -1,5 +1,8 @@
 //! Seats and their inboxes on a store in memory, on a clock that runs only while they wait.
 
+mod outcomes;
+mod webhooks;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -13,7 +16,7 @@ use engine::tasks::{self, Task};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::worker::FAILURES_MAX;
+use super::attempts::FAILURES_MAX;
 use super::*;
 use crate::control::{self, Author, AuthorKind, Change, Control, Dependencies, Expect};
 use crate::local::Local;

@@ -1,270 +1,264 @@
-//! The loop of one held seat: read its deliveries, run a turn with them, and remove what the turn handled.
+//! The way of a delivery, from its seat's inbox to its outcome. [`Worker::step`] has it from top to bottom.
 //!
-//! A turn runs again if its node dies before the ledger write. After that write, the ledger prevents a second run. Tests: `inbox/tests.rs`.
+//! `docs/internals/delivery.md` draws it. Uses [`crate::turn`] and [`crate::brake`]. Tests: `inbox/tests.rs`.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::panic::AssertUnwindSafe;
 
 use coordproto::answer::Error;
-use coordproto::record::budget::Scope;
-use coordproto::record::delivery::{Delivery, FailedTurns, Waiting};
-use engine::env::Env;
+use coordproto::record::delivery::{Delivery, Waiting};
+use coordproto::record::journal::{Head, Turn};
+use coordproto::record::outcome::{End, Outcome};
+use coordproto::wait::Reason;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::budgets::Refused;
+use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
 use engine::slots::table::Row;
 use engine::tasks;
-use futures_util::future::try_join_all;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use futures_util::future::{FutureExt, try_join_all};
+use tokio::sync::{Notify, SemaphorePermit, oneshot};
 
-use super::Retry;
+use super::attempts::Attempts;
+use super::rest::{Next, Rest, ended};
+use super::{Retry, Shared};
+use crate::activity::Activity;
+use crate::brake::Brakes;
 use crate::plane::{Plane, on};
-use crate::runtime::{Applied, Runtime};
 use crate::seats::Seat;
-use crate::turn::Ended;
+use crate::turn::{Journal, Spent, Stop, Turns};
 
-/// The most deliveries of one turn, and the most bytes of their texts. One delivery may have more.
+/// The most deliveries of one turn, and the most bytes of their records. One delivery may have more.
 const DELIVERIES_MAX: usize = 32;
-const TEXT_BYTES_MAX: usize = 256 << 10;
+const BYTES_MAX: usize = 256 << 10;
 
-/// How many turns may fail with the same first delivery.
-pub(super) const FAILURES_MAX: usize = 25;
-
-/// The longest wait between two looks at the wall clock, which an operator may set.
-const CLOCK_CHECK: Duration = Duration::from_secs(60);
-/// Seats whose budget window ends at the same midnight begin at different times within this one.
-const SPREAD: Duration = Duration::from_secs(30);
-
-/// What the loop does next.
-enum Next {
-    /// Reads again at once.
-    Read,
-    /// Waits for the next announcement.
-    Wait,
-    /// Waits, and tries again.
-    Retry,
-    /// Waits until the budget may have room.
-    Budget(Box<Refused>),
+/// What runs the turns of a seat.
+pub(crate) trait Agent {
+    /// One attempt at a turn with these deliveries.
+    async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+    ) -> Result<Outcome, Stop>;
 }
 
+/// The loop of one held seat.
 pub(super) struct Worker<'a> {
-    env: &'a Env,
-    plane: &'a Plane,
-    runtime: &'a Runtime,
-    permits: &'a Semaphore,
+    shared: &'a Shared,
     seat: &'a Seat,
-    wake: &'a Notify,
-    /// The turns that failed with the first delivery. `None` until they are read.
-    failed: Option<Row<FailedTurns>>,
-    /// The number of the turn that is counted as failed, and may still end well.
-    turn: Option<u64>,
-    /// Why the last turn failed.
-    error: Option<String>,
-    /// How many deliveries of a failed turn are left. Each runs alone, so that only the one that fails is counted.
-    alone: usize,
+    backlog: Backlog,
+    pub(super) attempts: Attempts,
 }
 
 impl<'a> Worker<'a> {
-    pub(super) fn new(
-        env: &'a Env,
-        plane: &'a Plane,
-        runtime: &'a Runtime,
-        permits: &'a Semaphore,
-        seat: &'a Seat,
-        wake: &'a Notify,
-    ) -> Worker<'a> {
-        Worker { env, plane, runtime, permits, seat, wake, failed: None, turn: None, error: None, alone: 0 }
-    }
-
-    /// The number of the turn that the end of the seat cut off.
-    pub(super) fn cut_off(&self) -> Option<u64> {
-        self.turn
+    pub(super) fn new(shared: &'a Shared, seat: &'a Seat) -> Worker<'a> {
+        Worker { shared, seat, backlog: Backlog::default(), attempts: Attempts::default() }
     }
 
     /// Runs turns until the seat ends.
-    pub(super) async fn run<F: Future<Output = Ended>>(&mut self, run: &impl Fn(Seat, Vec<Delivery>) -> F) {
-        let (mut state, mut end, mut retry) = (self.seat.watch(), self.seat.watch(), Retry::default());
-        loop {
-            // The sender lives as long as the seat.
-            drop(state.wait_for(|state| state.is_open() || state.end.is_some()).await);
-            if self.seat.state().end.is_some() {
-                return;
-            }
-            // Get the permit before reading the inbox. The turn then includes deliveries that arrived during the wait.
-            let permit = tokio::select! {
-                permit = self.permits.acquire() => permit.expect("it is never closed"),
-                _ = end.wait_for(|state| state.end.is_some()) => return,
-            };
-            if !self.seat.state().is_open() {
-                continue;
-            }
-            let next = self.step(run, permit).await.unwrap_or_else(|error| {
-                tracing::warn!(seat = self.seat.handle(), %error, "inbox_unavailable");
-                Next::Retry
-            });
-            if !matches!(next, Next::Retry) {
-                retry = Retry::default();
-            }
-            let pause = async {
-                match &next {
-                    Next::Read => {}
-                    Next::Wait => self.wake.notified().await,
-                    Next::Retry => retry.wait(self.env).await,
-                    Next::Budget(refused) => self.budget(refused).await,
-                }
-            };
-            tokio::select! {
-                () = pause => {}
-                _ = end.wait_for(|state| state.end.is_some()) => {}
-            }
+    pub(super) async fn run(&mut self, agent: &impl Agent, wake: &Notify) {
+        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat);
+        let (mut rest, mut head) = (Rest::new(self.shared, seat, wake), None::<Row<Head>>);
+        // Get the permit before reading the inbox. The turn then includes deliveries that arrived during the wait.
+        while let Some(permit) = rest.until_admitted().await {
+            let mut journal = Journal::new(env, plane, waits, seat, &mut head);
+            let stepped = Box::pin(self.step(agent, &mut journal, permit)).await;
+            drop(journal);
+            waits.run(seat.handle(), Vec::new());
+            rest.until(stepped.unwrap_or_else(|stop| self.wait_after(stop))).await;
         }
     }
 
     /// Reads the inbox, and runs one turn if something waits.
-    async fn step<F: Future<Output = Ended>>(
+    async fn step(
         &mut self,
-        run: &impl Fn(Seat, Vec<Delivery>) -> F,
+        agent: &impl Agent,
+        journal: &mut Journal<'_>,
         permit: SemaphorePermit<'_>,
-    ) -> Result<Next, Error> {
-        let seat = self.seat.handle();
-        let rows = on!(self.plane, store => store.inbox().waiting(seat, DELIVERIES_MAX).await)?;
-        let is_whole = rows.len() < DELIVERIES_MAX;
-        let ids: Vec<&str> = rows.iter().map(|row| &*row.record.delivery.id).collect();
-        let worked: Worked = on!(self.plane, store => store.ledger().worked(seat, &ids).await).or_safe_default()?;
-        let (handled, rows): (Vec<_>, Vec<_>) =
-            rows.into_iter().partition(|row| worked.contains(&row.record.delivery.id));
-        remove(self.plane, &handled).await?;
-        let Some(first) = rows.first() else { return Ok(if is_whole { Next::Wait } else { Next::Read }) };
+    ) -> Result<Next, Stop> {
+        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
 
-        let known = match self.failed.take() {
-            Some(known) => known,
-            None => on!(self.plane, store => store.inbox().failed_turns(seat).await)?,
+        // 1. Read the oldest deliveries, and remove those that have an outcome.
+        let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
+        let Front { letters, is_all, .. } = front?;
+        let mut letters = self.without_worked(letters).await?;
+
+        // 2. Go on from a journal, or choose the deliveries of a new turn.
+        if let Some(turn) = journal.turn().cloned() {
+            letters = self.letters_of(&turn).await?;
+            if letters.is_empty() {
+                journal.close().await?;
+                return Ok(Next::Read);
+            }
+            journal.resume(turn).await?;
+        }
+        let Some(first) = letters.first() else {
+            waits.clear(seat);
+            return Ok(if is_all { Next::Announced } else { Next::Read });
         };
-        let id = &*first.record.delivery.id;
-        let failures = known.record.with(id);
-        self.failed = Some(known.clone());
-        if failures >= FAILURES_MAX {
-            let error = self.error.clone().unwrap_or_else(|| "the node ended during the turn".to_owned());
-            let now = self.env.wall();
-            on!(self.plane, store => store.inbox().give_up(first, &error, now).await)?;
-            tracing::error!(seat, id, error, "delivery_given_up");
-            // A replay begins with no failures.
-            (self.failed, self.error) = (None, None);
-            self.alone = self.alone.saturating_sub(1);
+        let last_begun = self.attempts.last_begun(plane, seat).await?;
+        if !journal.is_read() && (first.row.revision < last_begun || first.turn.is_some()) {
+            // An earlier holder may have left a journal. The inbox is read again, so that it is newer than the head.
+            journal.read().await?;
+            return Ok(Next::Read);
+        }
+        if let Some(turn) = first.turn.clone().filter(|_| journal.turn().is_none()) {
+            return self.replay_together(journal, turn).await;
+        }
+        let id = first.row.record.delivery.id.clone();
+        let new = letters.iter().take_while(|letter| letter.turn.is_none()).count();
+        let count = journal.turn().map_or_else(|| self.attempts.together(&id, new), |_| letters.len());
+        let is_last = is_all && count == letters.len() && journal.turn().is_none();
+        let rows = letters.into_iter().take(count).map(|letter| (letter.row.record.delivery, letter.row.revision));
+        let (deliveries, revisions): (Vec<Delivery>, Vec<u64>) = rows.unzip();
+
+        // 3. Give up what would fail again.
+        if let Some(error) = self.attempts.verdict(&id, journal.turn()) {
+            self.give_up(journal, rows_of(seat, deliveries, revisions), &error).await?;
             return Ok(Next::Read);
         }
 
-        let turn = &rows[..if failures > 0 || self.alone > 0 { 1 } else { fitting(&rows) }];
-        // After an unknown, the same number counts once.
-        let number = *self.turn.get_or_insert_with(|| self.env.random());
-        let begun = on!(self.plane, store => store.inbox().begin(&known, id, number).await)?;
-        self.failed = Some(begun.clone());
-        let deliveries: Vec<Delivery> = turn.iter().map(|row| row.record.delivery.clone()).collect();
+        // 4. Wait for the current company, and count the attempt as failed in case it ends this process. Then run the turn.
+        tokio::select! {
+            () = self.shared.runtime.confirmed() => journal.is_held()?,
+            () = ended(self.seat) => return Ok(Next::Read),
+        }
+        self.attempts.begin(env, plane, &id).await?;
+        waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
+        let mut spent = Spent::default();
         let ended = match self.seat.state().is_open() {
-            true => run(self.seat.clone(), deliveries).await,
-            false => Ended::Deferred { why: "the seat was held back".to_owned() },
+            true => agent.attempt(self.seat, &deliveries, journal, &mut spent).await,
+            false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
         };
         // Another seat may run while this one records its turn.
         drop(permit);
+        self.attempts.waste(&id, spent.estimated);
+
+        // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
         match ended {
-            Ended::Done { .. } => {
-                (self.turn, self.error, self.alone) = (None, None, self.alone.saturating_sub(1));
-                // The turn is over, also if the node loses the seat now.
-                let (stored, until_stored) = oneshot::channel::<()>();
-                let finish = finish(self.env.clone(), self.plane.clone(), seat.to_owned(), turn.to_vec());
-                tasks::detach(async move {
-                    finish.await;
-                    drop(stored);
-                });
-                let _ended = until_stored.await;
-                Ok(if is_whole && turn.len() == rows.len() { Next::Wait } else { Next::Read })
+            Ok(mut outcome) => {
+                self.attempts.end(&mut outcome);
+                self.finish(rows_of(seat, deliveries, revisions), outcome).await;
+                waits.clear(seat);
+                journal.close().await?;
+                Ok(if is_last { Next::Announced } else { Next::Read })
             }
-            Ended::Deferred { why } => {
+            Err(stop) => {
+                // Deliveries that share a journal stay together: their tools ran for all of them.
+                let separable = if journal.turn().is_some() { 1 } else { deliveries.len() };
+                self.attempts.stop(env, plane, &id, separable, &stop).await;
+                Err(stop)
+            }
+        }
+    }
+
+    /// Says why the seat's deliveries wait, and until when.
+    fn wait_after(&self, stop: Stop) -> Next {
+        let (seat, waits) = (self.seat.handle(), &self.shared.waits);
+        match stop {
+            Stop::Waits(Reason::Store, error) => {
+                tracing::warn!(seat, error, "inbox_unavailable");
+                waits.set(seat, Reason::Store, &error);
+                Next::Retry
+            }
+            Stop::Waits(reason, why) => {
                 tracing::debug!(seat, why, "delivery_deferred");
-                self.spare(&begun, number).await;
-                Ok(Next::Retry)
+                waits.set(seat, reason, &why);
+                Next::Retry
             }
-            Ended::NoBudget(refused) => {
-                let Refused { scope, refusal } = &*refused;
-                tracing::info!(seat, %scope, window = %refusal.window.label, until = %refusal.window.end, "seat_without_budget");
-                self.spare(&begun, number).await;
-                Ok(Next::Budget(refused))
+            Stop::NoBudget(refused) => {
+                let (scope, window) = (&refused.scope, &refused.refusal.window);
+                tracing::info!(seat, %scope, window = %window.label, until = %window.end, "seat_without_budget");
+                let whose = if matches!(scope, coordproto::record::budget::Scope::Org) { "company" } else { "seat" };
+                waits.set(seat, Reason::Budget, &format!("the {whose}'s budget is spent until {:.0}", window.end));
+                Next::Budget(refused)
             }
-            Ended::Failed { error } => {
-                tracing::warn!(seat, id, error, failures = begun.record.with(id), "delivery_failed");
-                (self.turn, self.error, self.alone) = (None, Some(error), self.alone.max(turn.len()));
-                Ok(Next::Retry)
+            Stop::Failed { error, is_charged } => {
+                waits.set(seat, Reason::Failure, &error);
+                self.attempts.charged_wait().filter(|_| is_charged).map_or(Next::Retry, Next::After)
             }
+            Stop::Refused(_) | Stop::Overtaken => Next::Read,
             // The seat's end follows, and drops this loop.
-            Ended::Fenced => Ok(Next::Retry),
+            Stop::Fenced => Next::Retry,
         }
     }
 
-    /// Takes back that a turn was counted as failed.
-    async fn spare(&mut self, begun: &Row<FailedTurns>, number: u64) {
-        let spare = || async { on!(self.plane, store => store.inbox().spare(begun, number).await) };
-        let spared = self.until_stored(spare).await;
-        (self.failed, self.turn) = (Some(spared), None);
+    /// Removes the deliveries that the ledger knows, and returns the others.
+    async fn without_worked(&mut self, letters: Vec<Letter<Waiting>>) -> Result<Vec<Letter<Waiting>>, Error> {
+        let (plane, seat) = (&self.shared.plane, self.seat.handle());
+        let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
+        let worked: Worked = on!(plane, store => store.ledger().worked(seat, &ids).await).or_safe_default()?;
+        let (worked, open): (Vec<_>, Vec<_>) =
+            letters.into_iter().partition(|letter| worked.contains(&letter.row.record.delivery.id));
+        let worked: Vec<Row<Waiting>> = worked.into_iter().map(|letter| letter.row).collect();
+        remove(plane, &worked).await?;
+        self.forget(&worked);
+        Ok(open)
     }
 
-    /// Waits until a budget may have room again: its window ends, or the company raises its ceiling.
-    async fn budget(&self, Refused { scope, refusal }: &Refused) {
-        let has_room = |applied: &Option<Arc<Applied>>| {
-            let Some(applied) = applied else { return false };
-            let company = &applied.company;
-            let ceilings = match scope {
-                Scope::Org => Some(company.budget),
-                Scope::Seat(handle) => company.roles.get(&**handle).map(|role| role.budget),
-            };
-            let ceiling = ceilings.and_then(|ceilings| ceilings.of(refusal.window.label.period()));
-            ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
-        };
-        let ends = async {
-            loop {
-                let left = self.env.wall().duration_until(refusal.window.end);
-                match Duration::try_from(left) {
-                    Ok(left) if !left.is_zero() => self.env.sleep(left.min(CLOCK_CHECK)).await,
-                    Ok(_) | Err(_) => break,
-                }
+    /// The deliveries of a journal that still wait.
+    async fn letters_of(&mut self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
+        let (plane, seat) = (&self.shared.plane, self.seat.handle());
+        let read =
+            turn.deliveries.iter().map(|id| async move { on!(plane, store => store.inbox().delivery(seat, id).await) });
+        let letters = try_join_all(read).await?.into_iter().flatten().collect();
+        self.without_worked(letters).await
+    }
+
+    /// Reopens the journal of a replayed dead letter, with the other deliveries of its turn.
+    async fn replay_together(&mut self, journal: &mut Journal<'_>, mut turn: Turn) -> Result<Next, Stop> {
+        for id in &turn.deliveries {
+            on!(&self.shared.plane, store => store.inbox().replay(self.seat.handle(), id).await)?;
+        }
+        (self.attempts, turn.interrupted) = (Attempts::default(), 0);
+        journal.resume(turn).await?;
+        Ok(Next::Read)
+    }
+
+    /// Makes dead letters of a turn's deliveries. Its journal stays with them.
+    async fn give_up(&mut self, journal: &mut Journal<'_>, rows: Vec<Row<Waiting>>, error: &str) -> Result<(), Stop> {
+        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
+        let mut outcome = journal.outcome(End::DeadLetter, env.wall());
+        outcome.set_error(error);
+        self.attempts.add_waste(&mut outcome);
+        // The first one has the count of failures, so it leaves last.
+        for row in rows.iter().rev() {
+            on!(plane, store => store.inbox().give_up_turn(row, &outcome, journal.turn()).await)?;
+            self.backlog.forget(&row.record.delivery.id);
+            tracing::error!(seat, id = row.record.delivery.id, error, "delivery_given_up");
+        }
+        self.attempts.give_up();
+        waits.clear(seat);
+        journal.park().await
+    }
+
+    /// Stores the outcome, then removes the deliveries. It goes on if the node loses the seat: they must not run again.
+    async fn finish(&mut self, rows: Vec<Row<Waiting>>, outcome: Outcome) {
+        self.forget(&rows);
+        let (env, plane, seat) = (self.shared.env.clone(), self.shared.plane.clone(), self.seat.handle().to_owned());
+        let (stored, until_stored) = oneshot::channel::<()>();
+        tasks::detach(async move {
+            let mut retry = Retry::default();
+            while let Err(error) = conclude(&plane, &rows, &outcome).await {
+                tracing::warn!(seat, %error, "turn_not_recorded");
+                retry.wait(&env).await;
             }
-            self.env.sleep(self.env.jitter(SPREAD)).await;
-        };
-        let mut company = self.runtime.watch();
-        tokio::select! {
-            () = ends => {}
-            _raised = company.wait_for(has_room) => {}
-        }
+            drop(stored);
+        });
+        let _ended = until_stored.await;
     }
 
-    /// Repeats a write until the store has answered. The end of the lease cuts it off.
-    async fn until_stored<T, F: Future<Output = Result<T, Error>>>(&self, write: impl Fn() -> F) -> T {
-        let mut retry = Retry::default();
-        loop {
-            match write().await {
-                Ok(stored) => return stored,
-                Err(error) => tracing::warn!(seat = self.seat.handle(), %error, "turn_not_recorded"),
-            }
-            retry.wait(self.env).await;
-        }
+    fn forget(&mut self, rows: &[Row<Waiting>]) {
+        rows.iter().for_each(|row| self.backlog.forget(&row.record.delivery.id));
     }
 }
 
-/// Records that the deliveries were handled, and removes them. Repeats that until the store has answered: they must not run again.
-async fn finish(env: Env, plane: Plane, seat: String, rows: Vec<Row<Waiting>>) {
-    let finish = async || {
-        let now = env.wall();
-        let record = rows.iter().map(|row| {
-            let (plane, seat, id) = (&plane, &*seat, &*row.record.delivery.id);
-            async move { on!(plane, store => store.ledger().record(seat, id, "done", now).await) }
-        });
-        try_join_all(record).await?;
-        remove(&plane, &rows).await
-    };
-    let mut retry = Retry::default();
-    while let Err(error) = finish().await {
-        tracing::warn!(seat, %error, "turn_not_recorded");
-        retry.wait(&env).await;
-    }
+async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
+    let record = rows.iter().map(|Row { record, .. }| async move {
+        on!(plane, store => store.ledger().conclude(&record.seat, &record.delivery.id, outcome).await)
+    });
+    try_join_all(record).await?;
+    remove(plane, rows).await
 }
 
 async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
@@ -272,12 +266,36 @@ async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
     try_join_all(remove).await.map(drop)
 }
 
-/// How many deliveries, the oldest first, become one turn.
-fn fitting(rows: &[Row<Waiting>]) -> usize {
-    let mut bytes = 0;
-    let fits = rows.iter().take_while(|row| {
-        bytes += row.record.delivery.text.len();
-        bytes <= TEXT_BYTES_MAX
-    });
-    fits.count().max(1)
+fn rows_of(seat: &str, deliveries: Vec<Delivery>, revisions: Vec<u64>) -> Vec<Row<Waiting>> {
+    let row = |(delivery, revision)| Row { record: Waiting { seat: seat.to_owned(), delivery }, revision };
+    deliveries.into_iter().zip(revisions).map(row).collect()
+}
+
+/// The agents of a node: a turn runs under the crash brake, and counts as the node's activity.
+#[derive(Clone)]
+pub(crate) struct Agents {
+    pub(crate) turns: Turns,
+    pub(crate) brakes: Brakes,
+    pub(crate) activity: Activity,
+}
+
+impl Agent for Agents {
+    async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+    ) -> Result<Outcome, Stop> {
+        let _running = self.activity.turn();
+        let working = self.brakes.begin(seat.handle()).await;
+        let turn = AssertUnwindSafe(self.turns.attempt(seat, deliveries, journal, spent)).catch_unwind().await;
+        drop(working);
+        let ended =
+            turn.unwrap_or_else(|_| Err(Stop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
+        if matches!(ended, Ok(_) | Err(Stop::Failed { .. } | Stop::Refused(_))) {
+            self.brakes.clear(seat.handle()).await;
+        }
+        ended
+    }
 }

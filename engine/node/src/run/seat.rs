@@ -2,23 +2,21 @@
 //!
 //! Uses [`crate::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/run/seats.rs`.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use coordproto::record::change::Kind;
-use coordproto::record::delivery::Delivery;
 use engine::tasks::{self, Task};
-use futures_util::future::FutureExt;
 use tokio::sync::watch;
 
 use crate::activity::Activity;
 use crate::brake::Brakes;
 use crate::control::{Control, Dependencies};
-use crate::inbox::Inboxes;
+use crate::inbox::{Agents, Inboxes};
 use crate::mcp::{Rows, Servers, State};
 use crate::runtime::Applied;
 use crate::seats::{self, Block, End, Seat};
-use crate::turn::{self, Ended, Turns};
+use crate::turn::{self, Turns};
+use crate::waits::Waits;
 
 /// Works the deliveries of each held seat, beside the seat's own MCP servers.
 pub(super) fn worker(
@@ -27,43 +25,30 @@ pub(super) fn worker(
     max_concurrent: usize,
     activity: Activity,
     status: watch::Receiver<seats::Status>,
+    waits: Waits,
 ) -> seats::Worker {
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
-    let (inboxes, changes) =
-        (Inboxes::new(env.clone(), plane.clone(), runtime.clone(), max_concurrent), control.changes().clone());
+    let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits);
+    let changes = control.changes().clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
-    let looking = inboxes.clone();
+    let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
     let looking: Task<()> = tasks::spawn(async move { looking.run().await });
     Arc::new(move |seat: Seat| {
         // It ends with the last clone of this worker.
         let _looking = &looking;
-        let (inboxes, turns, servers, runtime) = (inboxes.clone(), turns.clone(), servers.clone(), runtime.clone());
-        let (brakes, changes, activity, status) = (brakes.clone(), changes.clone(), activity.clone(), status.clone());
+        let (inboxes, agents, servers, runtime) = (inboxes.clone(), agents.clone(), servers.clone(), runtime.clone());
+        let (changes, status) = (changes.clone(), status.clone());
         Box::pin(async move {
-            let handle = seat.handle();
+            let (handle, Agents { brakes, activity, .. }) = (seat.handle(), &agents);
             changes.note(Kind::SeatsTaken, [handle], "");
             let work = async {
                 if !brakes.pass(&seat).await {
                     return;
                 }
-                let starting = start(&brakes, &servers, handle, runtime.current().as_deref()).await;
-                let run = |seat: Seat, deliveries: Vec<Delivery>| {
-                    let (turns, brakes, running) = (turns.clone(), brakes.clone(), activity.turn());
-                    async move {
-                        let _running = running;
-                        let working = brakes.begin(seat.handle()).await;
-                        let turn = AssertUnwindSafe(turns.run(&seat, &deliveries)).catch_unwind().await;
-                        drop(working);
-                        let ended = turn.unwrap_or_else(|_| Ended::Failed { error: "the turn panicked".to_owned() });
-                        if matches!(ended, Ended::Done { .. } | Ended::Failed { .. }) {
-                            brakes.clear(seat.handle()).await;
-                        }
-                        ended
-                    }
-                };
+                let starting = start(brakes, &servers, handle, runtime.current().as_deref()).await;
                 tokio::select! {
-                    () = inboxes.work(seat.clone(), run) => {}
+                    () = inboxes.serve(&seat, &agents) => {}
                     () = starting => unreachable!("it never ends"),
                 }
                 servers.stop_own(handle, seat.fenced()).await;

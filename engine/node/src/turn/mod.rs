@@ -3,19 +3,25 @@
 //! A turn takes the applied company once, and builds everything from it. Uses [`crate::runtime`], [`crate::mcp`] and a
 //! chat-completions provider. Tests: `turn/tests`, and in each file.
 
+mod budget;
+mod client;
+mod conversation;
 mod cooling;
 mod history;
-mod provider;
+mod journal;
 mod rounds;
 #[cfg(test)]
-mod tests;
-mod tools;
+pub(crate) mod tests;
+mod toolbox;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use coordproto::answer::Error;
 use coordproto::record::delivery::Delivery;
+use coordproto::record::outcome::Outcome;
+use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::budgets::Refused;
@@ -23,13 +29,15 @@ use engine::slots::pauses::Dispatch;
 use engine::tasks::{self, Task};
 use serde_json::json;
 
+use self::client::Client;
 use self::cooling::Cooling;
-use self::provider::Client;
+pub(crate) use self::journal::Journal;
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
+use crate::waits::Waits;
 
 /// How a turn ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,20 +63,54 @@ pub enum Ended {
     Fenced,
 }
 
-impl Ended {
+/// Why an attempt stopped before its turn had an outcome.
+#[derive(Debug)]
+pub(crate) enum Stop {
+    /// Something that the turn needs is away. The deliveries wait, at no cost.
+    Waits(Reason, String),
+    /// A budget is spent.
+    NoBudget(Box<Refused>),
+    /// The provider refuses this request, and would refuse it again.
+    Refused(String),
+    /// The attempt failed by itself, and counts against its deliveries.
+    Failed { error: String, is_charged: bool },
+    /// An earlier holder of the seat wrote its journal or worked its inbox. The next attempt reads both again.
+    Overtaken,
+    /// The node lost the seat.
+    Fenced,
+}
+
+impl Stop {
     fn name(&self) -> &'static str {
         match self {
-            Ended::Done { .. } => "done",
-            Ended::Deferred { .. } => "deferred",
-            Ended::NoBudget(_) => "no_budget",
-            Ended::Failed { .. } => "failed",
-            Ended::Fenced => "fenced",
+            Stop::Waits(..) | Stop::Overtaken => "deferred",
+            Stop::NoBudget(_) => "no_budget",
+            Stop::Refused(_) | Stop::Failed { .. } => "failed",
+            Stop::Fenced => "fenced",
         }
     }
 }
 
-fn deferred(why: impl Display) -> Ended {
-    Ended::Deferred { why: why.to_string() }
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        waits(Reason::Store, error)
+    }
+}
+
+impl From<Stop> for Ended {
+    fn from(stop: Stop) -> Ended {
+        match stop {
+            Stop::Waits(_, why) => Ended::Deferred { why },
+            Stop::Overtaken => Ended::Deferred { why: "an earlier holder wrote the seat's journal".to_owned() },
+            Stop::NoBudget(refused) => Ended::NoBudget(refused),
+            Stop::Refused(error) | Stop::Failed { error, .. } => Ended::Failed { error },
+            Stop::Fenced => Ended::Fenced,
+        }
+    }
+}
+
+fn waits(reason: Reason, why: impl Display) -> Stop {
+    Stop::Waits(reason, why.to_string())
 }
 
 /// What turns work with.
@@ -92,16 +134,18 @@ pub struct Turns(Arc<Shared>);
 struct Shared {
     options: Options,
     providers: Client,
+    /// The waits of [`Turns::run`], whose caller gets the reason as its result.
+    waits: Waits,
     _pull: Task<()>,
 }
 
-/// What a turn has cost so far.
+/// What an attempt has cost so far.
 #[derive(Default)]
-struct Spent {
+pub(crate) struct Spent {
     rounds: u64,
     tokens: u64,
     /// Those of `tokens` that the provider may have counted in an answer that did not come.
-    estimated: u64,
+    pub(crate) estimated: u64,
 }
 
 impl Turns {
@@ -110,61 +154,100 @@ impl Turns {
         let cooling = Cooling::new(options.env.clone(), options.plane.clone());
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
-        Turns(Arc::new(Shared { options, providers, _pull: pull }))
+        let waits = Waits::new(options.env.clone());
+        Turns(Arc::new(Shared { options, providers, waits, _pull: pull }))
     }
 
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
+    ///
+    /// If an earlier call with one of them stopped after a tool call, this one goes on from its journal.
     pub async fn run(&self, seat: &Seat, deliveries: &[Delivery]) -> Ended {
+        let (Shared { options, waits, .. }, mut head) = (&*self.0, None);
+        let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &mut head);
+        let run = async {
+            journal.read().await?;
+            match journal.turn().cloned() {
+                Some(turn) if deliveries.iter().any(|delivery| turn.deliveries.contains(&delivery.id)) => {
+                    journal.resume(turn).await?;
+                }
+                Some(_) | None => journal.close().await?,
+            }
+            journal.is_held()?;
+            let outcome = self.attempt(seat, deliveries, &mut journal, &mut Spent::default()).await?;
+            journal.close().await?;
+            Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
+        };
+        tokio::select! {
+            biased;
+            ended = Box::pin(run) => ended.unwrap_or_else(Ended::from),
+            () = seat.fenced() => Ended::Fenced,
+        }
+    }
+
+    /// One attempt at a turn, from where its journal stands.
+    pub(crate) async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+    ) -> Result<Outcome, Stop> {
         let env = &self.0.options.env;
-        let (began, mut spent) = (env.now(), Spent::default());
+        let began = env.now();
         let ended = tokio::select! {
             biased;
-            () = seat.fenced() => Ended::Fenced,
-            ended = Box::pin(self.0.work(seat, deliveries, &mut spent)) => ended,
+            () = seat.fenced() => Err(Stop::Fenced),
+            ended = Box::pin(self.0.work(seat, deliveries, journal, spent)) => ended,
         };
-        metrics::counter!("crewlet_turns_total", "outcome" => ended.name()).increment(1);
+        let name = ended.as_ref().map_or_else(Stop::name, |outcome| outcome.end.name());
+        metrics::counter!("crewlet_turns_total", "outcome" => name).increment(1);
         metrics::counter!("crewlet_turn_tokens_total").increment(spent.tokens);
-        if spent.tokens > 0 {
+        if spent.tokens > 0 || matches!(ended, Ok(_) | Err(Stop::Refused(_))) {
             metrics::histogram!("crewlet_turn_seconds").record(env.now().since(began).as_secs_f64());
-            self.0.record(seat, deliveries, &spent, &ended).await;
+            self.0.record(seat, deliveries, spent, name).await;
         }
         ended
     }
 }
 
 impl Shared {
-    async fn work(&self, seat: &Seat, deliveries: &[Delivery], spent: &mut Spent) -> Ended {
+    async fn work(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+    ) -> Result<Outcome, Stop> {
         // A pause counts as soon as it is stored, also if this node has not heard of it yet.
         let paused = on!(&self.options.plane, store => store.pauses().dispatch(seat.handle()).await);
         match paused.or_safe_default() {
             Ok(Dispatch::Deliver) => {}
-            Ok(Dispatch::Defer) => return deferred("the seat is paused"),
-            Err(error) => return deferred(error),
+            Ok(Dispatch::Defer) => return Err(waits(Reason::Seat, "the seat is paused")),
+            Err(error) => return Err(waits(Reason::Store, error)),
         }
-        let Some(_running) = seat.begin_turn() else { return deferred("the seat starts no turn now") };
-        let Some(applied) = self.options.runtime.current() else { return deferred("no company is applied") };
-        match rounds::run(self, &applied, seat, deliveries, spent).await {
-            Ok(reply) => Ended::Done { reply },
-            Err(ended) => ended,
-        }
+        let _running = seat.begin_turn().ok_or_else(|| waits(Reason::Seat, "the seat starts no turn now"))?;
+        let applied = self.options.runtime.current().ok_or_else(|| waits(Reason::Seat, "no company is applied"))?;
+        rounds::run(self, &applied, seat, deliveries, journal, spent).await
     }
 
-    /// Records the turn in the node's own event log, without a word of its messages.
-    async fn record(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, ended: &Ended) {
+    /// Records the turn in the node's own event log, without a word of its messages. The ids lead to the reply.
+    async fn record(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, outcome: &str) {
         let Options { env, plane, local, .. } = &self.options;
-        let (handle, outcome, Spent { rounds, tokens, estimated }) = (seat.handle(), ended.name(), spent);
+        let (handle, Spent { rounds, tokens, estimated }) = (seat.handle(), spent);
+        let ids: Vec<&str> = deliveries.iter().map(|delivery| &*delivery.id).collect();
         let from: BTreeSet<&str> = deliveries.iter().map(|delivery| &*delivery.from).collect();
         let row = EventRow {
             id: format!("evt-{:016x}", env.random()),
             kind: TURN_ENDED.to_owned(),
             source: on!(plane, store => store.node().to_owned()),
             timestamp: env.wall(),
-            failed: matches!(ended, Ended::Failed { .. }),
+            failed: outcome == "failed",
             summary: format!("turn of {handle} {outcome}: {rounds} rounds, {tokens} tokens"),
         };
         let payload = json!({
             "seat": handle,
             "from": from,
+            "deliveries": ids,
             "rounds": rounds,
             "tokens": tokens,
             "estimated_tokens": estimated,

@@ -1,239 +1,213 @@
-//! The rounds of a turn: a call of the provider, its charge, and the tools that the model asked for.
+//! The rounds of a turn: a request to the provider, its charge, and the tools that the model asked for.
 //!
-//! The fence is asked before each round and each write. Uses [`super::provider`], [`super::tools`] and [`super::history`].
-//! Tests: `turn/tests`.
+//! The journal decides the next step, so a first attempt and a later one are the same loop. Uses [`super::journal`],
+//! [`super::client`] and [`super::toolbox`]. Tests: `turn/tests`.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use coordproto::company::{Company, Role};
+use coordproto::chat::{Answer, Call, Owner};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{Exchange, History};
-use coordproto::window::Windows;
-use engine::slots::budgets::{Caps, FailsClosed, Refused, Round};
-use engine::tasks;
-use jiff::Timestamp;
-use serde_json::{Value, json};
+use coordproto::record::journal::{self, Entry, Next, Round};
+use coordproto::record::outcome::{CallResult, End, Outcome};
+use coordproto::wait::Reason;
+use engine::slots::budgets::Caps;
+use engine::slots::table::Row;
+use jiff::{SignedDuration, Timestamp};
 
-use super::provider::{Answer, Provider, estimate};
-use super::tools::Tools;
-use super::{Ended, Shared, Spent, deferred, history};
-use crate::plane::on;
+use super::budget::{Budget, Unanswered};
+use super::client::{NoAnswer, Provider, estimate};
+use super::conversation::{Conversation, ask, instructions};
+use super::toolbox::{Called, Meta, Toolbox};
+use super::{Journal, Shared, Spent, Stop, history, waits};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
-/// How long a turn waits for a provider that was there in its first round.
-const PROVIDER_WITHIN: Duration = Duration::from_secs(600);
-/// The longest pause between two attempts.
-const AGAIN_MAX: Duration = Duration::from_secs(30);
+/// How long a delivery waits for an MCP server that does not run.
+const SERVER_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
-/// What stays the same in all rounds.
-struct Turn<'a> {
-    shared: &'a Shared,
-    seat: &'a Seat,
-    company: &'a Company,
-    caps: Caps,
-}
-
-/// Runs the agent of a seat, and returns its reply. Everything comes from the one company in `applied`.
+/// Runs the agent of a seat until its turn ends. Everything comes from the one company in `applied`.
 pub(super) async fn run(
     shared: &Shared,
     applied: &Applied,
     seat: &Seat,
     deliveries: &[Delivery],
+    journal: &mut Journal<'_>,
     spent: &mut Spent,
-) -> Result<String, Ended> {
-    let company = &applied.company;
-    let role = company.roles.get(seat.handle()).ok_or_else(|| deferred("the company has no such seat"))?;
-    let (name, provider) = company.provider(role).ok_or_else(|| deferred("the seat has no provider"))?;
-    let provider = Provider::resolve(name, provider, &applied.values).map_err(deferred)?;
-    let (instructions, asked) = (instructions(company, seat.handle(), role), ask(deliveries));
-    let turn = Turn { shared, seat, company, caps: Caps { org: company.budget, seat: role.budget } };
-
-    let past = history::read(&shared.options.plane, seat).await.map_err(deferred)?;
-    let tools = Tools::of(&shared.options.servers, seat.handle()).await;
-    let mut request = json!({"model": *provider.model, "messages": messages(&instructions, &past.record, &asked)});
-    if !tools.offered.is_empty() {
-        request["tools"] = tools.offered.clone().into();
+) -> Result<Outcome, Stop> {
+    let (env, plane, company, handle) = (&shared.options.env, &shared.options.plane, &applied.company, seat.handle());
+    let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
+    let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
+    let budget = Budget { env, plane, company, seat: handle, caps: Caps { org: company.budget, seat: role.budget } };
+    let past = history::read(plane, seat).await?;
+    let tools = Toolbox::of(&shared.options.servers, applied, handle).await;
+    if !matches!(journal::next(journal.entries()), Next::End(..)) {
+        has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
-    let mut reply = String::new();
-    for round in 1..=role.max_rounds {
-        let is_last = round == role.max_rounds;
-        if is_last && !tools.offered.is_empty() {
-            // No later round would read a result.
-            request["tool_choice"] = "none".into();
-        }
-        match turn.has_room().await {
-            Err(Ended::NoBudget(refused)) if round > 1 => {
-                note_end(&mut reply, &refused);
-                break;
+    let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
+    let mut has_room = false;
+    let outcome = loop {
+        is_held(seat)?;
+        match journal::next(journal.entries()) {
+            Next::Ask(round) => {
+                budget.has_room().await?;
+                is_held(seat)?;
+                let is_last = round >= role.max_rounds;
+                let messages = conversation.messages(journal.entries(), provider.name());
+                let request = provider.request(&messages, &tools.offered, is_last);
+                drop(messages);
+                let answer = match answer(shared, &budget, &provider, &request, spent).await {
+                    Ok(answer) => answer,
+                    Err(none) if none.is_too_long && conversation.shorten(journal.entries()) => {
+                        tracing::warn!(seat = handle, why = none.why, "conversation_shortened");
+                        continue;
+                    }
+                    Err(none) => {
+                        if none.owner != Owner::Request && journal.turn().is_some() {
+                            tracing::debug!(seat = handle, why = none.why, "turn_waits_for_its_provider");
+                        }
+                        return Err(none.into());
+                    }
+                };
+                is_held(seat)?;
+                // The charge comes first, so that a round in the journal is never charged again.
+                let charged = budget.charge(answer.tokens).await;
+                let missing = tools.missing.iter().map(|missing| missing.server.clone()).collect();
+                let round = Round::new(env.wall(), provider.name(), answer, is_last, missing);
+                let has_calls = round.end.is_none();
+                if has_calls && journal.turn().is_none() {
+                    journal.open(deliveries.iter().map(|delivery| delivery.id.clone()).collect()).await?;
+                }
+                journal.add(Entry::Round(round)).await?;
+                // A last answer counts whatever its charge said: a repetition would only cost more.
+                if has_calls {
+                    charged?;
+                    has_room = true;
+                }
             }
-            room => room?,
+            Next::Call(call) => {
+                let call = call.clone();
+                if !has_room {
+                    budget.has_room().await?;
+                    has_room = true;
+                }
+                let entry = call_once(seat, &tools, journal, &call).await?;
+                journal.add(entry).await?;
+            }
+            Next::End(end, at) => break journal.outcome(end, at),
+            _ => unreachable!("this build knows every step"),
         }
-        let answer = turn.ask(&provider, &request, round > 1, spent).await?;
+    };
+    remember(shared, seat, past, deliveries, &outcome).await?;
+    Ok(outcome)
+}
+
+/// Whether this node still holds the seat.
+fn is_held(seat: &Seat) -> Result<(), Stop> {
+    if seat.is_fenced() { Err(Stop::Fenced) } else { Ok(()) }
+}
+
+/// Holds the turn back for a server that does not run. An old delivery does not wait for a server that has long been away.
+fn has_servers(
+    tools: &Toolbox,
+    deliveries: &[Delivery],
+    waits_since: Option<Timestamp>,
+    now: Timestamp,
+) -> Result<(), Stop> {
+    let is_recent = |since: Timestamp| now.duration_since(since).abs() < SERVER_WITHIN;
+    let is_new = deliveries.iter().all(|delivery| is_recent(delivery.at));
+    let has_waited = |since: Timestamp| !(waits_since.is_none_or(is_recent) && (is_new || is_recent(since)));
+    match tools.missing.iter().find(|missing| !has_waited(missing.since)) {
+        Some(missing) => Err(waits(Reason::Tools, format!("the MCP server {}: {}", missing.server, missing.why))),
+        None => Ok(()),
+    }
+}
+
+/// Asks the provider once, and counts what that may cost.
+async fn answer(
+    shared: &Shared,
+    budget: &Budget<'_>,
+    provider: &Provider,
+    request: &bytes::Bytes,
+    spent: &mut Spent,
+) -> Result<Answer, NoAnswer> {
+    // The node may lose the seat while it waits.
+    let mut unanswered = Unanswered { budget, tokens: estimate(request.len()) };
+    let answer = shared.providers.ask(provider, request).await;
+    unanswered.tokens = answer.as_ref().err().map_or(0, |none| none.tokens);
+    spent.tokens += unanswered.tokens;
+    spent.estimated += unanswered.tokens;
+    if let Ok(answer) = &answer {
         spent.rounds += 1;
         spent.tokens += answer.tokens;
-        if !answer.text.is_empty() {
-            reply.clone_from(&answer.text);
-        }
-        let charged = turn.charge(answer.tokens).await;
-        if is_last || answer.calls.is_empty() {
-            // The answer is complete. Without a reply to its charge, a repetition would only cost more.
-            break;
-        }
-        match charged? {
-            None => {}
-            Some(refused) if round == 1 => return Err(Ended::NoBudget(Box::new(refused))),
-            Some(refused) => {
-                note_end(&mut reply, &refused);
-                break;
-            }
-        }
-        let Value::Array(messages) = &mut request["messages"] else { unreachable!("it is a list") };
-        messages.push(json!({"role": "assistant", "content": answer.text, "tool_calls": answer.calls}));
-        for call in &answer.calls {
-            turn.is_held()?;
-            messages.push(tools.call(call).await);
+    }
+    answer
+}
+
+impl From<NoAnswer> for Stop {
+    fn from(NoAnswer { owner, why, tokens, .. }: NoAnswer) -> Stop {
+        match owner {
+            Owner::Request => Stop::Refused(why),
+            _ if tokens > 0 => Stop::Failed { error: why, is_charged: true },
+            Owner::Key => Stop::Waits(Reason::Keys, why),
+            Owner::Configuration => Stop::Waits(Reason::Configuration, why),
+            _ => Stop::Waits(Reason::Outage, why),
         }
     }
+}
 
-    turn.is_held()?;
-    let exchange = Exchange { at: shared.options.env.wall(), asked, replied: reply.clone() };
+/// Makes the journal's next call, unless an earlier attempt began it and its tool may not run twice.
+async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call: &Call) -> Result<Entry, Stop> {
+    let (turn, position) = (journal.turn().ok_or(Stop::Overtaken)?, journal.entries().len());
+    let (id, has_begun) = (turn.call_id(position), turn.has_begun(position));
+    let prepared = tools.prepare(&call.name, &call.arguments);
+    let called = if has_begun && !matches!(&prepared, Ok(prepared) if prepared.is_repeatable) {
+        Called::Unknown("the turn was interrupted during the call".to_owned())
+    } else {
+        journal.begin_call().await?;
+        is_held(seat)?;
+        match prepared {
+            Ok(prepared) => tools.call(prepared, Meta { id: &id, seat: seat.handle(), token: seat.token() }).await,
+            Err(text) => Called::Error(text),
+        }
+    };
+    Ok(match called {
+        Called::Ok(text) => Entry::Called { result: CallResult::Ok, text },
+        // The repetition may have failed, and the first call may have worked.
+        Called::Error(text) if has_begun => unknown(seat, &id, call, &format!("its repetition failed: {text}")),
+        Called::Error(text) => Entry::Called { result: CallResult::Error, text },
+        Called::Unknown(cause) => unknown(seat, &id, call, &cause),
+    })
+}
+
+fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
+    tracing::warn!(seat = seat.handle(), call = id, tool = call.name, "tool_call_unknown");
+    let text = format!("The outcome of this call is unknown. It may have had its effect. Cause: {cause}");
+    Entry::Called { result: CallResult::Unknown, text }
+}
+
+/// Adds the turn to the seat's history.
+async fn remember(
+    shared: &Shared,
+    seat: &Seat,
+    past: Row<History>,
+    deliveries: &[Delivery],
+    outcome: &Outcome,
+) -> Result<(), Stop> {
+    // A filtered text would have every later request filtered. An earlier attempt may have added this turn.
+    if outcome.end == End::Filtered {
+        return Ok(());
+    }
+    let exchange =
+        Exchange { at: outcome.at, asked: ask(deliveries), replied: outcome.reply.clone().unwrap_or_default() };
+    let mut alone = History::default();
+    alone.push(exchange);
+    let Some(exchange) = alone.exchanges.pop().filter(|new| past.record.exchanges.last() != Some(new)) else {
+        return Ok(());
+    };
     match history::append(&shared.options.plane, seat, past, exchange).await {
         Ok(true) => {}
-        Ok(false) => return Err(Ended::Fenced),
+        Ok(false) => return Err(Stop::Fenced),
         // The work is done, and a repetition would cost more than the missing lines.
         Err(error) => tracing::warn!(seat = seat.handle(), %error, "seat_history_not_written"),
     }
-    Ok(reply)
-}
-
-impl Turn<'_> {
-    /// Whether this node still holds the seat.
-    fn is_held(&self) -> Result<(), Ended> {
-        if self.seat.is_fenced() { Err(Ended::Fenced) } else { Ok(()) }
-    }
-
-    /// Asks the provider. With `waits`, an outage holds the turn: a new turn would call its tools again.
-    async fn ask(
-        &self,
-        provider: &Provider<'_>,
-        request: &Value,
-        waits: bool,
-        spent: &mut Spent,
-    ) -> Result<Answer, Ended> {
-        let env = &self.shared.options.env;
-        let request = Bytes::from(serde_json::to_vec(request).expect("it has a JSON form"));
-        let (until, mut pause) = (env.now() + PROVIDER_WITHIN, Duration::from_secs(1));
-        loop {
-            self.is_held()?;
-            // The node may lose the seat while it waits.
-            let mut unanswered = Unanswered { turn: self, tokens: estimate(request.len()) };
-            let answer = self.shared.providers.ask(provider, &request).await;
-            unanswered.tokens = answer.as_ref().err().map_or(0, |none| none.tokens);
-            spent.tokens += unanswered.tokens;
-            spent.estimated += unanswered.tokens;
-            drop(unanswered);
-            match answer.map_err(|none| none.ended) {
-                Err(Ended::Deferred { why }) if waits && env.now() < until => {
-                    tracing::debug!(seat = self.seat.handle(), why, "turn_waits_for_its_provider");
-                }
-                answer => return answer,
-            }
-            env.sleep(pause / 2 + env.jitter(pause / 2)).await;
-            pause = (pause * 2).min(AGAIN_MAX);
-        }
-    }
-
-    /// The current windows of the budgets, and the time.
-    fn windows(&self) -> Result<(Windows, Timestamp), Ended> {
-        let now = self.shared.options.env.wall();
-        Ok((Windows::at(now, &self.company.time_zone).map_err(deferred)?, now))
-    }
-
-    /// Ends the turn before a call that would be refused for certain. The refusal is recorded.
-    async fn has_room(&self) -> Result<(), Ended> {
-        self.is_held()?;
-        let (windows, now) = self.windows()?;
-        let (plane, seat) = (&self.shared.options.plane, self.seat.handle());
-        match on!(plane, store => store.budgets().refuse(seat, &windows, &self.caps, now).await).map_err(deferred)? {
-            Some(refused) => Err(Ended::NoBudget(Box::new(refused))),
-            None => Ok(()),
-        }
-    }
-
-    /// Counts the tokens of a round. Returns the refusal if they were above a ceiling.
-    async fn charge(&self, tokens: u64) -> Result<Option<Refused>, Ended> {
-        self.is_held()?;
-        let (windows, now) = self.windows()?;
-        let (plane, seat) = (&self.shared.options.plane, self.seat.handle());
-        let charge = on!(plane, store => store.budgets().charge(seat, tokens, &windows, &self.caps, now).await);
-        match charge.fails_closed().map_err(deferred)? {
-            Round::GoesOn(_) => Ok(None),
-            Round::OutOfBudget(refused) => Ok(Some(refused)),
-            Round::Outage(error) => Err(deferred(error)),
-        }
-    }
-}
-
-/// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.
-struct Unanswered<'a> {
-    turn: &'a Turn<'a>,
-    tokens: u64,
-}
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        let (tokens, seat) = (self.tokens, self.turn.seat.handle().to_owned());
-        if tokens == 0 {
-            return;
-        }
-        tracing::warn!(seat, tokens, "provider_answer_lost");
-        let (plane, now) = (self.turn.shared.options.plane.clone(), self.turn.shared.options.env.wall());
-        let windows = Windows::at(now, &self.turn.company.time_zone);
-        // The tokens are spent, also if the turn has ended.
-        tasks::detach(async move {
-            let charged = match windows {
-                Ok(windows) => {
-                    let charged = on!(&plane, store => store.budgets().post_charge(&seat, tokens, &windows).await);
-                    charged.map(drop).map_err(|error| error.to_string())
-                }
-                Err(error) => Err(error.to_string()),
-            };
-            if let Err(error) = charged {
-                tracing::warn!(seat, tokens, error, "lost_answer_not_charged");
-            }
-        });
-    }
-}
-
-/// Ends a turn whose tools have run. A new turn would call them again.
-fn note_end(reply: &mut String, refused: &Refused) {
-    if !reply.is_empty() {
-        reply.push_str("\n\n");
-    }
-    reply.push_str(&format!("The budget is spent until {:.0}. The work stopped here.", refused.refusal.window.end));
-}
-
-/// What the agent is, and what it is to do.
-fn instructions(company: &Company, handle: &str, role: &Role) -> String {
-    let title = role.title.as_deref().unwrap_or(handle);
-    let about = format!("You are {title} of {}. Your handle is {handle}.", company.name);
-    match &role.instructions {
-        Some(instructions) => format!("{about}\n\n{instructions}"),
-        None => about,
-    }
-}
-
-/// The deliveries as one message.
-fn ask(deliveries: &[Delivery]) -> String {
-    let texts = deliveries.iter().map(|Delivery { from, text, at, .. }| format!("From {from}, {at:.0}:\n{text}"));
-    texts.collect::<Vec<_>>().join("\n\n")
-}
-
-fn messages(instructions: &str, past: &History, asked: &str) -> Vec<Value> {
-    let message = |role: &str, content: &str| json!({"role": role, "content": content});
-    let earlier =
-        past.exchanges.iter().flat_map(|past| [message("user", &past.asked), message("assistant", &past.replied)]);
-    [message("system", instructions)].into_iter().chain(earlier).chain([message("user", asked)]).collect()
+    Ok(())
 }

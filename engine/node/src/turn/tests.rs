@@ -1,7 +1,12 @@
 //! Turns against a scripted provider over HTTP, on a store in memory.
 
+mod ends;
+mod fences;
+mod held;
+mod journal;
 mod outages;
 pub(crate) mod provider;
+mod providers;
 mod tools;
 
 use std::sync::Arc;
@@ -206,23 +211,6 @@ async fn rotated_key_reaches_the_next_turn() {
     node.runtime.publish(applied(&company, ["sk-new\n", "sk-two"]));
     assert_eq!(node.says(&seat("ada"), "two").await, done("yes"));
     assert_eq!(provider.keys(), ["sk-one", "sk-new"]);
-}
-
-/// A turn that ran again would call its tools again.
-#[tokio::test]
-async fn budget_that_ends_after_a_tool_ends_the_turn_with_a_note() {
-    // A round costs 101 tokens. The second one finds no room, or takes the last of it.
-    for (ceiling, rounds) in [(101, 1), (150, 2)] {
-        let provider = Provider::start(|_| Reply::Calls("none", json!({}))).await;
-        let mut company = company(&provider.url);
-        company["roles"]["ada"]["budget"] = json!({"day": ceiling});
-        let fleet = Fleet::new();
-        let node = fleet.node("n1", &company).await;
-        let ended = node.says(&seat("ada"), "work").await;
-        let Ended::Done { reply } = &ended else { panic!("{ended:?}") };
-        assert!(reply.contains("The budget is spent until "), "{reply}");
-        assert_eq!(provider.requests().len(), rounds);
-    }
 }
 
 #[tokio::test]

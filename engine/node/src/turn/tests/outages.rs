@@ -48,12 +48,12 @@ async fn provider_that_is_away_defers_the_turn_and_one_that_refuses_fails_it() {
     let away = |why: &str| Ended::Deferred { why: format!("the provider main: {why}") };
     let failed = Ended::Failed { error: "the provider main: status 400 Bad Request: no such model".to_owned() };
     for want in [
-        away("status 503 Service Unavailable"),
-        away("status 408 Request Timeout"),
+        away("status 503 Service Unavailable: busy"),
+        away("status 408 Request Timeout: late"),
         failed,
-        away("no answer in time"),
-        away("all API keys are in cooldown"),
-        away("all API keys are in cooldown"),
+        Ended::Failed { error: "the provider main: no answer in time".to_owned() },
+        away("all API keys are in cooldown: status 429 Too Many Requests"),
+        away("all API keys are in cooldown: status 429 Too Many Requests"),
     ] {
         assert_eq!(node.says(&seat("ada"), "work").await, want);
     }
@@ -82,8 +82,12 @@ async fn outage_during_a_turn_repeats_no_tool_call() {
     let provider = Provider::start(move |_| replies.next().expect("a reply")).await;
     let fleet = Fleet::new();
     let node = fleet.node("n1", &company(&provider.url)).await;
+    for _ in 0..2 {
+        assert!(matches!(node.says(&seat("ada"), "work").await, Ended::Deferred { .. }));
+    }
     assert_eq!(node.says(&seat("ada"), "work").await, done("yes"));
-    assert_eq!(provider.requests().len(), 4);
+    let requests = provider.requests();
+    assert_eq!((requests.len(), requests[3].last()), (4, "there is no tool none"));
 }
 
 #[tokio::test]

@@ -1,0 +1,86 @@
+//! What became of one delivery, and how an operator drops it. Any node can do both. Tests: `inbox/tests/outcomes.rs`.
+
+use coordproto::answer::Error;
+use coordproto::record::delivery::Delivery;
+use coordproto::record::journal::{self, Turn};
+use coordproto::record::outcome::{End, Outcome};
+use engine::env::Env;
+
+use super::{announce, subject};
+use crate::plane::{Plane, on};
+
+/// What the fleet knows of a delivery.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    /// It has ended, or is a dead letter.
+    Ended(Box<Outcome>),
+    /// It is in the inbox. A turn may be working it.
+    Waiting(Delivery),
+    /// The seat never had it, or its outcome has expired.
+    Absent,
+}
+
+/// Finds a delivery, wherever it is.
+pub(crate) async fn find(plane: &Plane, seat: &str, id: &str) -> Result<Found, Error> {
+    // Every move stores the new record before it removes the old one. So a second pass finds what moved during the first.
+    for _pass in 0..2 {
+        if let Some(outcome) = on!(plane, store => store.ledger().outcome(seat, id).await)? {
+            return Ok(Found::Ended(Box::new(outcome)));
+        }
+        if let Some(letter) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
+            return Ok(Found::Waiting(letter.row.record.delivery));
+        }
+        if let Some(letter) = on!(plane, store => store.inbox().dead_letter(seat, id).await)? {
+            return Ok(Found::Ended(Box::new(letter.into_outcome())));
+        }
+    }
+    Ok(Found::Absent)
+}
+
+/// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
+pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
+    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?;
+    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    let (parked, is_dead) = match (&waiting, &dead) {
+        (None, None) => return Ok(false),
+        (_, Some(dead)) => (dead.turn.clone(), true),
+        (Some(waiting), None) => (waiting.turn.clone(), false),
+    };
+    let head = on!(plane, store => store.inbox().journal(seat).await)?;
+    let open = head.record.turn.filter(|turn| turn.deliveries.iter().any(|other| other == id));
+    let mut outcome = match (&open, dead, &parked) {
+        (None, Some(dead), _) => dead.into_outcome(),
+        (Some(turn), ..) | (None, None, Some(turn)) => {
+            let entries = on!(plane, store => store.inbox().entries(seat, &turn.id).await)?;
+            journal::outcome(Some(turn), &entries, End::Dropped, env.wall())
+        }
+        (None, None, None) => Outcome::new(End::Dropped, env.wall()),
+    };
+    (outcome.end, outcome.at) = (End::Dropped, env.wall());
+    outcome.set_error(&format!("{by} dropped it"));
+    // The outcome goes first: it keeps every later attempt away, also after a replay at this moment.
+    on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
+    if let Some(turn) = parked.filter(|_| open.is_none()) {
+        remove_journal(plane, seat, &turn).await?;
+    }
+    if is_dead {
+        on!(plane, store => store.inbox().delete_dead_letter(seat, id).await)?;
+    }
+    if let Some(waiting) = waiting {
+        on!(plane, store => store.inbox().remove(&waiting.row).await)?;
+        announce(plane, &subject(seat)).await;
+    }
+    Ok(true)
+}
+
+/// Removes the journal of a turn that was given up, once all of its deliveries have an outcome.
+async fn remove_journal(plane: &Plane, seat: &str, turn: &Turn) -> Result<(), Error> {
+    for id in &turn.deliveries {
+        match find(plane, seat, id).await? {
+            Found::Waiting(_) => return Ok(()),
+            Found::Ended(outcome) if outcome.end == End::DeadLetter => return Ok(()),
+            Found::Ended(_) | Found::Absent => {}
+        }
+    }
+    on!(plane, store => store.inbox().remove_entries(seat, &turn.id).await)
+}

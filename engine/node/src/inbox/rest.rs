@@ -1,0 +1,144 @@
+//! What the loop of a seat waits for between two attempts. Tests: `inbox/tests.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::record::budget::Scope;
+use engine::slots::budgets::Refused;
+use tokio::sync::{Notify, SemaphorePermit, watch};
+
+use super::{Retry, Shared};
+use crate::plane::on;
+use crate::runtime::Applied;
+use crate::seats::Seat;
+
+/// The longest wait between two looks at the wall clock, which an operator may set.
+const CLOCK_CHECK: Duration = Duration::from_secs(60);
+/// Seats whose budget window ends at the same midnight begin at different times within this one.
+const SPREAD: Duration = Duration::from_secs(30);
+/// The shortest time between two looks at the inbox of a seat without a budget.
+const LOOK_AFTER: Duration = Duration::from_secs(5);
+
+/// When the loop reads the inbox again.
+pub(super) enum Next {
+    /// At once.
+    Read,
+    /// After the next announcement.
+    Announced,
+    /// After a wait that grows, or when the node applies another company.
+    Retry,
+    /// After this time.
+    After(Duration),
+    /// When the budget may have room.
+    Budget(Box<Refused>),
+}
+
+/// The waits of one seat's loop.
+pub(super) struct Rest<'a> {
+    shared: &'a Shared,
+    seat: &'a Seat,
+    wake: &'a Notify,
+    company: watch::Receiver<Option<Arc<Applied>>>,
+    retry: Retry,
+}
+
+impl<'a> Rest<'a> {
+    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Notify) -> Rest<'a> {
+        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Retry::default() }
+    }
+
+    /// Waits until the seat may start a turn. `None` when the node gives the seat up.
+    pub(super) async fn until_admitted(&mut self) -> Option<SemaphorePermit<'a>> {
+        let (shared, seat) = (self.shared, self.seat);
+        let admitted = async {
+            loop {
+                if !seat.state().is_open() {
+                    shared.waits.clear(seat.handle());
+                    // The sender lives as long as the seat.
+                    drop(seat.watch().wait_for(|state| state.is_open()).await);
+                }
+                let permit = shared.permits.acquire().await.expect("it is never closed");
+                if seat.state().is_open() {
+                    return permit;
+                }
+            }
+        };
+        let permit = tokio::select! {
+            biased;
+            () = ended(seat) => return None,
+            permit = admitted => permit,
+        };
+        self.company.mark_unchanged();
+        Some(permit)
+    }
+
+    /// Waits for `next`, or until the node gives the seat up.
+    pub(super) async fn until(&mut self, next: Next) {
+        let (env, seat) = (&self.shared.env, self.seat);
+        if !matches!(next, Next::Retry) {
+            self.retry = Retry::default();
+        }
+        let pause = async {
+            match &next {
+                Next::Read => {}
+                Next::Announced => self.wake.notified().await,
+                Next::After(wait) => env.sleep(*wait).await,
+                Next::Retry => tokio::select! {
+                    () = self.retry.wait(env) => {}
+                    _ = self.company.changed() => {}
+                },
+                Next::Budget(refused) => Box::pin(self.budget(refused)).await,
+            }
+        };
+        tokio::select! {
+            () = pause => {}
+            () = ended(seat) => {}
+        }
+    }
+
+    /// Waits until a budget may have room again, or until an operator has dropped all that waits.
+    async fn budget(&self, Refused { scope, refusal }: &Refused) {
+        let Shared { env, plane, runtime, .. } = self.shared;
+        let has_room = |applied: &Option<Arc<Applied>>| {
+            let Some(applied) = applied else { return false };
+            let company = &applied.company;
+            let ceilings = match scope {
+                Scope::Org => Some(company.budget),
+                Scope::Seat(handle) => company.roles.get(&**handle).map(|role| role.budget),
+            };
+            let ceiling = ceilings.and_then(|ceilings| ceilings.of(refusal.window.label.period()));
+            ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
+        };
+        let ends = async {
+            loop {
+                let left = env.wall().duration_until(refusal.window.end);
+                match Duration::try_from(left) {
+                    Ok(left) if !left.is_zero() => env.sleep(left.min(CLOCK_CHECK)).await,
+                    Ok(_) | Err(_) => break,
+                }
+            }
+            env.sleep(env.jitter(SPREAD)).await;
+        };
+        let emptied = async {
+            loop {
+                self.wake.notified().await;
+                env.sleep(LOOK_AFTER).await;
+                let count = on!(plane, store => store.inbox().waiting_count(self.seat.handle()).await);
+                if matches!(count, Ok(Some(0))) {
+                    return;
+                }
+            }
+        };
+        let mut company = runtime.watch();
+        tokio::select! {
+            () = ends => {}
+            () = emptied => {}
+            _raised = company.wait_for(has_room) => {}
+        }
+    }
+}
+
+/// Waits until the node gives the seat up.
+pub(super) async fn ended(seat: &Seat) {
+    drop(seat.watch().wait_for(|state| state.end.is_some()).await);
+}

@@ -1,0 +1,81 @@
+//! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: `turn/tests`.
+
+use coordproto::company::Company;
+use coordproto::wait::Reason;
+use coordproto::window::Windows;
+use engine::env::Env;
+use engine::slots::budgets::{Caps, FailsClosed, Round};
+use engine::tasks;
+use jiff::Timestamp;
+
+use super::{Stop, waits};
+use crate::plane::{Plane, on};
+
+/// The budgets of a seat and its company.
+pub(super) struct Budget<'a> {
+    pub(super) env: &'a Env,
+    pub(super) plane: &'a Plane,
+    pub(super) company: &'a Company,
+    pub(super) seat: &'a str,
+    pub(super) caps: Caps,
+}
+
+impl Budget<'_> {
+    /// The current windows of the budgets, and the time.
+    fn windows(&self) -> Result<(Windows, Timestamp), Stop> {
+        let now = self.env.wall();
+        Ok((Windows::at(now, &self.company.time_zone).map_err(|error| waits(Reason::Budget, error))?, now))
+    }
+
+    /// Stops the turn before a call that would be refused for certain. The refusal is recorded.
+    pub(super) async fn has_room(&self) -> Result<(), Stop> {
+        let (windows, now) = self.windows()?;
+        match on!(self.plane, store => store.budgets().refuse(self.seat, &windows, &self.caps, now).await)? {
+            Some(refused) => Err(Stop::NoBudget(Box::new(refused))),
+            None => Ok(()),
+        }
+    }
+
+    /// Counts the tokens of a round. Stops the turn if they were above a ceiling.
+    pub(super) async fn charge(&self, tokens: u64) -> Result<(), Stop> {
+        let (windows, now) = self.windows()?;
+        let charge =
+            on!(self.plane, store => store.budgets().charge(self.seat, tokens, &windows, &self.caps, now).await);
+        match charge.fails_closed().map_err(|error| waits(Reason::Store, error))? {
+            Round::GoesOn(_) => Ok(()),
+            Round::OutOfBudget(refused) => Err(Stop::NoBudget(Box::new(refused))),
+            Round::Outage(error) => Err(waits(Reason::Store, error)),
+        }
+    }
+}
+
+/// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.
+pub(super) struct Unanswered<'a> {
+    pub(super) budget: &'a Budget<'a>,
+    pub(super) tokens: u64,
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        let (tokens, seat) = (self.tokens, self.budget.seat.to_owned());
+        if tokens == 0 {
+            return;
+        }
+        tracing::warn!(seat, tokens, "provider_answer_lost");
+        let plane = self.budget.plane.clone();
+        let windows = Windows::at(self.budget.env.wall(), &self.budget.company.time_zone);
+        // The tokens are spent, also if the turn has ended.
+        tasks::detach(async move {
+            let charged = match windows {
+                Ok(windows) => {
+                    let charged = on!(&plane, store => store.budgets().post_charge(&seat, tokens, &windows).await);
+                    charged.map(drop).map_err(|error| error.to_string())
+                }
+                Err(error) => Err(error.to_string()),
+            };
+            if let Err(error) = charged {
+                tracing::warn!(seat, tokens, error, "lost_answer_not_charged");
+            }
+        });
+    }
+}

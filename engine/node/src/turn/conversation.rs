@@ -1,0 +1,78 @@
+//! The messages of a request: the instructions, the history, the deliveries, and the turn's journal. Tests: `turn/tests`.
+
+use coordproto::company::{Company, Role};
+use coordproto::record::delivery::Delivery;
+use coordproto::record::history::History;
+use coordproto::record::journal::{self, Entry};
+use coordproto::record::status::cut;
+use serde_json::{Value, json};
+
+/// The longest result of a tool in a shortened conversation.
+const SHORT_RESULT_BYTES: usize = 2 << 10;
+
+/// Stands for an empty reply in the history. Some providers refuse an assistant message without content.
+const NO_REPLY: &str = "(no reply)";
+
+/// What a turn tells its provider.
+pub(super) struct Conversation<'a> {
+    instructions: String,
+    past: &'a History,
+    deliveries: &'a [Delivery],
+    /// Whether it lacks the history, and has only the beginning of each result.
+    is_short: bool,
+}
+
+impl<'a> Conversation<'a> {
+    pub(super) fn new(instructions: String, past: &'a History, deliveries: &'a [Delivery]) -> Conversation<'a> {
+        Conversation { instructions, past, deliveries, is_short: false }
+    }
+
+    /// Shortens it for a context that is too small. Returns `false` if that removes nothing.
+    pub(super) fn shorten(&mut self, entries: &[Entry]) -> bool {
+        let is_long = |entry: &Entry| matches!(entry, Entry::Called { text, .. } if text.len() > SHORT_RESULT_BYTES);
+        let was_short = std::mem::replace(&mut self.is_short, true);
+        !was_short && (!self.past.exchanges.is_empty() || entries.iter().any(is_long))
+    }
+
+    /// The messages for the provider of this name.
+    pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
+        let mut messages = vec![message("system", self.instructions.clone())];
+        for past in self.past.exchanges.iter().filter(|_| !self.is_short) {
+            let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
+            messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
+        }
+        messages.push(message("user", ask(self.deliveries)));
+        let most = if self.is_short { SHORT_RESULT_BYTES } else { usize::MAX };
+        for (position, round) in journal::rounds(entries) {
+            messages.push(round.answer.message(round.provider == provider));
+            for (call, entry) in round.answer.calls.iter().zip(&entries[position + 1..]) {
+                if let Entry::Called { text, .. } = entry {
+                    messages.push(call.result(&cut(text, most)));
+                }
+            }
+        }
+        messages
+    }
+}
+
+fn message(role: &str, content: String) -> Value {
+    let mut message = json!({"role": role});
+    message["content"] = content.into();
+    message
+}
+
+/// What the agent is, and what it is to do.
+pub(super) fn instructions(company: &Company, handle: &str, role: &Role) -> String {
+    let title = role.title.as_deref().unwrap_or(handle);
+    let about = format!("You are {title} of {}. Your handle is {handle}.", company.name);
+    match &role.instructions {
+        Some(instructions) => format!("{about}\n\n{instructions}"),
+        None => about,
+    }
+}
+
+/// The deliveries as one message.
+pub(super) fn ask(deliveries: &[Delivery]) -> String {
+    let texts = deliveries.iter().map(|Delivery { from, text, at, .. }| format!("From {from}, {at:.0}:\n{text}"));
+    texts.collect::<Vec<_>>().join("\n\n")
+}

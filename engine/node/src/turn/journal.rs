@@ -1,0 +1,192 @@
+//! The journal of a seat's turn, as its holder reads and writes it. `docs/internals/delivery.md` has the protocol.
+//!
+//! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `inbox/tests/journal.rs`.
+
+use coordproto::answer::Error;
+use coordproto::record::journal::{self, Entry, Head, Next, Turn};
+use coordproto::record::outcome::{End, Outcome};
+use coordproto::wait::Reason;
+use engine::env::Env;
+use engine::slots::table::Row;
+use jiff::Timestamp;
+
+use super::Stop;
+use crate::plane::{Plane, on};
+use crate::retry::Retry;
+use crate::seats::Seat;
+use crate::waits::Waits;
+
+/// The journal of a held seat, during one attempt.
+pub(crate) struct Journal<'a> {
+    env: &'a Env,
+    plane: &'a Plane,
+    waits: &'a Waits,
+    seat: &'a Seat,
+    /// The head as this holder knows it, across attempts. `None` until it is read.
+    head: &'a mut Option<Row<Head>>,
+    entries: Vec<Entry>,
+}
+
+impl<'a> Journal<'a> {
+    pub(crate) fn new(
+        env: &'a Env,
+        plane: &'a Plane,
+        waits: &'a Waits,
+        seat: &'a Seat,
+        head: &'a mut Option<Row<Head>>,
+    ) -> Journal<'a> {
+        Journal { env, plane, waits, seat, head, entries: Vec::new() }
+    }
+
+    /// The turn that has not ended.
+    pub(crate) fn turn(&self) -> Option<&Turn> {
+        self.head.as_ref()?.record.turn.as_ref()
+    }
+
+    pub(super) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    /// The outcome of the turn if it ends now.
+    pub(crate) fn outcome(&self, end: End, at: Timestamp) -> Outcome {
+        journal::outcome(self.turn(), &self.entries, end, at)
+    }
+
+    /// Since when the seat's deliveries wait for this reason.
+    pub(super) fn waits_since(&self, reason: Reason) -> Option<Timestamp> {
+        self.waits.of(self.seat.handle()).filter(|wait| wait.reason == reason).map(|wait| wait.since)
+    }
+
+    /// Whether the head was read.
+    pub(crate) fn is_read(&self) -> bool {
+        self.head.is_some()
+    }
+
+    /// Stops a holder that has seen the token of a later one.
+    pub(crate) fn is_held(&self) -> Result<(), Stop> {
+        let is_lost = self.head.as_ref().is_some_and(|head| head.record.token > self.seat.token());
+        if is_lost { Err(Stop::Fenced) } else { Ok(()) }
+    }
+
+    /// Reads the head, and removes the entries that a dead process left.
+    pub(crate) async fn read(&mut self) -> Result<(), Stop> {
+        let seat = self.seat.handle();
+        let head = on!(self.plane, store => store.inbox().journal(seat).await)?;
+        if let Some(ended) = &head.record.ended {
+            on!(self.plane, store => store.inbox().remove_entries(seat, ended).await)?;
+        }
+        *self.head = Some(head);
+        Ok(())
+    }
+
+    /// Goes on with a turn: reads its entries, and writes this holder's token.
+    pub(crate) async fn resume(&mut self, mut turn: Turn) -> Result<(), Stop> {
+        self.entries = on!(self.plane, store => store.inbox().entries(self.seat.handle(), &turn.id).await)?;
+        let is_own = self.head.as_ref().is_some_and(|head| head.record.token == self.seat.token());
+        if is_own && self.turn() == Some(&turn) {
+            return Ok(());
+        }
+        let is_in_call = matches!(journal::next(&self.entries), Next::Call(_)) && turn.has_begun(self.entries.len());
+        turn.interrupted += u64::from(is_in_call);
+        self.write(Some(turn), None).await
+    }
+
+    /// Opens the journal before a turn's first call.
+    pub(super) async fn open(&mut self, deliveries: Vec<String>) -> Result<(), Stop> {
+        if !self.is_read() {
+            self.read().await?;
+            // An earlier holder may have worked the inbox since this one read it.
+            let earlier = self.turn().map(|turn| turn.deliveries.clone()).unwrap_or_default();
+            if self.count_waiting(&earlier).await? > 0 || self.count_waiting(&deliveries).await? < deliveries.len() {
+                return Err(Stop::Overtaken);
+            }
+            self.close().await?;
+        }
+        self.write(Some(Turn::new(self.env.random(), deliveries)), None).await
+    }
+
+    /// Marks the next call as begun. The call may start once this returns.
+    pub(super) async fn begin_call(&mut self) -> Result<(), Stop> {
+        let mut turn = self.turn().ok_or(Stop::Overtaken)?.clone();
+        turn.begun = turn.begun.max(Some(self.entries.len() as u64));
+        self.write(Some(turn), None).await
+    }
+
+    /// Adds an entry. One that an earlier holder stored at its position comes first. Without a journal it stores nothing.
+    pub(super) async fn add(&mut self, mut entry: Entry) -> Result<(), Stop> {
+        if let Some(Turn { id, .. }) = self.turn() {
+            let (seat, position) = (self.seat.handle(), self.entries.len());
+            loop {
+                let add =
+                    || async { on!(self.plane, store => store.inbox().add_entry(seat, id, position, &entry).await) };
+                match self.until_answered(add).await {
+                    Ok(earlier) => {
+                        entry = earlier.unwrap_or(entry);
+                        break;
+                    }
+                    Err(_) if entry.shorten() => {}
+                    Err(error) => return Err(Stop::Refused(format!("the model's answer is too large: {error}"))),
+                }
+            }
+        }
+        self.entries.push(entry);
+        self.waits.clear(self.seat.handle());
+        Ok(())
+    }
+
+    /// Ends the journal, after its deliveries have left the inbox.
+    pub(crate) async fn close(&mut self) -> Result<(), Stop> {
+        let Some(id) = self.turn().map(|turn| turn.id.clone()) else { return Ok(()) };
+        // The head goes first: a new holder that took the journal needs the entries.
+        self.write(None, Some(id.clone())).await?;
+        let remove = || async { on!(self.plane, store => store.inbox().remove_entries(self.seat.handle(), &id).await) };
+        Ok(self.until_answered(remove).await?)
+    }
+
+    /// Ends the journal and keeps its entries, for a replay of its dead letters.
+    pub(crate) async fn park(&mut self) -> Result<(), Stop> {
+        if self.turn().is_some() { self.write(None, None).await } else { Ok(()) }
+    }
+
+    /// Replaces the head that this holder knows.
+    async fn write(&mut self, turn: Option<Turn>, ended: Option<String>) -> Result<(), Stop> {
+        self.is_held()?;
+        let known = self.head.as_ref().ok_or(Stop::Overtaken)?;
+        let (mut head, revision) = (Head::new(self.seat.handle(), self.seat.token(), turn), known.revision);
+        head.ended = ended;
+        let set = || async { on!(self.plane, store => store.inbox().set_journal(&head, revision).await) };
+        // After an unknown, the head that came first may be this very write.
+        let stands = self.until_answered(set).await?;
+        let result = match &stands.record {
+            stands if *stands == head => Ok(()),
+            stands if stands.token > head.token => Err(Stop::Fenced),
+            _ => Err(Stop::Overtaken),
+        };
+        *self.head = Some(stands);
+        result
+    }
+
+    async fn count_waiting(&self, ids: &[String]) -> Result<usize, Error> {
+        let mut count = 0;
+        for id in ids {
+            let found = on!(self.plane, store => store.inbox().delivery(self.seat.handle(), id).await)?;
+            count += usize::from(found.is_some());
+        }
+        Ok(count)
+    }
+
+    /// Repeats a write until the store has answered, so that no paid answer and no result is lost. The fence cuts it off.
+    async fn until_answered<T, F: Future<Output = Result<T, Error>>>(&self, write: impl Fn() -> F) -> Result<T, Error> {
+        let mut retry = Retry::default();
+        loop {
+            match write().await {
+                Err(Error::Unknown(unknown)) => {
+                    tracing::warn!(seat = self.seat.handle(), error = %unknown, "turn_not_recorded");
+                    self.waits.set(self.seat.handle(), Reason::Store, &unknown.to_string());
+                }
+                answered => return answered,
+            }
+            retry.wait(self.env).await;
+        }
+    }
+}

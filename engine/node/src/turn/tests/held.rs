@@ -1,0 +1,109 @@
+//! A held seat as a node works it: inbox, journal, provider, and a real MCP server that notes its calls.
+
+use coordproto::record::outcome::CallResult;
+use coordproto::wait::Wait;
+
+use super::*;
+use crate::activity::Activity;
+use crate::brake::Brakes;
+use crate::changes::Changes;
+use crate::control::stage::Part;
+use crate::inbox::{self, Agents, Found, Inboxes};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/journal_server.py");
+
+/// A node that holds the seat `ada`. Dropping it is the death of its process.
+pub(super) struct Holder {
+    pub(super) node: Node,
+    pub(super) seat: Seat,
+    pub(super) waits: Waits,
+    pub(super) working: Task<()>,
+}
+
+impl Fleet {
+    /// A company whose server `mail` has the tools `send` and `look`. Only `look` is read-only.
+    pub(super) fn with_mail(&self, url: &str) -> Value {
+        let mut company = company(url);
+        company["mcp_servers"] = json!({"mail": {"command": "python3", "args": [SCRIPT, self.dir.path()]}});
+        company
+    }
+
+    /// Lets the calls with `"hang": true` hang, or not.
+    pub(super) fn hang(&self, hangs: bool) {
+        let file = self.dir.path().join("hang");
+        if hangs { std::fs::write(file, "") } else { std::fs::remove_file(file) }.unwrap();
+    }
+
+    /// The parameters of each call that reached the server.
+    pub(super) fn calls(&self) -> Vec<Value> {
+        let calls = std::fs::read_to_string(self.dir.path().join("calls")).unwrap_or_default();
+        let whole = calls.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        whole.map(|line| serde_json::from_str(line).unwrap()).collect()
+    }
+
+    /// Starts a node that holds `ada` with this fencing token.
+    pub(super) async fn holder(&self, token: u64, company: &Value) -> Holder {
+        let node = self.node(&format!("n{token}"), company).await;
+        node.servers.apply(&company_of(&node.runtime)).await.unwrap();
+        let (env, plane) = (self.env.clone(), node.plane.clone());
+        let (seat, waits) = (Seat::new("ada", token, []), Waits::new(env.clone()));
+        let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
+        let agents = Agents { turns: node.turns.clone(), brakes, activity: Activity::new(env.clone()) };
+        let (inboxes, held) = (Inboxes::with_waits(env, plane, node.runtime.clone(), 4, waits.clone()), seat.clone());
+        let working = tasks::spawn(async move { inboxes.serve(&held, &agents).await });
+        Holder { node, seat, waits, working }
+    }
+
+    /// Sends messages whose ids are their texts.
+    pub(super) async fn send(&self, texts: &[&str]) {
+        let plane = self.plane("sender").await;
+        for text in texts {
+            let delivery = Delivery { id: (*text).to_owned(), at: self.env.wall(), ..delivery(text) };
+            assert_eq!(inbox::send(&plane, "ada", &delivery).await, Ok(true));
+        }
+    }
+
+    /// Waits for the outcome of a message.
+    pub(super) async fn outcome(&self, id: &str) -> Outcome {
+        let (plane, by) = (self.plane("reader").await, self.env.now() + SOON);
+        loop {
+            match inbox::find(&plane, "ada", id).await.unwrap() {
+                Found::Ended(outcome) => return *outcome,
+                found => assert!(self.env.now() < by, "{id} has not ended: {found:?}"),
+            }
+            self.env.sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Waits until no turn is open, and the entries of the one with this call are gone.
+    pub(super) async fn until_journal_is_gone(&self, call: &str) {
+        let (plane, by, turn) = (self.plane("reader").await, self.env.now() + SOON, call.split('-').next().unwrap());
+        while !on!(&plane, store => store.inbox().entries("ada", turn).await).unwrap().is_empty() {
+            assert!(self.env.now() < by, "the entries stay");
+            self.env.sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(on!(&plane, store => store.inbox().journal("ada").await).unwrap().record.turn, None);
+    }
+}
+
+impl Holder {
+    /// Waits until the seat's deliveries wait for this reason.
+    pub(super) async fn waits_for(&self, fleet: &Fleet, reason: Reason) -> Wait {
+        fleet.until("the seat waits", || self.waits.of("ada").is_some_and(|wait| wait.reason == reason)).await;
+        self.waits.of("ada").unwrap()
+    }
+
+    /// Applies a company. That also ends a wait between attempts.
+    pub(super) fn apply(&self, company: &Value) {
+        self.node.runtime.publish(applied(company, ["sk-one", "sk-two"]));
+    }
+}
+
+/// Whether the last message of a request is a tool's result.
+pub(super) fn has_result(request: &provider::Request) -> bool {
+    request.body["messages"].as_array().unwrap().last().unwrap()["role"] == "tool"
+}
+
+pub(super) fn results(outcome: &Outcome) -> Vec<(&str, CallResult)> {
+    outcome.calls.iter().map(|call| (&*call.tool, call.result)).collect()
+}

@@ -82,6 +82,9 @@ pub(crate) enum Command {
     #[cfg(feature = "rollout")]
     Provider(crate::provider::ProviderArgs),
     #[cfg(feature = "rollout")]
+    #[command(hide = true)]
+    Tool(crate::tool::ToolArgs),
+    #[cfg(feature = "rollout")]
     Rollout(Order<crate::rollout::RolloutArgs>),
     Peers(Order<crate::peers_args::PeersArgs>),
     /// Measures how fast a configuration reaches every node (needs a build with --features rollout).

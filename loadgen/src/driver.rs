@@ -72,6 +72,8 @@ pub async fn main(Cli { command, .. }: Cli) -> ExitCode {
             #[cfg(feature = "rollout")]
             Command::Provider(args) => crate::provider::command(args, first).await,
             #[cfg(feature = "rollout")]
+            Command::Tool(args) => crate::tool::command(args).await,
+            #[cfg(feature = "rollout")]
             Command::Rollout(order) => drive::<crate::rollout::Rollout>(order, first).await,
             #[cfg(feature = "peers")]
             Command::Peers(order) => drive::<crate::alternatives::Alternatives>(order, first).await,

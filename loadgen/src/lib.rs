@@ -51,6 +51,8 @@ mod stats;
 mod table;
 mod target;
 mod timeline;
+#[cfg(feature = "rollout")]
+mod tool;
 pub mod trend;
 mod units;
 

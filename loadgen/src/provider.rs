@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::header::{AUTHORIZATION, RETRY_AFTER};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, RETRY_AFTER};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
@@ -26,6 +26,10 @@ use crate::console::{fail, print};
 use crate::duration::{self, count};
 use crate::exit::Exit;
 use crate::signals::Signals;
+use crate::tool::Work;
+
+/// The tool calls of a turn. With two, a fault can come after one has finished and before the turn has.
+const STEPS: usize = 2;
 
 const EXAMPLES: &str = "\
 It prints the address for `base_url` in a company document. GET /count has its counts, which it also prints at its end.
@@ -75,17 +79,29 @@ pub(crate) struct Count {
 pub(crate) struct Call {
     /// The API key.
     pub(crate) key: String,
-    /// The last message.
+    /// The user's last message.
     pub(crate) asked: String,
+    /// The results of tools after that message.
+    pub(crate) results: Vec<String>,
+    /// Whether the answer calls tools.
+    pub(crate) calls_tools: bool,
+    /// The size of the request.
+    pub(crate) bytes: u64,
     pub(crate) from: Instant,
     pub(crate) to: Instant,
     /// The tokens of the answer. `None` without one.
     pub(crate) tokens: Option<u64>,
 }
 
+/// The numbers of the messages in a turn's text.
+pub(crate) fn numbers(asked: &str) -> impl Iterator<Item = usize> {
+    asked.lines().filter_map(|line| line.strip_prefix('#')?.parse().ok())
+}
+
 struct Shared {
     env: Env,
     answers: Answers,
+    uses_tools: bool,
     count: Mutex<Count>,
     ended: Box<dyn Fn(Call) + Send + Sync>,
 }
@@ -98,7 +114,8 @@ pub(crate) struct Provider {
 }
 
 impl Provider {
-    /// Starts a provider. `ended` gets every call when it ends.
+    /// Starts a provider. With `uses_tools`, the first answer of a turn calls the tool of [`crate::tool`]. `ended` gets every
+    /// call when it ends.
     ///
     /// # Errors
     /// When the port is in use.
@@ -106,11 +123,12 @@ impl Provider {
         env: Env,
         port: u16,
         answers: Answers,
+        uses_tools: bool,
         ended: impl Fn(Call) + Send + Sync + 'static,
     ) -> io::Result<Provider> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let url = format!("http://{}/v1", listener.local_addr()?);
-        let shared = Arc::new(Shared { env, answers, count: Mutex::default(), ended: Box::new(ended) });
+        let shared = Arc::new(Shared { env, answers, uses_tools, count: Mutex::default(), ended: Box::new(ended) });
         let router = Router::new()
             .route("/v1/chat/completions", post(complete))
             .route("/count", get(async |State(shared): State<Arc<Shared>>| Json(*shared.count.lock())))
@@ -159,10 +177,16 @@ async fn complete(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(bo
     let Answers { latency, failing, limited } = shared.answers;
     let (env, now) = (shared.env.clone(), shared.env.now());
     let key = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-    let asked = body["messages"].as_array().and_then(|messages| messages.last()?["content"].as_str());
-    let (key, asked) = (key.unwrap_or_default().to_owned(), asked.unwrap_or_default().to_owned());
-    let mut running =
-        Running { shared, call: Some(Call { key, asked, from: now, to: now, tokens: None }), counted: false };
+    let bytes = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or_default();
+    let messages = body["messages"].as_array().map_or(&[][..], Vec::as_slice);
+    let turn = messages.iter().rposition(|message| message["role"] == "user").map_or(&[][..], |user| &messages[user..]);
+    let text = |message: &Value| message["content"].as_str().unwrap_or_default().to_owned();
+    let (key, asked) = (key.unwrap_or_default().to_owned(), turn.first().map(text).unwrap_or_default());
+    let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
+    let tool = body["tools"][0]["function"]["name"].as_str().filter(|_| shared.uses_tools && results.is_empty());
+    let calls = tool.map(|tool| tool_calls(tool, &asked));
+    let call = Call { key, asked, results, calls_tools: calls.is_some(), bytes, from: now, to: now, tokens: None };
+    let mut running = Running { shared, call: Some(call), counted: false };
     env.sleep(latency / 2 + env.jitter(latency)).await;
     let drawn = env.below(100) as usize;
     if drawn < failing {
@@ -179,13 +203,24 @@ async fn complete(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(bo
     if let Some(call) = &mut running.call {
         call.tokens = Some(tokens);
     }
-    let message = json!({"role": "assistant", "content": format!("answer {answer}")});
+    let message = match calls {
+        Some(calls) => json!({"role": "assistant", "content": null, "tool_calls": calls}),
+        None => json!({"role": "assistant", "content": format!("answer {answer}")}),
+    };
     Json(json!({"choices": [{"message": message}], "usage": {"total_tokens": tokens}})).into_response()
+}
+
+fn tool_calls(tool: &str, asked: &str) -> Vec<Value> {
+    let call = |step| {
+        let arguments = json!(Work { messages: numbers(asked).collect(), step }).to_string();
+        json!({"id": format!("call-{step}"), "type": "function", "function": {"name": tool, "arguments": arguments}})
+    };
+    (0..STEPS).map(call).collect()
 }
 
 /// Runs the command.
 pub(crate) async fn command(args: ProviderArgs, mut signals: Signals) -> Result<Exit, Exit> {
-    let started = Provider::start(Env::system(), args.port, args.answers, |_| {}).await;
+    let started = Provider::start(Env::system(), args.port, args.answers, false, |_| {}).await;
     let provider = started.map_err(|error| fail(Exit::Failed, format_args!("--port {}: {error}", args.port)))?;
     print(&format!("{}\n", provider.url))?;
     signals.first().await;

@@ -7,6 +7,8 @@
 //!
 //! CPU time counts in clock ticks, usually 10 ms. The use between a process's last sample and its end is lost.
 
+mod nodes;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
@@ -187,6 +189,7 @@ struct State {
     pressures: [Process; 3],
     own: Process,
     servers: BTreeMap<String, Process>,
+    nodes: BTreeMap<String, Process>,
     faults: Vec<Fault>,
     leaders: Vec<Led>,
     seats: Vec<SeatsPoint>,
@@ -222,6 +225,7 @@ impl Sampler {
             process.samples.extend(text.and_then(|text| pressure(&text)).map(|total| Sample::total(at, total)));
         }
         state.own.sample(at);
+        state.nodes.values_mut().for_each(|node| node.sample_with_children(at));
         let mut full = state.own.samples.len() > MOST;
         for (name, process) in &mut state.servers {
             let before = process.suspended;
@@ -238,7 +242,7 @@ impl Sampler {
             state.machine.thin();
             state.pressures.iter_mut().for_each(Process::thin);
             state.own.thin();
-            state.servers.values_mut().for_each(Process::thin);
+            state.servers.values_mut().chain(state.nodes.values_mut()).for_each(Process::thin);
         }
     }
 
@@ -349,14 +353,16 @@ impl Sampler {
         means.sum::<Option<f64>>().filter(|_| !state.servers.is_empty()).map(tenths)
     }
 
-    /// The mean CPU between `from` and `to` of all processes except this one and the servers; 100 is one fully used core.
+    /// The mean CPU between `from` and `to` of all processes except this one, the servers and the run's nodes; 100 is one fully
+    /// used core.
     pub fn other_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
+        let nodes = self.nodes_cpu_percent(from, to).unwrap_or_default();
         let (from, to) = (from.since(self.origin), to.since(self.origin));
         let state = self.state.lock();
         let ours = state.servers.values().chain([&state.own]);
         // The machine's total does not include servers on other machines.
         let ours: f64 = ours.filter_map(|process| process.cpu_percent(from, to)).sum();
-        state.machine.cpu_percent(from, to).map(|all| tenths((all - ours).max(0.0)))
+        state.machine.cpu_percent(from, to).map(|all| tenths((all - ours - nodes).max(0.0)))
     }
 
     fn now(&self) -> Duration {

@@ -1,11 +1,15 @@
-//! The faults of a run, one after the other. Each begins when all nodes take seats, and hold all of them.
+//! The faults of a run, one after the other. Each begins when all nodes take seats, and hold all of them, and a tool
+//! call runs.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use engine::Coordination;
+use engine::env::Instant;
 use rustix::process::Signal;
 
+use super::account::Interruption;
 use super::node::Node;
 use super::tenures::Left;
 use super::{Company, PATIENCE};
@@ -16,6 +20,9 @@ use crate::target::{Target, Unavailable};
 /// How long a killed broker is away: longer than the election of a leader.
 const BROKER_AWAY: Duration = Duration::from_secs(10);
 
+/// How often the tool calls are read while a fault waits for one. It is short beside a call.
+const AIM_EVERY: Duration = Duration::from_millis(10);
+
 impl Company {
     /// Kills, freezes and restarts nodes, and kills a broker.
     pub(super) async fn inject(
@@ -24,52 +31,80 @@ impl Company {
         nodes: &mut [Node],
         target: &Target,
     ) -> Result<(), Unavailable> {
-        let env = &self.run.env;
+        let (env, sampler) = (&self.run.env, &self.run.sampler);
         let node = &mut nodes[0];
-        self.begin(fleet, node, Left::CutOff).await;
+        let from = self.begin(fleet, node, "kill", Left::CutOff).await?;
         self.note("kill", &node.name, "killed");
         self.stop(node, Signal::KILL, -1).await;
-        node.start()?;
+        self.interrupted(Some(node), from);
+        node.start(sampler)?;
 
         let other = 1 % nodes.len();
         let node = &mut nodes[other];
-        self.begin(fleet, node, Left::CutOff).await;
+        let from = self.begin(fleet, node, "freeze", Left::CutOff).await?;
         self.note("suspend", &node.name, "frozen");
         node.signal(Signal::STOP)?;
         env.sleep(fleet.lease_ttl() * 4 / 3).await;
         self.note("resume", &node.name, "woken");
         // Its watchdog ends it, because other nodes hold its seats.
         self.stop(node, Signal::CONT, 75).await;
-        node.start()?;
+        self.interrupted(Some(node), from);
+        node.start(sampler)?;
 
         for node in &mut *nodes {
-            self.begin(fleet, node, Left::Drains).await;
+            self.begin(fleet, node, "restart", Left::Drains).await?;
             self.note("restart", &node.name, "restarted");
             self.stop(node, Signal::TERM, 0).await;
-            node.start()?;
+            // A drain interrupts only the turns that outlive it.
+            self.interrupted(Some(node), env.now());
+            node.start(sampler)?;
         }
         self.settle(fleet).await;
 
         let broker = target.members().and_then(|(members, _)| members.last()).ok_or(Unavailable::NotOurs)?;
+        let from = self.aim("broker", &nodes.iter().map(Node::process).collect::<Vec<_>>()).await?;
         self.note("kill", &format!("broker {}", broker.name()), "killed");
         broker.kill().await?;
         env.sleep(BROKER_AWAY).await;
         broker.start().await?;
-        target.sampled_by(&self.run.sampler);
+        self.interrupted(None, from);
+        target.sampled_by(sampler);
         self.note("start", &format!("broker {}", broker.name()), "started again");
         self.settle(fleet).await;
         Ok(())
     }
 
-    /// Waits until every node and seat is ready, and records how the node's process will end.
-    async fn begin(&self, fleet: &Coordination, node: &Node, left: Left) {
+    /// Waits until every node and seat is ready and the node runs a tool call. Records how the node's process will end.
+    async fn begin(&self, fleet: &Coordination, node: &Node, fault: &'static str, left: Left) -> io::Result<Instant> {
         let owner = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name));
+        let now = self.aim(fault, &[node.process()]).await?;
         if let Some(owner) = owner {
             self.tenures.lock().left.insert(owner, left);
         }
-        if left == Left::CutOff {
-            self.account.lock().cut_off.insert(node.process());
+        Ok(now)
+    }
+
+    /// Waits until one of these processes has just begun a tool call, and counts the calls that the fault will hit.
+    async fn aim(&self, fault: &'static str, processes: &[String]) -> io::Result<Instant> {
+        let (env, by) = (&self.run.env, self.run.env.now() + PATIENCE);
+        self.calls.lock().read()?;
+        let before = self.calls.lock().begun();
+        loop {
+            env.sleep(AIM_EVERY).await;
+            let mut calls = self.calls.lock();
+            calls.read()?;
+            if calls.running(processes, before) > 0 || env.now() >= by {
+                let hit = calls.running(processes, 0);
+                calls.hit.push((fault, hit));
+                return Ok(env.now());
+            }
         }
+    }
+
+    /// Records a fault that lasted until now, of one node's process or of all.
+    fn interrupted(&self, node: Option<&Node>, from: Instant) {
+        let interruption = Interruption { process: node.map(Node::process), from, to: self.run.env.now() };
+        self.account.lock().interruptions.push(interruption);
     }
 
     async fn settle(&self, fleet: &Coordination) -> Option<BTreeMap<String, String>> {

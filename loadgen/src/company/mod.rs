@@ -1,9 +1,10 @@
 //! `loadgen company`: real nodes work the messages of a company's seats, and a scripted provider keeps the account.
 //!
 //! Each node is a process `crewlet run`. The nodes use the brokers of the run, so that a node and a broker can fail apart.
-//! [`account`] judges the turns, [`tenures`] the seats, and [`faults`] has what goes wrong on purpose.
+//! [`account`] judges the turns, [`calls`] the tool calls, [`tenures`] the seats, and [`faults`] has what goes wrong on purpose.
 
 mod account;
+mod calls;
 mod faults;
 mod node;
 mod tenures;
@@ -12,17 +13,20 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use coordproto::record::budget::Scope;
+use coordproto::record::outcome::Outcome as Ended;
 use coordproto::tally;
 use coordproto::window::{Windows, Zone};
 use engine::Coordination;
 use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::Client;
@@ -31,11 +35,11 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use self::account::{Account, Check, Delivery, Records};
+use self::calls::Calls;
 use self::node::Node;
 pub use self::node::is_node;
 use self::tenures::Tenures;
 use crate::duration::{self, count};
-use crate::histogram::nanos;
 use crate::provider::{Answers, Provider};
 use crate::rate::Rate;
 use crate::recorder::Outcome;
@@ -43,7 +47,7 @@ use crate::report::{Fault, Report};
 use crate::run::{DRAIN, Run};
 use crate::scenario::Scenario;
 use crate::target::{Target, Unavailable};
-use crate::units::{plural, time};
+use crate::units::plural;
 
 /// How often the seats' leases are listed.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -55,6 +59,9 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 /// How long a message is tried, how long the last ones may wait for their turn, and how long a final read may take.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How many outcomes are read at once.
+const READS: usize = 32;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -79,7 +86,7 @@ pub(crate) struct CompanyArgs {
     #[arg(long, value_name = "TIME", default_value = "45s", value_parser = duration::parse)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
-    /// Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes four minutes or more, even with a shorter --duration.
+    /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes four minutes or more, even with a shorter --duration.
     #[arg(long)]
     faults: bool,
     #[command(flatten)]
@@ -94,6 +101,7 @@ pub(crate) struct Company {
     /// The operator's token for all nodes.
     token: String,
     account: Arc<Mutex<Account>>,
+    calls: Mutex<Calls>,
     tenures: Mutex<Tenures>,
     /// How many processes ended with the right status, and what else happened to the nodes.
     ends: Mutex<(u64, Vec<String>)>,
@@ -106,11 +114,17 @@ fn handle(seat: usize) -> String {
 }
 
 impl Company {
-    fn document(&self, provider: &Provider) -> Value {
+    /// The company. With faults it has an MCP server, which records its calls in the file `calls`.
+    fn document(&self, provider: &Provider, calls: &Path) -> std::io::Result<Value> {
         let roles: Map<String, Value> = (0..self.args.seats).map(|seat| (handle(seat), json!({}))).collect();
         // The key tells the provider which process calls.
         let provider = json!({"base_url": provider.url, "model": "scripted", "api_keys": ["${PROVIDER_KEY}"]});
-        json!({"name": "Load", "providers": {"main": provider}, "roles": roles})
+        let mut company = json!({"name": "Load", "providers": {"main": provider}, "roles": roles});
+        if self.args.faults {
+            let args = ["tool", &calls.to_string_lossy(), "${PROVIDER_KEY}"];
+            company["mcp_servers"] = json!({"load": {"command": node::program()?.to_string_lossy(), "args": args}});
+        }
+        Ok(company)
     }
 
     /// Lists the seats until dropped. The listing after an unknown one covers its time, too.
@@ -176,7 +190,13 @@ impl Company {
     }
 
     /// Sends messages until the run is over, with the faults meanwhile, and waits until the seats have worked them.
-    async fn load(&self, fleet: &Coordination, nodes: &mut [Node], target: &Target) -> Result<(), Unavailable> {
+    async fn load(
+        &self,
+        http: &Client,
+        fleet: &Coordination,
+        nodes: &mut [Node],
+        target: &Target,
+    ) -> Result<(), Unavailable> {
         let Run { env, recorder, duration, .. } = &*self.run;
         let is_up = tokio::select! {
             owners = self.settled(fleet, PATIENCE * 2) => owners.is_some(),
@@ -189,10 +209,6 @@ impl Company {
         let first = env.now();
         recorder.measure_from(first);
         self.run.enter("load");
-        // Another part of the process may have installed it.
-        let _installed = rustls::crypto::ring::default_provider().install_default();
-        let http = Client::builder().timeout(ACCEPTS_WITHIN).build();
-        let http = http.map_err(|error| Unavailable::Client(error.to_string()))?;
         let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
         let until_over = async {
             if self.args.faults {
@@ -207,7 +223,7 @@ impl Company {
         let sends = self.run.open_loop(
             "send",
             |number| first + self.args.rate.offset(number),
-            |_, due| self.send(&http, &urls, due),
+            |_, due| self.send(http, &urls, due),
         );
         let (ended, ()) = tokio::join!(Box::pin(until_over), sends);
         self.run.enter(DRAIN);
@@ -220,6 +236,19 @@ impl Company {
             env.sleep(LOOK_EVERY).await;
         }
         ended
+    }
+
+    /// The outcome of each delivery that has one, from the nodes in rotation. `None` if the nodes did not answer.
+    async fn outcomes(&self, http: &Client, nodes: &[Node]) -> Option<BTreeMap<usize, Ended>> {
+        let seats: Vec<usize> = self.account.lock().deliveries.iter().map(|delivery| delivery.seat).collect();
+        let reads = stream::iter(seats.into_iter().enumerate()).map(|(number, seat)| async move {
+            let (node, seat) = ((&*nodes[number % nodes.len()].url, &*self.token), handle(seat));
+            let read = self.run.final_read(PATIENCE, async || node::outcome(http, node, &seat, number).await).await;
+            read.map(|outcome| outcome.map(|outcome| (number, outcome))).ok_or(())
+        });
+        let read = reads.buffer_unordered(READS).take_while(|_| std::future::ready(!self.run.is_interrupted()));
+        let outcomes: Vec<_> = read.try_collect().await.ok()?;
+        (!self.run.is_interrupted()).then(|| outcomes.into_iter().flatten().collect())
     }
 
     /// What the records of the fleet say.
@@ -260,22 +289,20 @@ impl Company {
     }
 
     /// Answers every question about the run. Each wrong answer is an anomaly.
-    fn judge(&self, records: &Records) -> bool {
-        let [handed_over, dark] = self.tenures.lock().longest();
-        let within = |name, what: &str, longest: Duration, most: Duration| {
-            let wrong = u64::from(longest > most);
-            let [longest, most] = [longest, most].map(|length| time(nanos(length)));
-            Check { name, wrong, detail: format!("{what} for {longest} at most, and {most} is the limit") }
-        };
+    fn judge(&self, mut records: Records, outcomes: Option<&BTreeMap<usize, Ended>>) -> bool {
+        let (env, account) = (&self.run.env, self.account.lock());
+        let (origin, now) = (self.run.recorder.origin(), (env.now(), env.wall()));
+        for (number, outcome) in outcomes.into_iter().flatten() {
+            let age = Duration::try_from(now.1.duration_since(outcome.at)).unwrap_or_default();
+            records.ended.insert(*number, origin + now.0.since(origin).saturating_sub(age));
+        }
         let (ended, wrong_ends) = self.ends.lock().clone();
         let ended = format!("{} ended as they should", plural(ended, "process", "processes"));
         let ends = [vec![ended], wrong_ends.clone()].concat().join("; ");
-        let mut checks = self.account.lock().judge(records);
-        checks.extend([
-            within("dark", "a seat had no living node", dark, self.args.lease_ttl + SWEEP + HAND_OVER),
-            within("hand_over", "a seat of a draining node was free", handed_over, HAND_OVER),
-            Check { name: "ends", wrong: wrong_ends.len() as u64, detail: ends },
-        ]);
+        let mut checks = account.judge(&records);
+        checks.extend(outcomes.into_iter().flat_map(|outcomes| self.calls.lock().judge(&account, outcomes)));
+        checks.extend(self.tenures.lock().judge(self.args.lease_ttl + SWEEP + HAND_OVER));
+        checks.push(Check::new("ends", wrong_ends.len(), ends));
         for check in checks.iter().filter(|check| check.wrong > 0) {
             tracing::error!(check = check.name, detail = check.detail, "company_wrong");
         }
@@ -310,6 +337,7 @@ impl Scenario for Company {
             token: format!("{:016x}{:016x}", Env::system().random(), Env::system().random()),
             run,
             account: Arc::default(),
+            calls: Mutex::default(),
             tenures: Mutex::default(),
             ends: Mutex::default(),
             faults: Mutex::default(),
@@ -324,28 +352,38 @@ impl Scenario for Company {
         }
         self.run.enter("bring_up");
         let account = self.account.clone();
-        let provider = Provider::start(env.clone(), 0, args.answers, move |call| account.lock().add(call)).await?;
+        let provider =
+            Provider::start(env.clone(), 0, args.answers, args.faults, move |call| account.lock().add(call)).await?;
         // This connection creates the buckets.
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(args.lease_ttl);
         let fleet = Box::pin(fleet.into_future()).await?;
         let mut dir = tempfile::tempdir()?;
-        std::fs::write(dir.path().join("company.json"), self.document(&provider).to_string())?;
+        let calls = dir.path().join("calls");
+        *self.calls.lock() = Calls::create(&calls)?;
+        std::fs::write(dir.path().join("company.json"), self.document(&provider, &calls)?.to_string())?;
+        // Another part of the process may have installed it.
+        let _installed = rustls::crypto::ring::default_provider().install_default();
+        let http = Client::builder().timeout(ACCEPTS_WITHIN).build();
+        let http = http.map_err(|error| Unavailable::Client(error.to_string()))?;
         let mut nodes = Vec::new();
         for number in 1..=args.nodes {
             let (name, brokers) = (format!("node-{number}"), target.access.exposed());
             let mut node = Node::new(env, dir.path(), name, brokers, (args.lease_ttl, &self.token))?;
-            node.start()?;
+            node.start(&self.run.sampler)?;
             nodes.push(node);
         }
         tokio::select! {
-            loaded = Box::pin(self.load(&fleet, &mut nodes, target)) => loaded?,
+            loaded = Box::pin(self.load(&http, &fleet, &mut nodes, target)) => loaded?,
             never = self.watch(&fleet) => match never {},
         }
+        let has_outcomes = args.faults && !self.run.is_interrupted();
+        let outcomes = if has_outcomes { Box::pin(self.outcomes(&http, &nodes)).await } else { None };
         join_all(nodes.iter_mut().map(|node| self.stop(node, Signal::INT, 0))).await;
+        self.calls.lock().read()?;
         let mut is_right = self.run.is_interrupted();
         if self.run.recorder.measured_from().is_some() {
             let records = self.run.final_read(PATIENCE, async || self.records(&fleet).await).await;
-            is_right = records.is_some_and(|records| self.judge(&records));
+            is_right = records.is_some_and(|records| self.judge(records, outcomes.as_ref()));
         }
         if !is_right {
             dir.disable_cleanup(true);
@@ -355,7 +393,13 @@ impl Scenario for Company {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
-        vec![("duration", duration::format(self.run.duration).into()), ("checks", json!(*self.checks.lock()))]
+        let Run { env, recorder, sampler, duration, .. } = &*self.run;
+        let nodes = recorder.measured_from().and_then(|from| sampler.nodes_cpu_percent(from, env.now()));
+        vec![
+            ("duration", duration::format(*duration).into()),
+            ("checks", json!(*self.checks.lock())),
+            ("nodes_cpu_percent", json!(nodes)),
+        ]
     }
 
     fn faults(&self) -> Vec<Fault> {
@@ -365,7 +409,11 @@ impl Scenario for Company {
     fn remarks(report: &Report) -> Vec<String> {
         let checks = report.params.get("checks").and_then(Value::as_array).into_iter().flatten();
         let remark = |check: &Value| {
-            let answer = if check["wrong"] == 0 { "right" } else { "WRONG" };
+            let answer = match (check["wrong"] == 0, check.get("figure")) {
+                (false, _) => "WRONG",
+                (true, Some(_)) => "figure",
+                (true, None) => "right",
+            };
             Some(format!("{answer}: {}", check["detail"].as_str()?))
         };
         let mut remarks: Vec<String> = checks.filter_map(remark).collect();

@@ -7,11 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use coordproto::record::outcome::{End, Outcome, ToolCall};
 use engine::env::Env;
-use reqwest::Client;
+use jiff::Timestamp;
+use reqwest::{Client, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::process::{Child, Command};
+
+use crate::sampler::Sampler;
 
 /// The name under which this program is `crewlet`.
 const CREWLET: &str = "crewlet";
@@ -19,14 +24,25 @@ const CREWLET: &str = "crewlet";
 /// How long a process may take to end: longer than a drain with a running turn.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Whether `loadgen company` started this process as a node. Such a process ends with its parent.
+/// Whether `loadgen company` started this process as a node, or a node started it as the guard of an MCP server. Such a process
+/// ends with its parent.
 pub fn is_node() -> bool {
+    let mut args = std::env::args_os();
+    // A guard must outlive its node, to kill the server.
+    if args.next().is_some_and(|name| program().is_ok_and(|program| program == name)) && args.eq(["guard"]) {
+        return true;
+    }
     let is_node = std::env::args_os().next().is_some_and(|name| name == CREWLET);
     #[cfg(target_os = "linux")]
     if is_node && let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
         eprintln!("{CREWLET}: this node will outlive its load generator: {error}");
     }
     is_node
+}
+
+/// This program. Linux starts the one that runs, also when a build has replaced its file.
+pub(super) fn program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
 pub(super) struct Node {
@@ -72,18 +88,16 @@ impl Node {
     }
 
     /// Starts the next process. The first one of all nodes activates the company.
-    pub(super) fn start(&mut self) -> io::Result<()> {
+    pub(super) fn start(&mut self, sampler: &Sampler) -> io::Result<()> {
         self.processes += 1;
-        // Linux starts the program that runs, also when a build has replaced its file.
-        let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         let log = File::options().create(true).append(true).open(self.home.join("log"))?;
-        let mut command = Command::new(program);
+        let mut command = Command::new(program()?);
         command.arg0(CREWLET).arg("run").arg(self.home.join("node.yaml"));
         command.arg("--company").arg(self.home.with_file_name("company.json"));
         command.env("BROKERS", &self.brokers).env("PROVIDER_KEY", self.process()).env_remove("RUST_LOG");
         // Ctrl-C reaches the load generator only, which then stops its nodes.
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
-        self.child = Some(command.spawn()?);
+        sampler.set_node(&self.name, self.child.insert(command.spawn()?).id());
         Ok(())
     }
 
@@ -106,7 +120,36 @@ pub(super) async fn send(http: &Client, (node, token): (&str, &str), seat: &str,
     let request = http.post(format!("{node}/seats/{seat}/messages")).bearer_auth(token).json(&message);
     // Without an answer, the caller sends the message again. Its id prevents a second turn.
     let Ok(answer) = request.send().await else { return false };
-    let accepted = answer.status() == reqwest::StatusCode::ACCEPTED;
+    let accepted = answer.status() == StatusCode::ACCEPTED;
     // A connection whose answer was read serves the next message.
     accepted && answer.bytes().await.is_ok()
+}
+
+/// The outcome of a message, as a node shows it. `None` for a message that waits, or that the fleet does not know.
+pub(super) async fn outcome(
+    http: &Client,
+    (node, token): (&str, &str),
+    seat: &str,
+    number: usize,
+) -> reqwest::Result<Option<Outcome>> {
+    #[derive(Deserialize)]
+    struct Shown {
+        outcome: Option<Ended>,
+    }
+    #[derive(Deserialize)]
+    struct Ended {
+        end: End,
+        at: Timestamp,
+        calls: Vec<ToolCall>,
+    }
+    let answer = http.get(format!("{node}/seats/{seat}/messages/delivery-{number}")).bearer_auth(token).send().await?;
+    if answer.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    let Some(Ended { end, at, calls }) = answer.error_for_status()?.json::<Shown>().await?.outcome else {
+        return Ok(None);
+    };
+    let mut outcome = Outcome::new(end, at);
+    outcome.calls = calls;
+    Ok(Some(outcome))
 }

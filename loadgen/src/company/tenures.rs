@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use engine::env::Instant;
 
+use super::account::Check;
+use crate::histogram::nanos;
+use crate::units::time;
+
 /// How the process of a holder left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Left {
@@ -56,5 +60,17 @@ impl Tenures {
     pub(super) fn longest(&self) -> [Duration; 2] {
         let free = self.seats.values().filter_map(|tenure| Some(self.listed?.since(tenure.seen)));
         [self.longest[0], free.fold(self.longest[1], Duration::max)]
+    }
+
+    /// Checks that no seat was without a living node for longer than `most`. The length of a hand-over depends on the machine,
+    /// so it is only a figure.
+    pub(super) fn judge(&self, most: Duration) -> [Check; 2] {
+        let ([handed_over, dark], most) = (self.longest().map(nanos), nanos(most));
+        let no_node = format!("a seat had no living node for {} at most, and {} is the limit", time(dark), time(most));
+        let free = format!("a seat of a draining node was free for {} at most", time(handed_over));
+        [
+            Check::new("dark", usize::from(dark > most), no_node),
+            Check { figure: Some(handed_over), ..Check::new("hand_over", 0, free) },
+        ]
     }
 }

@@ -1,5 +1,8 @@
+mod calls;
+
 use engine::env::Env;
 
+use super::account::Interruption;
 use super::tenures::Left;
 use super::*;
 use crate::provider::Call;
@@ -21,7 +24,9 @@ impl Story {
         story.call("node-1.1", "From a:\n#0\n\nFrom b:\n#1", 0, Some(100));
         story.call("node-1.1", "#2", 1, Some(20));
         story.call("node-2.1", "#2", 2, Some(3));
-        story.account.cut_off.insert("node-1.1".to_owned());
+        let (process, killed) = (Some("node-1.1".to_owned()), story.now + S * 2);
+        story.account.interruptions.push(Interruption { process, from: killed, to: killed });
+        story.records.ended = [(0, story.now + S), (1, story.now + S), (2, story.now + S * 3)].into();
         story.records.waiting = [3, 4].into();
         story.spends(103);
         story.records.histories = vec![vec![1, 3], vec![]];
@@ -29,8 +34,12 @@ impl Story {
     }
 
     fn call(&mut self, key: &str, asked: &str, second: u32, tokens: Option<u64>) {
+        self.round(key, asked, second, tokens, false);
+    }
+
+    fn round(&mut self, key: &str, asked: &str, second: u32, tokens: Option<u64>, calls_tools: bool) {
         let (key, asked, from) = (key.to_owned(), asked.to_owned(), self.now + S * second);
-        self.account.add(Call { key, asked, from, to: from + S, tokens });
+        self.account.add(Call { key, asked, results: Vec::new(), calls_tools, bytes: 10, from, to: from + S, tokens });
     }
 
     fn spends(&mut self, tokens: u64) {
@@ -39,9 +48,12 @@ impl Story {
 
     /// The checks with a wrong answer.
     fn wrong(&self) -> Vec<(&'static str, u64)> {
-        let checks = self.account.judge(&self.records);
-        checks.into_iter().filter(|check| check.wrong > 0).map(|check| (check.name, check.wrong)).collect()
+        wrong(self.account.judge(&self.records))
     }
+}
+
+fn wrong(checks: Vec<Check>) -> Vec<(&'static str, u64)> {
+    checks.into_iter().filter(|check| check.wrong > 0).map(|check| (check.name, check.wrong)).collect()
 }
 
 #[test]
@@ -61,7 +73,7 @@ fn account_finds_each_planted_mistake() {
     };
     assert_eq!(found(|story| story.records.waiting = [3].into()), [("lost", 1)]);
     assert_eq!(found(|story| story.records.dead = [3].into()), [("lost", 1)], "a dead letter");
-    assert_eq!(found(|story| story.account.cut_off.clear()), [("repeated", 1), ("spend", 2)]);
+    assert_eq!(found(|story| story.account.interruptions.clear()), [("repeated", 1), ("spend", 2)]);
     assert_eq!(
         found(|story| story.records.waiting = [0, 3, 4].into()),
         [("repeated", 1)],
@@ -69,9 +81,42 @@ fn account_finds_each_planted_mistake() {
     );
     assert_eq!(found(|story| story.records.histories[0] = vec![3, 1]), [("late", 1)]);
     assert_eq!(found(|story| story.spends(102)), [("spend", 2)], "a charge is missing");
-    assert_eq!(found(|story| story.spends(124)), [("spend", 2)], "a charge counts twice");
+    assert_eq!(found(|story| story.spends(144)), [("spend", 2)], "more than a round too much");
     // A failed call works nothing, and runs beside the turn before it.
     assert_eq!(found(|story| story.call("node-3.1", "#3", 2, None)), [("beside", 1)]);
+}
+
+#[test]
+fn interrupted_turn_with_tools_may_repeat_and_lose_one_round() {
+    let found = |rounds: &[(&str, bool)], charged: u64| {
+        let mut story = Story::new();
+        story.account.turns.clear();
+        story.records.waiting = [0, 1, 3, 4].into();
+        for (second, (process, calls_tools)) in (0..).zip(rounds) {
+            story.round(process, "#2", second, Some(10), *calls_tools);
+        }
+        story.spends(charged);
+        story.wrong()
+    };
+    let goes_on = [("node-1.1", true), ("node-1.1", false), ("node-2.1", false)];
+    assert_eq!(found(&goes_on, 20), []);
+    assert_eq!(found(&goes_on, 10), [("spend", 2)], "two rounds are missing");
+    let starts_again = [("node-1.1", true), ("node-1.1", false), ("node-2.1", true), ("node-2.1", false)];
+    assert_eq!(found(&starts_again, 40), [("repeated", 1)]);
+    assert_eq!(found(&[("node-2.1", true), ("node-2.1", false)], 10), [("spend", 2)], "no fault hit this process");
+}
+
+#[test]
+fn slow_hand_over_is_a_figure_and_a_dark_seat_an_anomaly() {
+    let (now, mut tenures) = (Env::seeded(1).now(), Tenures::default());
+    tenures.left.insert("n1:a".to_owned(), Left::Drains);
+    let mut see = |second: u32, owner: &str, epoch| {
+        tenures.see((now + S * second, now + S * second), vec![("seat:a".to_owned(), owner.to_owned(), epoch)]);
+        tenures.judge(S * 52).map(|check| (check.name, check.wrong, check.figure))
+    };
+    see(0, "n1:a", 1);
+    assert_eq!(see(9, "n2:a", 2), [("dark", 0, None), ("hand_over", 0, Some(9_000_000_000))]);
+    assert_eq!(see(62, "n3:a", 3)[0], ("dark", 1, None));
 }
 
 #[test]

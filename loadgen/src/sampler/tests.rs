@@ -193,3 +193,26 @@ async fn this_process_is_sampled_and_an_absent_one_is_not() {
     sampler.sample();
     assert_eq!(sampler.servers(start, env.now())[1].usage.series, []);
 }
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn busy_child_of_a_node_is_not_other_work() {
+    let env = Env::system();
+    let (start, sampler) = (env.now(), Sampler::new(env.clone(), env.now()));
+    // The node only waits. Its child is busy for as long as the node lives.
+    let mut node = tokio::process::Command::new("sh");
+    let node = node.args(["-c", "while [ -d /proc/$$ ]; do :; done & wait"]).kill_on_drop(true).spawn().unwrap();
+    sampler.set_node("node-1", node.id());
+    while sampler
+        .nodes_cpu_percent(start, env.now())
+        .is_none_or(|cpu| cpu * env.now().since(start).as_secs_f64() < 10.0)
+    {
+        assert!(env.now() < start + S * 60, "the child's CPU does not count");
+        env.sleep(S / 50).await;
+        sampler.sample();
+    }
+    let end = env.now();
+    let without = sampler.other_cpu_percent(start, end).unwrap();
+    sampler.state.lock().nodes.clear();
+    assert!(without < sampler.other_cpu_percent(start, end).unwrap());
+}

@@ -1,8 +1,8 @@
 //! `loadgen company` and `loadgen provider`, tested through the binary.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use engine::env::Env;
@@ -63,4 +63,29 @@ fn provider_counts_the_tokens_of_its_answers() {
     let lines: Vec<&str> = ended.stdout.lines().collect();
     assert_eq!(lines[0], format!("http://127.0.0.1:{port}/v1"));
     assert_eq!(serde_json::from_str::<Value>(lines[1]).unwrap(), count);
+}
+
+#[test]
+fn tool_server_records_a_call_before_it_answers_and_refuses_one_without_an_id() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
+    command.arg("tool").arg(dir.path().join("calls")).arg("node-1.1").stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut server = command.spawn().unwrap();
+    let mut replies = BufReader::new(server.stdout.take().unwrap()).lines();
+    let work = json!({"messages": [7], "step": 1});
+    let mut call = |meta: Value| {
+        let params = json!({"name": "work", "arguments": work, "_meta": meta});
+        let request = json!({"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params});
+        writeln!(server.stdin.as_mut().unwrap(), "{request}").unwrap();
+        serde_json::from_str::<Value>(&replies.next().unwrap().unwrap()).unwrap()
+    };
+    assert_eq!(call(json!({}))["error"]["code"], -32602);
+    assert_eq!(call(json!({"crewlet/call-id": "a-0"}))["result"]["content"][0]["text"], "a-0");
+    let recorded = std::fs::read_to_string(dir.path().join("calls")).unwrap();
+    let recorded: Vec<Value> = recorded.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert_eq!(
+        recorded,
+        [false, true].map(|ended| json!({"process": "node-1.1", "id": "a-0", "work": work, "ended": ended}))
+    );
+    assert!(server.wait().unwrap().success(), "it ends with its input");
 }

@@ -1,0 +1,46 @@
+//! The CPU of the nodes that a run starts, with that of their children. Uses `/proc`. Tests: `sampler/tests.rs`.
+
+use std::fs;
+use std::time::Duration;
+
+use engine::env::Instant;
+
+use super::{Process, Reading, Sampler, tenths};
+
+impl Sampler {
+    /// Counts process `pid` and its children as the run's node `name`, and not as other work.
+    #[cfg(any(test, feature = "rollout"))]
+    pub(crate) fn set_node(&self, name: &str, pid: Option<u32>) {
+        let at = self.now();
+        self.state.lock().nodes.entry(name.to_owned()).or_default().set_pid(pid, at);
+    }
+
+    /// The mean CPU of all nodes together between `from` and `to`; 100 is one fully used core. `None` without samples.
+    pub(crate) fn nodes_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
+        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let state = self.state.lock();
+        state.nodes.values().filter_map(|node| node.cpu_percent(from, to)).reduce(|sum, more| sum + more).map(tenths)
+    }
+}
+
+impl Process {
+    /// Samples the process together with its descendants.
+    pub(super) fn sample_with_children(&mut self, at: Duration) {
+        if let Some(pid) = self.pid {
+            self.push(at, Reading::of(pid).and_then(|own| Some(Reading { cpu_ticks: ticks(pid)?, ..own })));
+        }
+    }
+}
+
+/// The CPU time of a process and of its descendants, also of those that have ended. See proc(5).
+fn ticks(pid: u32) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // User and system time, of the process and of the children that it has waited for.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+    let own: u64 = times.map(|time| time.parse::<u64>().ok()).sum::<Option<_>>()?;
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
+    // A thread or a child may end between the listing and the read.
+    let children: String =
+        threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok()).collect();
+    Some(own + children.split_whitespace().filter_map(|child| ticks(child.parse().ok()?)).sum::<u64>())
+}

@@ -2,11 +2,16 @@
 //!
 //! JSON objects. A waiting record is created once and never changed, so a purge can remove it. Tests: in this file.
 
+mod backlog;
+mod posted;
+
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
+pub use self::posted::Posted;
 use super::keyed::{Keyed, key_of};
 use crate::answer::BadArgument;
 use crate::key::{Class, Filter, Key};

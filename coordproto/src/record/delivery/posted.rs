@@ -1,0 +1,138 @@
+//! A webhook with all that its verification needs, whichever service sent it. Tests: in this file.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::Hook;
+use crate::answer::BadArgument;
+use crate::key::{Filter, Key};
+use crate::record::keyed::Keyed;
+use crate::slot::{INBOX, Slot};
+
+/// The longest id of a sender that a delivery's id shows as it is.
+const PLAIN_ID_BYTES_MAX: usize = 64;
+
+/// The record of a [`Hook`], with more fields. Each of the two types reads what the other one stored.
+///
+/// Its `signature` has HMAC-SHA256 digests in hex, with spaces between them. One of them has to fit.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Posted {
+    /// The fields that every release knows.
+    #[serde(flatten)]
+    pub hook: Hook,
+    /// The sender's name of the event.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub event: Option<String>,
+    /// What the sender signed in front of the body, such as a time.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub signed_prefix: String,
+    /// Whether the signing secret is the base64 form of the key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub base64_key: bool,
+    /// For a sender that sends the secret itself: a digest of this webhook under that secret, in hex.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_proof: Option<String>,
+    /// A body that is not UTF-8, in base64. The hook's `body` is empty then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+}
+
+impl From<Hook> for Posted {
+    fn from(hook: Hook) -> Posted {
+        let signed_prefix = String::new();
+        Posted { hook, event: None, signed_prefix, base64_key: false, token_proof: None, body_base64: None }
+    }
+}
+
+impl Posted {
+    /// Gives the complete record its id. The id ends in the record's size, so that an index of keys also counts bytes.
+    #[must_use]
+    pub fn named(mut self, random: u64) -> Posted {
+        // The longest possible id is counted, so the size is never too low.
+        self.hook.id = format!("hook-{random:016x}-0000k");
+        self.hook.id = format!("hook-{random:016x}-{}k", self.encode().len().div_ceil(1024));
+        self
+    }
+
+    /// The size in bytes that [`Posted::named`] wrote into an id.
+    pub(super) fn bytes_of(id: &str) -> Option<u64> {
+        let (_random, size) = id.strip_prefix("hook-")?.split_once('-')?;
+        Some(u64::from(size.strip_suffix('k')?.parse::<u16>().ok()?) << 10)
+    }
+
+    /// The id of its delivery. Each retry of the sender has the same one, so the ledger knows it.
+    pub fn delivery_id(&self) -> String {
+        let Hook { integration, id, sender_id, .. } = &self.hook;
+        let Some(sender_id) = sender_id else { return id.clone() };
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        if sender_id.len() <= PLAIN_ID_BYTES_MAX && sender_id.bytes().all(is_plain) {
+            return format!("hook:{integration}:{sender_id}");
+        }
+        let digest: String = Sha256::digest(sender_id)[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("hook:{integration}:sha256.{digest}")
+    }
+}
+
+impl Keyed for Posted {
+    const SLOT: &'static Slot = &INBOX;
+
+    type Name<'a> = (&'a str, &'a str);
+
+    fn name(&self) -> (&str, &str) {
+        self.hook.name()
+    }
+
+    fn key_of(name: (&str, &str)) -> Result<Key, BadArgument> {
+        Hook::key_of(name)
+    }
+
+    fn filter() -> Filter {
+        Hook::filter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn posted(integration: &str, sender_id: Option<&str>) -> Posted {
+        Posted::from(Hook {
+            integration: integration.into(),
+            id: "hook-1".into(),
+            sender_id: sender_id.map(Into::into),
+            signature: Some("sha256=00".into()),
+            body: "x".repeat(3000),
+            at: jiff::Timestamp::UNIX_EPOCH,
+        })
+    }
+
+    #[test]
+    fn posted_and_hook_read_each_other() {
+        let plain = posted("shop", Some("d1"));
+        assert_eq!(plain.encode(), plain.hook.encode());
+        assert_eq!(Posted::decode(&plain.key().unwrap(), &plain.hook.encode()).as_ref(), Ok(&plain));
+        let wide = Posted { event: Some("push".into()), base64_key: true, ..plain }.named(7);
+        assert_eq!(Posted::decode(&wide.key().unwrap(), &wide.encode()).as_ref(), Ok(&wide));
+        assert_eq!(Hook::decode(&wide.key().unwrap(), &wide.encode()), Ok(wide.hook));
+    }
+
+    #[test]
+    fn id_states_the_size_of_the_record() {
+        let named = posted("shop", None).named(7);
+        assert_eq!((&*named.hook.id, Posted::bytes_of(&named.hook.id)), ("hook-0000000000000007-4k", Some(4096)));
+        assert!((3073..=4096).contains(&named.encode().len()));
+        assert_eq!(Posted::bytes_of("hook-a7395839868ecdb5"), None);
+    }
+
+    #[test]
+    fn delivery_id_follows_integration_and_sender_id() {
+        assert_eq!(posted("shop", Some("evt_1")).delivery_id(), "hook:shop:evt_1");
+        assert_eq!(posted("bank", Some("evt_1")).delivery_id(), "hook:bank:evt_1");
+        assert_eq!(posted("shop", None).delivery_id(), "hook-1");
+        let ids = ["a/b".to_owned(), "/".repeat(200), "a".repeat(200)];
+        let ids = ids.map(|id| posted("shop", Some(&id)).delivery_id());
+        assert!(ids.iter().all(|id| id.len() == "hook:shop:sha256.".len() + 32), "{ids:?}");
+        assert!(ids[0] != ids[1] && ids[1] != ids[2], "{ids:?}");
+    }
+}

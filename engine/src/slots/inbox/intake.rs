@@ -1,0 +1,246 @@
+//! What enters the inbox bucket, and how full that is.
+//!
+//! Each write returns a revision, which bounds the bucket's growth since this process measured it. So it measures again only when
+//! a limit may be reached. Uses [`Backlog`] for the limits. Tests: in this file.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::record::delivery::{Backlog, Delivery, Full, Posted, Waiting};
+use coordproto::record::keyed::Keyed;
+use coordproto::slot::INBOX;
+
+use super::{DEAD_LETTER_BYTES, Inbox};
+use crate::env::Instant;
+use crate::slots::table::{Create, Row};
+use crate::store::create::create;
+use crate::store::{Bucket, Store, check_size};
+
+/// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
+const REFUSES_FOR: Duration = Duration::from_secs(1);
+
+/// How long [`Inbox::refusing`] reports a limit after its last measurement.
+const REPORTED_FOR: Duration = Duration::from_secs(60);
+
+/// The answer to a sender.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "what was refused is not stored"]
+#[non_exhaustive]
+pub enum Offered {
+    /// It is in the inbox.
+    Stored,
+    /// A limit is reached, and nothing was written.
+    Refused(Full),
+}
+
+/// What this process knows of the bucket's size.
+#[derive(Default)]
+pub(super) struct Intake {
+    /// The revision of its latest accepted write.
+    revision: AtomicU64,
+    /// Apart, so that a message never waits behind a flood of webhooks.
+    messages: Gauge,
+    webhooks: Gauge,
+}
+
+#[derive(Default)]
+struct Gauge {
+    /// Senders that arrive together share one measurement.
+    measuring: tokio::sync::Mutex<()>,
+    last: parking_lot::Mutex<Option<(Instant, Backlog)>>,
+}
+
+impl<S: Store> Inbox<S> {
+    /// As [`Inbox::send`], unless the inbox is full.
+    ///
+    /// # Errors
+    /// As [`Inbox::send`]. Unknown also when the inbox may be full, and cannot be measured.
+    pub async fn offer(&self, seat: &str, delivery: &Delivery) -> Result<Offered, Error> {
+        self.admit("send", None, &Waiting { seat: seat.to_owned(), delivery: delivery.clone() }, 0).await
+    }
+
+    /// Stores a webhook until it is verified, unless too much waits. Its delivery will have `delivery_bytes`.
+    ///
+    /// # Errors
+    /// An empty or too long name, or a record or delivery too large, before anything is sent. Unknown.
+    pub async fn offer_webhook(&self, posted: &Posted, delivery_bytes: usize) -> Result<Offered, Error> {
+        self.admit("receive", Some(&posted.hook.integration), posted, delivery_bytes).await
+    }
+
+    /// As [`Inbox::hooks`], with all fields of the records.
+    ///
+    /// # Errors
+    /// As [`Inbox::hooks`].
+    pub async fn posted(&self, after: u64, limit: usize) -> Result<Vec<Row<Posted>>, Unknown> {
+        self.oldest("hooks", &Posted::filter(), after, limit).await
+    }
+
+    /// The limits that are reached now, in one request.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn full(&self) -> Result<Vec<Full>, Unknown> {
+        Ok(self.measure(true, self.bucket.deadline()).await?.full())
+    }
+
+    /// The limits that this process found reached within the last minute. It sends no request.
+    pub fn refusing(&self) -> Vec<Full> {
+        let now = self.bucket.env().now();
+        let mut found: Vec<Full> = Vec::new();
+        for gauge in [&self.intake.messages, &self.intake.webhooks] {
+            if let Some((_, backlog)) = gauge.last.lock().as_ref().filter(|(at, _)| now < *at + REPORTED_FOR) {
+                found.extend(others(backlog.full(), &found));
+            }
+        }
+        found
+    }
+
+    async fn admit<R: Keyed>(
+        &self,
+        op: &'static str,
+        integration: Option<&str>,
+        record: &R,
+        grows_to: usize,
+    ) -> Result<Offered, Error> {
+        let (key, value) = (record.key()?, record.encode());
+        check_size(&self.bucket, &key, value.len().max(grows_to) + DEAD_LETTER_BYTES)?;
+        if let Some(full) = self.refuses(integration).await? {
+            return Ok(Offered::Refused(full));
+        }
+        let created = create(&self.bucket, &key, value).await.map_err(|error| error.during(op, key.as_str()))?;
+        if let Create::Created(revision) = created {
+            // Not the maximum: the revisions of a restored bucket begin lower.
+            self.intake.revision.store(revision, Ordering::Relaxed);
+        }
+        Ok(Offered::Stored)
+    }
+
+    /// The limit that refuses a webhook of this integration, or a message.
+    async fn refuses(&self, integration: Option<&str>) -> Result<Option<Full>, Unknown> {
+        let gauge = if integration.is_some() { &self.intake.webhooks } else { &self.intake.messages };
+        let (env, by) = (self.bucket.env(), self.bucket.deadline());
+        let _measuring = gauge.measuring.lock().await;
+        let mut known = Vec::new();
+        if let Some((at, backlog)) = &*gauge.last.lock() {
+            if backlog.has_room_at(integration, self.intake.revision.load(Ordering::Relaxed)) {
+                return Ok(None);
+            }
+            if let Some(full) = backlog.refuses(integration).filter(|_| env.now() < *at + REFUSES_FOR) {
+                return Ok(Some(full));
+            }
+            known = backlog.full();
+        }
+        let backlog = self.measure(integration.is_some(), by).await?;
+        for full in others(backlog.full(), &known) {
+            tracing::warn!(why = %full, "inbox_full");
+        }
+        let full = backlog.refuses(integration);
+        *gauge.last.lock() = Some((env.now(), backlog));
+        Ok(full)
+    }
+
+    async fn measure(&self, with_webhooks: bool, by: Instant) -> Result<Backlog, Unknown> {
+        let backlog = if with_webhooks {
+            match self.bucket.index(&Posted::filter(), by).await {
+                Err(Unknown { cause: Cause::TooMany { keys, .. }, .. }) => {
+                    self.bucket.standing(by).await.map(|stream| Backlog::of_too_many(stream, keys))
+                }
+                index => index.map(|index| Backlog::of_hooks(&index)),
+            }
+        } else {
+            self.bucket.standing(by).await.map(Backlog::of_stream)
+        };
+        backlog.map_err(|unknown| unknown.during("measure", INBOX.name))
+    }
+}
+
+/// Those of `found` that are another limit than each of `known`.
+fn others(mut found: Vec<Full>, known: &[Full]) -> Vec<Full> {
+    found
+        .retain(|full| !known.iter().any(|known| (known.limit, &known.integration) == (full.limit, &full.integration)));
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::record::delivery::{Hook, Limit};
+    use jiff::Timestamp;
+
+    use super::*;
+    use crate::env::Env;
+    use crate::slots::Settings;
+    use crate::store::counting::Counting;
+    use crate::store::faulty::{Fault, Faulty, Verb};
+    use crate::store::memory::Memory;
+
+    async fn open<S: Store>(store: &S) -> Inbox<S> {
+        let settings = Settings { prefix: "t".into(), replicas: 1, retention: coordproto::slot::Retention::default() };
+        Inbox::open(store, &settings).await.unwrap()
+    }
+
+    fn message(n: u64) -> Delivery {
+        Delivery { id: format!("m{n}"), from: String::new(), text: String::new(), at: Timestamp::UNIX_EPOCH }
+    }
+
+    /// A small record whose id states a size in KiB.
+    fn webhook(integration: &str, n: u64, kib: u64) -> Posted {
+        let (integration, id, at) = (integration.to_owned(), format!("hook-{n}-{kib}k"), Timestamp::UNIX_EPOCH);
+        Posted::from(Hook { integration, id, sender_id: None, signature: None, body: String::new(), at })
+    }
+
+    #[tokio::test]
+    async fn offers_far_from_a_limit_rarely_measure() {
+        let store = Counting::new(Memory::new(Env::seeded(1)));
+        let inbox = open(&store).await;
+        store.take();
+        for n in 0..1000 {
+            assert_eq!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored));
+        }
+        let calls = store.take();
+        assert_eq!((calls.put, calls.total()), (1000, 1001), "{calls:?}");
+        for n in 0..600 {
+            assert_eq!(inbox.offer_webhook(&webhook("shop", n, 1), 0).await, Ok(Offered::Stored));
+        }
+        let calls = store.take();
+        assert_eq!((calls.put, calls.total()), (600, 610), "{calls:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn webhooks_of_two_processes_share_one_limit_until_they_are_verified() {
+        let env = Env::seeded(1);
+        let store = Counting::new(Memory::new(env.clone()));
+        let inboxes = [open(&store).await, open(&store).await];
+        let mut stored = 0;
+        for (n, inbox) in (0..1000).zip(inboxes.iter().cycle()) {
+            stored += u64::from(inbox.offer_webhook(&webhook("shop", n, 512), 0).await.unwrap() == Offered::Stored);
+        }
+        assert!((128..=129).contains(&stored), "{stored}");
+        let [inbox, _] = &inboxes;
+        store.take();
+        let Ok(Offered::Refused(full)) = inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await else { panic!() };
+        assert_eq!((full.limit, store.take().total()), (Limit::WebhookBytes, 0));
+        assert_eq!((inbox.refusing().len(), inbox.full().await.unwrap().len()), (1, 1));
+        assert_eq!(inbox.offer_webhook(&webhook("bank", 0, 1), 0).await, Ok(Offered::Stored));
+        assert_eq!(inbox.offer("alpha", &message(0)).await, Ok(Offered::Stored));
+
+        for row in inbox.posted(0, 10).await.unwrap() {
+            inbox.remove(&row).await.unwrap();
+        }
+        env.sleep(REFUSES_FOR).await;
+        assert_eq!(inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await, Ok(Offered::Stored));
+        assert_eq!(inbox.refusing(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn offer_without_a_measurement_is_unknown() {
+        let env = Env::seeded(1);
+        let store = Faulty::new(Memory::new(env.clone()), env, |call| match call.verb {
+            Verb::Index | Verb::StreamState => Fault::DropReply,
+            _ => Fault::None,
+        });
+        let inbox = open(&store).await;
+        assert!(matches!(inbox.offer("alpha", &message(0)).await, Err(Error::Unknown(_))));
+        assert!(matches!(inbox.offer_webhook(&webhook("shop", 0, 1), 0).await, Err(Error::Unknown(_))));
+    }
+}

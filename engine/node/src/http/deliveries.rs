@@ -2,12 +2,16 @@
 //!
 //! Uses [`crate::inbox`]. Tests: `engine/node/tests/http/deliveries.rs`.
 
+use std::sync::Arc;
+
 use axum::Json;
+use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
-use coordproto::record::delivery::{DeadLetter, Delivery, Hook};
+use coordproto::record::delivery::{DeadLetter, Delivery};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -15,18 +19,17 @@ use super::auth::Operator;
 use super::error::ApiError;
 use super::{Api, Plane, draining};
 use crate::control::Control;
-use crate::inbox::{self, ingress};
+use crate::inbox;
+use crate::inbox::intake::body::{self, BadBody};
+use crate::inbox::intake::{self, Received, Refusal, Request};
 use crate::plane::on;
+use crate::runtime::Applied;
 
-/// The largest webhook. Its record has to fit into the fleet's store.
-pub(super) const HOOK_BYTES_MAX: usize = 512 << 10;
+/// The largest webhook.
+pub(super) const HOOK_BYTES_MAX: usize = body::BYTES_MAX;
 
-/// The headers that may have the signature of a webhook, and the sender's id of it.
-const SIGNATURES: [&str; 2] = ["x-hub-signature-256", "x-signature"];
-const IDS: [&str; 2] = ["x-github-delivery", "x-delivery-id"];
-
-/// The longest delivery id and the longest signature.
-const HEADER_BYTES_MAX: usize = 200;
+/// After how many seconds a sender should try a full inbox again.
+const FULL_RETRY_AFTER: &str = "30";
 
 /// A message as JSON. A plain text is a message, too.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -53,28 +56,56 @@ fn refused(error: Error) -> ApiError {
     }
 }
 
-/// A name that the applied company must have.
+/// The reply to a sender that intake refused.
+fn not_accepted(refusal: Refusal) -> Response {
+    let why = refusal.to_string();
+    let error = match refusal {
+        Refusal::Header(_) => ApiError::new(StatusCode::BAD_REQUEST, "bad_header"),
+        Refusal::Signature(_) => ApiError::new(StatusCode::UNAUTHORIZED, "bad_signature"),
+        Refusal::Body(BadBody::Damaged) => ApiError::new(StatusCode::BAD_REQUEST, "bad_body"),
+        Refusal::Body(BadBody::TooLarge) => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+        Refusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
+            ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_body")
+        }
+        Refusal::Full(_) => {
+            let full = ApiError::new(StatusCode::TOO_MANY_REQUESTS, "inbox_full").detail(why);
+            return ([(RETRY_AFTER, FULL_RETRY_AFTER)], full.hint("send it again later")).into_response();
+        }
+        Refusal::Store(error) => return refused(error).into_response(),
+    };
+    error.detail(why).into_response()
+}
+
+/// Refuses to say no while a newer company may say yes.
+fn check_current(control: &Control, applied: &Applied) -> Result<(), ApiError> {
+    if control.target().is_some_and(|target| target.epoch > applied.epoch) {
+        let why = "this node has not applied the newest company yet";
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "company_outdated").detail(why));
+    }
+    Ok(())
+}
+
+/// The applied company, which must have a name.
 fn check(
     control: &Control,
     has: impl Fn(&coordproto::company::Company) -> bool,
     error: &'static str,
-) -> Result<(), ApiError> {
+) -> Result<Arc<Applied>, ApiError> {
     match control.deps().runtime.current() {
         None => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured")),
-        Some(applied) if has(&applied.company) => Ok(()),
-        // The newer company may have it.
-        Some(applied) if control.target().is_some_and(|target| target.epoch > applied.epoch) => {
-            let why = "this node has not applied the newest company yet";
-            Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "company_outdated").detail(why))
+        Some(applied) if has(&applied.company) => Ok(applied),
+        Some(applied) => {
+            check_current(control, &applied)?;
+            Err(ApiError::new(StatusCode::NOT_FOUND, error))
         }
-        Some(_) => Err(ApiError::new(StatusCode::NOT_FOUND, error)),
     }
 }
 
 /// Puts a message into a seat's inbox. Its next turn handles it.
 #[utoipa::path(post, path = "/seats/{handle}/messages", params(("handle" = String, Path)),
     request_body(content((Message = "application/json"), (String = "text/plain"))), responses(
-    (status = 202, body = Accepted), (status = 404, body = ApiError), (status = 503, body = ApiError)
+    (status = 202, body = Accepted), (status = 404, body = ApiError), (status = 429, body = ApiError),
+    (status = 503, body = ApiError)
 ))]
 pub(super) async fn message(
     Operator(by): Operator,
@@ -83,7 +114,7 @@ pub(super) async fn message(
     Path(handle): Path<String>,
     headers: HeaderMap,
     body: String,
-) -> Result<(StatusCode, Json<Accepted>), ApiError> {
+) -> Result<Response, ApiError> {
     if api.is_draining() {
         return Err(draining());
     }
@@ -97,40 +128,39 @@ pub(super) async fn message(
     let env = &control.deps().env;
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
-    inbox::send(&control.deps().plane, &handle, &delivery).await.map_err(refused)?;
-    Ok((StatusCode::ACCEPTED, Json(Accepted { id: delivery.id })))
+    Ok(match intake::message(&control.deps().plane, &handle, &delivery).await {
+        Ok(()) => (StatusCode::ACCEPTED, Json(Accepted { id: delivery.id })).into_response(),
+        Err(refusal) => not_accepted(refusal),
+    })
 }
 
 /// Stores a webhook. A node with the role `ingress` verifies its signature later. A draining node accepts webhooks too.
-#[utoipa::path(post, path = "/webhooks/{integration}", params(("integration" = String, Path)), request_body = String, responses(
-    (status = 202), (status = 400, body = ApiError), (status = 404, body = ApiError), (status = 413, body = ApiError),
-    (status = 503, body = ApiError)
+///
+/// Slack's challenge is verified at once, and comes back with the status 200.
+#[utoipa::path(post, path = "/webhooks/{integration}", params(("integration" = String, Path)),
+    request_body(content = String, content_type = "text/plain"), responses(
+    (status = 200, body = String), (status = 202), (status = 400, body = ApiError), (status = 401, body = ApiError),
+    (status = 404, body = ApiError), (status = 413, body = ApiError), (status = 415, body = ApiError),
+    (status = 429, body = ApiError), (status = 503, body = ApiError)
 ))]
 pub(super) async fn webhook(
     Plane(control): Plane,
     Path(integration): Path<String>,
     headers: HeaderMap,
-    body: String,
-) -> Result<StatusCode, ApiError> {
-    check(&control, |company| company.integrations.contains_key(&integration), "no_such_integration")?;
-    let header = |names: [&'static str; 2]| {
-        let (name, value) = names.into_iter().find_map(|name| Some((name, headers.get(name)?)))?;
-        let is_good =
-            (1..=HEADER_BYTES_MAX).contains(&value.len()) && value.as_bytes().iter().all(u8::is_ascii_graphic);
-        Some(match std::str::from_utf8(value.as_bytes()) {
-            Ok(value) if is_good => Ok(value.to_owned()),
-            _ => {
-                let rule = format!("{name}: 1 to {HEADER_BYTES_MAX} visible ASCII characters without a space");
-                Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_header").detail(rule))
-            }
-        })
-    };
-    let env = &control.deps().env;
-    let id = format!("hook-{:016x}", env.random());
-    let (sender_id, signature) = (header(IDS).transpose()?, header(SIGNATURES).transpose()?);
-    let hook = Hook { integration, id, sender_id, signature, body, at: env.wall() };
-    ingress::receive(&control.deps().plane, &hook).await.map_err(refused)?;
-    Ok(StatusCode::ACCEPTED)
+    body: Bytes,
+) -> Result<Response, ApiError> {
+    let applied = check(&control, |company| company.integrations.contains_key(&integration), "no_such_integration")?;
+    let request = Request { integration: &integration, headers: &headers, body: &body };
+    Ok(match intake::webhook(&control.deps().env, &control.deps().plane, &applied, request).await {
+        Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
+        Ok(Received::Challenge(challenge)) => challenge.into_response(),
+        Err(refusal @ Refusal::Signature(_)) => {
+            // The newer company may have another scheme or secret.
+            check_current(&control, &applied)?;
+            not_accepted(refusal)
+        }
+        Err(refusal) => not_accepted(refusal),
+    })
 }
 
 /// Every dead letter.

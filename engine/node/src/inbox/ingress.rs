@@ -1,22 +1,26 @@
 //! Webhooks: stored as they come, and verified by one node of the fleet, which puts them into the inbox of their seat.
 //!
 //! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses [`crate::control`] for the
-//! posture and the company. Tests: `inbox/tests.rs`.
+//! posture and the company. Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::posture::gate::Work;
-use coordproto::record::delivery::{Delivery, Hook};
+use coordproto::record::delivery::{Delivery, Hook, Posted};
 use engine::safe_default::OrSafeDefault;
 use engine::slots::deliveries::Delivery as Claim;
 use engine::slots::table::Row;
 use futures_util::future::{join_all, try_join_all};
 use jiff::Timestamp;
+use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use super::duty::Duty;
-use super::signature::is_signed;
+use super::intake::body::Body;
+use super::intake::proof::recipient;
+use super::signature::hex;
 use super::{ASK_AFTER, Retry, announce, is_current, listen};
 use crate::control::{Control, Dependencies};
 use crate::plane::{Plane, on};
@@ -26,7 +30,7 @@ use crate::runtime::Applied;
 const DUTY: Duty = Duty { lease: "worker:ingress", ttl: Duration::from_secs(30), kind: Work::Delivery };
 
 /// Where that node hears of new webhooks.
-const SUBJECT: &str = "hooks";
+pub(super) const SUBJECT: &str = "hooks";
 
 /// The most webhooks that are read at once.
 const HOOKS_MAX: usize = 100;
@@ -34,10 +38,21 @@ const HOOKS_MAX: usize = 100;
 /// How many webhooks are handled together. Their bodies have at most 10 MiB in total.
 const HOOKS_TOGETHER: usize = 20;
 
-/// How long a sender's retry counts as the same delivery. A person may send it again later.
+/// How long a claim on a sender's id lasts. The ledger catches a later retry, by the id of its delivery.
 const RETRIED_WITHIN: Duration = Duration::from_secs(30 * 60);
 
-/// Stores a webhook until it is verified.
+/// How long the same body without an id counts as a retry.
+const REPEATED_WITHIN: Duration = Duration::from_secs(5 * 60);
+
+/// A webhook whose signature is right.
+struct Verified<'a> {
+    row: &'a Row<Posted>,
+    seat: &'a str,
+    /// Its body as text.
+    text: String,
+}
+
+/// Stores a webhook until it is verified. The limits of the inbox do not apply.
 ///
 /// # Errors
 /// A body that is too large, before anything is sent. Unknown.
@@ -87,7 +102,7 @@ async fn verify(control: &Control) {
 
 /// Handles the oldest webhooks after a revision. Returns the revision of the last one. `None`: the queue is empty.
 async fn pass(control: &Control, after: u64) -> Result<Option<u64>, Error> {
-    let hooks = on!(&control.deps().plane, store => store.inbox().hooks(after, HOOKS_MAX).await)?;
+    let hooks = on!(&control.deps().plane, store => store.inbox().posted(after, HOOKS_MAX).await)?;
     let Some(applied) = control.deps().runtime.current() else { return Ok(None) };
     for rows in hooks.chunks(HOOKS_TOGETHER) {
         handle(control, &applied, rows).await?;
@@ -98,12 +113,12 @@ async fn pass(control: &Control, after: u64) -> Result<Option<u64>, Error> {
 /// Handles some webhooks. Those that only a newer company can verify stay.
 ///
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
-async fn handle(control: &Control, applied: &Applied, rows: &[Row<Hook>]) -> Result<(), Error> {
+async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
     let (plane, now) = (&control.deps().plane, control.deps().env.wall());
     let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for row in rows {
-        match recipient(applied, &row.record) {
-            Ok(seat) => verified.push((seat, row)),
+        match check(applied, row) {
+            Ok(one) => verified.push(one),
             Err(why) => refused.push((row, why)),
         }
     }
@@ -111,7 +126,7 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Hook>]) -> Res
         // A newer company may have another secret, also before this node hears of it.
         match is_current(plane, applied).await {
             Ok(true) => done.extend(refused.into_iter().map(|(row, why)| {
-                tracing::warn!(integration = row.record.integration, why, "webhook_dropped");
+                tracing::warn!(integration = row.record.hook.integration, why, "webhook_dropped");
                 row
             })),
             // A nudge for an epoch that is known here would repeat a failed apply too early.
@@ -120,10 +135,11 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Hook>]) -> Res
             Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
         }
     }
-    let first = join_all(verified.iter().map(|(_, row)| valid(&row.record, is_first(plane, &row.record, now)))).await;
-    let delivered = verified.into_iter().zip(first).map(|((seat, row), is_first)| async move {
+    let first = join_all(verified.iter().map(|one| valid(&one.row.record.hook, is_first(plane, one, now)))).await;
+    let delivered = verified.into_iter().zip(first).map(|(one, is_first)| async move {
+        let row = one.row;
         if is_first? {
-            valid(&row.record, deliver(plane, seat, &row.record)).await?;
+            valid(&row.record.hook, deliver(plane, one)).await?;
         }
         Ok::<_, Error>(row)
     });
@@ -149,44 +165,49 @@ async fn valid(hook: &Hook, step: impl Future<Output = Result<bool, Error>>) -> 
     }
 }
 
-/// The seat that gets a webhook, or why none does.
-fn recipient<'a>(applied: &'a Applied, hook: &Hook) -> Result<&'a str, String> {
-    let integration = applied.company.integrations.get(&hook.integration);
-    let integration = integration.ok_or("the company has no such integration")?;
-    let signature = hook.signature.as_deref().ok_or("it has no signature")?;
-    // It was signed before it was received, so a secret that has ended since is good.
-    let previous = integration.previous_signing_secret.iter().filter(|previous| previous.until > hook.at);
-    for secret in std::iter::once(&integration.signing_secret).chain(previous.map(|previous| &previous.secret)) {
-        let secret = applied.values.resolve(secret).map_err(|unset| unset.to_string())?;
-        if is_signed(&secret, &hook.body, signature) {
-            return Ok(&integration.seat);
-        }
-    }
-    Err("its signature is wrong".to_owned())
+/// Verifies a webhook, or says why no seat gets it.
+fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>, String> {
+    let sent = match &row.record.body_base64 {
+        Some(digits) => Cow::Owned(base64_simd::STANDARD.decode_to_vec(digits).map_err(|_| "its body is damaged")?),
+        None => Cow::Borrowed(row.record.hook.body.as_bytes()),
+    };
+    let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
+    let seat = recipient(applied, &row.record, &body)?;
+    Ok(Verified { row, seat, text: body.text().into_owned() })
 }
 
-/// Whether this is the first webhook with its delivery id. A sender's retry is not.
-async fn is_first(
-    plane: &Plane,
-    Hook { integration, id, sender_id, .. }: &Hook,
-    now: Timestamp,
-) -> Result<bool, Error> {
-    let Some(sender_id) = sender_id else { return Ok(true) };
+/// Whether this is the first webhook with its sender's id, or without an id the first with its body. A retry is not.
+async fn is_first(plane: &Plane, verified: &Verified<'_>, now: Timestamp) -> Result<bool, Error> {
+    let Hook { integration, id, sender_id, at, .. } = &verified.row.record.hook;
+    let (name, from, within) = match sender_id {
+        Some(sender_id) => (sender_id.clone(), now, RETRIED_WITHIN),
+        // Equal bodies that came an hour apart are two events, also when they are verified together.
+        None => (format!("body {}", hex(&Sha256::digest(&verified.text))), *at, REPEATED_WITHIN),
+    };
     // The claim has the id of this record, so the record passes again after an interruption.
+    let ttl = on!(plane, store => store.deliveries().longest_claim()).min(within);
     let claim = on!(plane, store => {
-        let (claims, ttl) = (store.deliveries(), store.deliveries().longest_claim().min(RETRIED_WITHIN));
-        claims.claim(&claims.attempt_as(integration, sender_id, id)?, ttl, now).await
+        let claims = store.deliveries();
+        claims.claim(&claims.attempt_as(integration, &name, id)?, ttl, from).await
     });
-    let is_first = !matches!(claim.or_safe_default()?, Claim::Seen { .. });
+    let is_first = match claim.or_safe_default()? {
+        // The claim of an equal body that came much later says nothing about this one.
+        Claim::Seen { until } => sender_id.is_none() && from.duration_until(until).unsigned_abs() >= 2 * ttl,
+        Claim::First => true,
+    };
     if !is_first {
-        tracing::debug!(integration, sender_id, "webhook_repeated");
+        tracing::debug!(integration, sender_id = name, "webhook_repeated");
     }
     Ok(is_first)
 }
 
 /// Puts a verified webhook into the inbox of its seat.
-async fn deliver(plane: &Plane, seat: &str, hook: &Hook) -> Result<bool, Error> {
+async fn deliver(plane: &Plane, Verified { row, seat, text }: Verified<'_>) -> Result<bool, Error> {
+    let Posted { hook, event, .. } = &row.record;
+    let text = match event {
+        Some(event) => format!("Event: {event}\n{text}"),
+        None => text,
+    };
     let from = format!("webhook:{}", hook.integration);
-    let delivery = Delivery { id: hook.id.clone(), from, text: hook.body.clone(), at: hook.at };
-    super::send(plane, seat, &delivery).await
+    super::send(plane, seat, &Delivery { id: row.record.delivery_id(), from, text, at: hook.at }).await
 }

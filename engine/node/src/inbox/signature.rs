@@ -2,25 +2,37 @@
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
+use subtle::ConstantTimeEq;
 
-/// Whether `signature` is that of `body`: 64 hex digits, perhaps after `sha256=`. The comparison takes constant time.
-pub(super) fn is_signed(secret: &str, body: &str, signature: &str) -> bool {
-    let digits = signature.strip_prefix("sha256=").unwrap_or(signature).as_bytes();
+/// Whether one digest of `signature` is that of `parts`. Each has 64 hex digits, perhaps after `sha256=`.
+pub(super) fn is_signed(key: &[u8], parts: &[&[u8]], signature: &str) -> bool {
+    let expected = mac(key, parts);
+    let mut digests = signature.split(' ').filter_map(|one| from_hex(one.strip_prefix("sha256=").unwrap_or(one)));
+    digests.any(|digest| digest[..].ct_eq(&expected[..]).into())
+}
+
+/// The HMAC-SHA256 of the parts in a row.
+pub(super) fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
+    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key has any length");
+    parts.iter().for_each(|part| mac.update(part));
+    mac.finalize().into_bytes().into()
+}
+
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The digest that 64 hex digits stand for.
+pub(super) fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
     let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    let Some(tag) = digits.chunks_exact(2).map(byte).collect::<Option<Vec<u8>>>() else { return false };
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("a key has any length");
-    mac.update(body.as_bytes());
-    digits.len() == 64 && mac.verify_slice(&tag).is_ok()
+    (digits.len() == 64).then(|| digits.as_bytes().chunks_exact(2).map(byte).collect())?
 }
 
 /// The signature that a sender sends.
 #[cfg(test)]
 pub(super) fn sign(secret: &str, body: &str) -> String {
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("a key has any length");
-    mac.update(body.as_bytes());
-    let digits = mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    format!("sha256={digits}")
+    format!("sha256={}", hex(&mac(secret.as_bytes(), &[body.as_bytes()])))
 }
 
 #[cfg(test)]
@@ -29,6 +41,8 @@ mod tests {
 
     #[test]
     fn signature_fits_one_secret_and_one_body() {
+        let is_signed =
+            |secret: &str, body: &str, digest: &str| is_signed(secret.as_bytes(), &[body.as_bytes()], digest);
         // Test case 2 of RFC 4231.
         let known = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
         let body = "what do ya want for nothing?";

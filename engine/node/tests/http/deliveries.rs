@@ -1,7 +1,9 @@
 //! Messages for seats and webhooks, over HTTP and the command line.
 
-use coordproto::record::delivery::Delivery;
+use coordproto::record::delivery::{Delivery, RECORDS_MAX};
+use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
+use sha2::Sha256;
 
 use super::cli::run;
 use super::*;
@@ -77,4 +79,112 @@ async fn dead_letter_is_listed_and_replayed() {
     assert_eq!(node.waiting("ada").await[0].id, id);
     let (exit, _, messages) = run(&node, &["seats", "replay", "ada", id], "").await;
     assert!(exit == 1 && messages.contains("seats dead-letters"), "{exit} {messages}");
+}
+
+/// A node with the integrations `i` and `j` of GitHub and `chat` of Slack. All have the secret `s`. No node verifies.
+async fn with_integrations() -> Served {
+    let node = Served::start().await;
+    node._presence.describe(json!({ control::COMPANY_VERSION: coordproto::company::VERSION })).await.unwrap();
+    let with = |scheme| json!({"seat": "ada", "signing_secret": "s", "scheme": scheme});
+    let integrations = json!({"i": with("github"), "j": with("github"), "chat": with("slack")});
+    let activated = node.put(&json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await.1;
+    node.until(|health| health["applied_epoch"] == activated["epoch"]).await;
+    node
+}
+
+impl Served {
+    /// A request of a sender, which has no token.
+    fn webhook(&self, integration: &str) -> RequestBuilder {
+        self.http.post(format!("{}/webhooks/{integration}", self.url))
+    }
+}
+
+/// The HMAC-SHA256 under the secret `s`, in hex.
+fn digest(signed: &str) -> String {
+    let mac = Hmac::<Sha256>::new_from_slice(b"s").unwrap().chain_update(signed);
+    mac.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+async fn assert_full(request: RequestBuilder, why: &str) {
+    let response = request.send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(response.headers()["retry-after"], "30");
+    let refused: Value = response.json().await.unwrap();
+    assert!(refused["error"] == "inbox_full" && refused["detail"].as_str().unwrap().contains(why), "{refused}");
+}
+
+#[tokio::test]
+async fn webhook_without_a_signature_or_a_text_is_refused_by_its_cause_and_not_stored() {
+    let node = with_integrations().await;
+    let signed = || node.webhook("i").header("x-signature", "00");
+    for (request, status, error, cause) in [
+        (node.webhook("i").body("x".repeat(512 << 10)), 401, "bad_signature", "x-hub-signature-256"),
+        (node.webhook("chat").header("x-signature", "00").body("{}"), 401, "bad_signature", "x-slack-signature"),
+        (signed().header("content-encoding", "br").body(vec![0xfc]), 415, "unsupported_body", "br"),
+        (signed().header("content-encoding", "gzip").body(vec![0x1f, 0x8b]), 400, "bad_body", "gzip"),
+    ] {
+        let (found, refused) = answer(request).await;
+        assert_eq!((found.as_u16(), &refused["error"]), (status, &json!(error)));
+        assert!(refused["detail"].as_str().unwrap().contains(cause), "{refused}");
+    }
+    assert_eq!(node.store.inbox().hooks(0, 9).await, Ok(vec![]));
+    assert_eq!(answer(signed().body(vec![0xfc])).await.0, StatusCode::ACCEPTED, "Latin-1");
+}
+
+#[tokio::test]
+async fn slack_challenge_comes_back_in_the_reply() {
+    let node = with_integrations().await;
+    let (time, body) = (node.env.wall().as_second(), r#"{"type":"url_verification","challenge":"c1"}"#);
+    let request = node.webhook("chat").header("x-slack-request-timestamp", time).body(body);
+    let request = request.header("x-slack-signature", format!("v0={}", digest(&format!("v0:{time}:{body}"))));
+    assert_eq!(answer(request).await, (StatusCode::OK, json!("c1")));
+    assert_eq!(node.store.inbox().hooks(0, 9).await, Ok(vec![]));
+}
+
+#[tokio::test]
+async fn flood_of_forged_webhooks_is_bounded_and_shown_and_locks_out_no_other_sender() {
+    let node = with_integrations().await;
+    // Each byte takes six in the record, so a third of the largest body makes a record of 960 KiB.
+    let forged = |integration| node.webhook(integration).header("x-signature", "00").body(vec![1; 160 << 10]);
+    for _ in 0..69 {
+        assert_eq!(answer(forged("i")).await.0, StatusCode::ACCEPTED);
+    }
+    assert_full(forged("i"), "bytes of unverified webhooks for the integration i").await;
+    assert_eq!(answer(forged("j")).await.0, StatusCode::ACCEPTED);
+    assert_eq!(run(&node, &["seats", "send", "ada", "hello"], "").await.0, 0);
+
+    let (_, fleet, _) = run(&node, &["fleet"], "").await;
+    assert!(fleet.contains("unverified webhooks for the integration i"), "{fleet}");
+    assert_eq!(node.get("/health").await.1["inbox_full"][0]["integration"], "i");
+    let metrics = node.get("/metrics").await.1;
+    assert!(metrics.as_str().unwrap().contains(r#"crewlet_intake_refused_total{reason="full"}"#), "{metrics}");
+}
+
+#[tokio::test]
+async fn full_inbox_refuses_senders_and_still_takes_what_was_accepted() {
+    let node = with_integrations().await;
+    let inbox = node.store.inbox();
+    let delivery = |id: String| Delivery { id, from: String::new(), text: String::new(), at: Timestamp::UNIX_EPOCH };
+    inbox.send("ada", &delivery("dead".to_owned())).await.unwrap();
+    inbox.give_up(&inbox.waiting("ada", 1).await.unwrap()[0], "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+    for n in 3..RECORDS_MAX {
+        inbox.send("bob", &delivery(n.to_string())).await.unwrap();
+    }
+    let webhook = || node.webhook("i").header("x-signature", digest("order")).body("order");
+    let message = || node.request(Method::POST, "/seats/ada/messages").body("hello");
+    assert_eq!(answer(webhook()).await.0, StatusCode::ACCEPTED);
+    assert_eq!(answer(message()).await.0, StatusCode::ACCEPTED);
+    assert_full(message(), "holds 200000 records").await;
+    assert_full(webhook(), "holds 200000 records").await;
+
+    assert_eq!(run(&node, &["seats", "replay", "ada", "dead"], "").await.0, 0);
+    let control = node.control.clone();
+    let _verifying = tasks::spawn(async move { crewlet::inbox::ingress::run(&control).await });
+    let by = node.env.now() + Duration::from_secs(60);
+    while node.waiting("ada").await.len() < 3 {
+        assert!(node.env.now() < by, "the webhook is not delivered");
+        node.env.sleep(Duration::from_millis(50)).await;
+    }
+    let texts: Vec<String> = node.waiting("ada").await.into_iter().map(|delivery| delivery.text).collect();
+    assert_eq!(texts, ["hello", "", "order"]);
 }

@@ -1,0 +1,116 @@
+//! Decides whether the node accepts a message or a webhook. What it refuses is not stored.
+//!
+//! Intake needs no signing secret, except for Slack's challenge: [`ingress`] verifies what was stored. Uses the limits of the
+//! slot `inbox`. Tests: `intake/tests.rs`, `inbox/tests/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
+
+pub(crate) mod body;
+pub(super) mod proof;
+mod senders;
+#[cfg(test)]
+mod tests;
+
+use coordproto::answer::Error;
+use coordproto::company::Scheme;
+use coordproto::record::delivery::{Delivery, Full};
+use engine::env::Env;
+use engine::slots::inbox::Offered;
+use hyper::HeaderMap;
+
+use self::body::{BadBody, Body};
+use self::senders::Read;
+use super::{announce, ingress, subject};
+use crate::plane::{Plane, on};
+use crate::runtime::Applied;
+
+/// The most that a delivery's record has beside the body of its webhook: names, ids and a time.
+const DELIVERY_BYTES: usize = 1024;
+
+/// Why a message or a webhook was not accepted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// A header breaks this rule.
+    #[error("{0}")]
+    Header(String),
+    /// The signature is missing, malformed, too old or wrong.
+    #[error("{0}")]
+    Signature(String),
+    #[error(transparent)]
+    Body(#[from] BadBody),
+    #[error("{0}")]
+    Full(Full),
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
+impl Refusal {
+    /// Counts it in the metric.
+    fn count(&self) {
+        let reason = match self {
+            Refusal::Header(_) => "header",
+            Refusal::Signature(_) => "signature",
+            Refusal::Body(_) | Refusal::Store(Error::BadArgument(_)) => "body",
+            Refusal::Full(_) => "full",
+            Refusal::Store(Error::Unknown(_)) => "unavailable",
+        };
+        metrics::counter!("crewlet_intake_refused_total", "reason" => reason).increment(1);
+    }
+}
+
+/// A request to `/webhooks/{integration}`.
+pub(crate) struct Request<'a> {
+    pub(crate) integration: &'a str,
+    pub(crate) headers: &'a HeaderMap,
+    pub(crate) body: &'a [u8],
+}
+
+/// What became of a webhook.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Received {
+    /// It waits for its verification.
+    Stored,
+    /// Slack checks the URL, and wants this text in the reply. No seat gets it.
+    Challenge(String),
+}
+
+/// Puts an operator's message into a seat's inbox, and wakes the seat.
+pub(crate) async fn message(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
+    stored(on!(plane, store => store.inbox().offer(seat, delivery).await)).inspect_err(Refusal::count)?;
+    announce(plane, &subject(seat)).await;
+    Ok(())
+}
+
+/// Stores a webhook until it is verified, or answers its challenge.
+pub(crate) async fn webhook(
+    env: &Env,
+    plane: &Plane,
+    applied: &Applied,
+    request: Request<'_>,
+) -> Result<Received, Refusal> {
+    let Request { integration, headers, body } = request;
+    let received = async {
+        let scheme = applied.company.integrations.get(integration).map_or_else(Scheme::default, |named| named.scheme);
+        let body = Body::read(body)?;
+        let Read { posted, challenge } = senders::read(scheme, integration, headers, &body, env.wall())?;
+        if let Some(challenge) = challenge {
+            return match proof::recipient(applied, &posted, &body) {
+                Ok(_seat) => Ok(Received::Challenge(challenge)),
+                // The reason may name a secret's variable, so only the log has it.
+                Err(why) => {
+                    tracing::warn!(integration, why, "webhook_dropped");
+                    Err(Refusal::Signature("the challenge has no valid signature".to_owned()))
+                }
+            };
+        }
+        // Its text can be larger than its record, and an accepted webhook must fit into the seat's inbox.
+        let text_bytes = serde_json::to_vec(&body.text()).expect("a text has a JSON form").len();
+        let posted = posted.named(env.random());
+        stored(on!(plane, store => store.inbox().offer_webhook(&posted, text_bytes + DELIVERY_BYTES).await))?;
+        announce(plane, ingress::SUBJECT).await;
+        Ok(Received::Stored)
+    };
+    received.await.inspect_err(Refusal::count)
+}
+
+fn stored(offered: Result<Offered, Error>) -> Result<(), Refusal> {
+    if let Offered::Refused(full) = offered? { Err(Refusal::Full(full)) } else { Ok(()) }
+}

@@ -1,0 +1,203 @@
+//! Where each sender puts its signature, its id and the name of its event. It needs no secret, and sends no request.
+//!
+//! Uses [`signature`] for the forms of digests. Tests: `inbox/intake/tests.rs`.
+
+use base64_simd::STANDARD;
+use coordproto::company::Scheme;
+use coordproto::record::delivery::{Hook, Posted};
+use hyper::HeaderMap;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::body::Body;
+use super::{Refusal, proof};
+use crate::inbox::signature::{self, hex};
+
+/// How far a signed time may be from the moment of intake, in seconds.
+const TOLERANCE_SECONDS: u64 = 300;
+
+/// The longest id of a sender, and the longest signature of GitHub's form.
+const WORD_BYTES_MAX: usize = 200;
+
+/// The longest header with several signatures.
+const SIGNATURES_BYTES_MAX: usize = 2048;
+
+/// The longest name of an event.
+const EVENT_BYTES_MAX: usize = 100;
+
+/// A webhook that has all that its scheme asks for.
+pub(super) struct Read {
+    /// Its record, without an id.
+    pub(super) posted: Posted,
+    /// What Slack wants in the reply when it checks the URL.
+    pub(super) challenge: Option<String>,
+}
+
+/// Reads a request that came in at the time `at`.
+pub(super) fn read(
+    scheme: Scheme,
+    integration: &str,
+    headers: &HeaderMap,
+    body: &Body<'_>,
+    at: Timestamp,
+) -> Result<Read, Refusal> {
+    let headers = Headers(headers);
+    body.check(headers.text("content-encoding").unwrap_or(""), headers.text("content-type").unwrap_or(""))?;
+    let mut posted = record(integration, body, at);
+    // A body that is not JSON names no id and no event.
+    let json = || serde_json::from_str::<Value>(&body.text()).unwrap_or_default();
+    let id_in = |value: &Value| value.as_str().filter(|id| is_word(id.as_bytes())).map(str::to_owned);
+    let mut challenge = None;
+    match scheme {
+        Scheme::Github => {
+            posted.hook.sender_id = headers.word(&["x-github-delivery", "x-delivery-id"])?;
+            posted.hook.signature = Some(headers.required(&["x-hub-signature-256", "x-signature"])?);
+            posted.event = event(headers.text("x-github-event"));
+        }
+        Scheme::Jira => {
+            posted.hook.sender_id = headers.word(&["x-atlassian-webhook-identifier"])?;
+            posted.hook.signature = Some(headers.required(&["x-hub-signature"])?);
+            posted.event = event(json()["webhookEvent"].as_str());
+        }
+        Scheme::Gitlab => gitlab(&mut posted, &headers, body)?,
+        Scheme::Shopify => {
+            posted.hook.sender_id = headers.word(&["x-shopify-webhook-id"])?;
+            let name = "x-shopify-hmac-sha256";
+            posted.hook.signature = Some(digests(name, from_base64(&headers.required(&[name])?))?);
+            posted.event = event(headers.text("x-shopify-topic"));
+        }
+        Scheme::Stripe => {
+            let name = "stripe-signature";
+            let list = headers.list(name)?;
+            let all = |key| list.split(',').filter_map(move |pair| pair.trim().strip_prefix::<&str>(key));
+            posted.signed_prefix = format!("{}.", recent(name, all("t=").next().unwrap_or(""), at)?);
+            posted.hook.signature = Some(digests(name, all("v1=").map(str::to_owned))?);
+            let json = json();
+            (posted.hook.sender_id, posted.event) = (id_in(&json["id"]), event(json["type"].as_str()));
+        }
+        Scheme::Slack => {
+            let (name, time) = ("x-slack-signature", "x-slack-request-timestamp");
+            let digest = headers.required(&[name])?;
+            posted.hook.signature = Some(digests(name, digest.strip_prefix("v0=").map(str::to_owned))?);
+            posted.signed_prefix = format!("v0:{}:", recent(time, &headers.required(&[time])?, at)?);
+            let json = json();
+            posted.hook.sender_id = id_in(&json["event_id"]);
+            posted.event = event(json["event"]["type"].as_str().or_else(|| json["type"].as_str()));
+            challenge = json["challenge"].as_str().filter(|_| json["type"] == "url_verification").map(str::to_owned);
+        }
+        Scheme::StandardWebhooks => {
+            standard(&mut posted, &headers)?;
+            posted.event = event(json()["type"].as_str());
+        }
+        other => return Err(Refusal::Signature(format!("this node cannot read the scheme {other:?}"))),
+    }
+    Ok(Read { posted, challenge })
+}
+
+/// The record of a body, without what the headers say.
+fn record(integration: &str, body: &Body<'_>, at: Timestamp) -> Posted {
+    let (integration, id) = (integration.to_owned(), String::new());
+    let mut posted = Posted::from(Hook { integration, id, sender_id: None, signature: None, body: String::new(), at });
+    match std::str::from_utf8(body.sent()) {
+        Ok(text) => posted.hook.body = text.to_owned(),
+        Err(_) => posted.body_base64 = Some(STANDARD.encode_to_string(body.sent())),
+    }
+    posted
+}
+
+/// GitLab sends a plain token, a signature of Standard Webhooks, or both. The signing secret may belong to either.
+fn gitlab(posted: &mut Posted, headers: &Headers<'_>, body: &Body<'_>) -> Result<(), Refusal> {
+    // Not `X-Gitlab-Event-UUID`: events that one webhook caused share it.
+    posted.hook.sender_id = headers.word(&["webhook-id", "idempotency-key"])?;
+    posted.event = event(headers.text("x-gitlab-event"));
+    let token = headers.0.get("x-gitlab-token").filter(|token| !token.is_empty());
+    if token.is_none() && !headers.0.contains_key("webhook-signature") {
+        return Err(missing("x-gitlab-token or webhook-signature"));
+    }
+    let signed = standard(posted, headers);
+    let Some(token) = token else { return signed };
+    posted.token_proof = Some(proof::token_proof(token.as_bytes(), posted, body));
+    Ok(())
+}
+
+/// Adds a signature of Standard Webhooks. After an error the record is unchanged.
+fn standard(posted: &mut Posted, headers: &Headers<'_>) -> Result<(), Refusal> {
+    let (name, time) = ("webhook-signature", "webhook-timestamp");
+    let each = headers.list(name)?.split(' ').filter_map(|one| from_base64(one.strip_prefix("v1,")?));
+    let (signature, id) = (digests(name, each)?, headers.required(&["webhook-id"])?);
+    posted.signed_prefix = format!("{id}.{}.", recent(time, &headers.required(&[time])?, posted.hook.at)?);
+    (posted.hook.signature, posted.hook.sender_id, posted.base64_key) = (Some(signature), Some(id), true);
+    Ok(())
+}
+
+/// The signed time of a header, if it is near the moment of intake.
+fn recent<'a>(header: &str, time: &'a str, at: Timestamp) -> Result<&'a str, Refusal> {
+    match time.parse::<i64>().map(|signed| signed.abs_diff(at.as_second())) {
+        Ok(..=TOLERANCE_SECONDS) => Ok(time),
+        Ok(off) => Err(Refusal::Signature(format!(
+            "the time in {header} differs from this node's clock by {off} s, and {TOLERANCE_SECONDS} s are allowed"
+        ))),
+        Err(_) => Err(Refusal::Signature(format!("{header} has no time in seconds since 1970"))),
+    }
+}
+
+/// The digests of a header, as the record has them.
+fn digests(header: &str, each: impl IntoIterator<Item = String>) -> Result<String, Refusal> {
+    let each: Vec<String> = each.into_iter().filter(|digest| signature::from_hex(digest).is_some()).collect();
+    if each.is_empty() {
+        return Err(Refusal::Signature(format!("{header} has no HMAC-SHA256 in the form of this sender")));
+    }
+    Ok(each.join(" "))
+}
+
+fn from_base64(digest: &str) -> Option<String> {
+    STANDARD.decode_to_vec(digest).ok().map(|bytes| hex(&bytes))
+}
+
+/// The name of an event. A model reads it and most senders do not sign it, so only a short, plain one is kept.
+fn event(name: Option<&str>) -> Option<String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b" _-./:".contains(&byte);
+    name.filter(|name| (1..=EVENT_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain)).map(str::to_owned)
+}
+
+fn is_word(bytes: &[u8]) -> bool {
+    (1..=WORD_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(u8::is_ascii_graphic)
+}
+
+fn missing(header: &str) -> Refusal {
+    Refusal::Signature(format!("the integration's scheme needs the header {header}"))
+}
+
+struct Headers<'a>(&'a HeaderMap);
+
+impl<'a> Headers<'a> {
+    /// A header in ASCII.
+    fn text(&self, name: &str) -> Option<&'a str> {
+        self.0.get(name)?.to_str().ok()
+    }
+
+    /// The first of these headers that the request has.
+    fn word(&self, names: &[&str]) -> Result<Option<String>, Refusal> {
+        let Some((name, value)) = names.iter().find_map(|name| Some((name, self.0.get(*name)?))) else {
+            return Ok(None);
+        };
+        match value.to_str() {
+            Ok(word) if is_word(word.as_bytes()) => Ok(Some(word.to_owned())),
+            _ => {
+                Err(Refusal::Header(format!("{name}: 1 to {WORD_BYTES_MAX} visible ASCII characters without a space")))
+            }
+        }
+    }
+
+    fn required(&self, names: &[&str]) -> Result<String, Refusal> {
+        self.word(names)?.ok_or_else(|| missing(&names.join(" or ")))
+    }
+
+    /// A header with several signatures.
+    fn list(&self, name: &str) -> Result<&'a str, Refusal> {
+        match self.0.get(name).ok_or_else(|| missing(name))?.to_str() {
+            Ok(list) if list.len() <= SIGNATURES_BYTES_MAX => Ok(list),
+            _ => Err(Refusal::Header(format!("{name}: at most {SIGNATURES_BYTES_MAX} ASCII characters"))),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! A webhook's way from intake to a turn: retries, bodies that are not UTF-8, and webhooks that wait.
+
+use hyper::HeaderMap;
+use hyper::header::{HeaderName, HeaderValue};
+
+use super::*;
+use crate::inbox::intake::body::{BYTES_MAX, gzip};
+use crate::inbox::intake::{Received, Refusal, Request};
+
+/// A node whose integrations all have the secret `s` and the seat `ada`.
+struct Door {
+    fleet: Fleet,
+    control: Control,
+    _dir: tempfile::TempDir,
+}
+
+impl Door {
+    async fn new() -> Door {
+        let (fleet, dir) = (Fleet::new().await, tempfile::tempdir().unwrap());
+        let control = control(&fleet, "n1", dir.path(), &Runtime::default()).await;
+        let with = |scheme| json!({"seat": "ada", "signing_secret": "s", "scheme": scheme});
+        let integrations = json!({"a": with("github"), "b": with("github"), "chat": with("slack")});
+        apply(&control, &json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await;
+        Door { fleet, control, _dir: dir }
+    }
+
+    async fn post(
+        &self,
+        integration: &str,
+        headers: &[(&'static str, &str)],
+        body: &[u8],
+    ) -> Result<Received, Refusal> {
+        let header = |(name, value): &(&'static str, &str)| {
+            (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+        };
+        let headers: HeaderMap = headers.iter().map(header).collect();
+        let applied = self.control.deps().runtime.current().unwrap();
+        let request = Request { integration, headers: &headers, body };
+        intake::webhook(&self.fleet.env, &self.fleet.plane, &applied, request).await
+    }
+
+    /// Posts as GitHub does.
+    async fn signed(&self, integration: &str, headers: &[(&'static str, &str)], body: &[u8]) {
+        let digest = digest(body);
+        let headers = [headers, &[("x-signature", &*digest)]].concat();
+        assert_eq!(self.post(integration, &headers, body).await, Ok(Received::Stored));
+    }
+
+    /// Verifies and works all that waits. Returns the texts that the seat got.
+    async fn handled(&self) -> Vec<String> {
+        let (fleet, control) = (&self.fleet, self.control.clone());
+        let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+        let hooks = async || on!(&fleet.plane, store => store.inbox().hooks(0, 99).await).unwrap();
+        fleet.until("they are verified", async || hooks().await.is_empty()).await;
+        let seat = Seat::new("ada", 1, []);
+        let working = fleet.work(&seat, done);
+        fleet.until("they are worked", async || fleet.is_empty().await).await;
+        seat.end(End::Voluntary);
+        working.join().await;
+        std::mem::take(&mut *fleet.turns.lock()).concat()
+    }
+
+    fn wait(&self, minutes: u64) {
+        self.fleet.env.set_forward(Duration::from_secs(60 * minutes));
+    }
+}
+
+fn digest(signed: &[u8]) -> String {
+    signature::hex(&signature::mac(b"s", &[signed]))
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_days_later_runs_no_second_turn() {
+    let (door, long) = (Door::new().await, "/".repeat(200));
+    for id in ["1", &long] {
+        door.signed("a", &[("x-github-delivery", id), ("x-github-event", "push")], b"first").await;
+    }
+    assert_eq!(door.handled().await, ["Event: push\nfirst"; 2]);
+    door.wait(3 * 24 * 60);
+    for id in ["1", &long] {
+        door.signed("a", &[("x-github-delivery", id)], b"again").await;
+    }
+    door.signed("b", &[("x-github-delivery", "1")], b"of another sender").await;
+    assert_eq!(door.handled().await, ["of another sender"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn forged_webhook_does_not_take_the_id_of_a_real_one() {
+    let door = Door::new().await;
+    let forged = door.post("a", &[("x-github-delivery", "1"), ("x-signature", "00")], b"forged").await;
+    assert_eq!(forged, Ok(Received::Stored));
+    door.signed("a", &[("x-github-delivery", "1")], b"real").await;
+    assert_eq!(door.handled().await, ["real"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn same_body_without_an_id_runs_once_in_five_minutes() {
+    let door = Door::new().await;
+    door.signed("a", &[], b"ping").await;
+    assert_eq!(door.handled().await, ["ping"]);
+    door.wait(4);
+    door.signed("a", &[], b"ping").await;
+    door.signed("a", &[], b"pong").await;
+    assert_eq!(door.handled().await, ["pong"]);
+    // The time of intake counts, also when they are verified together.
+    for minutes in [2, 1, 60] {
+        door.wait(minutes);
+        door.signed("a", &[], b"ping").await;
+    }
+    assert_eq!(door.handled().await, ["ping"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn same_body_verified_after_a_much_later_one_still_runs() {
+    let door = Door::new().await;
+    door.signed("a", &[], b"ping").await;
+    let early = on!(&door.fleet.plane, store => store.inbox().hooks(0, 1).await).unwrap().remove(0);
+    on!(&door.fleet.plane, store => store.inbox().remove(&early).await).unwrap();
+    door.wait(10);
+    door.signed("a", &[], b"ping").await;
+    ingress::receive(&door.fleet.plane, &early.record).await.unwrap();
+    assert_eq!(door.handled().await, ["ping"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn latin1_and_gzip_bodies_reach_the_seat_as_text() {
+    let door = Door::new().await;
+    door.signed("a", &[("content-type", "application/json")], b"{\"n\":\"M\xfcller\"}").await;
+    door.signed("a", &[("content-encoding", "gzip")], &gzip(b"signed as sent")).await;
+    for (signed, sent) in [("signed before", "signed before"), ("signed before", "forged")] {
+        let headers = [("content-encoding", "gzip"), ("x-signature", &digest(signed.as_bytes()))];
+        assert_eq!(door.post("a", &headers, &gzip(sent.as_bytes())).await, Ok(Received::Stored));
+    }
+    assert_eq!(door.handled().await, [r#"{"n":"Müller"}"#, "signed as sent", "signed before"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn body_whose_text_would_not_fit_an_inbox_is_refused_at_intake() {
+    let (door, body) = (Door::new().await, vec![0xfc; BYTES_MAX]);
+    let refused = door.post("a", &[("x-signature", &digest(&body))], &body).await;
+    assert!(matches!(refused, Err(Refusal::Store(Error::BadArgument(bad))) if bad.what == "value"));
+    door.signed("a", &[], &body[..400 << 10]).await;
+    assert_eq!(door.handled().await[0].len(), 800 << 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slack_challenge_is_answered_at_once_and_an_event_may_wait() {
+    let door = Door::new().await;
+    let time = door.fleet.env.wall().as_second().to_string();
+    let post = async |signed: &str, sent: &str| {
+        let digest = format!("v0={}", digest(format!("v0:{time}:{signed}").as_bytes()));
+        door.post("chat", &[("x-slack-signature", &digest), ("x-slack-request-timestamp", &time)], sent.as_bytes())
+            .await
+    };
+    let challenge = r#"{"type":"url_verification","challenge":"c1"}"#;
+    assert_eq!(post(challenge, challenge).await, Ok(Received::Challenge("c1".to_owned())));
+    assert!(matches!(post("another body", challenge).await, Err(Refusal::Signature(_))));
+    let event = r#"{"event_id":"Ev1","event":{"type":"message"},"challenge":"c2"}"#;
+    assert_eq!(post(event, event).await, Ok(Received::Stored));
+    door.wait(60);
+    assert_eq!(door.handled().await, [format!("Event: message\n{event}")]);
+}

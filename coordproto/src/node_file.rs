@@ -49,6 +49,8 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// The most turns that run at once.
     pub max_concurrent: u32,
+    /// How long a running turn may go on after the node began to give up its seat.
+    pub drain_seconds: u64,
 }
 
 /// The roles of a node. A node without roles in its file has all.
@@ -57,7 +59,7 @@ pub const ROLES: &[&str] = &["seats", "workers", "ingress", "data"];
 impl Default for Node {
     fn default() -> Node {
         let roles = ROLES.iter().map(|role| (*role).to_owned()).collect();
-        Node { id: None, roles, labels: BTreeMap::new(), max_concurrent: 32 }
+        Node { id: None, roles, labels: BTreeMap::new(), max_concurrent: 32, drain_seconds: 20 }
     }
 }
 

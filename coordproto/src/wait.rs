@@ -29,6 +29,28 @@ pub enum Reason {
     Other,
 }
 
+impl Reason {
+    /// The name in replies, metrics and the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            Reason::Configuration => "configuration",
+            Reason::Keys => "keys",
+            Reason::Outage => "outage",
+            Reason::Budget => "budget",
+            Reason::Tools => "tools",
+            Reason::Store => "store",
+            Reason::Failure => "failure",
+            Reason::Seat => "seat",
+            Reason::Other => "other",
+        }
+    }
+
+    /// Whether the wait usually lasts until an operator acts.
+    pub fn needs_operator(self) -> bool {
+        matches!(self, Reason::Configuration | Reason::Keys)
+    }
+}
+
 /// Why the deliveries of a seat wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -46,4 +68,54 @@ impl Wait {
     pub fn new(reason: Reason, why: String, since: Timestamp) -> Wait {
         Wait { reason, why, since }
     }
+}
+
+/// The seats of a node that wait for one cause.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Group {
+    /// The wait of the seat that met the cause first.
+    #[serde(flatten)]
+    pub wait: Wait,
+    /// How many seats wait.
+    pub count: usize,
+    /// The handles of a few of them.
+    pub seats: Vec<String>,
+}
+
+impl Group {
+    /// A group of `count` seats, which names `seats`.
+    pub fn new(wait: Wait, count: usize, seats: Vec<String>) -> Group {
+        Group { wait, count, seats }
+    }
+}
+
+/// Asks a node what it does with a seat. The answer is a [`SeatWork`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Question {
+    /// The node that holds the seat. No other node answers.
+    pub node: String,
+    /// The seat's handle.
+    pub seat: String,
+}
+
+impl Question {
+    /// A question to `node` about `seat`.
+    pub fn new(node: String, seat: String) -> Question {
+        Question { node, seat }
+    }
+}
+
+/// What the holder of a seat does with it now.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SeatWork {
+    /// The ids of the deliveries that its turn works. Empty: no turn runs.
+    pub running: Vec<String>,
+    /// Why its deliveries wait.
+    pub wait: Option<Wait>,
+    /// Why the holder starts no turn of any seat.
+    pub held_back: Option<String>,
 }

@@ -34,6 +34,11 @@ const NODE: Shape = Shape::Fields(&[
         Shape::Count(1, 10_000),
         "The most turns that run at once. Further turns wait. 32 by default.",
     ),
+    field(
+        "drain_seconds",
+        Shape::Count(0, 3600),
+        "How long a running turn may go on when the node stops. The next holder continues it. 20 by default.",
+    ),
 ]);
 
 const COORDINATION: Shape = Shape::Fields(&[

@@ -20,6 +20,7 @@ fn empty_file_has_the_defaults() {
     let file = NodeFile::read(&json!({})).unwrap();
     assert_eq!(file, NodeFile::default());
     assert_eq!((file.node.roles.len(), file.node.max_concurrent, file.api.port), (4, 32, 8080));
+    assert_eq!(file.node.drain_seconds, 20);
     assert_eq!(file.coordination(), CoordinationKind::EmbeddedKv);
     let memory = NodeFile::read(&json!({"stream": {"type": "memory"}})).unwrap();
     assert_eq!(memory.coordination(), CoordinationKind::Local);

@@ -42,6 +42,7 @@ use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::watchdog::{Beat, Watchdog};
 use crate::seats::{self, Host};
+use crate::waits::{Waits, holder};
 
 /// How long a node waits at its start for the broker and the activation pointer.
 pub const BOOT_WITHIN: Duration = Duration::from_secs(30 * 60);
@@ -49,8 +50,8 @@ pub const BOOT_WITHIN: Duration = Duration::from_secs(30 * 60);
 /// The longest wait between two attempts to connect, or to announce the node.
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// How long a running turn may take to end after its seat is given up.
-const TURN_WITHIN: Duration = Duration::from_secs(20);
+/// How long the rest of a stop may take after the seats are given up.
+const STOP_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long load balancers get to notice that `/ready` answers 503.
 pub const DRAIN_MIN: Duration = Duration::from_secs(10);
@@ -107,7 +108,7 @@ pub async fn run(
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
-    tell(&[NotifyState::ExtendTimeoutUsec(u32::try_from(BOOT_WITHIN.as_micros()).unwrap_or(u32::MAX))]);
+    tell(&[extend_timeout(BOOT_WITHIN)]);
     let tokens = settings.api.as_ref().map(|api| (api.tokens.clone(), api.anonymous_read));
     let (tokens, anonymous_read) = tokens.unwrap_or_default();
     let ingress = settings.about.roles.iter().any(|role| role == "ingress");
@@ -169,6 +170,7 @@ async fn work(
     let (roles, labels) = (about.roles.iter().cloned().collect(), about.labels.clone());
     let (seats, max_concurrent) = (seats::Handle::default(), about.max_concurrent as usize);
     let [takes_webhooks, runs_duties] = ["ingress", "workers"].map(|duty| about.roles.iter().any(|role| role == duty));
+    let (turn_within, waits) = (Duration::from_secs(about.drain_seconds), Waits::new(env.clone()));
     let about = json!({
         "roles": about.roles,
         "labels": about.labels,
@@ -197,6 +199,8 @@ async fn work(
         posture: Some(control.watch()),
         draining: Some(draining.subscribe()),
         turns: holds_seats.then(|| activity.turns()),
+        waits: holds_seats.then(|| waits.clone()),
+        waits_changed: holds_seats.then(|| waits.changes()),
         ..About::default()
     };
     let (leave, left) = oneshot::channel();
@@ -207,9 +211,17 @@ async fn work(
     let mut hosting = None;
     if let Some(servers) = &servers {
         let about = Node { roles, labels, ..Node::default() };
-        let worker = seat::worker(&control, servers.clone(), max_concurrent, activity.clone(), seats.status());
-        hosting =
-            Some(host_seats(&control, about, worker, api, (seats.clone(), activity)).map_err(RunError::Watchdog)?);
+        let worker =
+            seat::worker(&control, servers.clone(), max_concurrent, activity.clone(), seats.status(), waits.clone());
+        let (status, turns) = (seats.status(), activity.turns());
+        let held_back = move || held_back(*status.borrow(), *turns.borrow(), max_concurrent);
+        let (broadcast, node) = (store.broadcast().clone(), control.node().to_owned());
+        api.watch_waits(waits.clone());
+        let answering = tasks::spawn(holder::answer(waits, broadcast, node, held_back));
+        let options = seats::Options { about, worker, turn_within };
+        let (watchdog, host) =
+            host_seats(&control, options, api, (seats.clone(), activity)).map_err(RunError::Watchdog)?;
+        hosting = Some((watchdog, host, answering));
     }
     let running: Task<_> = tasks::spawn(reconciler.run());
     let mut running = Box::pin(running.join());
@@ -245,7 +257,7 @@ async fn work(
         ended = &mut running => ended,
         () = serve => unreachable!("it never ends"),
         (linger, why) = asked => {
-            tell(&[NotifyState::Stopping]);
+            tell(&[NotifyState::Stopping, extend_timeout(turn_within + lease_ttl / 3 + STOP_WITHIN)]);
             api.drain();
             draining.send_replace(true);
             tracing::info!(linger_s = linger.as_secs(), why, "node_draining");
@@ -255,7 +267,7 @@ async fn work(
         }
     };
 
-    if let Some((watchdog, hosting)) = hosting {
+    if let Some((watchdog, hosting, _answering)) = hosting {
         drop(watchdog);
         seats.drain();
         hosting.join().await;
@@ -289,8 +301,7 @@ async fn work(
 /// Starts the seat host and its watchdog. It claims seats once the node has a company and is in the list of nodes.
 fn host_seats(
     control: &Control,
-    about: Node,
-    worker: seats::Worker,
+    options: seats::Options,
     api: &Api,
     (handle, activity): (seats::Handle, Activity),
 ) -> io::Result<(Watchdog, Task<()>)> {
@@ -303,7 +314,6 @@ fn host_seats(
         posture: control.watch(),
         beat: beat.clone(),
     };
-    let options = seats::Options { about, worker, turn_within: TURN_WITHIN };
     let control = control.clone();
     let (mut company, mut present) = (runtime.watch(), api.presence().subscribe());
     let may_start = async move {
@@ -316,6 +326,17 @@ fn host_seats(
         let watchdog = Watchdog::start(beat, store.lease_ttl())?;
         (watchdog, tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)))
     }))
+}
+
+/// Why a node starts no turn now.
+fn held_back(host: seats::Status, turns: usize, max_concurrent: usize) -> Option<String> {
+    if !host.posture.admits_work() {
+        Some(format!("it cannot apply the company, and has the posture {}", host.posture.name()))
+    } else if host.withdrawn {
+        Some("it stops".to_owned())
+    } else {
+        (turns >= max_concurrent).then(|| format!("it has reached its node.max_concurrent of {max_concurrent}"))
+    }
 }
 
 /// Records each time when the node enters the fleet's list of nodes.
@@ -332,6 +353,11 @@ async fn record_presence(changes: Changes, mut present: watch::Receiver<bool>) {
 fn wait_for(api: &Api, what: &str) {
     tell(&[NotifyState::Status(&format!("waits for {what}"))]);
     api.wait_for(Some(what.to_owned()));
+}
+
+/// Asks the service manager for this much time, also beyond the timeouts of its unit.
+fn extend_timeout(time: Duration) -> NotifyState<'static> {
+    NotifyState::ExtendTimeoutUsec(u32::try_from(time.as_micros()).unwrap_or(u32::MAX))
 }
 
 /// Tells the service manager, if there is one.

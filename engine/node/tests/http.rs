@@ -11,6 +11,8 @@ mod deliveries;
 mod fuzz;
 #[path = "http/limits.rs"]
 mod limits;
+#[path = "http/messages.rs"]
+mod messages;
 #[path = "http/offline.rs"]
 mod offline;
 #[path = "http/operate.rs"]

@@ -4,6 +4,8 @@
 
 #[path = "run/alone.rs"]
 mod alone;
+#[path = "run/answers.rs"]
+mod answers;
 #[path = "run/cluster.rs"]
 mod cluster;
 #[path = "run/frozen.rs"]

@@ -125,8 +125,26 @@ impl Client {
         path: &str,
         request: Request<'_>,
     ) -> CommandResult<Answer<T>> {
-        let text = self.ask_text(method, path, request).await?;
-        let written: Value = serde_json::from_str(if text.is_empty() { "null" } else { &text }).map_err(|_| {
+        self.decode(path, &self.ask_text(method, path, request).await?)
+    }
+
+    /// As [`get`](Client::get), but `None` without a message where a later attempt may work.
+    pub(crate) async fn get_unless_away<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+    ) -> CommandResult<Option<Answer<T>>> {
+        match self.exchange(Method::GET, self.url(path, query)?, HeaderMap::new(), Vec::new()).await {
+            Ok((status, text)) if status.is_success() => self.decode(path, &text).map(Some),
+            Ok((status, text)) if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT => {
+                Err(refused(status, &text))
+            }
+            Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    fn decode<T: DeserializeOwned>(&self, path: &str, text: &str) -> CommandResult<Answer<T>> {
+        let written: Value = serde_json::from_str(if text.is_empty() { "null" } else { text }).map_err(|_| {
             tell!("crewlet: {}{path} answers, but is not a crewlet node", self.api);
             Exit::Failed
         })?;
@@ -139,15 +157,28 @@ impl Client {
 
     pub(crate) async fn ask_text(&self, method: Method, path: &str, request: Request<'_>) -> CommandResult<String> {
         let Request { query, headers, body } = request;
+        let answered = self.exchange(method, self.url(path, query)?, headers, body).await;
+        let (status, text) = answered.map_err(|error| self.unreachable(&error))?;
+        if status.is_success() { Ok(text) } else { Err(refused(status, &text)) }
+    }
+
+    fn url(&self, path: &str, query: &[(&str, String)]) -> CommandResult<Url> {
         let mut url = Url::parse(&format!("{}{path}", self.api)).map_err(|error| usage(&format!("--api: {error}")))?;
         if !query.is_empty() {
             url.query_pairs_mut().extend_pairs(query);
         }
-        let sent = self.http.request(method, url).headers(headers).body(body).send().await;
-        let response = sent.map_err(|error| self.unreachable(&error))?;
-        let status = response.status();
-        let text = response.text().await.map_err(|error| self.unreachable(&error))?;
-        if status.is_success() { Ok(text) } else { Err(refused(status, &text)) }
+        Ok(url)
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        url: Url,
+        headers: HeaderMap,
+        body: Vec<u8>,
+    ) -> reqwest::Result<(StatusCode, String)> {
+        let response = self.http.request(method, url).headers(headers).body(body).send().await?;
+        Ok((response.status(), response.text().await?))
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> Exit {
@@ -197,7 +228,7 @@ fn refused(status: StatusCode, text: &str) -> Exit {
         _ if code == "refused_by_all" => Exit::RefusedByAll,
         _ if code == "must_not_stop" => Exit::MustNotStop,
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY | StatusCode::PAYLOAD_TOO_LARGE => Exit::Usage,
-        _ if code == "no_keyring" => Exit::Refused,
+        _ if code == "no_keyring" || code == "inbox_full" => Exit::Refused,
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED | StatusCode::UNAUTHORIZED => Exit::Refused,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT => Exit::Unknown,
         _ => Exit::Failed,

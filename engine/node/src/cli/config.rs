@@ -293,6 +293,7 @@ fn describe_plan(plan: &Plan) -> String {
     let children = plan.children.iter().map(|child| format!("{} {:?}", child.server, child.change).to_lowercase());
     list("MCP servers", &children.collect::<Vec<_>>());
     list("seats whose own MCP servers change with their next node", &plan.own_children_outdated);
+    list("seats with other tools, body fields or headers", &plan.agents_changed);
     let tokens = |tokens: Option<std::num::NonZeroU64>| tokens.map_or_else(|| "no limit".to_owned(), |n| n.to_string());
     let budgets = plan.budgets.iter().map(|budget| {
         let who = budget.seat.as_deref().unwrap_or("the company");

@@ -17,6 +17,12 @@ pub(crate) enum Exit {
     Undone = 12,
     Superseded = 13,
     MustNotStop = 14,
+    Cut = 20,
+    Filtered = 21,
+    Declined = 22,
+    OutOfRounds = 23,
+    DeadLetter = 24,
+    Dropped = 25,
 }
 
 impl From<Exit> for ExitCode {
@@ -27,6 +33,22 @@ impl From<Exit> for ExitCode {
 
 /// `crewlet lock` ends with the status of its command. Its own results are this much higher, to keep them apart.
 pub(crate) const OF_LOCK: u8 = 120;
+
+/// The text below the flags of the commands that print a reply.
+pub(crate) const ANSWER_CODES: &str = "\
+Exit codes:
+  0    the agent gave its whole reply; for send without --wait, the message is stored
+  1    the command or the node failed, or there is no such message
+  2    invalid arguments
+  3    refused: the token is wrong, or the inbox is full
+  4    unknown: no node answered, or the message has not ended yet
+  20   the provider cut the reply off
+  21   the provider's content filter withheld the reply
+  22   the model declined the request
+  23   the turn ran out of rounds
+  24   the message is a dead letter
+  25   the message was dropped
+  130  interrupted (143: terminated)";
 
 /// The text below the flags of every command that asks a node.
 pub(crate) const EXIT_CODES: &str = "\

@@ -5,7 +5,8 @@
 use super::client::{Client, CommandResult, Connection, segment, usage};
 use super::exit::Exit;
 use super::output::{cell, print, table, time};
-use crate::control::{Explained, SeatPlacement};
+use crate::control::Explained;
+use crate::http::messages::why::SeatState;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -33,7 +34,7 @@ pub(crate) async fn run(Args { what, connection }: Args) -> CommandResult<Exit> 
     Ok(Exit::Done)
 }
 
-fn placement(answer: &SeatPlacement) -> String {
+fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
     let nodes = answer
         .nodes
         .iter()
@@ -50,6 +51,20 @@ fn placement(answer: &SeatPlacement) -> String {
         let (until, ended) = (time(brake.until), brake.ended.join(", "));
         text +=
             &format!("It ended {ended}, and waits until {until}. `crewlet seats retry {}` starts it.\n", answer.seat);
+    }
+    match work {
+        Some(work) => {
+            if !work.running.is_empty() {
+                text += &format!("Its turn works {}.\n", cell(&work.running.join(", ")));
+            } else if let Some(why) = &work.held_back {
+                text += &format!("Its holder starts no turn: {}\n", cell(why));
+            }
+            if let Some(wait) = &work.wait {
+                text += &format!("It waits since {} ({}): {}\n", time(wait.since), wait.reason.name(), cell(&wait.why));
+            }
+        }
+        None if answer.holder.is_some() => text += "What it does is unknown: its holder does not answer.\n",
+        None => {}
     }
     text + &match answer.waiting {
         Some(1) => "One delivery waits for it.\n".to_owned(),

@@ -2,6 +2,10 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/cli.rs`.
 
+use std::collections::BTreeMap;
+
+use coordproto::wait::Group;
+
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{cell, or_dash, print, table, time};
@@ -9,6 +13,9 @@ use crate::control::{FleetView, NodeView, ServerState};
 
 /// How many free seats are named.
 const NAMED_MAX: usize = 20;
+
+/// How many seats and nodes of one cause are named.
+const WAITING_NAMED_MAX: usize = 5;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -47,6 +54,10 @@ fn describe(fleet: &FleetView) -> String {
             text += &format!("{}: the MCP server {} has failed since {since}: {error}\n", node.id, server.server);
         }
     }
+    text += &waits(&fleet.nodes);
+    for full in fleet.inbox_full.iter().flatten() {
+        text += &format!("Senders get 429: {full}.\n");
+    }
     for seat in fleet.unplaceable.iter().flatten() {
         text += &format!("No node may hold the seat {}: {}\n", seat.name, seat.why);
     }
@@ -66,6 +77,32 @@ fn describe(fleet: &FleetView) -> String {
         text += &format!("{} seats have no node yet: {named}{more}\n", free.len());
     }
     format!("{text}The current epoch is {}.\n", or_dash(fleet.target_epoch))
+}
+
+/// One line for each cause that seats wait for, the gravest first. Nodes with the same words share a line.
+fn waits(nodes: &[NodeView]) -> String {
+    let mut causes: BTreeMap<_, Vec<(&str, &Group)>> = BTreeMap::new();
+    for node in nodes {
+        for group in node.waits.iter().flatten() {
+            causes.entry((group.wait.reason, &group.wait.why)).or_default().push((&node.id, group));
+        }
+    }
+    let mut text = String::new();
+    for ((reason, why), groups) in causes {
+        let count: usize = groups.iter().map(|(_, group)| group.count).sum();
+        let since = or_dash(groups.iter().map(|(_, group)| group.wait.since).min().map(time));
+        let seats = some(groups.iter().flat_map(|(_, group)| &group.seats).map(String::as_str), count);
+        let nodes = some(groups.iter().map(|(node, _)| *node), groups.len());
+        let who = if count == 1 { format!("The seat {seats} waits") } else { format!("{count} seats ({seats}) wait") };
+        text += &format!("{who} on {nodes} since {since} ({}): {}\n", reason.name(), cell(why));
+    }
+    text
+}
+
+/// The first few of `count` names.
+fn some<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
+    let named: Vec<&str> = names.take(WAITING_NAMED_MAX).collect();
+    format!("{}{}", cell(&named.join(", ")), if count > named.len() { " and others" } else { "" })
 }
 
 /// What a node does, in one word.

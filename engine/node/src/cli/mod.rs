@@ -5,6 +5,7 @@
 //!
 //! Uses [`engine`]. Tests: `engine/node/tests`.
 
+mod answer;
 mod broker;
 mod budgets;
 mod changes;
@@ -19,6 +20,8 @@ mod lock;
 mod offline;
 mod output;
 mod run;
+mod seat_drop;
+mod seat_log;
 mod seat_pauses;
 mod seats;
 mod secrets;
@@ -81,7 +84,7 @@ enum Command {
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
-    /// Sends messages to seats, and replays deliveries that failed.
+    /// Sends messages to seats, shows their replies, and drops or replays deliveries.
     #[command(after_help = EXIT_CODES)]
     Seats(Asks<seats::Command>),
     /// Sets and lists the secrets that `${NAME}` in a configuration stands for.

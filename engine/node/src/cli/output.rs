@@ -34,10 +34,36 @@ impl<T: Serialize> From<T> for Answer<T> {
 /// Prints an answer to standard output.
 pub(crate) fn print<T>(output: Output, answer: &Answer<T>, describe: impl FnOnce(&T) -> String) {
     let text = match output {
-        Output::Json => format!("{}\n", answer.written),
+        Output::Json => json_line(&answer.written),
         Output::Text => describe(&answer.read),
     };
     let _closed = std::io::stdout().write_all(text.as_bytes());
+}
+
+/// JSON escapes the control characters below the space only. A terminal obeys the others too.
+fn json_line(value: &Value) -> String {
+    let mut line = String::new();
+    for letter in value.to_string().chars() {
+        if letter.is_control() {
+            line += &format!("\\u{:04x}", u32::from(letter));
+        } else {
+            line.push(letter);
+        }
+    }
+    line + "\n"
+}
+
+/// A text of a model or a sender, with its control characters spelled out. Only line ends and tabs stay.
+pub(crate) fn plain(text: &str) -> String {
+    let mut plain = String::new();
+    for letter in text.replace("\r\n", "\n").chars() {
+        if letter.is_control() && !matches!(letter, '\n' | '\t') {
+            plain.extend(letter.escape_default());
+        } else {
+            plain.push(letter);
+        }
+    }
+    plain
 }
 
 /// Prints a message for people to standard error. `eprintln!` would panic when it is closed.
@@ -56,7 +82,7 @@ pub(crate) fn pretty<T: Serialize>(value: &T) -> String {
 
 /// A text in a table, on one line.
 pub(crate) fn cell(text: &str) -> String {
-    text.lines().collect::<Vec<_>>().join(" ")
+    plain(text).lines().collect::<Vec<_>>().join(" ")
 }
 
 /// A value in a table. What is unknown stays visible.

@@ -31,7 +31,7 @@ Without FILE, the node runs alone: with its own broker, its data in the user's d
 127.0.0.1:8080.
 
 SIGTERM ends it in order: /ready answers 503 at once, and the API listens for 10 more seconds. SIGINT (Ctrl-C) skips that \
-wait. A second signal ends it at once.
+wait. Running turns get node.drain_seconds. A second signal ends it at once.
 
 Exit codes:
   0    ended as asked
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     if !args.roles.is_empty() {
         settings.about.roles = args.roles;
     }
-    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or("info,async_nats=warn,rmcp=warn")) {
+    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or("info,async_nats=warn,rmcp=off")) {
         return exit;
     }
     let mut interrupts = match Interrupts::listen() {

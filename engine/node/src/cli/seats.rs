@@ -1,31 +1,51 @@
-//! `crewlet seats`: sends messages to seats, pauses them, and lists and replays the deliveries that failed.
+//! `crewlet seats`: sends messages to seats, shows their replies, pauses seats, and drops or replays deliveries.
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/deliveries.rs` and `pauses.rs`.
 
 use clap::Subcommand;
 
+use super::answer::{self, WaitArgs};
 use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment};
-use super::exit::Exit;
-use super::output::{cell, print, table, tell, time};
+use super::exit::{ANSWER_CODES, Exit};
+use super::output::{Answer, cell, print, table, tell, time};
+use super::seat_drop::{self, DropArgs};
+use super::seat_log::{self, LogArgs};
 use super::seat_pauses::{self, PauseArgs};
 use crate::http::deliveries::{Accepted, DeadLetters};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Puts a message into a seat's inbox, and prints its id
+    /// Puts a message into a seat's inbox, and prints its id, or with --wait the reply
+    #[command(after_help = ANSWER_CODES)]
     Send {
         #[command(flatten)]
         seat: SeatArg,
         /// The message
         text: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
+    /// Prints the reply to a message of the last seven days, or why the message waits
+    #[command(after_help = ANSWER_CODES)]
+    Show {
+        #[command(flatten)]
+        seat: SeatArg,
+        /// The message's id
+        id: String,
+        #[command(flatten)]
+        wait: WaitArgs,
+    },
+    /// Shows a seat's conversation, the deliveries that wait for it, and its dead letters
+    Log(LogArgs),
+    /// Removes waiting deliveries or dead letters. A running turn goes on
+    Drop(DropArgs),
     /// Pauses a seat: no turn of it starts until it is resumed
     Pause(PauseArgs),
     /// Ends the pause of a seat
     Resume(SeatArg),
     /// Starts a seat that waits because it ended several nodes
     Retry(SeatArg),
-    /// Lists the dead letters: deliveries whose turns failed 25 times
+    /// Lists the dead letters: deliveries that a node gave up
     DeadLetters,
     /// Puts a dead letter back into the inbox of its seat
     Replay {
@@ -40,11 +60,17 @@ pub(crate) enum Command {
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
     let (client, output) = (Client::new(&connection)?, connection.output);
     match command {
-        Command::Send { seat, text } => {
+        Command::Send { seat, text, wait } => {
             let request = Request { body: text.into_bytes(), ..Request::default() };
-            let accepted = client.ask(reqwest::Method::POST, &seat.path("messages"), request).await?;
+            let accepted: Answer<Accepted> = client.ask(reqwest::Method::POST, &seat.path("messages"), request).await?;
+            if wait.wait {
+                return answer::show(&client, output, &seat, &accepted.read.id, &wait).await;
+            }
             print(output, &accepted, |accepted: &Accepted| format!("{}\n", accepted.id));
         }
+        Command::Show { seat, id, wait } => return answer::show(&client, output, &seat, &id, &wait).await,
+        Command::Log(args) => return seat_log::run(&client, output, args).await,
+        Command::Drop(args) => return seat_drop::run(&client, output, args).await,
         Command::Pause(args) => return seat_pauses::pause(&client, output, args).await,
         Command::Resume(seat) => {
             client.post::<()>(&seat.path("resume")).await?;

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordproto::placement::Node;
 use coordproto::posture::Posture;
 use coordproto::record::brake::Brake;
+use coordproto::record::delivery::Full;
 use coordproto::record::status::ApplyStatus;
+use coordproto::wait::Group;
 use engine::lease::LeaseView;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -60,6 +62,8 @@ pub struct NodeView {
     pub config_error: Option<String>,
     /// When it reported that.
     pub config_reported_at: Option<Timestamp>,
+    /// Its seats whose deliveries wait, by the cause.
+    pub waits: Option<Vec<Group>>,
 }
 
 /// The state of a server. The worst comes last.
@@ -154,6 +158,8 @@ pub struct FleetView {
     pub this_node: String,
     /// The current epoch. Null also when nothing was activated.
     pub target_epoch: Option<u64>,
+    /// The limits of the inbox that refuse senders now.
+    pub inbox_full: Option<Vec<Full>>,
 }
 
 impl BrakedView {
@@ -189,6 +195,7 @@ impl NodeView {
             turns: said(about, "turns"),
             max_concurrent: said(about, "max_concurrent"),
             mcp: said(about, "mcp"),
+            waits: said(about, "waits"),
             owner: Some(lease.owner),
             ..NodeView::default()
         }
@@ -210,8 +217,8 @@ impl Control {
         let (present, seats, duties) = on!(plane, store => {
             tokio::try_join!(store.list("node"), store.list("seat"), store.list("worker"))
         })?;
-        let (status, target, pauses, brakes) = on!(plane, store => {
-            tokio::join!(store.status().fleet(), store.config().target(), store.pauses().list(), store.brakes().list())
+        let (status, target, pauses, brakes, full) = on!(plane, store => {
+            tokio::join!(store.status().fleet(), store.config().target(), store.pauses().list(), store.brakes().list(), Box::pin(store.inbox().full()))
         });
         let held = |leases: Vec<LeaseView>| -> Vec<HeldView> {
             leases
@@ -262,6 +269,7 @@ impl Control {
             duties,
             this_node: self.0.options.node.clone(),
             target_epoch: target.ok().flatten().map(|target| target.epoch),
+            inbox_full: full.ok(),
         })
     }
 }

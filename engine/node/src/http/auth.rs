@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use coordproto::wait::Wait;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
@@ -43,7 +44,18 @@ impl Tokens {
 pub(super) struct Operator(pub(super) String);
 
 /// Anyone who may read: an operator, or everyone where the node allows it.
-pub(super) struct Reader;
+pub(super) struct Reader {
+    has_token: bool,
+}
+
+impl Reader {
+    /// Hides the cause of a wait from a reader without a token. A provider's words can quote a message or a part of a key.
+    pub(super) fn redact(&self, wait: &mut Wait) {
+        if !self.has_token {
+            wait.why = "the cause is shown only with a token".to_owned();
+        }
+    }
+}
 
 /// Refuses a wrong token on every route.
 pub(super) async fn identify(State(api): State<Api>, mut request: Request, next: Next) -> Response {
@@ -80,8 +92,9 @@ impl FromRequestParts<Api> for Reader {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Reader, Response> {
-        if api.0.anonymous_read || parts.extensions.get::<Operator>().is_some() {
-            return Ok(Reader);
+        let has_token = parts.extensions.get::<Operator>().is_some();
+        if api.0.anonymous_read || has_token {
+            return Ok(Reader { has_token });
         }
         Err(refuse("missing_token"))
     }

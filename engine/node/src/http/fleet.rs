@@ -13,13 +13,18 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Operator, Reader};
 use super::error::ApiError;
+use super::messages::why::SeatState;
 use super::{Api, Plane, draining};
-use crate::control::{BudgetView, Explained, FleetView, MayStop, SeatPlacement, StopCheck};
+use crate::control::{BudgetView, Explained, FleetView, MayStop, StopCheck};
 
 /// Nodes, seats and duties, with the configuration that each node applied.
 #[utoipa::path(get, path = "/query/fleet", responses((status = 200, body = Object), (status = 503, body = ApiError)))]
-pub(super) async fn fleet(_reader: Reader, Plane(control): Plane) -> Result<Json<FleetView>, ApiError> {
-    control.fleet().await.map(Json).map_err(ApiError::unavailable)
+pub(super) async fn fleet(reader: Reader, Plane(control): Plane) -> Result<Json<FleetView>, ApiError> {
+    let mut fleet = control.fleet().await.map_err(ApiError::unavailable)?;
+    for group in fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
+        reader.redact(&mut group.wait);
+    }
+    Ok(Json(fleet))
 }
 
 /// What the company and its seats have spent, beside their ceilings. Windows end by themselves; nothing resets them.
@@ -46,17 +51,20 @@ pub(super) async fn explain(
     })
 }
 
-/// Which live nodes may hold a seat, and which rule decided.
+/// Which live nodes may hold a seat, which rule decided, and what its holder does with it.
 #[utoipa::path(get, path = "/query/seats/{handle}/placement", params(("handle" = String, Path)), responses(
     (status = 200, body = Object), (status = 404, body = ApiError), (status = 503, body = ApiError)
 ))]
 pub(super) async fn placement(
-    _reader: Reader,
+    reader: Reader,
     Plane(control): Plane,
     Path(handle): Path<String>,
-) -> Result<Json<SeatPlacement>, ApiError> {
-    let placement = control.placement(&handle).await.map_err(ApiError::unavailable)?;
-    placement.map(Json).ok_or_else(|| {
+) -> Result<Json<SeatState>, ApiError> {
+    let mut seat = SeatState::read(&control, &handle).await.map_err(ApiError::unavailable)?;
+    if let Some(wait) = seat.as_mut().and_then(|seat| seat.work.as_mut()?.wait.as_mut()) {
+        reader.redact(wait);
+    }
+    seat.map(Json).ok_or_else(|| {
         ApiError::new(StatusCode::NOT_FOUND, "no_such_seat").detail(format!("the company has no seat {handle:?}"))
     })
 }

@@ -33,6 +33,11 @@ pub fn install() -> Option<Render> {
         metrics::describe_counter!("crewlet_turns_total", "Turns of this node, by their outcome.");
         metrics::describe_counter!("crewlet_turn_tokens_total", "Tokens that this node's turns have spent.");
         metrics::describe_histogram!("crewlet_turn_seconds", "The length of a turn that called a provider.");
+        metrics::describe_gauge!("crewlet_seats_waiting", "Seats of this node whose deliveries wait, by the reason.");
+        metrics::describe_counter!(
+            "crewlet_intake_refused_total",
+            "Messages and webhooks that this node refused, by the reason."
+        );
         Some(handle)
     });
     let handle = installed.clone()?;

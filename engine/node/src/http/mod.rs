@@ -9,6 +9,7 @@ pub(crate) mod deliveries;
 mod error;
 pub(crate) mod events;
 pub(crate) mod fleet;
+pub(crate) mod messages;
 pub mod metrics;
 pub(crate) mod pauses;
 mod probes;
@@ -46,6 +47,7 @@ use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
 use crate::seats;
 use crate::seats::watchdog::Beat;
+use crate::waits::Waits;
 
 /// How long a request may take, its body included.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -53,6 +55,7 @@ const REQUEST_WITHIN: Duration = Duration::from_secs(30);
 const PROBES_MAX: usize = 64;
 const OPERATORS_MAX: usize = 64;
 const WEBHOOKS_MAX: usize = 64;
+const WAITERS_MAX: usize = 256;
 /// How long a request waits for its place.
 const PLACE_WITHIN: Duration = Duration::from_secs(2);
 
@@ -81,7 +84,7 @@ struct Inner {
     ingress: bool,
     started_at: Timestamp,
     /// `None` before the node is connected, and after its control plane has stopped.
-    control: Mutex<Option<Control>>,
+    control: watch::Sender<Option<Control>>,
     draining: AtomicBool,
     /// What the node waits for before it can work.
     waiting_for: Mutex<Option<String>>,
@@ -91,6 +94,8 @@ struct Inner {
     present: watch::Sender<bool>,
     /// The node's seat host. `None` on a node without seats.
     seats: Mutex<Option<SeatHost>>,
+    /// Why its seats wait. `None` on a node without seats.
+    waits: Mutex<Option<Waits>>,
     metrics: Option<Render>,
 }
 
@@ -117,24 +122,25 @@ impl Api {
             anonymous_read,
             ingress,
             started_at,
-            control: Mutex::default(),
+            control: watch::Sender::new(None),
             draining: AtomicBool::new(false),
             waiting_for: Mutex::default(),
             broker: Mutex::default(),
             present: watch::Sender::new(false),
             seats: Mutex::default(),
+            waits: Mutex::default(),
             metrics,
         }))
     }
 
     /// Answers with the control plane from now on.
     pub fn connect(&self, control: Control) {
-        *self.0.control.lock() = Some(control);
+        self.0.control.send_replace(Some(control));
     }
 
     /// Answers without the control plane from now on, because it stops. Only the probes work then.
     pub fn disconnect(&self) {
-        *self.0.control.lock() = None;
+        self.0.control.send_replace(None);
     }
 
     /// Shows the state of the node's own broker in `/health`.
@@ -145,6 +151,11 @@ impl Api {
     /// Shows the node's seats in `/health`.
     pub fn watch_seats(&self, seats: SeatHost) {
         *self.0.seats.lock() = Some(seats);
+    }
+
+    /// Shows in `/health` why the node's seats wait.
+    pub(crate) fn watch_waits(&self, waits: Waits) {
+        *self.0.waits.lock() = Some(waits);
     }
 
     /// Where the node says whether it is in the fleet's list of nodes.
@@ -163,7 +174,18 @@ impl Api {
     }
 
     fn control(&self) -> Option<Control> {
-        self.0.control.lock().clone()
+        self.0.control.borrow().clone()
+    }
+
+    /// Runs a long request, unless the node stops first. The node's exit does not wait for it.
+    async fn while_connected<T>(&self, work: impl Future<Output = T>) -> Result<T, ApiError> {
+        let mut control = self.0.control.subscribe();
+        // The sender lives as long as the API.
+        let disconnected = async { drop(control.wait_for(Option::is_none).await) };
+        tokio::select! {
+            result = work => Ok(result),
+            () = disconnected => Err(draining()),
+        }
     }
 
     fn is_draining(&self) -> bool {
@@ -207,6 +229,8 @@ impl Api {
             .routes(routes!(deliveries::message))
             .routes(routes!(deliveries::dead_letters))
             .routes(routes!(deliveries::replay))
+            .routes(routes!(messages::log::log))
+            .routes(routes!(messages::discard::discard))
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(TEXT_BYTES_MAX))
             .layer(from_fn_with_state(Places::new(self, OPERATORS_MAX), take_place));
@@ -215,7 +239,11 @@ impl Api {
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(deliveries::HOOK_BYTES_MAX))
             .layer(from_fn_with_state(Places::new(self, WEBHOOKS_MAX), take_place));
-        let routes = OpenApiRouter::with_openapi(Description::openapi()).merge(probes).merge(operators).merge(webhooks);
+        let waiters = OpenApiRouter::new()
+            .routes(routes!(messages::show))
+            .layer(from_fn_with_state(Places::new(self, WAITERS_MAX), take_place));
+        let routes = OpenApiRouter::with_openapi(Description::openapi());
+        let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters);
         let (router, description) = routes.split_for_parts();
         router
             .route("/openapi.json", get(async move || Json(description.clone())))

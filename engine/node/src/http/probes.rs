@@ -2,6 +2,8 @@
 //!
 //! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http.rs`.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -9,6 +11,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use coordproto::posture::Posture;
 use coordproto::posture::gate::{Idle, Probe};
+use coordproto::record::delivery::Full;
+use coordproto::wait::Reason;
 use engine::broker::ServerState;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -16,11 +20,13 @@ use utoipa::ToSchema;
 
 use super::Api;
 use super::error::ApiError;
+use crate::plane::on;
+use crate::waits::Waits;
 
 /// What a node concluded about itself.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Health {
-    /// `shutting_down`, `unconfigured`, a posture that needs attention, or `ok`.
+    /// `shutting_down`, `unconfigured`, a posture that needs attention, `seats_blocked`, or `ok`.
     status: &'static str,
     node: String,
     version: &'static str,
@@ -43,6 +49,13 @@ pub(super) struct Health {
     stall_lag_seconds: Option<f64>,
     /// How long the work of a seat has gone on after the node gave the seat up. 0 without such a seat.
     unproven_seconds: Option<f64>,
+    /// How many seats wait, by the reason. `configuration` and `keys` make the status `seats_blocked`. Null without seats.
+    #[schema(value_type = Option<Object>)]
+    seats_waiting: Option<BTreeMap<Reason, usize>>,
+    /// The limits of the inbox for which this node refused senders within the last minute.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>, required = false)]
+    inbox_full: Vec<Full>,
     /// What the node waits for before it can work.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting_for: Option<String>,
@@ -97,8 +110,17 @@ impl Api {
 #[utoipa::path(get, path = "/health", responses((status = 200, body = Health)))]
 pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     let (probe, control, seats) = (api.probe(), api.control(), api.0.seats.lock().clone());
+    let seats_waiting = api.0.waits.lock().as_ref().map(Waits::counts);
+    let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());
     Json(Health {
-        status: probe.health(),
+        status: match probe.health() {
+            "ok" if is_blocked => "seats_blocked",
+            status => status,
+        },
+        seats_waiting,
+        inbox_full: control
+            .as_ref()
+            .map_or_else(Vec::new, |control| on!(&control.deps().plane, store => store.inbox().refusing())),
         node: api.0.node.clone(),
         version: env!("CARGO_PKG_VERSION"),
         started_at: api.0.started_at,

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use coordproto::posture::Decision;
-use engine::env::Env;
+use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::store::Store;
 use engine::{Acquire, Coordination, Lease};
@@ -16,6 +16,7 @@ use tokio::sync::{oneshot, watch};
 use super::RETRY_MAX;
 use crate::mcp::{Rows, summary};
 use crate::seats;
+use crate::waits::Waits;
 
 /// How long the release of the presence may take. Without it, the presence ends after a lease TTL.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
@@ -25,6 +26,9 @@ const DESCRIBE_EVERY: Duration = Duration::from_secs(1);
 
 /// How often the number of turns is brought up to date. It changes too often to be written each time.
 const COUNT_EVERY: Duration = Duration::from_secs(15);
+
+/// The least time between two writes for the waits of its seats. A failing provider changes them with each attempt.
+const WAITS_EVERY: Duration = Duration::from_secs(5);
 
 /// What a node says about itself in the fleet's list of nodes.
 #[derive(Default)]
@@ -41,6 +45,11 @@ pub(crate) struct About {
     pub(crate) draining: Option<watch::Receiver<bool>>,
     /// How many turns run. `None` on a node without seats.
     pub(crate) turns: Option<watch::Receiver<usize>>,
+    /// Why its seats wait, and the signal of their changes. `None` on a node without seats.
+    pub(crate) waits: Option<Waits>,
+    pub(crate) waits_changed: Option<watch::Receiver<()>>,
+    /// When the next change of the waits may be written.
+    pub(crate) waits_at: Option<Instant>,
     /// All of that, as it was read last.
     pub(crate) known: Value,
 }
@@ -64,6 +73,10 @@ impl About {
         if let Some(turns) = &mut self.turns {
             about["turns"] = json!(*turns.borrow_and_update());
         }
+        if let Some((waits, changed)) = self.waits.as_ref().zip(self.waits_changed.as_mut()) {
+            changed.mark_unchanged();
+            about["waits"] = json!(waits.groups());
+        }
         self.known = about.clone();
         about
     }
@@ -74,12 +87,20 @@ impl About {
             env.sleep(COUNT_EVERY).await;
             change(&mut self.turns).await;
         };
+        let waits = async {
+            if let Some(at) = self.waits_at {
+                env.sleep_until(at).await;
+            }
+            change(&mut self.waits_changed).await;
+            self.waits_at = Some(env.now() + WAITS_EVERY);
+        };
         tokio::select! {
             () = change(&mut self.servers) => {}
             () = change(&mut self.status) => {}
             () = change(&mut self.draining) => {}
             () = change(&mut self.posture) => {}
             () = turns => {}
+            () = waits => {}
         }
     }
 

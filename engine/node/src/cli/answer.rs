@@ -1,0 +1,127 @@
+//! Prints what became of a message, for `crewlet seats send --wait` and `crewlet seats show`.
+//!
+//! The reply goes to standard output, and all else to standard error. Tests: `engine/node/tests/http/messages.rs`.
+
+use std::time::Duration;
+
+use coordproto::record::outcome::{CallResult, End};
+use engine::env::Env;
+
+use super::client::{Client, CommandResult, SeatArg, segment};
+use super::config::duration;
+use super::exit::Exit;
+use super::output::{Answer, Output, cell, plain, print, tell};
+use crate::http::messages::why::RUNNING;
+use crate::http::messages::{MessageState, OutcomeView};
+
+/// How long the first request waits, and each later one. The reason of a wait is printed between two requests.
+const ASK_FOR: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));
+
+/// How long the command goes on while the node or the store is away, and its pause between two attempts.
+const AWAY_MAX: Duration = Duration::from_secs(30);
+const AWAY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(clap::Args)]
+pub(crate) struct WaitArgs {
+    /// Waits until the message has ended, and prints the reply
+    #[arg(long)]
+    pub(super) wait: bool,
+    /// The longest wait. The message stays in the inbox after it
+    #[arg(long, default_value = "5m", value_name = "TIME", value_parser = duration, requires = "wait")]
+    wait_within: Duration,
+}
+
+/// Prints the outcome of a message, or why it has none.
+pub(super) async fn show(
+    client: &Client,
+    output: Output,
+    seat: &SeatArg,
+    id: &str,
+    args: &WaitArgs,
+) -> CommandResult<Exit> {
+    let path = seat.path(&format!("messages/{}", segment(id)));
+    let names = format!("{} {}", seat.handle, cell(id));
+    let later = || tell!("  `crewlet seats show {names} --wait` prints its reply.");
+    let answer = if args.wait {
+        let ended = follow(client, &path, args.wait_within).await;
+        ended.inspect_err(|exit| {
+            if *exit == Exit::Unknown {
+                later();
+            }
+        })?
+    } else {
+        client.get(&path, &[]).await?
+    };
+    print(output, &answer, reply);
+    let Some(outcome) = &answer.read.outcome else {
+        let why = answer.read.waiting.as_ref().map(|waiting| cell(&waiting.why)).unwrap_or_default();
+        tell!("crewlet: the message has not ended: {why}");
+        later();
+        return Ok(Exit::Unknown);
+    };
+    Ok(judge(outcome, &names))
+}
+
+/// Asks until the message has ended, or the time is over. Prints each new reason of its wait.
+async fn follow(client: &Client, path: &str, within: Duration) -> CommandResult<Answer<MessageState>> {
+    let env = Env::system();
+    let (began, mut ask_for, mut told) = (env.now(), ASK_FOR.0, None);
+    let left = || within.saturating_sub(env.now().since(began));
+    let mut answered = began;
+    loop {
+        let query = [("wait", ask_for.min(left()).as_millis().div_ceil(1000).to_string())];
+        let is_last = left().is_zero() || env.now().since(answered) >= AWAY_MAX;
+        let answer: Option<Answer<MessageState>> =
+            if is_last { Some(client.get(path, &query).await?) } else { client.get_unless_away(path, &query).await? };
+        let Some(answer) = answer else {
+            env.sleep(AWAY_PAUSE).await;
+            continue;
+        };
+        let Some(waiting) = answer.read.waiting.as_ref().filter(|_| !left().is_zero()) else { return Ok(answer) };
+        if waiting.reason != RUNNING && told.as_ref() != Some(&waiting.why) {
+            tell!("The message waits: {}", cell(&waiting.why));
+            told = Some(waiting.why.clone());
+        }
+        (answered, ask_for) = (env.now(), ASK_FOR.1);
+    }
+}
+
+fn reply(message: &MessageState) -> String {
+    let reply = message.outcome.as_ref().and_then(|outcome| outcome.reply.as_deref());
+    let text = plain(reply.unwrap_or_default());
+    if text.is_empty() || text.ends_with('\n') { text } else { text + "\n" }
+}
+
+/// Prints what the reader of the reply has to know, and returns the status of the end.
+fn judge(outcome: &OutcomeView, names: &str) -> Exit {
+    for call in outcome.calls.iter().filter(|call| call.result == CallResult::Unknown) {
+        tell!("The call {} of {} has no known result. It may have had its effect.", cell(&call.id), cell(&call.tool));
+    }
+    if !outcome.missing_servers.is_empty() {
+        tell!("The turn ran without the tools of: {}", cell(&outcome.missing_servers.join(", ")));
+    }
+    if let (Some(whole), Some(kept)) = (outcome.reply_bytes, &outcome.reply) {
+        tell!("The reply had {whole} bytes. Only the first {} were kept.", kept.len());
+    }
+    let (exit, what) = match outcome.end {
+        End::Done => {
+            if outcome.reply.is_none() {
+                tell!("The turn is done, and its node stored no reply.");
+            }
+            return Exit::Done;
+        }
+        End::Cut => (Exit::Cut, "the provider cut the reply off at its limit of tokens"),
+        End::Filtered => (Exit::Filtered, "the provider's content filter withheld the reply"),
+        End::Refused => (Exit::Declined, "the model declined the request"),
+        End::OutOfRounds => (Exit::OutOfRounds, "the model still called tools in the last of the seat's max_rounds"),
+        End::DeadLetter => (Exit::DeadLetter, "the message is a dead letter"),
+        End::Dropped => (Exit::Dropped, "the message was dropped"),
+        _ => (Exit::Failed, "the message ended in a way that this build does not know"),
+    };
+    let error = outcome.error.as_ref().map(|error| format!(": {}", cell(error)));
+    tell!("crewlet: {what}{}", error.unwrap_or_default());
+    if exit == Exit::DeadLetter {
+        tell!("  Correct the cause. `crewlet seats replay {names}` then tries it again.");
+    }
+    exit
+}

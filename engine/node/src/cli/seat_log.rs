@@ -1,0 +1,56 @@
+//! `crewlet seats log`.
+//!
+//! Uses `client`. Tests: `engine/node/tests/run/answers.rs`.
+
+use super::client::{Client, CommandResult, SeatArg};
+use super::exit::Exit;
+use super::output::{Output, cell, or_dash, plain, print, table, time};
+use crate::http::messages::log::SeatLog;
+
+/// How many characters of a waiting text the table shows.
+const TEXT_MAX: usize = 40;
+
+#[derive(clap::Args)]
+pub(crate) struct LogArgs {
+    #[command(flatten)]
+    seat: SeatArg,
+    /// How many waiting deliveries and dead letters to list, at most 100
+    #[arg(long, default_value_t = 20, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=100))]
+    limit: u8,
+}
+
+/// Runs the command.
+pub(super) async fn run(client: &Client, output: Output, LogArgs { seat, limit }: LogArgs) -> CommandResult<Exit> {
+    print(output, &client.get(&seat.path("log"), &[("limit", limit.to_string())]).await?, describe);
+    Ok(Exit::Done)
+}
+
+fn describe(log: &SeatLog) -> String {
+    // Every line has its mark, so that a text cannot pass for another speaker.
+    let marked =
+        |mark: &str, text: &str| plain(text).lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
+    let mut text = String::new();
+    for exchange in &log.exchanges {
+        text += &format!("{}\n{}{}\n", time(exchange.at), marked(">", &exchange.asked), marked("<", &exchange.replied));
+    }
+    if log.exchanges.is_empty() {
+        text += &format!("{} has no conversation yet.\n", log.seat);
+    }
+    if log.waiting.is_empty() {
+        text += "No delivery waits.\n";
+    } else {
+        let all = log.waiting_count.map_or_else(|| "more than can be counted".to_owned(), |count| count.to_string());
+        text += &format!("Waiting: {all}\n");
+        let rows = log.waiting.iter().map(|row| {
+            let beginning = cell(&row.text).chars().take(TEXT_MAX).collect();
+            [cell(&row.id), cell(&row.from), time(row.at), beginning, cell(&row.waiting.why)]
+        });
+        text += &table(["ID", "FROM", "SENT AT", "TEXT", "WHY IT WAITS"], rows);
+    }
+    if log.dead_letter_count > 0 {
+        let rows =
+            log.dead_letters.iter().map(|row| [cell(&row.id), time(row.given_up_at), or_dash(row.error.as_ref())]);
+        text += &format!("\nDead letters: {}\n{}", log.dead_letter_count, table(["ID", "GIVEN UP AT", "ERROR"], rows));
+    }
+    text
+}

@@ -1,0 +1,156 @@
+//! What became of a seat's deliveries: the outcome of one, the seat's log, and the removal of what waits.
+//!
+//! Every route here needs a token: replies, errors and causes can quote a message. Uses [`crate::inbox`].
+//! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/run/answers.rs`.
+
+pub(crate) mod discard;
+pub(crate) mod log;
+pub(crate) mod why;
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use coordproto::answer::Error;
+use coordproto::record::outcome::{End, Outcome, ToolCall};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use self::why::{SeatState, Why};
+use super::auth::Operator;
+use super::{Api, ApiError, Plane};
+use crate::control::Control;
+use crate::inbox::{self, Found};
+
+/// The longest wait of one request. The rest of the request's time is for the last read and the reason.
+const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// How long the search for the reason may take.
+const WHY_WITHIN: Duration = Duration::from_secs(3);
+
+/// The first pause between two reads of a waiting request, and the longest. Polling costs a turn nothing.
+const POLL_AFTER: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// How long to wait.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Patience {
+    /// Waits up to this many seconds for the outcome. More than 20 counts as 20: ask again.
+    wait: Option<u64>,
+}
+
+/// A delivery: its outcome, or why it has none yet.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct MessageState {
+    pub(crate) seat: String,
+    pub(crate) id: String,
+    /// Null until it has ended.
+    pub(crate) outcome: Option<OutcomeView>,
+    /// Null after it has ended.
+    pub(crate) waiting: Option<Why>,
+}
+
+/// How a delivery ended. All deliveries of one turn have the same outcome.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct OutcomeView {
+    /// `done`, `cut`, `filtered`, `refused`, `out_of_rounds`, `dead_letter` or `dropped`.
+    #[schema(value_type = String)]
+    pub(crate) end: End,
+    #[schema(value_type = String, format = DateTime)]
+    pub(crate) at: Timestamp,
+    /// The agent's reply. Null if there is none, or if release 0.1.0 ran the turn.
+    pub(crate) reply: Option<String>,
+    /// The length of the whole reply, if `reply` has only its beginning.
+    pub(crate) reply_bytes: Option<u64>,
+    /// Why it became a dead letter, or who dropped it.
+    pub(crate) error: Option<String>,
+    /// The tokens of the whole turn.
+    pub(crate) tokens: Option<u64>,
+    /// The provider's answers in the turn.
+    pub(crate) rounds: Option<u64>,
+    /// The tool calls, each with `id`, `tool` and `result`: `ok`, `error` or `unknown`.
+    #[schema(value_type = Vec<Object>)]
+    pub(crate) calls: Vec<ToolCall>,
+    /// How many calls the list lacks.
+    pub(crate) calls_left_out: u64,
+    /// The MCP servers that did not run, so that the model lacked their tools.
+    pub(crate) missing_servers: Vec<String>,
+}
+
+impl From<Outcome> for OutcomeView {
+    fn from(outcome: Outcome) -> OutcomeView {
+        let Outcome {
+            end, at, reply, reply_bytes, error, tokens, rounds, calls, calls_left_out, missing_servers, ..
+        } = outcome;
+        OutcomeView { end, at, reply, reply_bytes, error, tokens, rounds, calls, calls_left_out, missing_servers }
+    }
+}
+
+/// The outcome of a delivery with the agent's reply, or why the delivery waits. It always needs a token.
+#[utoipa::path(get, path = "/seats/{handle}/messages/{id}",
+    params(("handle" = String, Path), ("id" = String, Path), Patience), responses(
+    (status = 200, body = MessageState), (status = 404, body = ApiError), (status = 503, body = ApiError)
+))]
+pub(super) async fn show(
+    _operator: Operator,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Path((seat, id)): Path<(String, String)>,
+    Query(Patience { wait }): Query<Patience>,
+) -> Result<Json<MessageState>, ApiError> {
+    let wait = Duration::from_secs(wait.unwrap_or(0)).min(WAIT_MAX);
+    let (outcome, waiting) = api.while_connected(Box::pin(follow(&control, &seat, &id, wait))).await??;
+    Ok(Json(MessageState { seat, id, outcome, waiting }))
+}
+
+async fn follow(
+    control: &Control,
+    seat: &str,
+    id: &str,
+    wait: Duration,
+) -> Result<(Option<OutcomeView>, Option<Why>), ApiError> {
+    let (env, plane) = (&control.deps().env, &control.deps().plane);
+    let (until, mut pause) = (env.now() + wait, POLL_AFTER.0);
+    loop {
+        match inbox::find(plane, seat, id).await {
+            Ok(Found::Ended(outcome)) => return Ok((Some((*outcome).into()), None)),
+            Ok(Found::Absent) => {
+                check_seat(control, seat)?;
+                return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_message")
+                    .detail(format!("the seat {seat} has no delivery {id:?}"))
+                    .hint("an outcome is kept for seven days"));
+            }
+            Ok(Found::Waiting(_)) | Err(Error::Unknown(_)) if env.now() < until => {}
+            Ok(Found::Waiting(_)) => break,
+            Err(error) => return Err(refused(error)),
+        }
+        env.sleep_until(until.min(env.now() + pause)).await;
+        pause = (pause * 3 / 2).min(POLL_AFTER.1);
+    }
+    let why = match env.within(env.now() + WHY_WITHIN, SeatState::read(control, seat)).await {
+        Ok(state) => Why::of(&state, id),
+        Err(_) => Why::new("unknown", "the store did not say in time who holds the seat"),
+    };
+    Ok((None, Some(why)))
+}
+
+fn refused(error: Error) -> ApiError {
+    match error {
+        Error::BadArgument(error) => ApiError::new(StatusCode::BAD_REQUEST, "bad_argument").detail(error.to_string()),
+        Error::Unknown(unknown) => ApiError::unavailable(unknown),
+    }
+}
+
+/// Explains an empty result by a misspelled handle. The records of a removed seat stay readable.
+fn check_seat(control: &Control, seat: &str) -> Result<(), ApiError> {
+    match control.deps().runtime.current() {
+        Some(applied) if !applied.company.roles.contains_key(seat) => {
+            Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_seat")
+                .detail(format!("the company has no seat {seat:?}")))
+        }
+        _ => Ok(()),
+    }
+}

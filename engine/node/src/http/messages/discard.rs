@@ -1,0 +1,179 @@
+//! Drops waiting deliveries and dead letters. One request works for a bounded time, and names the ids that are left.
+//!
+//! Uses [`crate::inbox`]. Tests: in this file, and `engine/node/tests/http/messages.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use coordproto::answer::Error;
+use coordproto::record::delivery::Waiting;
+use coordproto::record::keyed::Keyed;
+use engine::env::{Env, Instant};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{check_seat, refused};
+use crate::control::Control;
+use crate::http::auth::Operator;
+use crate::http::{Api, ApiError, Plane};
+use crate::inbox;
+use crate::plane::on;
+
+/// The most drops at once. Each needs a quorum, and renewals share the brokers.
+const AT_ONCE: usize = 16;
+
+/// How long a request begins further drops, and how long the last ones may then take.
+const BEGIN_WITHIN: Duration = Duration::from_secs(10);
+const END_WITHIN: Duration = Duration::from_secs(10);
+
+/// What to drop.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Selection {
+    /// These deliveries or dead letters.
+    pub(crate) ids: Vec<String>,
+    /// Every delivery that waits now.
+    pub(crate) waiting: bool,
+    /// Every dead letter of the seat.
+    pub(crate) dead_letters: bool,
+}
+
+/// What a request dropped.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Dropped {
+    /// How many it dropped.
+    pub(crate) dropped: usize,
+    /// The ids that neither wait nor are dead letters.
+    pub(crate) absent: Vec<String>,
+    /// The ids that may still be there. Send them again, in `ids`.
+    pub(crate) left: Vec<String>,
+    /// Why the store did not drop one of those.
+    pub(crate) error: Option<String>,
+}
+
+/// Drops waiting deliveries and dead letters. The work is complete only if `left` is empty. A running turn is not stopped.
+#[utoipa::path(post, path = "/seats/{handle}/drop", params(("handle" = String, Path)), request_body = Selection, responses(
+    (status = 200, body = Dropped), (status = 400, body = ApiError), (status = 404, body = ApiError),
+    (status = 503, body = ApiError)
+))]
+pub(in crate::http) async fn discard(
+    Operator(by): Operator,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Path(handle): Path<String>,
+    Json(selection): Json<Selection>,
+) -> Result<Json<Dropped>, ApiError> {
+    if selection.ids.is_empty() && !selection.waiting && !selection.dead_letters {
+        let why = "name `ids`, or set `waiting` or `dead_letters`";
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(why));
+    }
+    let (env, plane, seat, by) = (&control.deps().env, &control.deps().plane, &*handle, &*by);
+    let until = env.now() + BEGIN_WITHIN;
+    let work = async {
+        let ids = select(&control, seat, selection).await?;
+        let one = |id: String| Box::pin(async move { inbox::discard(env, plane, seat, &id, by).await });
+        Ok::<_, Error>(each(env, ids, until, one).await)
+    };
+    let result = api.while_connected(Box::pin(work)).await?.map_err(refused)?;
+    if result.dropped > 0 {
+        tracing::info!(seat, by, dropped = result.dropped, left = result.left.len(), "deliveries_dropped");
+    } else if result.left.is_empty() {
+        check_seat(&control, seat)?;
+    }
+    Ok(Json(result))
+}
+
+/// The selected ids, each once. An invalid one refuses the request before anything is dropped.
+async fn select(control: &Control, seat: &str, selection: Selection) -> Result<Vec<String>, Error> {
+    let (plane, Selection { mut ids, waiting, dead_letters }) = (&control.deps().plane, selection);
+    for id in &ids {
+        Waiting::key_of((seat, id))?;
+    }
+    if waiting {
+        ids.extend(on!(plane, store => store.inbox().waiting_ids(seat).await)?);
+    }
+    if dead_letters {
+        ids.extend(on!(plane, store => store.inbox().dead_ids(seat).await)?);
+    }
+    let mut seen = BTreeSet::new();
+    ids.retain(|id| seen.insert(id.clone()));
+    Ok(ids)
+}
+
+/// Drops the ids in their order. After `until`, or after an unknown, it begins no further drop.
+async fn each<F: Future<Output = Result<bool, Error>>>(
+    env: &Env,
+    ids: Vec<String>,
+    until: Instant,
+    discard: impl Fn(String) -> F,
+) -> Dropped {
+    let (mut result, mut is_settled) = (Dropped::default(), vec![false; ids.len()]);
+    let (mut running, mut next) = (FuturesUnordered::new(), 0);
+    loop {
+        while next < ids.len() && running.len() < AT_ONCE && result.error.is_none() && env.now() < until {
+            let (nth, discarding) = (next, discard(ids[next].clone()));
+            running.push(async move { (nth, discarding.await) });
+            next += 1;
+        }
+        match env.within(until + END_WITHIN, running.next()).await {
+            Ok(Some((nth, Ok(was_there)))) => {
+                is_settled[nth] = true;
+                if was_there {
+                    result.dropped += 1;
+                } else {
+                    result.absent.push(ids[nth].clone());
+                }
+            }
+            Ok(Some((_, Err(error)))) => result.error = Some(error.to_string()),
+            Ok(None) => break,
+            Err(_) => {
+                result.error = Some("the store did not answer in time".to_owned());
+                break;
+            }
+        }
+    }
+    result.left = ids.into_iter().zip(is_settled).filter(|(_, is_settled)| !is_settled).map(|(id, _)| id).collect();
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::answer::{Cause, Unknown};
+
+    use super::*;
+
+    fn ids(count: usize) -> Vec<String> {
+        (0..count).map(|nth| nth.to_string()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn drop_of_more_than_fits_the_time_names_the_rest() {
+        let env = &Env::seeded(1);
+        let slow = |id: String| async move {
+            env.sleep(Duration::from_secs(1)).await;
+            Ok(id != "3")
+        };
+        let result = each(env, ids(30_000), env.now() + BEGIN_WITHIN, slow).await;
+        assert_eq!((result.dropped, result.absent, result.error), (10 * AT_ONCE - 1, vec!["3".to_owned()], None));
+        assert_eq!(result.left, ids(30_000)[10 * AT_ONCE..]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn drop_without_an_answer_is_left_and_never_absent() {
+        let env = &Env::seeded(1);
+        let faulty = |id: String| async move {
+            match &*id {
+                "1" => Err(Unknown::settled("drop", "1", Cause::Timeout).into()),
+                "2" => std::future::pending().await,
+                _ => Ok(true),
+            }
+        };
+        let result = each(env, ids(4), env.now() + BEGIN_WITHIN, faulty).await;
+        assert_eq!((result.dropped, result.absent.len(), result.error.is_some()), (2, 0, true));
+        assert_eq!(result.left, ["1", "2"]);
+    }
+}

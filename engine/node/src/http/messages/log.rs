@@ -1,0 +1,133 @@
+//! The conversation of a seat, what waits for it, and its dead letters.
+//!
+//! Uses [`crate::inbox`] and the seat's history. Tests: `engine/node/tests/run/answers.rs`.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use coordproto::answer::Error;
+use coordproto::record::delivery::Delivery;
+use coordproto::record::history::Exchange;
+use coordproto::record::outcome::End;
+use coordproto::record::status::cut;
+use futures_util::future::try_join_all;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::why::{SeatState, Why};
+use super::{check_seat, refused};
+use crate::control::Control;
+use crate::http::auth::Operator;
+use crate::http::{Api, ApiError, Plane};
+use crate::inbox::{self, Found};
+use crate::plane::on;
+
+/// How many waiting deliveries and dead letters are listed by default, and at most.
+const LISTED: (usize, usize) = (20, 100);
+
+/// How much of a waiting delivery's text is shown.
+const TEXT_BYTES_MAX: usize = 200;
+
+/// The size of the lists.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct Limit {
+    /// How many waiting deliveries and dead letters to list: 20 by default, from 1 to 100.
+    limit: Option<usize>,
+}
+
+/// What a seat was asked and replied, and what it has not answered.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct SeatLog {
+    pub(crate) seat: String,
+    /// The seat's history, the oldest first. Long texts are shortened.
+    #[schema(value_type = Vec<Object>)]
+    pub(crate) exchanges: Vec<Exchange>,
+    /// The oldest deliveries of its inbox.
+    pub(crate) waiting: Vec<WaitingRow>,
+    /// How many wait in all. Null for more than can be counted.
+    pub(crate) waiting_count: Option<usize>,
+    /// Some of its dead letters.
+    pub(crate) dead_letters: Vec<DeadRow>,
+    /// How many it has in all.
+    pub(crate) dead_letter_count: usize,
+}
+
+/// A delivery that has not ended.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct WaitingRow {
+    pub(crate) id: String,
+    pub(crate) from: String,
+    #[schema(value_type = String, format = DateTime)]
+    pub(crate) at: Timestamp,
+    /// The beginning of its text.
+    pub(crate) text: String,
+    pub(crate) waiting: Why,
+}
+
+/// A dead letter.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct DeadRow {
+    pub(crate) id: String,
+    #[schema(value_type = String, format = DateTime)]
+    pub(crate) given_up_at: Timestamp,
+    pub(crate) error: Option<String>,
+}
+
+/// The conversation of a seat, the deliveries that wait with their reasons, and its dead letters. It always needs a token.
+#[utoipa::path(get, path = "/seats/{handle}/log", params(("handle" = String, Path), Limit), responses(
+    (status = 200, body = SeatLog), (status = 404, body = ApiError), (status = 503, body = ApiError)
+))]
+pub(in crate::http) async fn log(
+    _operator: Operator,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Path(handle): Path<String>,
+    Query(Limit { limit }): Query<Limit>,
+) -> Result<Json<SeatLog>, ApiError> {
+    let limit = limit.unwrap_or(LISTED.0).clamp(1, LISTED.1);
+    let log = api.while_connected(Box::pin(read(&control, &handle, limit))).await?.map_err(refused)?;
+    if log.exchanges.is_empty() && log.waiting.is_empty() && log.dead_letter_count == 0 {
+        check_seat(&control, &handle)?;
+    }
+    Ok(Json(log))
+}
+
+async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {
+    let plane = &control.deps().plane;
+    // The inbox comes first: a turn that ends meanwhile then shows twice, and is never missing.
+    let rows = on!(plane, store => store.inbox().waiting(seat, limit).await)?;
+    let (waiting, waiting_count) = if rows.is_empty() {
+        (Vec::new(), Some(0))
+    } else {
+        let count = on!(plane, store => store.inbox().waiting_count(seat).await)?;
+        let state = SeatState::read(control, seat).await;
+        let row = |Delivery { id, from, text, at }| {
+            let (text, waiting) = (cut(&text, TEXT_BYTES_MAX).into_owned(), Why::of(&state, &id));
+            WaitingRow { id, from, at, text, waiting }
+        };
+        (rows.into_iter().map(|waiting| row(waiting.record.delivery)).collect(), count)
+    };
+    let history = on!(plane, store => store.histories().get(seat).await)?;
+    let mut dead = on!(plane, store => store.inbox().dead_ids(seat).await)?;
+    let dead_letter_count = dead.len();
+    dead.truncate(limit);
+    let letters = dead.into_iter().map(|id| async move {
+        Ok::<_, Error>(match inbox::find(plane, seat, &id).await? {
+            Found::Ended(outcome) if outcome.end == End::DeadLetter => {
+                Some(DeadRow { id, given_up_at: outcome.at, error: outcome.error })
+            }
+            // It was replayed or dropped just now.
+            _ => None,
+        })
+    });
+    Ok(SeatLog {
+        seat: seat.to_owned(),
+        exchanges: history.map(|row| row.record.exchanges).unwrap_or_default(),
+        waiting,
+        waiting_count,
+        dead_letters: try_join_all(letters).await?.into_iter().flatten().collect(),
+        dead_letter_count,
+    })
+}

@@ -1,0 +1,134 @@
+//! Why a delivery has not ended: what the store and the seat's holder say, as one reason.
+//!
+//! Uses [`crate::waits::holder`]. Tests: in this file, and `engine/node/tests/run/answers.rs`.
+
+use coordproto::wait::SeatWork;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::control::{Control, SeatPlacement};
+use crate::waits::holder;
+
+/// The reason of a delivery that a turn works now.
+pub(crate) const RUNNING: &str = "running";
+
+/// Where a seat is, and what its holder does with it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SeatState {
+    #[serde(flatten)]
+    pub(crate) placement: SeatPlacement,
+    /// Null without a holder, and when the holder did not answer.
+    pub(crate) work: Option<SeatWork>,
+}
+
+/// Why a delivery has not ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Why {
+    /// `running`, `paused`, `braked`, `no_holder`, `no_seat`, `behind`, `held_back`, `next`, `unknown`, or the holder's reason:
+    /// `configuration`, `keys`, `outage`, `budget`, `tools`, `store`, `failure` or `seat`.
+    pub(crate) reason: String,
+    /// The same for people, with the provider's words.
+    pub(crate) why: String,
+    /// Since when the reason holds, if that is known.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub(crate) since: Option<Timestamp>,
+}
+
+impl Why {
+    pub(super) fn new(reason: &str, why: impl Into<String>) -> Why {
+        Why { reason: reason.to_owned(), why: why.into(), since: None }
+    }
+
+    /// Why the delivery `id` waits, given what [`SeatState::read`] returned.
+    pub(super) fn of(seat: &Result<Option<SeatState>, engine::Error>, id: &str) -> Why {
+        match seat {
+            Ok(Some(seat)) => seat.why(id),
+            Ok(None) => Why::new("no_seat", "the company that this node serves has no such seat"),
+            Err(unknown) => Why::new("unknown", unknown.to_string()),
+        }
+    }
+}
+
+impl SeatState {
+    /// Reads the seat's records, and asks its holder. `None` for a seat that the company does not have.
+    pub(in crate::http) async fn read(control: &Control, seat: &str) -> Result<Option<SeatState>, engine::Error> {
+        let Some(placement) = Box::pin(control.placement(seat)).await? else { return Ok(None) };
+        let deps = control.deps();
+        let work = match &placement.holder {
+            Some(node) => holder::ask(&deps.env, deps.plane.broadcast(), node, seat).await,
+            None => None,
+        };
+        Ok(Some(SeatState { placement, work }))
+    }
+
+    fn why(&self, id: &str) -> Why {
+        let SeatPlacement { holder, paused, braked, nodes, .. } = &self.placement;
+        let node = holder.as_deref().unwrap_or_default();
+        let work = self.work.as_ref();
+        if let Some(work) = work.filter(|work| work.running.iter().any(|running| running == id)) {
+            let before = work.wait.as_ref().map(|wait| format!("; before that it waited: {}", wait.why));
+            return Why::new(RUNNING, format!("a turn on {node} works it{}", before.unwrap_or_default()));
+        }
+        if let Some(pause) = paused {
+            return Why {
+                since: Some(pause.at),
+                ..Why::new("paused", format!("{} paused the seat: {}", pause.by, pause.why))
+            };
+        }
+        if let Some(brake) = braked {
+            let (ended, until) = (brake.ended.join(", "), brake.until);
+            return Why::new("braked", format!("the seat ended {ended}, and waits until {until:.0}"));
+        }
+        match work {
+            None if holder.is_some() => Why::new("unknown", format!("{node} holds the seat, and does not answer")),
+            None if nodes.iter().any(|node| node.may_hold) => Why::new("no_holder", "no node holds the seat yet"),
+            None => Why::new("no_holder", "no live node may hold the seat"),
+            Some(SeatWork { wait: Some(wait), .. }) => {
+                Why { since: Some(wait.since), ..Why::new(wait.reason.name(), &*wait.why) }
+            }
+            Some(work) if !work.running.is_empty() => {
+                Why::new("behind", format!("a turn on {node} works earlier deliveries"))
+            }
+            Some(SeatWork { held_back: Some(why), .. }) => {
+                Why::new("held_back", format!("{node} starts no turn: {why}"))
+            }
+            Some(_) => Why::new("next", format!("{node} holds the seat, and has not begun its next turn")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn reason_is_the_first_that_applies_and_a_silent_holder_is_unknown() {
+        let at = "2026-01-02T03:04:05Z";
+        let paused = json!({"seat": "a", "by": "ada", "why": "a test", "at": at, "turn_stopped": false});
+        let braked = json!({"seat": "a", "until": at, "ended": ["n2"]});
+        let wait = json!({"reason": "keys", "why": "bad key", "since": at});
+        let eligible = json!([{"node": "n1", "may_hold": true, "why": ""}]);
+        let cases: [(Value, &str, &str); 11] = [
+            (json!({"paused": paused, "work": {"running": ["m"]}}), "running", "n1"),
+            (json!({"work": {"running": ["m"], "wait": wait}}), "running", "bad key"),
+            (json!({"paused": paused, "work": {"wait": wait}}), "paused", "a test"),
+            (json!({"braked": braked, "work": {}}), "braked", "n2"),
+            (json!({}), "unknown", "does not answer"),
+            (json!({"holder": null, "nodes": eligible}), "no_holder", "yet"),
+            (json!({"holder": null}), "no_holder", "no live node"),
+            (json!({"work": {"running": ["other"], "wait": wait}}), "keys", "bad key"),
+            (json!({"work": {"running": ["other"], "held_back": "full"}}), "behind", "earlier"),
+            (json!({"work": {"held_back": "full"}}), "held_back", "full"),
+            (json!({"work": {}}), "next", "n1"),
+        ];
+        for (fields, reason, text) in cases {
+            let mut seat = json!({"seat": "a", "holder": "n1", "nodes": []});
+            seat.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+            let why = serde_json::from_value::<SeatState>(seat).unwrap().why("m");
+            assert!(why.reason == reason && why.why.contains(text), "{fields}: {why:?}");
+        }
+    }
+}

@@ -38,6 +38,7 @@ pub(super) async fn run(client: &Client, output: Output, args: DropArgs) -> Comm
     let named: BTreeSet<String> = ids.iter().cloned().collect();
     let mut all = send(client, &seat, Selection { ids, waiting, dead_letters }).await?;
     while !all.left.is_empty() {
+        tell!("{} are dropped, and {} are left.", all.dropped, all.left.len());
         let ids: Vec<String> = all.left.iter().take(IDS_MAX).cloned().collect();
         let sent = ids.len();
         let Ok(part) = send(client, &seat, Selection { ids, ..Selection::default() }).await else { break };

@@ -48,14 +48,14 @@ async fn many_seats_and_attempts_with_one_fault_make_one_group_and_one_log_line(
         }
     };
     attempt(1);
-    let (first, changes) = (waits.groups(), waits.changes());
+    let (first, changes, since) = (waits.groups(), waits.changes(), waits.of("seat-7").unwrap().since);
     waits.env.sleep(2 * REMEMBERED).await;
     attempt(2);
     assert_eq!((first.len(), first[0].count, first[0].seats.len()), (1, 10_000, 5));
     assert_eq!(waits.groups(), first);
     assert!(!changes.has_changed().unwrap(), "the presence is not written again");
     let wait = waits.of("seat-7").unwrap();
-    assert!(wait.why.starts_with("seat-7: 404: no such model; try in 2.") && wait.since == first[0].wait.since);
+    assert!(wait.why.starts_with("seat-7: 404: no such model; try in 2.") && wait.since == since);
     let lines = log.lines();
     assert!(lines.len() == 1 && lines[0].contains("ERROR") && lines[0].contains("no such model"), "{lines:?}");
 

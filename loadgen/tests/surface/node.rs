@@ -59,13 +59,14 @@ impl Node {
         node
     }
 
-    /// Sends a request such as `GET /health`. A text is sent as it is, and null sends no body.
+    /// Sends a request such as `GET /health`. A text is sent as it is, `signed` with a signature, and null sends no body.
     async fn try_send(&self, request: &str, body: &Value) -> reqwest::Result<(u16, Value)> {
         let (method, path) = request.split_once(' ').unwrap();
         let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url));
         let request = request.bearer_auth(TOKEN).header("x-summary", "a tour");
         let request = match body {
             Value::Null => request,
+            Value::String(text) if text == "signed" => request.header("x-signature", "00").body(text.clone()),
             Value::String(text) => request.body(text.clone()),
             document => request.json(document),
         };

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use coordproto::company::Plan;
 use coordproto::posture::Decision;
 use coordproto::record::change::FleetChange;
-use coordproto::record::delivery::DeadLetter;
+use coordproto::record::delivery::{DeadLetter, Full};
+use coordproto::record::outcome::ToolCall;
+use coordproto::wait::{Group, SeatWork};
 use crewlet::control::{BrakedView, NotResealed};
 use regex::Regex;
 use serde::Serialize;
@@ -119,7 +121,11 @@ impl Guide {
             "providers": {"p": {"base_url": self.node.provider, "model": "m", "api_keys": ["${KEY}"]}},
             "mcp_servers": {"broken": {"command": "false", "shared": true}},
             "integrations": {"shop": {"seat": "alpha", "signing_secret": "${KEY}"}},
-            "roles": {"alpha": {"budget": {"day": 1_000_000}}, "far": {"placement": {"labels": {"zone": "b"}}}},
+            "roles": {
+                // A turn would wait for the broken server.
+                "alpha": {"budget": {"day": 1_000_000}, "tools": []},
+                "far": {"placement": {"labels": {"zone": "b"}}},
+            },
         });
         self.call("GET /ready", Null, 503).await;
         for name in ["KEY", "OTHER"] {
@@ -155,7 +161,12 @@ impl Guide {
     async fn work(&mut self) {
         self.call("POST /seats/alpha/messages", json!({"text": "Hello", "id": "m1"}), 202).await;
         self.node.until("GET /query/events?type=turn_ended", |page| page["events"][0].is_object()).await;
+        self.until("GET /seats/alpha/messages/m1?wait=5", |message| message["outcome"]["reply"].is_string()).await;
         self.call("POST /seats/alpha/pause", json!({"why": "a tour"}), 200).await;
+        self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
+        self.call("GET /seats/alpha/messages/m2", Null, 200).await;
+        self.until("GET /seats/alpha/log", |log| log["exchanges"][0].is_object()).await;
+        self.call("POST /seats/alpha/drop", json!({"waiting": true}), 200).await;
         self.until("GET /query/fleet", |fleet| {
             let has_failed = fleet["nodes"][0]["mcp"][0]["error"].is_string();
             has_failed && ["seats", "duties", "paused"].iter().all(|list| fleet[list][0].is_object())
@@ -164,7 +175,8 @@ impl Guide {
         self.call("GET /query/seats/alpha/placement", Null, 200).await;
         self.call("POST /seats/alpha/resume", Null, 204).await;
         self.call("POST /seats/alpha/retry", Null, 409).await;
-        self.call("POST /webhooks/shop", json!("unsigned"), 202).await;
+        self.call("POST /webhooks/shop", json!("unsigned"), 401).await;
+        self.call("POST /webhooks/shop", json!("signed"), 202).await;
         self.call("GET /dead-letters", Null, 200).await;
         self.call("POST /dead-letters/alpha/m1/replay", Null, 404).await;
     }
@@ -205,6 +217,15 @@ impl Guide {
         let braked = json!({"seat": "a", "until": at, "ended": ["n1"]});
         self.rewrite::<BrakedView>("GET /query/fleet", "braked[]", &braked);
         self.rewrite::<BrakedView>("GET /query/seats/a/placement", "braked", &braked);
+        let wait = json!({"reason": "keys", "why": "a", "since": at});
+        let group = json!({"reason": "keys", "why": "a", "since": at, "count": 1, "seats": ["a"]});
+        self.rewrite::<Group>("GET /query/fleet", "nodes[].waits[]", &group);
+        let work = json!({"running": ["m"], "wait": wait, "held_back": "a"});
+        self.rewrite::<SeatWork>("GET /query/seats/a/placement", "work", &work);
+        let full = json!({"limit": "webhooks", "integration": "a", "waiting": 1, "most": 1});
+        self.rewrite::<Full>("GET /query/fleet", "inbox_full[]", &full);
+        let call = json!({"id": "a", "tool": "b", "result": "ok"});
+        self.rewrite::<ToolCall>("GET /seats/a/messages/m", "outcome.calls[]", &call);
         self.rewrite::<NotResealed>("POST /rekey", "left[]", &json!({"what": "a", "why": "b"}));
         let letter =
             json!({"seat": "a", "id": "m", "from": "b", "text": "c", "at": at, "error": "d", "given_up_at": at});

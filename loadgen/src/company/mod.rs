@@ -86,7 +86,7 @@ pub(crate) struct CompanyArgs {
     #[arg(long, value_name = "TIME", default_value = "45s", value_parser = duration::parse)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
-    /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes four minutes or more, even with a shorter --duration.
+    /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes about three minutes or more, even with a shorter --duration.
     #[arg(long)]
     faults: bool,
     #[command(flatten)]

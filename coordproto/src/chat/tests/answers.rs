@@ -1,6 +1,6 @@
 //! The shapes of answers, and the messages that go back.
 //!
-//! The reply of llama.cpp is recorded. The other ones are written in the shape of their provider.
+//! `recorded_reply_of_llama_cpp_is_read` has real replies. The other ones are written in the shape of their provider.
 
 use serde_json::{Value, json};
 
@@ -59,6 +59,11 @@ fn recorded_reply_of_llama_cpp_is_read() {
         "usage":{"completion_tokens":3,"prompt_tokens":37,"total_tokens":40,"prompt_tokens_details":{"cached_tokens":36}}}"#;
     let answer = replied(200, body).unwrap().answer;
     assert_eq!((&*answer.text, answer.finish, answer.tokens), ("The capital of", Finish::Cut, 40));
+
+    let body = r#"{"choices":[{"finish_reason":"tool_calls","index":0,"message":{"role":"assistant","content":"","tool_calls":
+        [{"type":"function","function":{"name":"f","arguments":"{}"},"id":"u3GSRgbjMsqbfUglecBs2LUH9Jq4pIwM"}]}}]}"#;
+    let calls = replied(200, body).unwrap().answer.calls;
+    assert_eq!((&*calls[0].id, &*calls[0].name, calls.len()), ("u3GSRgbjMsqbfUglecBs2LUH9Jq4pIwM", "f", 1));
 }
 
 #[test]

@@ -44,7 +44,7 @@ const OF_REQUEST: &[Row] = &[
     ("Azure OpenAI, as quoted", 400, r#"{"error":{"message":"The response was filtered due to the prompt triggering Azure OpenAI's content management policy.","type":null,"param":"prompt","code":"content_filter","status":400}}"#, "filtered"),
     ("Mistral, Gage-Technologies/mistral-go#2", 422, r#"{"object":"error","message":{"detail":[{"type":"extra_forbidden","loc":["body","messages",0,"user","name"],"msg":"Extra inputs are not permitted","input":"PRIVATE"}]},"type":"invalid_request_error","param":null,"code":null}"#, "messages.0.user.name: Extra inputs"),
     ("Gemini, 0xsline/OpenChatCut#6", 400, r#"[{"error":{"code":400,"message":"Function call is missing a thought_signature in functionCall parts.","status":"INVALID_ARGUMENT"}}]"#, "thought_signature"),
-    ("llama.cpp, as quoted", 500, r#"{"error":{"code":500,"message":"Failed to parse tool call arguments as JSON","type":"server_error"}}"#, "arguments"),
+    ("llama.cpp, run", 500, r#"{"error":{"code":500,"message":"Failed to parse tool call arguments as JSON: [json.exception.parse_error.101] parse error at line 1, column 2: syntax error while parsing object key","type":"server_error"}}"#, "arguments"),
 ];
 
 #[rustfmt::skip]

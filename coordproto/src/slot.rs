@@ -243,7 +243,7 @@ table! {
         removed_by: RemovedBy::Nothing,
         on_unknown: OnUnknown::Closed("the engine never hands out an unacknowledged token, and the claim is not held"),
     }
-    CONFIG: "Which revision of the company is current: the pointer, whose revision is the fence, and the body" {
+    CONFIG: "Which revision of the company is current: the pointer, whose revision is the fence, and the body. Since when each schedule is unchanged" {
         name: "config",
         age: Age::None,
         because: "the pointer fences too, and a revision is current until the next activation",
@@ -257,7 +257,7 @@ table! {
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Unknown("the caller knows nothing about any node"),
     }
-    LEDGER: "Which triggers were worked already" {
+    LEDGER: "Which triggers were worked already, and the outcome of each delivery" {
         name: "ledger",
         age: Age::Fixed(days(7)),
         because: "it is longer than any redelivery and any catch-up of the scheduler",
@@ -369,11 +369,11 @@ table! {
         removed_by: RemovedBy::Operations("a resume, a release of a hold, or the end of an operation; nodes' positions stay"),
         on_unknown: OnUnknown::Holds("nothing is trimmed, and the seat counts as paused"),
     }
-    INBOX: "Which deliveries wait for a seat, which failed too often, and which webhooks are not verified yet" {
+    INBOX: "Which deliveries wait or failed too often, which webhooks are not verified yet, and the journals of turns" {
         name: "inbox",
         age: Age::None,
         because: "a delivery waits until its seat has handled it",
-        removed_by: RemovedBy::Operations("the seat's holder, after the turn; a replay removes a dead letter"),
+        removed_by: RemovedBy::Operations("the seat's holder, after the turn; a replay or a drop removes a dead letter"),
         on_unknown: OnUnknown::Unknown("no turn starts; a sender repeats the same id"),
     }
     HISTORIES: "What was said last in the turns of each seat" {

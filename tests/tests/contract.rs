@@ -302,6 +302,7 @@ contract! {
         dead_letter_takes_its_turn_into_its_replay
         outcome_is_written_once_and_counts_as_worked
         long_inbox_is_read_in_order_and_within_its_bytes
+        ids_are_complete_after_a_scan_that_stops
     }
     fires {
         a_fire_is_claimed_once

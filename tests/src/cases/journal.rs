@@ -6,10 +6,12 @@ use coordproto::record::outcome::{CallResult, End, Outcome};
 use engine::slots::inbox::{Backlog, Inbox};
 use engine::slots::ledger::Ledger;
 use engine::store::Store;
+use engine::store::faulty::{Fault, Verb};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
 use crate::Fixture;
+use crate::bench::failing_at;
 
 async fn inbox<S: Store>(t: &Fixture<S>) -> Inbox<S> {
     Inbox::open(&t.store, &t.settings()).await.expect("the bucket opens")
@@ -105,4 +107,17 @@ pub async fn long_inbox_is_read_in_order_and_within_its_bytes<S: Store>(t: Fixtu
     assert_eq!((turns[0].len(), turns[1].len()), (2, 1), "{turns:?}");
     // A stale replica may still have the removed one.
     assert_eq!(turns.concat().into_iter().filter(|id| id != "m.9").collect::<Vec<_>>(), ids);
+}
+
+/// A scan that stops early neither shortens the list of ids nor holds the inbox up.
+pub async fn ids_are_complete_after_a_scan_that_stops<S: Store>(t: Fixture<S>) {
+    let (i, ids) = (inbox(&t).await, ["c", "b", "a"].map(str::to_owned));
+    for id in &ids {
+        assert_eq!(i.send("alpha", &delivery(id, 1)).await, Ok(true));
+    }
+    let silent = failing_at(&t, Verb::KeyScan, Fault::Silent(1));
+    let silent = Inbox::open(&silent, &t.settings()).await.expect("the bucket opens");
+    assert_eq!(silent.waiting_ids("alpha").await, Ok(ids.to_vec()));
+    let front = silent.front("alpha", &mut Backlog::default(), 2, 1000).await.expect("a definite answer");
+    assert_eq!((&*front.letters[0].row.record.delivery.id, front.is_all), ("c", false));
 }

@@ -60,7 +60,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
     outcome.set_error(&format!("{by} dropped it"));
     // The outcome goes first: it keeps every later attempt away, also after a replay at this moment.
     on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
-    if let Some(turn) = parked.filter(|_| open.is_none()) {
+    if let Some(turn) = parked {
         remove_journal(plane, seat, &turn).await?;
     }
     if is_dead {

@@ -41,7 +41,7 @@ impl<'a> Conversation<'a> {
             let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
             messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
         }
-        messages.push(message("user", ask(self.deliveries)));
+        messages.push(message("user", ask(self.deliveries, usize::MAX)));
         let most = if self.is_short { SHORT_RESULT_BYTES } else { usize::MAX };
         for (position, round) in journal::rounds(entries) {
             messages.push(round.answer.message(round.provider == provider));
@@ -71,8 +71,12 @@ pub(super) fn instructions(company: &Company, handle: &str, role: &Role) -> Stri
     }
 }
 
-/// The deliveries as one message.
-pub(super) fn ask(deliveries: &[Delivery]) -> String {
-    let texts = deliveries.iter().map(|Delivery { from, text, at, .. }| format!("From {from}, {at:.0}:\n{text}"));
-    texts.collect::<Vec<_>>().join("\n\n")
+/// The deliveries as one message, with at most `bytes` of each text.
+pub(super) fn ask(deliveries: &[Delivery], bytes: usize) -> String {
+    let mut parts = Vec::new();
+    for Delivery { from, text, at, .. } in deliveries {
+        let gap = if parts.is_empty() { "" } else { "\n\n" };
+        parts.extend([format!("{gap}From {from}, {at:.0}:\n").into(), cut(text, bytes)]);
+    }
+    parts.concat()
 }

@@ -5,7 +5,7 @@
 
 use coordproto::chat::{Answer, Call, Owner};
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::{Exchange, History};
+use coordproto::record::history::{Exchange, History, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
 use coordproto::wait::Reason;
@@ -192,12 +192,16 @@ async fn remember(
     deliveries: &[Delivery],
     outcome: &Outcome,
 ) -> Result<(), Stop> {
-    // A filtered text would have every later request filtered. An earlier attempt may have added this turn.
+    // A filtered text would have every later request filtered.
     if outcome.end == End::Filtered {
         return Ok(());
     }
-    let exchange =
-        Exchange { at: outcome.at, asked: ask(deliveries), replied: outcome.reply.clone().unwrap_or_default() };
+    let exchange = Exchange {
+        at: outcome.at,
+        asked: ask(deliveries, TEXT_BYTES_MAX),
+        replied: outcome.reply.clone().unwrap_or_default(),
+    };
+    // An earlier attempt may have added this turn, shortened as a history does it.
     let mut alone = History::default();
     alone.push(exchange);
     let Some(exchange) = alone.exchanges.pop().filter(|new| past.record.exchanges.last() != Some(new)) else {

@@ -4,6 +4,7 @@
 //! Tests: `tests/src/cases/journal.rs`.
 
 use std::collections::{HashSet, VecDeque};
+use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
@@ -18,6 +19,9 @@ use crate::store::{Bucket, KeyScan, Store, Values};
 
 /// A read of more deliveries than this waits for its process's other such reads, because each may have 1 MiB.
 const SMALL_READ: usize = 2;
+
+/// How long a scan waits for its next key.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The order of a long inbox, as the seat's holder remembers it.
 #[derive(Debug, Default)]
@@ -104,7 +108,7 @@ impl<S: Store> Inbox<S> {
             if index.as_ref().is_some_and(Index::is_empty) {
                 return Ok(Vec::new());
             }
-            let mut keys = self.scan(filter, by).await?;
+            let mut keys = self.scan(filter, index.is_some(), by).await?;
             if let Some(index) = index {
                 // The leader decides which keys there are. A key that the scan lacks may be a removal marker.
                 let missing = index.missing_from(&keys);
@@ -156,7 +160,7 @@ impl<S: Store> Inbox<S> {
 
     /// Orders a long queue. What a stale replica lacks is found after the others have left.
     async fn order(&self, filter: &Filter, index: Option<&Index>, by: Instant) -> Result<Backlog, Unknown> {
-        let mut found = self.scan(filter, by).await?;
+        let mut found = self.scan(filter, index.is_some(), by).await?;
         if let Some(index) = index {
             keep_named(&mut found, index);
         }
@@ -168,12 +172,18 @@ impl<S: Store> Inbox<S> {
         Ok(Backlog { keys: found.into_iter().map(|(key, _)| key).collect(), seq, fitted: 0 })
     }
 
-    /// The keys that one member has, without values, in the order of their revisions.
-    async fn scan(&self, filter: &Filter, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
+    /// The keys that one member has, without values, in the order of their revisions. With `may_end_early`, the
+    /// caller has an index that shows what is missing.
+    async fn scan(&self, filter: &Filter, may_end_early: bool, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
         let mut scan = self.bucket.pass(filter, Values::Without, by).await?;
         let (mut found, mut left) = (Vec::new(), scan.to_deliver());
         while left > 0 {
-            let delivery = scan.next(by).await?;
+            // The last keys may have been purged since the broker counted them.
+            let until = if may_end_early { by.min(self.bucket.env().now() + SILENCE_MAX) } else { by };
+            let delivery = match scan.next(until).await {
+                Err(Unknown { cause: Cause::Timeout, .. }) if until < by => break,
+                delivery => delivery?,
+            };
             // Senders may be faster than the scan.
             left = delivery.pending.min(left - 1);
             // A slice of the broker's message would keep its whole buffer.

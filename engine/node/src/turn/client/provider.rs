@@ -123,7 +123,11 @@ impl Provider {
         } else if is_last && self.takes_tool_choice {
             fields.insert("tool_choice".to_owned(), "none".into());
         }
-        serde_json::to_vec(&Request { fields, messages, tools }).expect("it has a JSON form").into()
+        // A buffer that doubles would hold twice a large message, for as long as the provider takes.
+        let texts: usize = messages.iter().filter_map(|message| message["content"].as_str()).map(str::len).sum();
+        let mut request = Vec::with_capacity(texts + texts / 8 + 4096);
+        serde_json::to_writer(&mut request, &Request { fields, messages, tools }).expect("it has a JSON form");
+        request.into()
     }
 
     /// A text of the provider as one short line without secrets.

@@ -42,6 +42,7 @@ const TOO_LONG: &[&str] = &[
     "maximum model length",
     "maximum prompt length",
     "prompt is too long",
+    "prompt tokens limit exceeded",
     "reduce the length of the messages",
     "request too large",
     "request_too_large",
@@ -58,6 +59,7 @@ const OF_REQUEST: &[&str] = &[
     "output limit was reached",
     "parse tool call",
     "parsing tool call",
+    "prompt injection",
     "requires moderation",
 ];
 
@@ -73,6 +75,7 @@ const OF_KEY: &[&str] = &[
     "insufficient balance",
     "insufficient_quota",
     "invalid_api_key",
+    "organization has been disabled",
     "valid api key",
 ];
 
@@ -82,7 +85,9 @@ const OF_OUTAGE: &[&str] = &["capacity exceeded", "overloaded", "rate-limited up
 /// The model, a tool's schema or the server's setup is the cause.
 const OF_CONFIGURATION: &[&str] = &[
     "--jinja",
+    "chat template",
     "does not support tools",
+    "input_schema",
     "invalid model",
     "invalid schema for function",
     "invalid_model",
@@ -90,6 +95,9 @@ const OF_CONFIGURATION: &[&str] = &[
     "model not exist",
     "model_not_found",
     "not a valid model",
+    "only for api versions",
+    "operationnotsupported",
+    "supported api model names",
     "tool choice requires",
     "unsupported_country",
 ];
@@ -154,9 +162,12 @@ fn judge(status: u16, said: Said, is_page: bool) -> Failure {
     let says = |phrases: &[&str]| phrases.iter().any(|phrase| all.contains(phrase));
     // Azure asks for a day's wait when one request exceeds the tokens of a minute.
     let never_fits = says(&["token rate limit"]) && says(&["after 86400 seconds"]);
-    let is_too_long = !matches!(status, 401 | 402) && (status == 413 || never_fits || says(TOO_LONG));
+    let is_too_long = status != 401 && (status == 413 || never_fits || says(TOO_LONG));
     let owner = match status {
-        401 | 402 => Owner::Key,
+        // A role's header or body is the cause, and the key serves other roles.
+        401 if says(&["mismatched_project", "mismatched_organization"]) => Owner::Configuration,
+        402 if says(&["or fewer max_tokens"]) => Owner::Configuration,
+        401 | 402 if !is_too_long => Owner::Key,
         _ if is_too_long || says(OF_REQUEST) => Owner::Request,
         _ if says(OF_KEY) => Owner::Key,
         _ if says(OF_OUTAGE) => Owner::Outage,

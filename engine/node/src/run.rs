@@ -213,8 +213,8 @@ async fn work(
         let about = Node { roles, labels, ..Node::default() };
         let worker =
             seat::worker(&control, servers.clone(), max_concurrent, activity.clone(), seats.status(), waits.clone());
-        let (status, turns) = (seats.status(), activity.turns());
-        let held_back = move || held_back(*status.borrow(), *turns.borrow(), max_concurrent);
+        let (status, turns, drains) = (seats.status(), activity.turns(), draining.subscribe());
+        let held_back = move || held_back(*status.borrow(), *drains.borrow(), *turns.borrow(), max_concurrent);
         let (broadcast, node) = (store.broadcast().clone(), control.node().to_owned());
         api.watch_waits(waits.clone());
         let answering = tasks::spawn(holder::answer(waits, broadcast, node, held_back));
@@ -329,11 +329,13 @@ fn host_seats(
 }
 
 /// Why a node starts no turn now.
-fn held_back(host: seats::Status, turns: usize, max_concurrent: usize) -> Option<String> {
+fn held_back(host: seats::Status, drains: bool, turns: usize, max_concurrent: usize) -> Option<String> {
     if !host.posture.admits_work() {
         Some(format!("it cannot apply the company, and has the posture {}", host.posture.name()))
-    } else if host.withdrawn {
+    } else if drains {
         Some("it stops".to_owned())
+    } else if host.withdrawn {
+        Some("it has just started, and waits until the leases of its earlier process end".to_owned())
     } else {
         (turns >= max_concurrent).then(|| format!("it has reached its node.max_concurrent of {max_concurrent}"))
     }
@@ -447,6 +449,13 @@ mod tests {
     use coordproto::answer::{Cause, Unknown};
 
     use super::*;
+
+    #[test]
+    fn restarted_node_does_not_say_that_it_stops() {
+        let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
+        assert_eq!(held_back(host, true, 0, 4).as_deref(), Some("it stops"));
+        assert!(held_back(host, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn broker_that_stays_away_ends_the_node_after_half_an_hour() {

@@ -9,6 +9,7 @@ mod letters;
 mod queue;
 
 use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use coordproto::answer::{Cause, Error, Unknown};
@@ -47,9 +48,10 @@ pub struct Inbox<S: Store> {
     bucket: S::Bucket,
     dead_letters: Table<S, DeadLetter>,
     failed: Table<S, FailedTurns>,
-    intake: Arc<intake::Intake>,
+    /// The locks would take `UnwindSafe` from this type. A panic leaves only an estimate behind them.
+    intake: Arc<AssertUnwindSafe<intake::Intake>>,
     /// Held during a read that may return many large deliveries.
-    large_read: Arc<tokio::sync::Mutex<()>>,
+    large_read: Arc<AssertUnwindSafe<tokio::sync::Mutex<()>>>,
 }
 
 impl<S: Store> Clone for Inbox<S> {

@@ -12,6 +12,7 @@ type Row = (&'static str, u16, &'static str, &'static str);
 
 #[rustfmt::skip]
 const OF_KEY: &[Row] = &[
+    ("Anthropic, words from anthropics/claude-code#54311", 400, r#"{"error":{"message":"This organization has been disabled."}}"#, "disabled"),
     ("llama.cpp, run", 401, r#"{"error":{"message":"Invalid API Key","type":"authentication_error","code":401}}"#, "Invalid API Key"),
     ("Gemini, as quoted", 400, r#"[{"error":{"code":400,"message":"API key not valid. Please pass a valid API key.","status":"INVALID_ARGUMENT"}}]"#, "API key not valid."),
     ("Anthropic, as quoted", 400, r#"{"type":"error","error":{"type":"invalid_request_error","message":"Your credit balance is too low to access the Anthropic API."}}"#, "balance is too low"),
@@ -29,6 +30,7 @@ const RATE_LIMITS: &[Row] = &[
 
 #[rustfmt::skip]
 const TOO_LONG: &[Row] = &[
+    ("OpenRouter, words from anomalyco/opencode#12219", 402, r#"{"error":{"message":"Prompt tokens limit exceeded: 230799 > 91442"}}"#, "230799"),
     ("llama.cpp, run", 400, r#"{"error":{"code":400,"message":"request (3031 tokens) exceeds the available context size (2048 tokens), try increasing it","type":"exceed_context_size_error","n_prompt_tokens":3031,"n_ctx":2048}}"#, "3031 tokens"),
     ("OpenAI, Aider-AI/aider#1880", 429, r#"{"error":{"message":"Request too large for gpt-4o on tokens per min (TPM): Limit 30000, Requested 36278. The input or output tokens must be reduced in order to run successfully.","type":"tokens","param":null,"code":"rate_limit_exceeded"}}"#, "Requested 36278"),
     ("Azure OpenAI, vanderschaarlab/climb#1", 429, r#"{"error":{"code":"429","message":"Requests to the ChatCompletions_Create Operation have exceeded token rate limit of your current OpenAI S0 pricing tier. Please retry after 86400 seconds."}}"#, "token rate limit"),
@@ -40,6 +42,7 @@ const TOO_LONG: &[Row] = &[
 
 #[rustfmt::skip]
 const OF_REQUEST: &[Row] = &[
+    ("OpenRouter, as quoted", 403, r#"{"error":{"message":"Request blocked: prompt injection patterns detected"}}"#, "blocked"),
     ("OpenRouter, openrouter.ai/docs/errors", 403, r#"{"error":{"code":403,"message":"Your chosen model requires moderation and your input was flagged","metadata":{"reasons":["violence"],"flagged_input":"PRIVATE"}}}"#, "flagged"),
     ("Azure OpenAI, as quoted", 400, r#"{"error":{"message":"The response was filtered due to the prompt triggering Azure OpenAI's content management policy.","type":null,"param":"prompt","code":"content_filter","status":400}}"#, "filtered"),
     ("Mistral, Gage-Technologies/mistral-go#2", 422, r#"{"object":"error","message":{"detail":[{"type":"extra_forbidden","loc":["body","messages",0,"user","name"],"msg":"Extra inputs are not permitted","input":"PRIVATE"}]},"type":"invalid_request_error","param":null,"code":null}"#, "messages.0.user.name: Extra inputs"),
@@ -49,6 +52,13 @@ const OF_REQUEST: &[Row] = &[
 
 #[rustfmt::skip]
 const OF_CONFIGURATION: &[Row] = &[
+    ("DeepSeek, as quoted", 400, r#"{"error":{"message":"The supported API model names are deepseek-v4-pro, but you passed deepseek-reasoner.","param":null}}"#, "model names"),
+    ("Anthropic, as quoted", 400, r#"{"error":{"message":"tools.0.custom.input_schema: JSON schema is invalid"}}"#, "schema"),
+    ("Azure OpenAI, words from chatboxai/chatbox#1745", 400, r#"{"error":{"message":"Model o1 is enabled only for api versions 2024-12-01-preview and later"}}"#, "api versions"),
+    ("Azure OpenAI, code from run-llama/llama_index#16503", 400, r#"{"error":{"code":"OperationNotSupported","message":"The operation does not work with the specified model"}}"#, "operation"),
+    ("vLLM, as quoted", 400, r#"{"error":{"message":"default chat template is no longer allowed"}}"#, "template"),
+    ("OpenAI, as quoted", 401, r#"{"error":{"message":"OpenAI-Project header should match project for API key","code":"mismatched_project"}}"#, "header"),
+    ("OpenRouter, words from can1357/oh-my-pi#9569", 402, r#"{"error":{"message":"This request requires more credits, or fewer max_tokens."}}"#, "credits"),
     ("llama.cpp, run", 404, r#"{"error":{"message":"File Not Found","type":"not_found_error","code":404}}"#, "File Not Found"),
     ("llama.cpp, run", 400, r#"{"error":{"code":400,"message":"Invalid tool_choice: bad","type":"invalid_request_error"}}"#, "tool_choice"),
     ("OpenAI, as quoted", 400, r#"{"error":{"message":"Unsupported parameter: 'max_tokens' is not supported with this model. Use 'max_completion_tokens' instead.","type":"invalid_request_error","param":"max_tokens","code":"unsupported_parameter"}}"#, "instead"),

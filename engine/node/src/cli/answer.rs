@@ -107,6 +107,8 @@ fn judge(outcome: &OutcomeView, names: &str) -> Exit {
         End::Done => {
             if outcome.reply.is_none() {
                 tell!("The turn is done, and its node stored no reply.");
+            } else if outcome.reply.as_deref() == Some("") {
+                tell!("The turn is done, and the agent's reply is empty.");
             }
             return Exit::Done;
         }

@@ -64,7 +64,12 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
             let request = Request { body: text.into_bytes(), ..Request::default() };
             let accepted: Answer<Accepted> = client.ask(reqwest::Method::POST, &seat.path("messages"), request).await?;
             if wait.wait {
-                return answer::show(&client, output, &seat, &accepted.read.id, &wait).await;
+                let id = &accepted.read.id;
+                return answer::show(&client, output, &seat, id, &wait).await.inspect_err(|exit| {
+                    if *exit != Exit::Unknown {
+                        tell!("  The message is stored as {id}: do not send it again. A node of release 0.1.0 shows no reply.");
+                    }
+                });
             }
             print(output, &accepted, |accepted: &Accepted| format!("{}\n", accepted.id));
         }

@@ -180,7 +180,7 @@ pub(super) async fn dead_letters(_operator: Operator, Plane(control): Plane) -> 
 
 /// Puts a dead letter back into the inbox of its seat.
 #[utoipa::path(post, path = "/dead-letters/{handle}/{id}/replay", params(("handle" = String, Path), ("id" = String, Path)),
-    responses((status = 202), (status = 404, body = ApiError), (status = 503, body = ApiError)
+    responses((status = 202), (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 503, body = ApiError)
 ))]
 pub(super) async fn replay(
     _operator: Operator,
@@ -191,7 +191,16 @@ pub(super) async fn replay(
     if api.is_draining() {
         return Err(draining());
     }
-    match inbox::replay(&control.deps().plane, &handle, &id).await.map_err(refused)? {
+    let plane = &control.deps().plane;
+    // The seat would remove the replayed delivery without a turn.
+    if let Some(outcome) = on!(plane, store => store.ledger().outcome(&handle, &id).await).map_err(refused)?
+        && on!(plane, store => store.inbox().dead_letter(&handle, &id).await).map_err(refused)?.is_some()
+    {
+        let why = format!("a later delivery with this id has the outcome {}", outcome.end);
+        let hint = "send its text with a new id; `crewlet seats drop` removes the dead letter";
+        return Err(ApiError::new(StatusCode::CONFLICT, "id_has_ended").detail(why).hint(hint));
+    }
+    match inbox::replay(plane, &handle, &id).await.map_err(refused)? {
         true => Ok(StatusCode::ACCEPTED),
         false => {
             Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_dead_letter")

@@ -87,7 +87,7 @@ impl<'a> Worker<'a> {
         if let Some(turn) = journal.turn().cloned() {
             letters = self.letters_of(&turn).await?;
             if letters.is_empty() {
-                journal.close().await?;
+                journal.close(0).await?;
                 return Ok(Next::Read);
             }
             journal.resume(turn).await?;
@@ -140,7 +140,7 @@ impl<'a> Worker<'a> {
                 self.attempts.end(&mut outcome);
                 self.finish(rows_of(seat, deliveries, revisions), outcome).await;
                 waits.clear(seat);
-                journal.close().await?;
+                journal.close(count).await?;
                 Ok(if is_last { Next::Announced } else { Next::Read })
             }
             Err(stop) => {
@@ -178,8 +178,13 @@ impl<'a> Worker<'a> {
                 self.attempts.charged_wait().filter(|_| is_charged).map_or(Next::Retry, Next::After)
             }
             Stop::Refused(_) | Stop::Overtaken => Next::Read,
-            // The seat's end follows, and drops this loop.
-            Stop::Fenced => Next::Retry,
+            // The seat's end follows, and drops this loop, unless the fleet's fencing counters went back.
+            Stop::Fenced => {
+                if !self.seat.is_fenced() {
+                    waits.set(seat, Reason::Seat, "a holder with a higher fencing token wrote the seat's records");
+                }
+                Next::Retry
+            }
         }
     }
 

@@ -30,6 +30,9 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 /// A host that takes no connection is an outage. The longer wait for an answer would count it as a billed request.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
+/// A connection that breaks this soon, before a status, reached no model. A proxy before a stopped server does that.
+const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(2);
+
 /// Spreads the requests that wait for the same key.
 const SPREAD: Duration = Duration::from_millis(250);
 
@@ -45,14 +48,12 @@ pub(super) struct NoAnswer {
     pub(super) why: String,
     /// What the provider may bill all the same, as an estimate. 0 if it did not work on the request.
     pub(super) tokens: u64,
-    /// Whether a shorter request may work.
-    pub(super) is_too_long: bool,
 }
 
 impl NoAnswer {
     fn new(provider: &Provider, owner: Owner, why: &str, tokens: u64) -> NoAnswer {
         let why = format!("the provider {}: {}", provider.name(), provider.shown(why));
-        NoAnswer { owner, why, tokens, is_too_long: false }
+        NoAnswer { owner, why, tokens }
     }
 }
 
@@ -109,8 +110,7 @@ impl Client {
                 owner => owner,
             };
             if owner != Owner::Key {
-                let none = NoAnswer::new(provider, owner, &last_words, failure.tokens);
-                return Err(NoAnswer { is_too_long: failure.is_too_long, ..none });
+                return Err(NoAnswer::new(provider, owner, &last_words, failure.tokens));
             }
             match self.with_seen(key, |seen| seen.refused(&failure, request.len(), sent_at, self.env.now())) {
                 Next::Rest => {}
@@ -163,8 +163,10 @@ impl Client {
         let mut headers = provider.headers.clone();
         headers.extend(key.header.clone());
         let post = http.post(provider.url.as_str()).headers(headers).body(request.clone());
+        let (sent_at, mut has_status) = (self.env.now(), false);
         let exchange = async {
             let (mut reply, mut body) = (post.send().await?, Vec::new());
+            has_status = true;
             while body.len() <= ANSWER_BYTES_MAX
                 && let Some(more) = reply.chunk().await?
             {
@@ -172,13 +174,17 @@ impl Client {
             }
             Ok::<_, reqwest::Error>((reply.status(), std::mem::take(reply.headers_mut()), body))
         };
-        match self.env.within(self.env.now() + provider.answer_within, exchange).await {
+        let exchanged = self.env.within(sent_at + provider.answer_within, exchange).await;
+        let is_turned_away = !has_status && self.env.now().since(sent_at) < TURNED_AWAY_WITHIN;
+        match exchanged {
             Err(_) => Err(none(Owner::Outage, "no answer in time", request.len())),
             Ok(Err(error)) => {
                 let why = cause(&error);
                 Err(match error.is_builder() || why.contains("certificate") {
                     true => none(Owner::Configuration, &why, 0),
-                    false => none(Owner::Outage, &why, if error.is_connect() { 0 } else { request.len() }),
+                    false => {
+                        none(Owner::Outage, &why, if error.is_connect() || is_turned_away { 0 } else { request.len() })
+                    }
                 })
             }
             Ok(Ok((status, _, body))) if status.is_success() && body.len() > ANSWER_BYTES_MAX => {

@@ -27,11 +27,16 @@ impl<'a> Conversation<'a> {
         Conversation { instructions, past, deliveries, is_short: false }
     }
 
-    /// Shortens it for a context that is too small. Returns `false` if that removes nothing.
+    /// Shortens it after a refusal, which its length or its history may have caused. Returns `false` if that removes nothing.
     pub(super) fn shorten(&mut self, entries: &[Entry]) -> bool {
         let is_long = |entry: &Entry| matches!(entry, Entry::Called { text, .. } if text.len() > SHORT_RESULT_BYTES);
         let was_short = std::mem::replace(&mut self.is_short, true);
         !was_short && (!self.past.exchanges.is_empty() || entries.iter().any(is_long))
+    }
+
+    /// The smallest request of the seat. A provider that refuses it refuses every delivery.
+    pub(super) fn probe(&self) -> [Value; 2] {
+        [message("system", self.instructions.clone()), message("user", "Reply with OK.".to_owned())]
     }
 
     /// The messages for the provider of this name.

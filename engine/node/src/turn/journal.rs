@@ -3,11 +3,14 @@
 //! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `inbox/tests/journal.rs`.
 
 use coordproto::answer::Error;
+use coordproto::record::delivery::Waiting;
 use coordproto::record::journal::{self, Entry, Head, Next, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::env::Env;
+use engine::slots::inbox::Letter;
 use engine::slots::table::Row;
+use futures_util::future::try_join_all;
 use jiff::Timestamp;
 
 use super::Stop;
@@ -15,6 +18,9 @@ use crate::plane::{Plane, on};
 use crate::retry::Retry;
 use crate::seats::Seat;
 use crate::waits::Waits;
+
+/// The turn of a delivery's dead letter, and its record in the inbox.
+type Place = (Option<Turn>, Option<Letter<Waiting>>);
 
 /// The journal of a held seat, during one attempt.
 pub(crate) struct Journal<'a> {
@@ -93,14 +99,27 @@ impl<'a> Journal<'a> {
 
     /// Opens the journal before a turn's first call.
     pub(super) async fn open(&mut self, deliveries: Vec<String>) -> Result<(), Stop> {
-        if !self.is_read() {
+        let was_read = self.is_read();
+        if !was_read {
             self.read().await?;
-            // An earlier holder may have worked the inbox since this one read it.
             let earlier = self.turn().map(|turn| turn.deliveries.clone()).unwrap_or_default();
-            if self.count_waiting(&earlier).await? > 0 || self.count_waiting(&deliveries).await? < deliveries.len() {
+            if self.places(&earlier).await?.iter().any(|(_, waiting)| waiting.is_some()) {
                 return Err(Stop::Overtaken);
             }
-            self.close().await?;
+            self.close(0).await?;
+        }
+        for (dead, waiting) in self.places(&deliveries).await? {
+            match waiting {
+                // An earlier holder has worked the inbox since this one read it.
+                None if !was_read => return Err(Stop::Overtaken),
+                Some(replayed) if replayed.turn.is_some() => return Err(Stop::Overtaken),
+                // A sender repeated a dead letter whose tools ran. Only its replay goes on with it.
+                Some(repeated) if dead.is_some() => {
+                    on!(self.plane, store => store.inbox().remove(&repeated.row).await)?;
+                    return Err(Stop::Overtaken);
+                }
+                None | Some(_) => {}
+            }
         }
         self.write(Some(Turn::new(self.env.random(), deliveries)), None).await
     }
@@ -134,9 +153,18 @@ impl<'a> Journal<'a> {
         Ok(())
     }
 
-    /// Ends the journal, after its deliveries have left the inbox.
-    pub(crate) async fn close(&mut self) -> Result<(), Stop> {
-        let Some(id) = self.turn().map(|turn| turn.id.clone()) else { return Ok(()) };
+    /// Ends the journal, after its deliveries have left the inbox. This holder has stored the outcomes of `concluded`.
+    pub(crate) async fn close(&mut self, concluded: usize) -> Result<(), Stop> {
+        let Some(Turn { id, deliveries, .. }) = self.turn().cloned() else { return Ok(()) };
+        if concluded < deliveries.len() {
+            // An interrupted attempt may have made dead letters of the others.
+            let needs = |(dead, waiting): &Place| {
+                dead.iter().chain(waiting.iter().flat_map(|waiting| &waiting.turn)).any(|turn| turn.id == id)
+            };
+            if self.places(&deliveries).await?.iter().any(needs) {
+                return self.park().await;
+            }
+        }
         // The head goes first: a new holder that took the journal needs the entries.
         self.write(None, Some(id.clone())).await?;
         let remove = || async { on!(self.plane, store => store.inbox().remove_entries(self.seat.handle(), &id).await) };
@@ -166,13 +194,14 @@ impl<'a> Journal<'a> {
         result
     }
 
-    async fn count_waiting(&self, ids: &[String]) -> Result<usize, Error> {
-        let mut count = 0;
-        for id in ids {
-            let found = on!(self.plane, store => store.inbox().delivery(self.seat.handle(), id).await)?;
-            count += usize::from(found.is_some());
-        }
-        Ok(count)
+    /// Where these deliveries are. A replay stores the delivery before it deletes the dead letter, so this order sees one.
+    async fn places(&self, ids: &[String]) -> Result<Vec<Place>, Error> {
+        let (plane, seat) = (self.plane, self.seat.handle());
+        let place = ids.iter().map(|id| async move {
+            let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+            Ok((dead.and_then(|dead| dead.turn), on!(plane, store => store.inbox().delivery(seat, id).await)?))
+        });
+        try_join_all(place).await
     }
 
     /// Repeats a write until the store has answered, so that no paid answer and no result is lost. The fence cuts it off.

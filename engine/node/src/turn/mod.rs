@@ -9,6 +9,7 @@ mod conversation;
 mod cooling;
 mod history;
 mod journal;
+mod refusals;
 mod rounds;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -32,6 +33,7 @@ use serde_json::json;
 use self::client::Client;
 use self::cooling::Cooling;
 pub(crate) use self::journal::Journal;
+use self::refusals::Refusals;
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
 use crate::plane::{Plane, on};
@@ -89,23 +91,21 @@ impl Stop {
             Stop::Fenced => "fenced",
         }
     }
-}
 
-impl From<Error> for Stop {
-    fn from(error: Error) -> Stop {
-        waits(Reason::Store, error)
-    }
-}
-
-impl From<Stop> for Ended {
-    fn from(stop: Stop) -> Ended {
-        match stop {
+    fn into_ended(self) -> Ended {
+        match self {
             Stop::Waits(_, why) => Ended::Deferred { why },
             Stop::Overtaken => Ended::Deferred { why: "an earlier holder wrote the seat's journal".to_owned() },
             Stop::NoBudget(refused) => Ended::NoBudget(refused),
             Stop::Refused(error) | Stop::Failed { error, .. } => Ended::Failed { error },
             Stop::Fenced => Ended::Fenced,
         }
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        waits(Reason::Store, error)
     }
 }
 
@@ -134,6 +134,7 @@ pub struct Turns(Arc<Shared>);
 struct Shared {
     options: Options,
     providers: Client,
+    refusals: Refusals,
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
     _pull: Task<()>,
@@ -155,7 +156,7 @@ impl Turns {
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
         let waits = Waits::new(options.env.clone());
-        Turns(Arc::new(Shared { options, providers, waits, _pull: pull }))
+        Turns(Arc::new(Shared { options, providers, refusals: Refusals::default(), waits, _pull: pull }))
     }
 
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
@@ -170,16 +171,16 @@ impl Turns {
                 Some(turn) if deliveries.iter().any(|delivery| turn.deliveries.contains(&delivery.id)) => {
                     journal.resume(turn).await?;
                 }
-                Some(_) | None => journal.close().await?,
+                Some(_) | None => journal.close(0).await?,
             }
             journal.is_held()?;
             let outcome = self.attempt(seat, deliveries, &mut journal, &mut Spent::default()).await?;
-            journal.close().await?;
+            journal.close(deliveries.len()).await?;
             Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
         };
         tokio::select! {
             biased;
-            ended = Box::pin(run) => ended.unwrap_or_else(Ended::from),
+            ended = Box::pin(run) => ended.unwrap_or_else(Stop::into_ended),
             () = seat.fenced() => Ended::Fenced,
         }
     }

@@ -43,7 +43,7 @@ pub(super) async fn run(
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
     let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
-    let mut has_room = false;
+    let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
     let outcome = loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
@@ -56,9 +56,13 @@ pub(super) async fn run(
                 drop(messages);
                 let answer = match answer(shared, &budget, &provider, &request, spent).await {
                     Ok(answer) => answer,
-                    Err(none) if none.is_too_long && conversation.shorten(journal.entries()) => {
+                    Err(none) if is_free_refusal(&none) && conversation.shorten(journal.entries()) => {
                         tracing::warn!(seat = handle, why = none.why, "conversation_shortened");
                         continue;
+                    }
+                    Err(none) if is_free_refusal(&none) && shared.refusals.add(handle, first) => {
+                        let probe = provider.request(&conversation.probe(), &tools.offered, false);
+                        return Err(judge(shared, &budget, &provider, &probe, none, spent).await);
                     }
                     Err(none) => {
                         if none.owner != Owner::Request && journal.turn().is_some() {
@@ -136,14 +140,36 @@ async fn answer(
     spent.tokens += unanswered.tokens;
     spent.estimated += unanswered.tokens;
     if let Ok(answer) = &answer {
+        shared.refusals.clear(budget.seat);
         spent.rounds += 1;
         spent.tokens += answer.tokens;
     }
     answer
 }
 
+/// Whether the provider refused this request without working on it.
+fn is_free_refusal(none: &NoAnswer) -> bool {
+    none.owner == Owner::Request && none.tokens == 0
+}
+
+/// Asks with a `probe` whether a refusal is about its delivery, or about every request of the seat.
+async fn judge(
+    shared: &Shared,
+    budget: &Budget<'_>,
+    provider: &Provider,
+    probe: &bytes::Bytes,
+    refusal: NoAnswer,
+    spent: &mut Spent,
+) -> Stop {
+    match answer(shared, budget, provider, probe, spent).await {
+        Ok(answer) => budget.charge(answer.tokens).await.err().unwrap_or_else(|| refusal.into()),
+        Err(none) if is_free_refusal(&none) => Stop::Waits(Reason::Configuration, none.why),
+        Err(none) => none.into(),
+    }
+}
+
 impl From<NoAnswer> for Stop {
-    fn from(NoAnswer { owner, why, tokens, .. }: NoAnswer) -> Stop {
+    fn from(NoAnswer { owner, why, tokens }: NoAnswer) -> Stop {
         match owner {
             Owner::Request => Stop::Refused(why),
             _ if tokens > 0 => Stop::Failed { error: why, is_charged: true },

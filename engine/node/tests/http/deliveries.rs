@@ -79,6 +79,14 @@ async fn dead_letter_is_listed_and_replayed() {
     assert_eq!(node.waiting("ada").await[0].id, id);
     let (exit, _, messages) = run(&node, &["seats", "replay", "ada", id], "").await;
     assert!(exit == 1 && messages.contains("seats dead-letters"), "{exit} {messages}");
+
+    // A sender repeated the id of the dead letter, and that delivery was worked.
+    let row = node.store.inbox().waiting("ada", 1).await.unwrap().remove(0);
+    node.store.inbox().give_up(&row, "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+    node.store.ledger().record("ada", id, "done", Timestamp::UNIX_EPOCH).await.unwrap();
+    let (exit, _, messages) = run(&node, &["seats", "replay", "ada", id], "").await;
+    assert!(exit != 0 && messages.contains("a later delivery with this id"), "{exit} {messages}");
+    assert_eq!(node.store.inbox().dead_letters().await.unwrap().len(), 1);
 }
 
 /// A node with the integrations `i` and `j` of GitHub and `chat` of Slack. All have the secret `s`. No node verifies.

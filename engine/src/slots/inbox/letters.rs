@@ -138,8 +138,20 @@ impl<S: Store> Inbox<S> {
         let removed = purge_revision(&self.bucket, &key, dead.revision).await;
         removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
         let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
-        let sent = create(&self.bucket, &key, Earlier { turn, outcome: None }.beside(&waiting)).await;
-        let _stored = sent.map_err(|error| error.during("replay", key.as_str()))?;
+        let value = Earlier { turn: turn.clone(), outcome: None }.beside(&waiting);
+        let send = async || {
+            create(&self.bucket, &key, value.clone()).await.map_err(|error| error.during("replay", key.as_str()))
+        };
+        while let Create::Exists(row) = send().await? {
+            let revision = row.revision;
+            if turn.is_none() || Letter::<Waiting>::decode(&key, row)?.turn.is_some() {
+                break;
+            }
+            // A sender repeated the id. Its delivery would begin a new turn, and call the tools again.
+            purge_revision(&self.bucket, &key, revision)
+                .await
+                .map_err(|unknown| unknown.during("replay", key.as_str()))?;
+        }
         // A conflict means that it was replayed, and failed again.
         let _dead = self.dead_letters.delete((seat, id), dead.revision).await?;
         Ok(true)

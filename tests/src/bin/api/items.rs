@@ -127,11 +127,23 @@ impl<'a> Items<'a> {
         }
     }
 
-    /// A public function that has the type of this name in an argument other than `self`.
-    pub(crate) fn acceptor(&self, name: &str) -> Option<String> {
-        let name = format!("\"{name}\"");
-        let mentions =
-            |(argument, of): (&Value, &Value)| argument != "self" && self.with_names(of).to_string().contains(&name);
+    /// The whole path of a definition. It tells two types of one name apart, within one build.
+    pub(crate) fn definition(&self, id: &Value) -> &'a Value {
+        &self.doc["paths"][id.to_string()]["path"]
+    }
+
+    fn mentions(&self, written: &Value, definition: &Value) -> bool {
+        match written {
+            Value::Array(values) => values.iter().any(|value| self.mentions(value, definition)),
+            Value::Object(fields) if fields.get("id").is_some_and(|id| self.definition(id) == definition) => true,
+            Value::Object(fields) => fields.values().any(|value| self.mentions(value, definition)),
+            _ => false,
+        }
+    }
+
+    /// A public function that has the type of this definition in an argument other than `self`.
+    pub(crate) fn acceptor(&self, definition: &Value) -> Option<String> {
+        let mentions = |(argument, of): (&Value, &Value)| argument != "self" && self.mentions(of, definition);
         self.by_path.iter().find(|(_, function)| arguments(function).any(mentions)).map(|(path, _)| path.clone())
     }
 }

@@ -71,8 +71,8 @@ fn tolerate<'a>(path: &str, old: &Items, new: &Items<'a>, all: &[Value]) -> Resu
     if let Some(own) = traits.iter().find(|name| new.is_own(name)) {
         return Err(format!("the functions of {own} accept its type"));
     }
-    let name = new.name_of(&of_type["id"]);
-    match all.iter().find_map(|library| Items::of(library).acceptor(&name)) {
+    let definition = new.definition(&of_type["id"]);
+    match all.iter().find_map(|library| Items::of(library).acceptor(definition)) {
         Some(function) => Err(format!("{function} accepts its type")),
         None => Ok((format!("/index/{}{at}", parent["id"]), &member["id"])),
     }

@@ -27,6 +27,7 @@ const RELEASED: &str = "
     pub struct Plain { pub size: u8 }
     pub const SLOTS: [u8; 2] = [0; 2];
     pub use inner::Lease;
+    pub mod other { pub struct Reply(u8); pub fn send(reply: &Reply) {} }
     mod inner {
         pub struct Lease(bool);
         impl Lease { pub fn renew(&self, order: Option<super::Order>) -> u64 { 0 } }

@@ -98,7 +98,7 @@ async fn refused_message_is_a_dead_letter_at_once_and_those_beside_it_are_answer
     let dead = fleet.outcome("poison").await;
     assert_eq!(dead.end, End::DeadLetter);
     assert!(dead.error.unwrap().contains("invalid character"));
-    assert_eq!(provider.requests().len(), 4, "all together, then each alone");
+    assert_eq!(provider.requests().len(), 5, "all together, then each alone, and one without the history");
 }
 
 #[tokio::test]
@@ -125,4 +125,59 @@ async fn delivery_waits_a_minute_for_a_server_and_its_outcome_names_it() {
     holder.apply(&company);
     let outcome = fleet.outcome("a").await;
     assert_eq!((outcome.end, outcome.missing_servers), (End::Done, vec!["mail".to_owned()]));
+}
+
+#[tokio::test]
+async fn refusal_that_the_history_causes_does_not_end_the_message() {
+    let provider = Provider::start(|request| match request.body.to_string().contains("flagged") {
+        true => Reply::Fails(400, "content_filter".to_owned()),
+        false => Reply::Says("flagged".to_owned()),
+    })
+    .await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    for text in ["one", "two"] {
+        assert_eq!(node.says(&seat("ada"), text).await, done("flagged"));
+    }
+}
+
+#[tokio::test]
+async fn third_refusal_in_a_row_holds_the_seat_only_if_every_request_is_refused() {
+    for refuses_all in [true, false] {
+        let provider = Provider::start(move |request| match refuses_all || request.last().contains("From ") {
+            true => Reply::Fails(400, "words that no table has".to_owned()),
+            false => Reply::Says("OK".to_owned()),
+        })
+        .await;
+        let fleet = Fleet::new();
+        fleet.send(&["a", "b", "c", "d"]).await;
+        let holder = fleet.holder(1, &company(&provider.url)).await;
+        assert_eq!(fleet.outcome("b").await.end, End::DeadLetter);
+        if refuses_all {
+            assert!(holder.waits_for(&fleet, Reason::Configuration).await.why.contains("no table"));
+            let waiting = on!(&holder.node.plane, store => store.inbox().waiting_ids("ada").await);
+            assert_eq!(waiting.unwrap(), ["c", "d"]);
+        } else {
+            assert_eq!(fleet.outcome("d").await.end, End::DeadLetter);
+            assert_eq!(
+                (holder.node.used("ada").await.seat.month.spent, provider.requests().len()),
+                (provider.tokens(), 6)
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn proxy_that_closes_each_connection_is_an_outage_without_a_cost() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/v1", listener.local_addr().unwrap());
+    let _closing = tasks::spawn(async move {
+        while let Ok((connection, _)) = listener.accept().await {
+            drop(connection.readable().await);
+        }
+    });
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&url)).await;
+    let ended = node.says(&seat("ada"), "work").await;
+    assert!(matches!(ended, Ended::Deferred { .. }) && node.events().await.is_empty(), "{ended:?}");
 }

@@ -55,7 +55,7 @@ async fn earlier_holder_begins_no_call_after_the_next_one_took_the_journal() {
     // The result is true, so it counts although it is late.
     old.add(called(CallResult::Ok)).await.unwrap();
     assert!(matches!(old.begin_call().await, Err(Stop::Fenced)));
-    assert!(matches!(old.close().await, Err(Stop::Fenced)));
+    assert!(matches!(old.close(1).await, Err(Stop::Fenced)));
     new.add(called(CallResult::Unknown)).await.unwrap();
     assert_eq!(new.entries(), [answer("old"), called(CallResult::Ok)]);
     assert!(!new.turn().unwrap().has_begun(2));
@@ -69,7 +69,7 @@ async fn holder_that_slept_through_the_next_ones_turn_opens_no_journal() {
     knows.journal().read().await.unwrap();
     let mut new = Holder::new(&fleet, 2).await;
     open(&mut new.journal()).await.unwrap();
-    new.journal().close().await.unwrap();
+    new.journal().close(1).await.unwrap();
     for old in [&mut knows, &mut knows_not] {
         assert!(matches!(open(&mut old.journal()).await, Err(Stop::Fenced)));
     }
@@ -90,7 +90,7 @@ async fn new_holder_yields_to_what_an_earlier_one_did_late() {
     // The earlier holder ends its turn, too.
     let row = on!(&old.1, store => store.inbox().delivery("ada", "a").await).unwrap().unwrap().row;
     on!(&old.1, store => store.inbox().remove(&row).await).unwrap();
-    old.journal().close().await.unwrap();
+    old.journal().close(1).await.unwrap();
     assert!(matches!(open(&mut Holder::new(&fleet, 3).await.journal()).await, Err(Stop::Overtaken)));
 }
 

@@ -223,3 +223,50 @@ async fn turn_without_tools_touches_no_journal() {
     assert!(touched.iter().any(|key| key == "failed.ada"), "{touched:?}");
     assert!(!touched.iter().any(|key| key.starts_with("journal.") || key.starts_with("entry.")), "{touched:?}");
 }
+
+#[tokio::test]
+async fn dead_letter_keeps_its_journal_when_its_node_dies_before_it_ends_the_turn() {
+    // The node dies before it removes the first of the two deliveries, or before it writes the head.
+    for lost in ["dead.ada.a", "journal.ada"] {
+        let (fleet, (provider, is_mended)) = (Fleet::new(), failing_after_a_call(400).await);
+        let (company, is_reached) = (fleet.with_mail(&provider.url), Arc::new(AtomicBool::new(false)));
+        let (reached, mut gives_up) = (is_reached.clone(), false);
+        fleet.store.choose(move |call| {
+            gives_up |= call.verb == Verb::Put && call.about.starts_with("dead.");
+            let is_lost = gives_up && call.verb == Verb::Put && call.about == lost;
+            reached.fetch_or(is_lost, Ordering::SeqCst);
+            if is_lost { Fault::DropRequest } else { Fault::None }
+        });
+        fleet.send(&["a", "b"]).await;
+        let first = fleet.holder(1, &company).await;
+        fleet.until("it gives them up", || is_reached.load(Ordering::SeqCst)).await;
+        drop(first);
+        fleet.store.choose(|_| Fault::None);
+        is_mended.store(true, Ordering::SeqCst);
+        let next = fleet.holder(2, &company).await;
+        // A turn with a tool ends the journal that it finds.
+        fleet.send(&["c"]).await;
+        assert_eq!((fleet.outcome("c").await.end, fleet.calls().len()), (End::Done, 2));
+        assert_eq!(inbox::replay(&next.node.plane, "ada", "b").await, Ok(true));
+        let outcome = fleet.outcome("b").await;
+        assert_eq!((results(&outcome), fleet.calls().len()), (vec![("mail__send", CallResult::Ok)], 2), "{lost}");
+    }
+}
+
+#[tokio::test]
+async fn repeated_id_of_a_dead_letter_calls_no_tool_again() {
+    let (fleet, (provider, is_mended)) = (Fleet::new(), failing_after_a_call(400).await);
+    fleet.send(&["a"]).await;
+    let holder = fleet.holder(1, &fleet.with_mail(&provider.url)).await;
+    assert_eq!(fleet.outcome("a").await.end, End::DeadLetter);
+    is_mended.store(true, Ordering::SeqCst);
+    fleet.send(&["a"]).await;
+    assert_eq!((fleet.outcome("a").await.end, fleet.calls().len()), (End::DeadLetter, 1));
+
+    // The repetition still waits when the operator replays the letter.
+    holder.seat.block(seats::Block::Paused, true);
+    fleet.send(&["a"]).await;
+    assert_eq!(inbox::replay(&holder.node.plane, "ada", "a").await, Ok(true));
+    holder.seat.block(seats::Block::Paused, false);
+    assert_eq!((fleet.outcome("a").await.end, fleet.calls().len()), (End::Done, 1));
+}

@@ -243,7 +243,7 @@ async fn oversized_answer_and_long_context_are_faults_of_the_request() {
     let large = asker.ask("talk").await.unwrap_err();
     assert!(large.owner == Owner::Request && large.tokens > client::estimate(8 << 20), "{large:?}");
     let long = asker.ask("listen").await.unwrap_err();
-    assert_eq!((long.owner, long.is_too_long, long.tokens, asker.cooling()), (Owner::Request, true, 0, [false; 2]));
+    assert_eq!((long.owner, long.tokens, asker.cooling()), (Owner::Request, 0, [false; 2]));
 }
 
 #[test]

@@ -75,12 +75,13 @@ impl<'a> Items<'a> {
         written.iter().map(|written| self.with_names(written)).collect()
     }
 
-    /// Without those that the compiler adds, and those of traits that a program cannot name.
+    /// Without those that the compiler adds, and those of traits or for types that a program cannot name.
     fn implementations(&self, item: &Value) -> impl Iterator<Item = &'a Value> {
         let blocks = self.all(&kind(item).1["impls"]).into_iter().map(|block| &block["inner"]["impl"]);
         blocks.filter(|block| {
-            let of = self.get(&block["trait"]["id"]);
-            block["is_synthetic"] == false && block["blanket_impl"].is_null() && (of.is_null() || is_public(of))
+            let named = [&block["trait"]["id"], &block["for"]["resolved_path"]["id"]].map(|id| self.get(id));
+            let can_be_named = named.iter().all(|item| item.is_null() || is_public(item));
+            block["is_synthetic"] == false && block["blanket_impl"].is_null() && can_be_named
         })
     }
 

@@ -20,6 +20,7 @@ const RELEASED: &str = "
     pub struct Table<T>(T);
     impl<T> Table<T> { pub fn open() -> std::io::Error { loop {} } }
     impl From<u8> for Plain { fn from(size: u8) -> Plain { loop {} } }
+    struct Own; impl From<Plain> for Own { fn from(plain: Plain) -> Own { Own } }
     pub struct Reply { pub name: String }
     impl Serialize for Reply {}
     pub enum Order { One(u8) }
@@ -93,6 +94,12 @@ fn changed_type_is_found() {
 #[test]
 fn removed_export_of_another_crate_is_found() {
     assert_finds(changed("pub use std::time::Duration;", ""), &[], "small::Duration: it is gone");
+}
+
+#[test]
+fn conversion_into_a_private_type_may_go() {
+    let current = changed("impl From<Plain> for Own { fn from(plain: Plain) -> Own { Own } }", "");
+    assert_eq!(checked(&current, &[]).findings, [] as [&str; 0]);
 }
 
 #[test]

@@ -63,6 +63,11 @@ async fn random_requests_meet_no_internal_error() {
     fuzz.run(half).await;
     let before = memory();
     fuzz.run(half).await;
+    // A busy machine sends too few requests in that time to meet every route.
+    let by = node.env.now() + Duration::from_secs(120);
+    while fuzz.seen.lock().len() < fuzz.routes.len() && node.env.now() < by {
+        fuzz.run(Duration::from_millis(500)).await;
+    }
     let grown = memory().saturating_sub(before);
     let seen = fuzz.seen.into_inner();
     let shown: Vec<String> = seen.iter().map(|(route, answers)| format!("{route}: {answers:?}")).collect();

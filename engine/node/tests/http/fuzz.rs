@@ -63,11 +63,6 @@ async fn random_requests_meet_no_internal_error() {
     fuzz.run(half).await;
     let before = memory();
     fuzz.run(half).await;
-    // A busy machine sends too few requests in that time to meet every route.
-    let by = node.env.now() + Duration::from_secs(120);
-    while fuzz.seen.lock().len() < fuzz.routes.len() && node.env.now() < by {
-        fuzz.run(Duration::from_millis(500)).await;
-    }
     let grown = memory().saturating_sub(before);
     let seen = fuzz.seen.into_inner();
     let shown: Vec<String> = seen.iter().map(|(route, answers)| format!("{route}: {answers:?}")).collect();
@@ -97,8 +92,9 @@ impl Fuzz<'_> {
 
     /// Asks one route after another until `by`.
     async fn send(&self, first: usize, by: Instant) {
-        for route in self.routes.iter().cycle().skip(first * self.routes.len() / 8) {
-            if self.node.env.now() >= by {
+        for (nth, route) in self.routes.iter().cycle().skip(first * self.routes.len() / 8).enumerate() {
+            // Each sender asks its share of the routes, however slow the machine is.
+            if nth >= self.routes.len().div_ceil(8) && self.node.env.now() >= by {
                 return;
             }
             self.ask(route).await;

@@ -15,7 +15,7 @@ pub(super) struct Said {
     pub(super) words: String,
     /// The names for programs, such as `context_length_exceeded`.
     pub(super) codes: String,
-    /// The field of the request that it is about.
+    /// The field of the request that the error names.
     pub(super) field: Option<String>,
     /// The status that the body states.
     pub(super) status: Option<u16>,

@@ -107,7 +107,7 @@ pub struct Outcome {
     pub end: End,
     /// When it ended, on the clock of the node that wrote this.
     pub at: Timestamp,
-    /// The agent's reply. `None` if there is none, or if release 0.1.0 ran the turn.
+    /// The agent's reply. `None` without a reply, or if release 0.1.0 ran the turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reply: Option<String>,
     /// The length of the whole reply in bytes, if `reply` has only its beginning.

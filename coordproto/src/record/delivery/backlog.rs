@@ -127,7 +127,7 @@ impl Backlog {
         self.after(integration, 0)
     }
 
-    /// Whether the sender still has room at a later revision, whatever the writes in between were.
+    /// Whether the sender still has room at a later revision, after any writes in between.
     pub fn has_room_at(&self, integration: Option<&str>, revision: u64) -> bool {
         self.after(integration, revision.saturating_sub(self.last_seq)).is_none()
     }

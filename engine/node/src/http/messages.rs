@@ -61,7 +61,7 @@ pub(crate) struct OutcomeView {
     pub(crate) end: End,
     #[schema(value_type = String, format = DateTime)]
     pub(crate) at: Timestamp,
-    /// The agent's reply. Null if there is none, or if release 0.1.0 ran the turn.
+    /// The agent's reply. Null without a reply, or if release 0.1.0 ran the turn.
     pub(crate) reply: Option<String>,
     /// The length of the whole reply, if `reply` has only its beginning.
     pub(crate) reply_bytes: Option<u64>,

@@ -98,7 +98,7 @@ impl<'a> Worker<'a> {
         };
         let last_begun = self.attempts.last_begun(plane, seat).await?;
         if !journal.is_read() && (first.row.revision < last_begun || first.turn.is_some()) {
-            // An earlier holder may have left a journal. The inbox is read again, so that it is newer than the head.
+            // An earlier holder may have left a journal. The next step reads the inbox again, after the head.
             journal.read().await?;
             return Ok(Next::Read);
         }

@@ -81,7 +81,7 @@ pub(super) async fn run(
                     journal.open(deliveries.iter().map(|delivery| delivery.id.clone()).collect()).await?;
                 }
                 journal.add(Entry::Round(round)).await?;
-                // A last answer counts whatever its charge said: a repetition would only cost more.
+                // A last answer counts even if its charge failed: a repetition would only cost more.
                 if has_calls {
                     charged?;
                     has_room = true;

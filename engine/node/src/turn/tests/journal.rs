@@ -1,4 +1,4 @@
-//! No tool call runs twice, whatever stops its turn.
+//! An interrupted turn runs no tool call twice.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

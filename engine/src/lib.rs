@@ -39,12 +39,14 @@
 //! - [`store`]: the storage interface below all records, over NATS or in memory.
 //! - [`jetstream`]: the client for one connection: requests, deadlines, and checks of replies.
 //! - [`mod@broadcast`]: messages to every process that listens now.
+//! - [`bursts`]: gathers the requests that no caller waits for.
 //! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
 //! - [`mod@env`] and [`tasks`]: the only clock and randomness, and the only place that starts tasks and threads.
 //! - [`hangup`]: whether the process ends when its terminal closes.
 
 pub mod broadcast;
 pub mod broker;
+pub mod bursts;
 pub mod coordination;
 pub mod env;
 pub mod hangup;

@@ -114,6 +114,20 @@ fn put_error(expect: Option<u64>, error: ApiError) -> Judged<Put> {
     }
 }
 
+/// The revision that a probe expects. No stream reaches it, so the leader refuses the probe.
+pub const PROBED: u64 = i64::MAX as u64;
+
+/// The reply to a probe: the key's revision, 0 for none. After any other reply, the caller reads the key.
+pub fn probe(status: Option<u16>, reply: Result<Reply<PubAck<'_>>, Garbage>) -> Judged<u64> {
+    Judged::Final(match (status, reply) {
+        (Some(status), _) => Err(settled(status_cause(status))),
+        (_, Ok(Reply::Refused(ApiError { err_code: WRONG_LAST_SEQUENCE, operand: Some(found), .. }))) => Ok(found),
+        (_, Ok(Reply::Refused(error))) => Err(settled(cause(error))),
+        (_, Ok(Reply::Ok(_))) => Err(settled(Garbage("a probe that was stored"))),
+        (_, Err(garbage)) => Err(settled(garbage)),
+    })
+}
+
 /// The reply to a leader read of `subject`. Replies older than revision `at_least` are stale.
 pub fn leader_read(status: Option<u16>, payload: &[u8], subject: &str, at_least: u64) -> Judged<Option<Stored>> {
     let admit = |stored: Stored| {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use engine::broadcast::Broadcast;
+use engine::bursts::Bursts;
 use engine::lease::LeaseView;
 use engine::slots::buckets::Buckets;
 use engine::store::memory::Memory;
@@ -57,6 +58,11 @@ impl Plane {
     /// Messages to every node that listens now.
     pub fn broadcast(&self) -> &Broadcast {
         on!(self, store => store.broadcast())
+    }
+
+    /// Gathers the requests that no caller waits for.
+    pub(crate) fn bursts(&self) -> &Bursts {
+        on!(self, store => store.bursts())
     }
 
     /// The ids of the nodes whose presence is current.

@@ -23,6 +23,7 @@ pub use self::connect::{Connect, connect, connect_to, embedded};
 use self::keeper::{Keeper, Lease};
 use crate::broadcast::Broadcast;
 use crate::broker::{AccessError, BrokerError, Cluster};
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::ConnectError;
 use crate::lease::{Claim, Config, LeaseView, Leases, Refusal};
@@ -137,6 +138,7 @@ struct Inner<S: Store> {
     presence: Resource,
     owner: String,
     broadcast: Broadcast,
+    bursts: Bursts,
     leases: Leases<S>,
     keeper: Keeper<S>,
     slots: Slots<S>,
@@ -262,6 +264,7 @@ impl<S: Store> Coordination<Buckets<S>> {
             presence,
             owner,
             broadcast,
+            bursts: store.bursts(),
             leases,
             keeper,
             slots,
@@ -399,6 +402,11 @@ impl<S: Store> Coordination<S> {
     /// Messages to every node of the fleet that listens now.
     pub fn broadcast(&self) -> &Broadcast {
         &self.0.broadcast
+    }
+
+    /// Gathers requests that no caller waits for. Await [`Bursts::next`] before such a request.
+    pub fn bursts(&self) -> &Bursts {
+        &self.0.bursts
     }
 
     /// This machine's wall clock, for the slots' operations.

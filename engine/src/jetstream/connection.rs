@@ -18,6 +18,7 @@ use tokio::sync::{Semaphore, watch};
 use super::counters::Stats;
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
@@ -106,6 +107,7 @@ struct StreamPermits {
 struct Inner {
     env: Env,
     client: Client,
+    bursts: Bursts,
     desk: Arc<ReplyRouter>,
     /// The permits of each stream. A stream without a leader blocks no other stream.
     permits: Mutex<HashMap<Box<str>, StreamPermits>>,
@@ -170,6 +172,7 @@ impl Jetstream {
         })?;
         let (reader, wheel) = (desk.clone(), desk.clone());
         Ok(Jetstream(Arc::new(Inner {
+            bursts: Bursts::on_wall_clock(env.clone()),
             env,
             client,
             desk,
@@ -230,6 +233,11 @@ impl Jetstream {
     /// The clock and randomness of this connection.
     pub fn env(&self) -> &Env {
         &self.0.env
+    }
+
+    /// Gathers the requests of this connection that no caller waits for.
+    pub fn bursts(&self) -> &Bursts {
+        &self.0.bursts
     }
 
     pub(crate) fn client(&self) -> &Client {

@@ -104,6 +104,22 @@ impl Jetstream {
         Ok(put.await?)
     }
 
+    /// Asks the leader for the revision of `subject`, 0 for none, with a write that it must refuse. It is sent once.
+    pub(crate) async fn probe(&self, subject: &str, by: Instant) -> Result<u64, Error> {
+        let headers = Write::at(verdict::PROBED).headers();
+        self.fits(headers.as_ref(), &Bytes::new())?;
+        let call = Call {
+            kind: Kind::Publish,
+            op: "probe",
+            resource: subject,
+            subject: self.subject("probe", subject, |into| into.put_slice(subject.as_bytes()))?,
+            headers,
+            payload: Bytes::new(),
+            by,
+        };
+        Ok(self.exchange(call, |message| verdict::probe(status(message), puback::parse(&message.payload))).await?)
+    }
+
     /// Sends a message without an acknowledgement. Returns when the connection has queued it.
     ///
     /// # Errors

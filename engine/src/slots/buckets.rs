@@ -13,6 +13,7 @@ use coordproto::slot::{SLOTS, Slot};
 use futures_util::future::join_all;
 
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::Env;
 use crate::slots::Settings;
 use crate::store::{BucketSpec, OpenError, Store};
@@ -66,6 +67,10 @@ impl<S: Store> Store for Buckets<S> {
 
     fn broadcast(&self) -> Broadcast {
         self.below.broadcast()
+    }
+
+    fn bursts(&self) -> Bursts {
+        self.below.bursts()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<S::Bucket, OpenError> {

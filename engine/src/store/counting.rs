@@ -12,6 +12,7 @@ use futures_util::stream::BoxStream;
 
 use super::{Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 
 /// Requests by verb.
@@ -95,6 +96,10 @@ impl<S: Store> Store for Counting<S> {
         self.below.broadcast()
     }
 
+    fn bursts(&self) -> Bursts {
+        self.below.bursts()
+    }
+
     async fn open(&self, spec: &BucketSpec) -> Result<Counting<S::Bucket>, OpenError> {
         Ok(Counting { below: self.below.open(spec).await?, counters: self.counters.clone() })
     }
@@ -130,6 +135,11 @@ impl<B: Bucket> Bucket for Counting<B> {
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
         self.below.last(key, at_least, by).await
+    }
+
+    async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
+        self.counters.read.fetch_add(1, Ordering::Relaxed);
+        self.below.revision(key, by).await
     }
 
     async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {

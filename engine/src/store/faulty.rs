@@ -20,6 +20,7 @@ use super::{
     Values, Write, check_value,
 };
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::tasks;
 
@@ -190,6 +191,10 @@ impl<S: Store> Store for Faulty<S> {
 
     fn broadcast(&self) -> Broadcast {
         self.below.broadcast()
+    }
+
+    fn bursts(&self) -> Bursts {
+        self.below.bursts()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<Faulty<S::Bucket>, OpenError> {

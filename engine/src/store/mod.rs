@@ -39,6 +39,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
 
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 pub use crate::jetstream::{Asked, Values};
 pub use full_scan::FullScanPolicy;
@@ -233,6 +234,12 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     fn last(&self, key: &Key, at_least: u64, by: Instant)
     -> impl Future<Output = Result<Option<Last>, Unknown>> + Send;
 
+    /// A key's newest revision, 0 for none, from a member that believes it is the leader. On NATS this is a probe, which
+    /// costs less than [`Bucket::last`]. The reply is not checked against what this process has seen.
+    fn revision(&self, key: &Key, by: Instant) -> impl Future<Output = Result<u64, Unknown>> + Send {
+        async move { Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision)) }
+    }
+
     /// Sends a write once.
     ///
     /// # Errors
@@ -309,6 +316,16 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// a version that this process has seen.
     fn read(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
         async move { Ok(self.find(key, by).await?.map(|last| last.version)) }
+    }
+
+    /// As [`Bucket::read`], for a key that is usually absent. That case costs less, and the other one a second request.
+    fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
+        async move {
+            if self.notes().revision(key) == 0 && self.revision(key, by).await? == 0 {
+                return Ok(None);
+            }
+            self.read(key, by).await
+        }
     }
 
     /// As [`Bucket::read`], with the data that a change needs, see [`modify::Begin::Found`].
@@ -400,6 +417,11 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// Messages to every process that uses this store.
     fn broadcast(&self) -> Broadcast {
         Broadcast::memory()
+    }
+
+    /// Gathers the requests of this process that no caller waits for.
+    fn bursts(&self) -> Bursts {
+        Bursts::none()
     }
 }
 

@@ -26,6 +26,7 @@ use super::{
     Store, Values, Write, check_value,
 };
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
 
@@ -133,6 +134,10 @@ impl Store for Nats {
         Broadcast::nats(self.jetstream.clone())
     }
 
+    fn bursts(&self) -> Bursts {
+        self.jetstream.bursts().clone()
+    }
+
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         spec.check()?;
         let mut config = self.open_or_create_stream(spec).await?;
@@ -158,6 +163,9 @@ impl Store for Nats {
         })
     }
 }
+
+/// How long a probe waits for its reply before a read replaces it.
+const PROBE_WITHIN: Duration = Duration::from_millis(250);
 
 /// How long all replies may be stale before a write finds the reason.
 const STALE_FOR: Duration = Duration::from_secs(1);
@@ -309,6 +317,16 @@ impl Bucket for NatsBucket {
             let version = Version { revision: stored.revision, written: stored.time, value };
             Last { version, trail: stored.trail }
         }))
+    }
+
+    async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
+        let subject = self.subject(key.as_str());
+        let probe = self.jetstream.probe(&subject, by);
+        match self.env().within(by.min(self.env().now() + PROBE_WITHIN), probe).await {
+            Ok(Ok(revision)) => Ok(revision),
+            // A read is sent again until a leader answers. It also works while a write of the key is in process.
+            Ok(Err(_)) | Err(_) => Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision)),
+        }
     }
 
     async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {

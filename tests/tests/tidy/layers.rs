@@ -7,7 +7,7 @@ use super::tree;
 /// The modules of the engine, lowest layer first. Modules of one layer do not import each other.
 const ENGINE: [&[&str]; 7] = [
     &["env", "meter", "safe_default"],
-    &["tasks"],
+    &["bursts", "tasks"],
     &["broker", "jetstream"],
     &["broadcast"],
     &["store"],

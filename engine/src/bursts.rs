@@ -1,0 +1,118 @@
+//! Gathers the requests that no caller waits for into bursts.
+//!
+//! A broker pays for waking up, so a write in a burst costs a fraction of a lone one. A caller that waits sends at once.
+//! Every other caller first awaits [`Bursts::next`]. Uses [`crate::env`]. Tests: in this file.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::env::{Env, Instant};
+
+/// The time between two bursts. A shorter one saves little.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// After this time without a caller, the next one goes at once. It would be alone in its burst.
+const QUIET: Duration = Duration::from_secs(1);
+
+/// The bursts of one connection. Clones share them.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Bursts(Option<Arc<Shared>>);
+
+struct Shared {
+    env: Env,
+    /// An instant of a burst. `None` for the wall clock's ticks, which all nodes share.
+    origin: Option<Instant>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    asked: Option<Instant>,
+    leaves: Option<Instant>,
+}
+
+impl Bursts {
+    /// Bursts at each multiple of [`TICK`] on the wall clock. The nodes of a fleet then wake the brokers together.
+    pub fn on_wall_clock(env: Env) -> Bursts {
+        Bursts(Some(Arc::new(Shared { env, origin: None, state: Mutex::default() })))
+    }
+
+    /// Bursts at each multiple of [`TICK`] from now on, on the monotonic clock.
+    pub fn from_now(env: Env) -> Bursts {
+        Bursts(Some(Arc::new(Shared { origin: Some(env.now()), env, state: Mutex::default() })))
+    }
+
+    /// No caller waits. This fits a store without brokers.
+    pub fn none() -> Bursts {
+        Bursts(None)
+    }
+
+    /// Waits for the next burst, at most one [`TICK`]. The first caller after a quiet second does not wait.
+    pub async fn next(&self) {
+        let Some(shared) = &self.0 else { return };
+        let now = shared.env.now();
+        let leaves = {
+            let mut state = shared.state.lock();
+            if state.asked.replace(now).is_none_or(|asked| now.since(asked) >= QUIET) {
+                return;
+            }
+            // One instant for all callers, so that one turn of the timer wakes them.
+            let leaves = state.leaves.filter(|leaves| *leaves > now).unwrap_or_else(|| shared.tick_after(now));
+            *state.leaves.insert(leaves)
+        };
+        shared.env.sleep_until(leaves).await;
+    }
+}
+
+impl Shared {
+    fn tick_after(&self, now: Instant) -> Instant {
+        let clock = match self.origin {
+            Some(origin) => now.since(origin).as_nanos(),
+            None => self.env.wall().as_nanosecond().unsigned_abs(),
+        };
+        now + (TICK - Duration::from_nanos((clock % TICK.as_nanos()) as u64))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_within_a_tick_leave_together_and_the_first_after_a_quiet_second_at_once() {
+        let env = Env::seeded(1);
+        let (bursts, began) = (Bursts::from_now(env.clone()), env.now());
+        let left = join_all([5, 10, 60, 99, 100, 130, 1_135, 1_136].map(async |at| {
+            env.sleep(MS * at).await;
+            bursts.next().await;
+            env.now().since(began).as_millis()
+        }));
+        assert_eq!(left.await, [5, 100, 100, 100, 200, 200, 1_135, 1_200]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn without_bursts_no_caller_waits() {
+        let (env, bursts) = (Env::seeded(1), Bursts::none());
+        let began = env.now();
+        join_all([(); 3].map(|()| bursts.next())).await;
+        assert_eq!(env.now(), began);
+    }
+
+    #[tokio::test]
+    async fn burst_on_the_wall_clock_leaves_at_a_multiple_of_the_tick() {
+        let env = Env::seeded(1);
+        let (bursts, tick) = (Bursts::on_wall_clock(env.clone()), TICK.as_nanos().cast_signed());
+        let shared = bursts.0.as_ref().unwrap();
+        let (before, now) = (env.wall().as_nanosecond(), env.now());
+        let wait = shared.tick_after(now).since(now).as_nanos().cast_signed();
+        let after = env.wall().as_nanosecond();
+        assert!((1..=tick).contains(&wait) && (after + wait) / tick > (before + wait - 1) / tick);
+    }
+}

@@ -23,9 +23,14 @@ use tokio::sync::{mpsc, watch};
 
 use crate::duration::{self, count};
 use crate::recorder::Outcome;
+use crate::report::Report;
 use crate::run::{DRAIN, Run};
 use crate::scenario::Scenario;
 use crate::target::{Target, Unavailable};
+use crate::units::percent;
+
+/// The measured phase.
+const IDLE: &str = "idle";
 
 const LEASE_TTL: Duration = Duration::from_secs(45);
 
@@ -135,7 +140,7 @@ impl Idle {
         let first = run.env.now();
         run.recorder.measure_from(first);
         run.end_at(first + run.duration);
-        run.enter("idle");
+        run.enter(IDLE);
         while !run.before(run.env.now() + LOOK_EVERY).await {
             if let Ok(now) = self.list_seats(fleet).await
                 && self.have_moved(&seats, &now)
@@ -229,7 +234,17 @@ impl Scenario for Idle {
 
     fn results(&self) -> Vec<(&'static str, Value)> {
         let brought_up = self.brought_up.lock().map(duration::format);
-        vec![("duration", duration::format(self.run.duration).into()), ("brought_up", json!(brought_up))]
+        let cpu = self.run.brokers_cpu(IDLE).map(|(percent, _)| percent);
+        vec![
+            ("duration", duration::format(self.run.duration).into()),
+            ("brought_up", json!(brought_up)),
+            ("figures", json!({"brokers_cpu_percent": cpu})),
+        ]
+    }
+
+    fn remarks(report: &Report) -> Vec<String> {
+        let cpu = report.params.get("figures").and_then(|figures| figures["brokers_cpu_percent"].as_f64());
+        cpu.map(|cpu| format!("brokers' CPU {} of a core", percent(cpu))).into_iter().collect()
     }
 }
 

@@ -203,6 +203,13 @@ impl Run {
         phases.iter().zip(ends).map(|((phase, began), ended)| (*phase, *began, ended)).collect()
     }
 
+    /// The mean CPU of all brokers in a phase, and its length; 100 is one core. `None` before it, or if they were not sampled.
+    #[cfg(feature = "rollout")]
+    pub(crate) fn brokers_cpu(&self, phase: &str) -> Option<(f64, Duration)> {
+        let (_, from, to) = self.phases().into_iter().find(|(name, ..)| *name == phase)?;
+        Some((self.sampler.servers_cpu_percent(from, to)?, to.since(from)))
+    }
+
     /// Ends the run at `at`, unless an earlier end is set.
     pub(crate) fn end_at(&self, at: Instant) {
         self.end.send_if_modified(|end| {

@@ -6,6 +6,7 @@
 mod account;
 mod calls;
 mod faults;
+mod figures;
 mod node;
 mod tenures;
 #[cfg(test)]
@@ -13,7 +14,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,11 +32,12 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::Client;
 use rustix::process::Signal;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use self::account::{Account, Check, Delivery, Records};
 use self::calls::Calls;
+use self::figures::Figures;
 use self::node::Node;
 pub use self::node::is_node;
 use self::tenures::Tenures;
@@ -67,7 +69,8 @@ const EXAMPLES: &str = "\
 Examples:
   loadgen company
   loadgen company --seats 1000 --rate 50/s --duration 10m
-  loadgen company --faults";
+  loadgen company --faults
+  loadgen company --crewlet /usr/local/bin/crewlet";
 
 /// Runs a company on real nodes, and checks that each message is worked once and each token is charged once.
 #[derive(Debug, Args, Serialize)]
@@ -89,6 +92,11 @@ pub(crate) struct CompanyArgs {
     /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes about three minutes or more, even with a shorter --duration.
     #[arg(long)]
     faults: bool,
+    /// The program to start as the nodes, such as the crewlet or loadgen of another release; defaults to this program.
+    #[arg(long, value_name = "PATH", value_parser = node::other_program)]
+    // The build is no setting: two runs that differ in it are comparable.
+    #[serde(skip)]
+    crewlet: Option<PathBuf>,
     #[command(flatten)]
     #[serde(flatten)]
     answers: Answers,
@@ -107,6 +115,8 @@ pub(crate) struct Company {
     ends: Mutex<(u64, Vec<String>)>,
     faults: Mutex<Vec<Fault>>,
     checks: Mutex<Vec<Check>>,
+    /// How long the nodes took from their start until they held all seats.
+    seats_held: Mutex<Option<Duration>>,
 }
 
 fn handle(seat: usize) -> String {
@@ -122,7 +132,9 @@ impl Company {
         let mut company = json!({"name": "Load", "providers": {"main": provider}, "roles": roles});
         if self.args.faults {
             let args = ["tool", &calls.to_string_lossy(), "${PROVIDER_KEY}"];
-            company["mcp_servers"] = json!({"load": {"command": node::program()?.to_string_lossy(), "args": args}});
+            // A node starts this command, and only this program has the tool.
+            let program = if self.args.crewlet.is_some() { std::env::current_exe()? } else { node::program()? };
+            company["mcp_servers"] = json!({"load": {"command": program.to_string_lossy(), "args": args}});
         }
         Ok(company)
     }
@@ -198,6 +210,7 @@ impl Company {
         target: &Target,
     ) -> Result<(), Unavailable> {
         let Run { env, recorder, duration, .. } = &*self.run;
+        let started = env.now();
         let is_up = tokio::select! {
             owners = self.settled(fleet, PATIENCE * 2) => owners.is_some(),
             () = self.run.over() => return Ok(()),
@@ -207,8 +220,9 @@ impl Company {
             return Ok(());
         }
         let first = env.now();
+        *self.seats_held.lock() = Some(first.since(started));
         recorder.measure_from(first);
-        self.run.enter("load");
+        self.run.enter(figures::LOAD);
         let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
         let until_over = async {
             if self.args.faults {
@@ -342,6 +356,7 @@ impl Scenario for Company {
             ends: Mutex::default(),
             faults: Mutex::default(),
             checks: Mutex::default(),
+            seats_held: Mutex::default(),
         }
     }
 
@@ -368,7 +383,8 @@ impl Scenario for Company {
         let mut nodes = Vec::new();
         for number in 1..=args.nodes {
             let (name, brokers) = (format!("node-{number}"), target.access.exposed());
-            let mut node = Node::new(env, dir.path(), name, brokers, (args.lease_ttl, &self.token))?;
+            let mut node = Node::new(dir.path(), name, brokers, (args.lease_ttl, &self.token))?;
+            node.program.clone_from(&args.crewlet);
             node.start(&self.run.sampler)?;
             nodes.push(node);
         }
@@ -399,6 +415,7 @@ impl Scenario for Company {
             ("duration", duration::format(*duration).into()),
             ("checks", json!(*self.checks.lock())),
             ("nodes_cpu_percent", json!(nodes)),
+            ("figures", json!(Figures::of(&self.run, *self.seats_held.lock()))),
         ]
     }
 
@@ -417,6 +434,8 @@ impl Scenario for Company {
             Some(format!("{answer}: {}", check["detail"].as_str()?))
         };
         let mut remarks: Vec<String> = checks.filter_map(remark).collect();
+        let figures = report.params.get("figures").and_then(|figures| Figures::deserialize(figures).ok());
+        remarks.splice(..0, figures.and_then(|figures| figures.remark()));
         // A summary may leave out the last ones.
         remarks.sort_by_key(|remark| !remark.starts_with("WRONG"));
         remarks

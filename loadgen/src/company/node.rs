@@ -1,4 +1,4 @@
-//! A node of the company: this program, started again as `crewlet run`.
+//! A node of the company: this program or another build, started as `crewlet run`.
 
 use std::fs::{self, File};
 use std::io;
@@ -45,10 +45,28 @@ pub(super) fn program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
+/// Parses the path of a program, as a clap value parser.
+pub(super) fn other_program(input: &str) -> Result<PathBuf, String> {
+    let path = fs::canonicalize(input).map_err(|error| error.to_string())?;
+    if path.is_file() { Ok(path) } else { Err("the path of a program is expected".to_owned()) }
+}
+
+/// A free port for the API of a node. It is below the system's range for outgoing connections, so it stays free between two
+/// processes.
+pub(super) fn free_port() -> io::Result<u16> {
+    // With the run's randomness, two runs at once would choose the same ports.
+    let mut ports = (0..100).map(|_| 10_000 + Env::system().below(20_000) as u16);
+    ports
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .ok_or_else(|| io::Error::other("no port is free"))
+}
+
 pub(super) struct Node {
     pub(super) name: String,
     /// The address of its API.
     pub(super) url: String,
+    /// The program of its next process. `None` for this program.
+    pub(super) program: Option<PathBuf>,
     home: PathBuf,
     brokers: String,
     /// How many processes it has had.
@@ -59,17 +77,12 @@ pub(super) struct Node {
 impl Node {
     /// Writes the node's file. `brokers` are their URLs, with the password.
     pub(super) fn new(
-        env: &Env,
         dir: &Path,
         name: String,
         brokers: String,
         (lease_ttl, token): (Duration, &str),
     ) -> io::Result<Node> {
-        // These ports are below the system's range for outgoing connections, so the port stays free between two processes.
-        let is_free = |port: &u16| TcpListener::bind(("127.0.0.1", *port)).is_ok();
-        let port = (0..100).map(|_| 10_000 + env.below(20_000) as u16).find(is_free);
-        let port = port.ok_or_else(|| io::Error::other("no port is free"))?;
-        let home = dir.join(&name);
+        let (port, home) = (free_port()?, dir.join(&name));
         fs::create_dir_all(&home)?;
         let file = json!({
             "node": {"id": name},
@@ -79,7 +92,15 @@ impl Node {
             "api": {"port": port, "auth": {"tokens": [{"id": "loadgen", "token": token}]}},
         });
         fs::write(home.join("node.yaml"), file.to_string())?;
-        Ok(Node { name, url: format!("http://127.0.0.1:{port}"), home, brokers, processes: 0, child: None })
+        Ok(Node {
+            name,
+            url: format!("http://127.0.0.1:{port}"),
+            program: None,
+            home,
+            brokers,
+            processes: 0,
+            child: None,
+        })
     }
 
     /// The name of the current process, which is also its key for the provider.
@@ -91,7 +112,7 @@ impl Node {
     pub(super) fn start(&mut self, sampler: &Sampler) -> io::Result<()> {
         self.processes += 1;
         let log = File::options().create(true).append(true).open(self.home.join("log"))?;
-        let mut command = Command::new(program()?);
+        let mut command = Command::new(self.program.clone().map_or_else(program, Ok)?);
         command.arg0(CREWLET).arg("run").arg(self.home.join("node.yaml"));
         command.arg("--company").arg(self.home.with_file_name("company.json"));
         command.env("BROKERS", &self.brokers).env("PROVIDER_KEY", self.process()).env_remove("RUST_LOG");

@@ -1,7 +1,9 @@
 //! `loadgen company` and `loadgen provider`, tested through the binary.
 
+use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -23,6 +25,35 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
     assert_eq!((&ops["send"]["ok"], &ops["deliver"]["ok"]), (&json!(50), &json!(50)), "{ops}");
     assert_eq!(report["params"]["checks"].as_array().unwrap().len(), 8);
     assert!(ended.stdout.contains("right: 50 deliveries accepted, 50 worked, 0 wait"), "{}", ended.stdout);
+
+    let figures = &report["params"]["figures"];
+    assert_eq!(figures["deliver_p50_ns"], ops["deliver"]["latency_ok"]["corrected"]["p50_ns"]);
+    let held = figures["seats_held_ns"].as_u64().unwrap();
+    assert!(0 < held && Some(held) < report["bring_up"]["duration_ns"].as_u64(), "{figures}");
+    assert!(ended.stdout.contains("all seats held after "), "{}", ended.stdout);
+    if cfg!(target_os = "linux") {
+        let load = report["phases"].as_array().unwrap().iter().find(|phase| phase["name"] == "load").unwrap();
+        assert_eq!(figures["brokers_cpu_percent"], load["brokers_cpu_percent"]);
+        let [cpu, start, end] = ["brokers_cpu_percent", "start_ns", "end_ns"].map(|name| load[name].as_f64().unwrap());
+        let each = figures["brokers_cpu_ns_per_message"].as_f64().unwrap();
+        assert!((each - cpu / 100.0 * (end - start) / 50.0).abs() < 2.0, "{figures}\n{load}");
+    }
+}
+
+#[test]
+fn company_with_crewlet_starts_that_program_as_the_nodes() {
+    let dir = tempfile::tempdir().unwrap();
+    let [program, crewlet, started] = ["program", "crewlet", "started"].map(|name| dir.path().join(name));
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_loadgen"), &crewlet).unwrap();
+    let (started_at, path) = (started.display(), dir.path().display());
+    let script = format!("#!/bin/sh\necho \"$1\" >> '{started_at}'\nPATH='{path}':\"$PATH\"\nexec crewlet \"$@\"\n");
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
+    let args = "--nodes 1 --seats 2 --rate 2/s --latency 10ms --brokers 1 --duration 1s";
+    let ended = Running::scenario("company", &format!("{args} --crewlet {}", program.display())).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    assert_eq!(ended.report()["ops"]["deliver"]["ok"], 2);
+    assert_eq!(std::fs::read_to_string(started).unwrap(), "run\n");
 }
 
 /// Sends a request to the provider once it listens, and returns the last line of the answer.

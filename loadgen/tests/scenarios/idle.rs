@@ -12,4 +12,7 @@ fn idle_company_moves_no_seat() {
     no_anomaly(&report);
     assert_eq!(report["ops"]["list"]["ok"], 1, "{}", report["ops"]);
     assert!(report["params"]["brought_up"].is_string(), "{}", report["params"]);
+    let idle = report["phases"].as_array().unwrap().iter().find(|phase| phase["name"] == "idle").unwrap();
+    assert_eq!(report["params"]["figures"]["brokers_cpu_percent"], idle["brokers_cpu_percent"]);
+    assert_eq!(ended.stdout.contains("\nbrokers' CPU "), cfg!(target_os = "linux"), "{}", ended.stdout);
 }

@@ -4,17 +4,24 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::duration::{self, count};
+
+const EXAMPLES: &str = "\
+Examples:
+  loadgen peers
+  loadgen peers --against etcd_node --work claim,reclaim
+  loadgen peers --against etcd_node,baseline --work list_resting,list_first,list_changed";
 
 /// Compares the engine's leases with leases on the async-nats key-value store, on etcd, and with raw NATS requests.
 ///
 /// Needs a build with --features peers. etcd must be in PATH; the run leaves it out otherwise.
 #[derive(Clone, Debug, Args, Serialize)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct PeersArgs {
-    /// Seats to claim, renew, list and release.
+    /// Seats to claim, renew, list and release, and records to list.
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = count::<1, 100_000>)]
     pub(crate) seats: usize,
     /// Nodes that hold the seats, each with its own connection.
@@ -32,4 +39,41 @@ pub(crate) struct PeersArgs {
     /// Rounds; in each, every design does every operation once.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = count::<1, 100>)]
     pub(crate) rounds: usize,
+    /// Designs beside the engine: kv, etcd, etcd_node, baseline; defaults to all.
+    #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) against: Vec<Alternative>,
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed; defaults to all.
+    #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) work: Vec<Work>,
+}
+
+/// A design that is measured beside the engine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Alternative {
+    Kv,
+    /// A lease for each seat.
+    Etcd,
+    /// A lease for each node.
+    EtcdNode,
+    Baseline,
+}
+
+/// An operation of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
+pub(crate) enum Work {
+    Claim,
+    Renew,
+    RenewBurst,
+    List,
+    Release,
+    Reclaim,
+    ListResting,
+    ListFirst,
+    ListChanged,
 }

@@ -1,4 +1,4 @@
-//! Leases on etcd: a lease for each seat, and a key that ends with it. The run starts its own members.
+//! Leases on etcd: a lease for each seat, and a key that ends with it. Also its plain records. The run starts its own members.
 //!
 //! A renewal needs no quorum write. Every read is linearizable. Tests: `loadgen/tests/scenarios/peers.rs`.
 
@@ -8,21 +8,26 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engine::env::Env;
-use etcd_client::{Client, Compare, CompareOp, GetOptions, LeaseKeepAliveStream, LeaseKeeper, PutOptions, Txn, TxnOp};
+use etcd_client::{
+    Client, Compare, CompareOp, GetOptions, GetResponse, KeyValue, KvClient, LeaseKeepAliveStream, LeaseKeeper,
+    PutOptions, Txn, TxnOp,
+};
 use futures_util::future::join_all;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use super::nodes::{Answer, Failed, Leases, failed};
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
+use super::records::Records;
 use crate::target::Unavailable;
 
 /// Timeout for the cluster's start.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
-/// The prefix of the keys.
+/// The prefixes of the keys.
 const SEATS: &str = "seat/";
+const RECORDS: &str = "record/";
 
-fn unavailable(error: impl std::fmt::Display) -> Unavailable {
+pub(super) fn unavailable(error: impl std::fmt::Display) -> Unavailable {
     Unavailable::Client(format!("etcd: {error}"))
 }
 
@@ -79,7 +84,7 @@ impl Cluster {
     }
 
     /// The connection of a node.
-    async fn client(&self, node: usize) -> Result<Client, etcd_client::Error> {
+    pub(super) async fn client(&self, node: usize) -> Result<Client, etcd_client::Error> {
         Client::connect([&self.endpoints[node % self.endpoints.len()]], None).await
     }
 }
@@ -88,6 +93,34 @@ impl Cluster {
 fn free_urls(count: usize) -> io::Result<Vec<String>> {
     let held = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
     held.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?))).collect()
+}
+
+/// The client for keys. A range of many records is larger than its default limit.
+pub(super) fn keys(client: &Client) -> KvClient {
+    client.kv_client().max_decoding_message_size(usize::MAX)
+}
+
+/// Creates the key of a seat with a lease, in one transaction. Returns its revision, or `None` if the key exists.
+pub(super) async fn create(mut keys: KvClient, key: &str, node: usize, lease: i64) -> Result<Option<i64>, Failed> {
+    let free = Compare::create_revision(key, CompareOp::Equal, 0);
+    let put = TxnOp::put(key, node.to_string(), Some(PutOptions::new().with_lease(lease)));
+    let created = keys.txn(Txn::new().when([free]).and_then([put])).await.map_err(failed)?;
+    let revision = created.header().ok_or("the answer has no header")?.revision();
+    Ok(created.succeeded().then_some(revision))
+}
+
+/// All keys with a prefix, in one linearizable read.
+pub(super) async fn range(mut keys: KvClient, prefix: &str) -> Result<GetResponse, Failed> {
+    keys.get(prefix, Some(GetOptions::new().with_prefix())).await.map_err(failed)
+}
+
+pub(super) fn holdings(listing: &GetResponse, prefix: &str) -> Vec<Holding> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    listing.kvs().iter().map(|found| (text(name(found, prefix)), text(found.value()))).collect()
+}
+
+fn name<'a>(found: &'a KeyValue, prefix: &str) -> &'a [u8] {
+    found.key().strip_prefix(prefix.as_bytes()).unwrap_or_default()
 }
 
 /// etcd, with one connection for each node.
@@ -108,18 +141,22 @@ impl Etcd {
     }
 }
 
-/// The lease of a seat.
-pub(super) struct Held {
+/// A lease of etcd.
+pub(super) struct KeptAlive {
     id: i64,
     /// The keep-alive stream, opened by the first renewal.
     keeper: Option<Box<(LeaseKeeper, LeaseKeepAliveStream)>>,
 }
 
-impl Held {
-    async fn keep_alive(&mut self, mut client: Client) -> Answer {
+impl KeptAlive {
+    pub(super) fn new(id: i64) -> KeptAlive {
+        KeptAlive { id, keeper: None }
+    }
+
+    pub(super) async fn renew(&mut self, client: &Client) -> Answer {
         let Some(mut opened) = self.keeper.take() else {
             // Opening the stream already renews the lease.
-            self.keeper = Some(Box::new(client.lease_keep_alive(self.id).await.map_err(failed)?));
+            self.keeper = Some(Box::new(client.lease_client().keep_alive(self.id).await.map_err(failed)?));
             return Ok(true);
         };
         let (keeper, answers) = &mut *opened;
@@ -132,33 +169,70 @@ impl Held {
 }
 
 impl Leases for Etcd {
-    type Lease = Held;
+    type Lease = KeptAlive;
+    type Listing = GetResponse;
 
     const RENEWS_APART: bool = true;
 
-    async fn claim(&self, node: usize, seat: &str) -> Result<Option<Held>, Failed> {
-        let mut client = self.clients[node].clone();
-        let id = client.lease_grant(self.ttl, None).await.map_err(failed)?.id();
-        let key = format!("{SEATS}{seat}");
-        let free = Compare::create_revision(key.as_str(), CompareOp::Equal, 0);
-        let put = TxnOp::put(key.as_str(), node.to_string(), Some(PutOptions::new().with_lease(id)));
-        let claimed = client.txn(Txn::new().when([free]).and_then([put])).await.map_err(failed)?;
-        Ok(claimed.succeeded().then_some(Held { id, keeper: None }))
+    async fn claim(&self, node: usize, seat: &str) -> Claimed<KeptAlive> {
+        let client = &self.clients[node];
+        let id = client.lease_client().grant(self.ttl, None).await.map_err(failed)?.id();
+        let revision = create(client.kv_client(), &format!("{SEATS}{seat}"), node, id).await?;
+        Ok(revision.map(|revision| (KeptAlive::new(id), revision.cast_unsigned())))
     }
 
-    async fn renew(&self, node: usize, leases: &mut [Held], _cheapest: bool) -> Vec<Answer> {
-        join_all(leases.iter_mut().map(|held| held.keep_alive(self.clients[node].clone()))).await
+    async fn renew(&self, node: usize, leases: &mut [KeptAlive], _cheapest: bool) -> Vec<Answer> {
+        join_all(leases.iter_mut().map(|lease| lease.renew(&self.clients[node]))).await
     }
 
     /// Deletes the key together with its lease.
-    async fn release(&self, node: usize, held: Held) -> Answer {
-        self.clients[node].clone().lease_revoke(held.id).await.map_err(failed)?;
+    async fn release(&self, node: usize, lease: KeptAlive) -> Answer {
+        self.clients[node].lease_client().revoke(lease.id).await.map_err(failed)?;
         Ok(true)
     }
 
-    async fn list(&self) -> Result<Vec<String>, Failed> {
-        let found = self.clients[0].clone().get(SEATS, Some(GetOptions::new().with_prefix())).await.map_err(failed)?;
-        let seat = |key: &str| key.trim_start_matches(SEATS).to_owned();
-        found.kvs().iter().map(|found| found.key_str().map(seat).map_err(failed)).collect()
+    async fn list(&self) -> Result<GetResponse, Failed> {
+        range(keys(&self.clients[0]), SEATS).await
+    }
+
+    fn holdings(listing: GetResponse) -> Vec<Holding> {
+        holdings(&listing, SEATS)
+    }
+}
+
+/// Keys without a lease.
+pub(super) struct EtcdRecords {
+    writer: KvClient,
+    reader: KvClient,
+}
+
+impl EtcdRecords {
+    pub(super) async fn open(cluster: &Cluster) -> Result<EtcdRecords, Unavailable> {
+        let reader = keys(&cluster.client(0).await.map_err(unavailable)?);
+        Ok(EtcdRecords { writer: keys(&cluster.client(1).await.map_err(unavailable)?), reader })
+    }
+}
+
+impl Records for EtcdRecords {
+    type Reader = KvClient;
+    type Listing = GetResponse;
+
+    const IS_ENGINE: bool = false;
+
+    async fn write(&self, record: usize, value: Vec<u8>) -> Result<(), Failed> {
+        self.writer.clone().put(format!("{RECORDS}{record}"), value, None).await.map(drop).map_err(failed)
+    }
+
+    /// A client of etcd keeps nothing between two ranges.
+    async fn reader(&self, _is_new: bool) -> Result<KvClient, Failed> {
+        Ok(self.reader.clone())
+    }
+
+    async fn list(reader: &KvClient) -> Result<GetResponse, Failed> {
+        range(reader.clone(), RECORDS).await
+    }
+
+    fn entries(listing: &GetResponse) -> impl Iterator<Item = (&[u8], &[u8])> {
+        listing.kvs().iter().map(|found| (name(found, RECORDS), found.value()))
     }
 }

@@ -12,7 +12,7 @@ use engine::store::BucketSpec;
 use futures_util::future::join_all;
 use futures_util::stream::TryStreamExt;
 
-use super::nodes::{Answer, Failed, Leases, failed};
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
 use crate::target::Unavailable;
 
 /// Concurrent reads of a listing.
@@ -64,12 +64,13 @@ fn matched<T>(written: Result<T, UpdateError>) -> Result<Option<T>, Failed> {
 
 impl Leases for Kv {
     type Lease = Held;
+    type Listing = Vec<Holding>;
 
     const RENEWS_APART: bool = true;
 
-    async fn claim(&self, node: usize, seat: &str) -> Result<Option<Held>, Failed> {
+    async fn claim(&self, node: usize, seat: &str) -> Claimed<Held> {
         match self.0[node].create(seat, node.to_string().into()).await {
-            Ok(revision) => Ok(Some(Held { seat: seat.to_owned(), revision })),
+            Ok(revision) => Ok(Some((Held { seat: seat.to_owned(), revision }, revision))),
             Err(error) if error.kind() == CreateErrorKind::AlreadyExists => Ok(None),
             Err(error) => Err(failed(error)),
         }
@@ -96,10 +97,17 @@ impl Leases for Kv {
         Ok(matched(deleted)?.is_some())
     }
 
-    async fn list(&self) -> Result<Vec<String>, Failed> {
+    async fn list(&self) -> Result<Vec<Holding>, Failed> {
         let store = &self.0[0];
         let keys = store.keys().await.map_err(failed)?.map_err(failed);
-        let read = keys.map_ok(async |key| Ok(store.get(&key).await.map_err(failed)?.map(|_| key)));
+        let read = keys.map_ok(async |key| {
+            let node = store.get(&key).await.map_err(failed)?;
+            Ok(node.map(|node| (key, String::from_utf8_lossy(&node).into_owned())))
+        });
         read.try_buffer_unordered(READS_AT_ONCE).try_filter_map(async |key| Ok(key)).try_collect().await
+    }
+
+    fn holdings(listing: Vec<Holding>) -> Vec<Holding> {
+        listing
     }
 }

@@ -1,4 +1,4 @@
-//! `loadgen peers`: the engine's leases beside the leases that two alternatives offer, and beside raw requests.
+//! `loadgen peers`: the engine's leases beside the leases that alternatives offer, and beside raw requests.
 //!
 //! All designs alternate at each operation, round after round, so that they see the same load on the machine. The brokers and
 //! etcd keep as many copies, and sync every write. Only wrong answers of the engine fail the run.
@@ -6,9 +6,12 @@
 
 mod engine;
 mod etcd;
+mod etcd_node;
 mod kv;
 mod nodes;
+mod plan;
 mod ratios;
+mod records;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,30 +33,19 @@ use crate::run::{OPENING, Run};
 use crate::scenario::Scenario;
 use crate::stats::spread;
 use crate::target::{Target, Unavailable};
-use engine::Engine;
-use etcd::{Cluster, Etcd};
+use engine::{Engine, EngineRecords};
+use etcd::{Cluster, Etcd, EtcdRecords};
+use etcd_node::EtcdNode;
 use kv::Kv;
 use nodes::{Fleet, Leases};
+use plan::{is_of_records, parts};
+use records::Class;
 
 /// The bucket of the key-value store.
 const KV: &str = "kv";
 
-/// The turns of a round: a line for each operation, with the designs that do it.
-const TURNS: [&str; 5] = [
-    "claim/engine claim/kv claim/etcd",
-    "renew/engine renew/kv renew/etcd",
-    "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/baseline",
-    "list/engine list/kv list/etcd list/baseline",
-    "release/engine release/kv release/etcd",
-];
-
-impl PeersArgs {
-    /// How long to repeat an operation that has no end of its own: those turns divide the run's duration.
-    fn slice(&self, run: &Run) -> Duration {
-        let repeated = TURNS[2..4].iter().flat_map(|turns| turns.split(' ')).count();
-        run.duration / u32::try_from(repeated * self.rounds).unwrap_or(u32::MAX)
-    }
-}
+/// The bucket of the engine's plain records.
+const RECORDS: &str = "records";
 
 /// A run of `loadgen peers`.
 pub(crate) struct Alternatives {
@@ -64,12 +56,17 @@ pub(crate) struct Alternatives {
     etcd: OnceLock<String>,
 }
 
-/// All designs, with their leases.
+/// The designs that the run's turns need, with their leases and records.
+#[derive(Default)]
 struct Designs {
-    engine: Fleet<Engine>,
-    kv: Fleet<Kv>,
-    etcd: Option<(Fleet<Etcd>, Cluster)>,
-    testbed: Testbed,
+    engine: Option<Fleet<Engine>>,
+    kv: Option<Fleet<Kv>>,
+    etcd: Option<Fleet<Etcd>>,
+    etcd_node: Option<Fleet<EtcdNode>>,
+    engine_records: Option<Class<EngineRecords>>,
+    etcd_records: Option<Class<EtcdRecords>>,
+    testbed: Option<Testbed>,
+    cluster: Option<Cluster>,
 }
 
 impl Scenario for Alternatives {
@@ -81,12 +78,12 @@ impl Scenario for Alternatives {
 
     /// Raw requests are not recorded.
     fn ops() -> Vec<&'static str> {
-        TURNS.iter().flat_map(|turns| turns.split(' ')).filter(|turn| !turn.ends_with("/baseline")).collect()
+        plan::all().filter(|turn| !turn.ends_with("/baseline")).collect()
     }
 
     /// Every node has a connection for each design.
     fn clients(args: &PeersArgs) -> usize {
-        4 * args.nodes
+        5 * args.nodes
     }
 
     fn new(args: PeersArgs, run: Arc<Run>) -> Alternatives {
@@ -108,7 +105,7 @@ impl Scenario for Alternatives {
     }
 
     fn buckets() -> Vec<&'static str> {
-        [fleet::Fleet::buckets(), vec![KV, baseline::BUCKET]].concat()
+        [fleet::Fleet::buckets(), vec![KV, RECORDS, baseline::BUCKET]].concat()
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
@@ -130,88 +127,127 @@ impl Scenario for Alternatives {
         let ratios = report.params.get("ratios").and_then(|ratios| Deserialize::deserialize(ratios).ok());
         let mut lines: Vec<String> = ratios.iter().flat_map(ratios::remarks).collect();
         let sync = report.environment.store.sync_interval.as_deref();
+        let against = report.params.get("against").and_then(Value::as_array);
+        let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));
+        let has = |turn: &str| report.params.get("figures").is_some_and(|figures| figures.get(turn).is_some());
+        let needs_etcd = (has("claim/engine") || has("list_resting/engine"))
+            && against.is_none_or(|against| against.iter().any(is_etcd));
         match report.params.get("etcd") {
             Some(Value::String(_)) if sync != Some("always") => {
                 let sync = sync.unwrap_or("unknown");
                 lines.push(format!("durability is not equal: etcd syncs every write, sync_interval of NATS is {sync}"));
             }
-            Some(Value::Null) if !lines.is_empty() => lines.push("etcd was left out: it is not in PATH".to_owned()),
+            Some(Value::Null) if needs_etcd => lines.push("etcd was left out: it is not in PATH".to_owned()),
             _ => {}
         }
         lines
     }
 }
 
+fn median(figures: &[f64]) -> Option<f64> {
+    spread(figures).map(|(median, ..)| median)
+}
+
 impl Alternatives {
     async fn open(&self, target: &Target, first: &Nats) -> Result<Designs, Unavailable> {
-        let (run, args) = (&self.run, &self.args);
+        let (run, args, mut designs) = (&self.run, &self.args, Designs::default());
+        let has = |name: &str| args.has(|turn| turn == name);
         // The leases outlast the time between two turns of one design, even on a busy machine.
-        let ttl = (args.heartbeat + args.slice(run)) * 8 + Duration::from_secs(60);
-        let testbed = Testbed::open(run, &target.access, first, args.seats).await?;
-        let engine = target.connect(args.nodes, first, async |_, store| Ok(run.leases(&store, ttl).await?));
-        let engine = Fleet::new(run, args, Engine(engine.await?));
-        let kv = Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?;
-        let mut etcd = None;
-        if let Some(cluster) = Box::pin(Cluster::start(&run.env, run.replicas.into())).await? {
-            cluster.processes().for_each(|(name, pid)| run.sampler.set_pid(&name, pid));
-            let fleet = Fleet::new(run, args, Etcd::open(&cluster, args.nodes, ttl).await?);
-            self.etcd.set(cluster.version().await?).expect("a run is opened once");
-            etcd = Some((fleet, cluster));
+        let ttl = (args.heartbeat + args.slice(run)) * 12 + Duration::from_secs(60);
+        if args.has(|turn| turn.ends_with("/baseline")) {
+            designs.testbed = Some(Testbed::open(run, &target.access, first, args.seats).await?);
         }
-        Ok(Designs { engine, kv: Fleet::new(run, args, kv), etcd, testbed })
+        if has("claim/engine") {
+            let engine = target.connect(args.nodes, first, async |_, store| Ok(run.leases(&store, ttl).await?));
+            designs.engine = Some(Fleet::new(run, args, Engine(engine.await?)));
+        }
+        if has("claim/kv") {
+            designs.kv = Some(Fleet::new(run, args, Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?));
+        }
+        if args.has(is_of_records) {
+            let records = EngineRecords::open(run.bucket(RECORDS), &target.store(args.nodes).await?, first).await?;
+            let records = Box::pin(Class::fill(run, records, args.seats)).await;
+            designs.engine_records = Some(records.map_err(Unavailable::Client)?);
+        }
+        if args.has(|turn| turn.contains("/etcd")) {
+            designs.cluster = Box::pin(Cluster::start(&run.env, run.replicas.into())).await?;
+        }
+        let Some(cluster) = &designs.cluster else { return Ok(designs) };
+        cluster.processes().for_each(|(name, pid)| run.sampler.set_pid(&name, pid));
+        self.etcd.set(cluster.version().await?).expect("a run is opened once");
+        if has("claim/etcd") {
+            designs.etcd = Some(Fleet::new(run, args, Etcd::open(cluster, args.nodes, ttl).await?));
+        }
+        if has("claim/etcd_node") {
+            designs.etcd_node = Some(Fleet::new(run, args, EtcdNode::open(cluster, args.nodes).await?));
+        }
+        if has("list_resting/etcd") {
+            let records = Box::pin(Class::fill(run, EtcdRecords::open(cluster).await?, args.seats)).await;
+            designs.etcd_records = Some(records.map_err(etcd::unavailable)?);
+        }
+        Ok(designs)
     }
 
     async fn rounds(&self, designs: &mut Designs) {
         for round in 0..self.args.rounds {
-            for turns in TURNS {
-                let there = |turn: &&str| designs.etcd.is_some() || !turn.ends_with("/etcd");
-                let mut turns: Vec<&'static str> = turns.split(' ').filter(there).collect();
+            for mut turns in self.args.round() {
+                turns.retain(|turn| designs.cluster.is_some() || !turn.contains("/etcd"));
                 // Another design begins in each round, so that none always has the same place.
                 let first = round % turns.len();
                 turns.rotate_left(first);
                 for turn in turns {
-                    let figure = match (turn.rsplit('/').next(), &mut designs.etcd) {
-                        (Some("engine"), _) => self.turn(&mut designs.engine, turn, round).await,
-                        (Some("kv"), _) => self.turn(&mut designs.kv, turn, round).await,
-                        (Some("etcd"), Some((fleet, _))) => self.turn(fleet, turn, round).await,
-                        _ => self.raw_turn(&designs.testbed, turn).await,
-                    };
-                    self.figures.lock().entry(turn).or_default().push(figure);
+                    self.run.enter(turn);
+                    let figure = Box::pin(self.turn(designs, turn, round)).await;
+                    if !matches!(parts(turn).0, "held" | "clear") {
+                        self.add_figure(turn.to_owned(), figure);
+                    }
                 }
             }
         }
     }
 
+    fn add_figure(&self, name: String, figure: Option<f64>) {
+        self.figures.lock().entry(name).or_default().push(figure);
+    }
+
     /// Does the operation of a turn. Returns the figure by which it is compared.
-    async fn turn<L: Leases>(&self, fleet: &mut Fleet<L>, turn: &'static str, round: usize) -> Option<f64> {
-        let (run, operation) = (&self.run, turn.split('/').next()?);
-        if operation == "renew" {
-            run.enter("settle");
-            fleet.settle().await;
+    async fn turn(&self, designs: &mut Designs, turn: &'static str, round: usize) -> Option<f64> {
+        let slice = self.args.slice(&self.run);
+        match (parts(turn).1, is_of_records(turn)) {
+            ("baseline", _) => self.raw_turn(designs.testbed.as_ref()?, turn).await,
+            ("engine", true) => median(&designs.engine_records.as_mut()?.list(turn, slice).await),
+            (_, true) => median(&designs.etcd_records.as_mut()?.list(turn, slice).await),
+            ("engine", _) => self.lease_turn(designs.engine.as_mut()?, turn, round).await,
+            ("kv", _) => self.lease_turn(designs.kv.as_mut()?, turn, round).await,
+            ("etcd", _) => self.lease_turn(designs.etcd.as_mut()?, turn, round).await,
+            _ => self.lease_turn(designs.etcd_node.as_mut()?, turn, round).await,
         }
-        run.enter(turn);
+    }
+
+    async fn lease_turn<L: Leases>(&self, fleet: &mut Fleet<L>, turn: &'static str, round: usize) -> Option<f64> {
+        let (run, (operation, design)) = (&self.run, parts(turn));
         let answered = || run.recorder.op(turn).counts().of(Outcome::Ok);
         let (from, before) = (run.env.now(), answered());
-        if operation == "list" {
-            return spread(&fleet.list(turn).await).map(|(median, ..)| median);
-        }
         match operation {
-            "claim" => fleet.claim(turn, round).await,
-            _ => fleet.work(turn).await,
+            "list" => return median(&fleet.list(turn).await),
+            "renew" => {
+                let took = fleet.work(turn).await;
+                self.add_figure(format!("renew_latency/{design}"), median(&took));
+                return self.servers_cpu(design.starts_with("etcd"), from);
+            }
+            "held" => fleet.settle(turn).await,
+            "claim" | "reclaim" => fleet.claim(turn, round, operation == "reclaim").await,
+            _ => drop(fleet.work(turn).await),
         }
-        match operation {
-            "renew" => self.servers_cpu(turn.ends_with("/etcd"), from),
-            _ => Some((answered() - before) as f64 / run.env.now().since(from).as_secs_f64()),
-        }
+        Some((answered() - before) as f64 / run.env.now().since(from).as_secs_f64())
     }
 
     /// Repeats raw requests: as many writes at once as the nodes have seats, or a scan of as many keys.
     async fn raw_turn(&self, testbed: &Testbed, turn: &'static str) -> Option<f64> {
         let PeersArgs { seats, nodes, .. } = self.args;
-        let is_list = turn.starts_with("list/");
+        let is_list = turn.starts_with("list");
         let burst = Load { bursts: true, ..Load::of(Request::Cas, nodes, nodes * (seats / nodes).max(1)) };
         let load = if is_list { Load::of(Request::KeyScan, 1, 1) } else { burst };
-        self.run.enter(turn);
         let measured = testbed.measure(&load, self.args.slice(&self.run)).await;
         let measured = measured.inspect_err(|error| tracing::warn!(turn, %error, "baseline_turn_failed"));
         let Measured { latency, took } = measured.ok()?;
@@ -233,12 +269,18 @@ impl Alternatives {
     }
 
     fn count_wrong_answers(&self) {
-        let count = |op: &str, outcome| self.run.recorder.op(op).counts().of(outcome);
-        let lost = ["renew/engine", "renew_burst/engine", "release/engine"];
+        let count = |operations: &[&str], outcome| -> u64 {
+            let of = |operation: &&str| self.run.recorder.op(&format!("{operation}/engine")).counts().of(outcome);
+            operations.iter().map(of).sum()
+        };
         let mut found = self.run.found.lock();
-        found.winners_told_not_held += count("claim/engine", Outcome::Refused);
-        found.live_leases_lost += lost.into_iter().map(|op| count(op, Outcome::Refused)).sum::<u64>();
-        found.listing_short += count("list/engine", Outcome::Refused);
-        found.listing_double += count("list/engine", Outcome::Error);
+        found.winners_told_not_held += count(&["claim"], Outcome::Refused);
+        // After an unknown answer, a seat may still have its first holder.
+        let in_doubt = count(&["claim", "release", "clear"], Outcome::Unknown);
+        found.winners_told_not_held += count(&["reclaim"], Outcome::Refused).saturating_sub(in_doubt);
+        found.epochs_reused += count(&["claim", "reclaim"], Outcome::Error);
+        found.live_leases_lost += count(&["renew", "renew_burst", "release", "clear"], Outcome::Refused);
+        found.listing_short += count(&["held", "list"], Outcome::Refused);
+        found.listing_double += count(&["held", "list"], Outcome::Error);
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use engine::env::Instant;
 use engine::tasks::{self, Task};
 use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt};
 
 use super::PeersArgs;
 use crate::recorder::Outcome;
@@ -17,11 +18,20 @@ use crate::run::Run;
 /// The fewest listings in a turn.
 const LISTINGS: usize = 3;
 
+/// Concurrent releases of a node, when they are not measured.
+const RELEASES_AT_ONCE: usize = 8;
+
 /// An error message. The outcome of the request is unknown.
 pub(super) type Failed = String;
 
 /// Whether the node holds the seat.
 pub(super) type Answer = Result<bool, Failed>;
+
+/// A lease with its fencing token; `None` when the claim is refused.
+pub(super) type Claimed<L> = Result<Option<(L, u64)>, Failed>;
+
+/// A seat, and the number of the node that holds it.
+pub(super) type Holding = (String, String);
 
 pub(super) fn failed(error: impl std::fmt::Display) -> Failed {
     error.to_string()
@@ -30,12 +40,13 @@ pub(super) fn failed(error: impl std::fmt::Display) -> Failed {
 /// Leases on seats for a fleet of nodes. `node` selects the connection.
 pub(super) trait Leases: Clone + Send + Sync + 'static {
     type Lease: Send + 'static;
+    type Listing;
 
     /// Whether the usual way is to renew each seat at its own time, and not all seats of a node at once.
     const RENEWS_APART: bool;
 
-    /// Claims a free seat; `None` when the claim is refused.
-    fn claim(&self, node: usize, seat: &str) -> impl Future<Output = Result<Option<Self::Lease>, Failed>> + Send;
+    /// Claims a free seat.
+    fn claim(&self, node: usize, seat: &str) -> impl Future<Output = Claimed<Self::Lease>> + Send;
 
     /// Renews these leases at once, in the usual way or in the cheapest way. The answers are in their order.
     fn renew(&self, node: usize, leases: &mut [Self::Lease], cheap: bool) -> impl Future<Output = Vec<Answer>> + Send;
@@ -43,7 +54,10 @@ pub(super) trait Leases: Clone + Send + Sync + 'static {
     fn release(&self, node: usize, lease: Self::Lease) -> impl Future<Output = Answer> + Send;
 
     /// The claimed seats.
-    fn list(&self) -> impl Future<Output = Result<Vec<String>, Failed>> + Send;
+    fn list(&self) -> impl Future<Output = Result<Self::Listing, Failed>> + Send;
+
+    /// Converts a listing for its check. This is not timed.
+    fn holdings(listing: Self::Listing) -> Vec<Holding>;
 }
 
 struct Node<L: Leases> {
@@ -56,7 +70,11 @@ struct Node<L: Leases> {
 }
 
 /// All nodes of one design.
-pub(super) struct Fleet<L: Leases>(Vec<Node<L>>);
+pub(super) struct Fleet<L: Leases> {
+    nodes: Vec<Node<L>>,
+    /// The fencing token of each seat's last claim, by its number; 0 without one.
+    tokens: Vec<u64>,
+}
 
 impl<L: Leases> Fleet<L> {
     pub(super) fn new(run: &Arc<Run>, args: &PeersArgs, design: L) -> Fleet<L> {
@@ -64,76 +82,104 @@ impl<L: Leases> Fleet<L> {
             let (run, args, design) = (run.clone(), args.clone(), design.clone());
             Node { run, args, design, number, seats: Vec::new(), leases: Vec::new() }
         };
-        Fleet((0..args.nodes).map(node).collect())
+        Fleet { nodes: (0..args.nodes).map(node).collect(), tokens: Vec::new() }
     }
 
-    /// Renews everything once without measuring, because etcd's first renewal opens a stream.
-    pub(super) async fn settle(&mut self) {
-        for node in &mut self.0 {
+    /// Renews everything once without measuring, because a first renewal does more. Then checks the claims with a listing.
+    pub(super) async fn settle(&mut self, turn: &str) {
+        for node in &mut self.nodes {
             node.design.renew(node.number, &mut node.leases, true).await;
         }
+        self.list_once(turn, &self.held()).await;
     }
 
-    /// Claims all seats. Each claimer makes one claim after another, over the connection of the seat's node.
-    pub(super) async fn claim(&mut self, turn: &'static str, round: usize) {
-        let Node { run, args, design, .. } = &self.0[0];
+    /// Claims all seats of a round. Each claimer makes one claim after another, over the connection of the seat's node.
+    /// With `again`, the seats were released, and each goes to the next node. Its token must then be higher.
+    pub(super) async fn claim(&mut self, turn: &'static str, round: usize, again: bool) {
+        let Node { run, args, design, .. } = &self.nodes[0];
         let (seats, nodes, claimers) = (args.seats, args.nodes, args.claimers.unwrap_or(args.nodes));
+        let before: Arc<[u64]> = if again { self.tokens.as_slice().into() } else { vec![0; seats].into() };
         let tasks = (0..claimers).map(|claimer| {
-            let (run, design) = (run.clone(), design.clone());
+            let (run, design, before) = (run.clone(), design.clone(), before.clone());
             tasks::spawn(async move {
                 let mut claimed = Vec::new();
                 for number in (claimer..seats).step_by(claimers) {
-                    let (node, seat) = (number % nodes, format!("r{round}s{number}"));
+                    let (node, seat) = ((number + usize::from(again)) % nodes, format!("r{round}s{number}"));
                     let sent = run.env.now();
-                    let answer = design.claim(node, &seat).await;
-                    let held = answer.map(|lease| lease.map(|lease| claimed.push((node, seat, lease))).is_some());
-                    record(&run, turn, [sent, sent], outcome(held));
+                    let outcome = match design.claim(node, &seat).await {
+                        Ok(Some((lease, token))) => {
+                            claimed.push((number, token, node, seat, lease));
+                            if token > before[number] { Outcome::Ok } else { Outcome::Error }
+                        }
+                        Ok(None) => Outcome::Refused,
+                        Err(failed) => unknown(failed),
+                    };
+                    record(&run, turn, [sent, sent], outcome);
                 }
                 claimed
             })
         });
         let tasks: Vec<Task<_>> = tasks.collect();
-        self.0.iter_mut().for_each(|node| node.seats.clear());
+        self.nodes.iter_mut().for_each(|node| node.seats.clear());
+        self.tokens = vec![0; seats];
         for task in tasks {
-            for (node, seat, lease) in task.join().await {
-                self.0[node].seats.push(seat);
-                self.0[node].leases.push(lease);
+            for (number, token, node, seat, lease) in task.join().await {
+                self.tokens[number] = token;
+                self.nodes[node].seats.push(seat);
+                self.nodes[node].leases.push(lease);
             }
         }
     }
 
-    /// Renews or releases on all nodes at once.
-    pub(super) async fn work(&mut self, turn: &'static str) {
-        let tasks = std::mem::take(&mut self.0).into_iter().map(|mut node| {
+    /// Renews or releases on all nodes at once. Returns how many seconds each correct renewal of a heartbeat took.
+    pub(super) async fn work(&mut self, turn: &'static str) -> Vec<f64> {
+        let tasks = std::mem::take(&mut self.nodes).into_iter().map(|mut node| {
             tasks::spawn(async move {
-                node.work(turn).await;
-                node
+                let took = node.work(turn).await;
+                (node, took)
             })
         });
-        for task in tasks.collect::<Vec<Task<Node<L>>>>() {
-            self.0.push(task.join().await);
+        let mut all = Vec::new();
+        for task in tasks.collect::<Vec<Task<_>>>() {
+            let (node, took) = task.join().await;
+            self.nodes.push(node);
+            all.extend(took);
         }
+        all
     }
 
-    /// One node repeats a listing, and returns how many seconds each correct one took. A listing must contain every held seat, and no seat
-    /// twice.
+    /// One node repeats a listing, and returns how many seconds each correct one took.
     pub(super) async fn list(&self, turn: &str) -> Vec<f64> {
-        let held: HashSet<&String> = self.0.iter().flat_map(|node| &node.seats).collect();
-        let Node { run, args, design, .. } = &self.0[0];
+        let (Node { run, args, .. }, held) = (&self.nodes[0], self.held());
         let (began, mut listings, mut took) = (run.env.now(), 0, Vec::new());
         while listings < LISTINGS || run.env.now() < began + args.slice(run) {
             listings += 1;
-            let sent = run.env.now();
-            let outcome = design.list().await.map_or_else(unknown, |listed| check(&held, &listed));
-            took.extend((outcome == Outcome::Ok).then(|| run.env.now().since(sent).as_secs_f64()));
-            record(run, turn, [sent, sent], outcome);
+            took.extend(self.list_once(turn, &held).await);
         }
         took
+    }
+
+    /// How many seconds a listing took, if it is correct: it has every held seat with its node, and no seat twice.
+    async fn list_once(&self, turn: &str, held: &HashSet<Holding>) -> Option<f64> {
+        let Node { run, design, .. } = &self.nodes[0];
+        let sent = run.env.now();
+        let listed = Box::pin(design.list()).await;
+        let done = run.env.now();
+        let outcome = listed.map_or_else(unknown, |listed| check(held, &L::holdings(listed)));
+        run.recorder.op(turn).arrival(sent).start(sent).finish(outcome, done, 0);
+        (outcome == Outcome::Ok).then(|| done.since(sent).as_secs_f64())
+    }
+
+    fn held(&self) -> HashSet<Holding> {
+        self.nodes
+            .iter()
+            .flat_map(|node| node.seats.iter().map(|seat| (seat.clone(), node.number.to_string())))
+            .collect()
     }
 }
 
 impl<L: Leases> Node<L> {
-    async fn work(&mut self, turn: &'static str) {
+    async fn work(&mut self, turn: &'static str) -> Vec<f64> {
         let Node { run, args, design, number, leases, .. } = self;
         let (run, design, number, heartbeat) = (&**run, &*design, *number, args.heartbeat);
         let began = run.env.now();
@@ -148,26 +194,33 @@ impl<L: Leases> Node<L> {
                     run.env.sleep_until(due).await;
                     let sent = run.env.now();
                     let answers = design.renew(number, leases, false).await;
+                    let took = run.env.now().since(sent).as_secs_f64();
+                    let took = vec![took; answers.iter().filter(|answer| **answer == Ok(true)).count()];
                     answers.into_iter().for_each(|answer| record(run, turn, [due, sent], outcome(answer)));
+                    took
                 });
-                join_all(renewals).await;
+                let took = join_all(renewals).await.concat();
                 run.env.sleep_until(began + heartbeat).await;
+                return took;
             }
             Some("renew_burst") => {
-                while run.env.now() < began + args.slice(run) {
+                while !leases.is_empty() && run.env.now() < began + args.slice(run) {
                     let sent = run.env.now();
                     let answers = design.renew(number, leases, true).await;
                     answers.into_iter().for_each(|answer| record(run, turn, [sent, sent], outcome(answer)));
                 }
             }
-            _ => {
-                for lease in leases.drain(..) {
+            operation => {
+                let at_once = if operation == Some("release") { 1 } else { RELEASES_AT_ONCE };
+                let release = |lease| async move {
                     let sent = run.env.now();
                     let answer = design.release(number, lease).await;
                     record(run, turn, [sent, sent], outcome(answer));
-                }
+                };
+                stream::iter(std::mem::take(leases)).for_each_concurrent(at_once, release).await;
             }
         }
+        Vec::new()
     }
 }
 
@@ -180,15 +233,16 @@ fn outcome(answer: Answer) -> Outcome {
     answer.map_or_else(unknown, |held| if held { Outcome::Ok } else { Outcome::Refused })
 }
 
-fn unknown(failed: Failed) -> Outcome {
+pub(super) fn unknown(failed: Failed) -> Outcome {
     tracing::debug!(failed, "alternative_unknown");
     Outcome::Unknown
 }
 
-/// A listing without a held seat counts as refused, and one with a seat twice as an error.
-fn check(held: &HashSet<&String>, listed: &[String]) -> Outcome {
-    let seats: HashSet<&String> = listed.iter().collect();
-    match (seats.len() == listed.len(), held.is_subset(&seats)) {
+/// A listing without a held seat, or with another node for it, counts as refused. One with a seat twice counts as an error.
+fn check(held: &HashSet<Holding>, listed: &[Holding]) -> Outcome {
+    let seats: HashSet<&String> = listed.iter().map(|(seat, _)| seat).collect();
+    let found = listed.iter().filter(|holding| held.contains(*holding)).count();
+    match (seats.len() == listed.len(), found == held.len()) {
         (false, _) => Outcome::Error,
         (true, false) => Outcome::Refused,
         (true, true) => Outcome::Ok,
@@ -200,13 +254,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listing_must_have_every_held_seat_once() {
-        let [a, b, c] = ["a", "b", "c"].map(str::to_owned);
-        let held = HashSet::from([&a, &b]);
-        let listed = |seats: &[&String]| check(&held, &seats.iter().map(|seat| (*seat).clone()).collect::<Vec<_>>());
-        assert_eq!(listed(&[&b, &a]), Outcome::Ok);
-        assert_eq!(listed(&[&a, &b, &c]), Outcome::Ok, "an unknown claim may have been stored");
-        assert_eq!(listed(&[&a, &c]), Outcome::Refused);
-        assert_eq!(listed(&[&a, &b, &a]), Outcome::Error);
+    fn listing_must_have_every_held_seat_once_with_its_node() {
+        let holding = |text: &str| (text[..1].to_owned(), text[1..].to_owned());
+        let held = HashSet::from(["a0", "b1"].map(holding));
+        let listed = |seats: &str| check(&held, &seats.split(' ').map(holding).collect::<Vec<_>>());
+        assert_eq!(listed("b1 a0"), Outcome::Ok);
+        assert_eq!(listed("a0 b1 c0"), Outcome::Ok, "an unknown claim may have been stored");
+        assert_eq!([listed("a0 c0"), listed("a0 b0")], [Outcome::Refused; 2]);
+        assert_eq!(listed("a0 b1 a0"), Outcome::Error);
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::stats::spread;
 
 /// The figure of each turn by name, round after round; `None` when a turn has no result.
-pub(super) type Figures = BTreeMap<&'static str, Vec<Option<f64>>>;
+pub(super) type Figures = BTreeMap<String, Vec<Option<f64>>>;
 
 /// The ratios of one operation, by design.
 type OfOperation = BTreeMap<String, Ratio>;
@@ -40,7 +40,7 @@ pub(super) fn of(figures: &Figures) -> BTreeMap<String, OfOperation> {
         let Some((operation, design)) = turn.split_once('/').filter(|(_, design)| *design != "engine") else {
             continue;
         };
-        let engine = figures.get(&*format!("{operation}/engine"));
+        let engine = figures.get(&format!("{operation}/engine"));
         if let Some(ratio) = engine.and_then(|engine| Ratio::of(engine, other)) {
             all.entry(operation.to_owned()).or_default().insert(design.to_owned(), ratio);
         }
@@ -52,7 +52,7 @@ pub(super) fn remarks(ratios: &BTreeMap<String, OfOperation>) -> impl Iterator<I
     ratios.iter().map(|(operation, designs)| {
         let figure = match operation.as_str() {
             "renew" => "CPU of the servers",
-            "list" => "median time",
+            "renew_latency" | "list" | "list_resting" | "list_first" | "list_changed" => "median time",
             _ => "rate",
         };
         let one = |(design, ratio): (&String, &Ratio)| {
@@ -69,14 +69,17 @@ mod tests {
 
     #[test]
     fn ratio_is_of_the_medians_and_pairs_the_rounds() {
-        let figures = Figures::from([
-            ("claim/engine", vec![Some(10.0), Some(30.0), Some(20.0)]),
-            ("claim/etcd", vec![Some(40.0), Some(60.0), Some(20.0)]),
-            ("claim/kv", vec![None, Some(60.0)]),
-            ("list/engine", vec![Some(5.0)]),
-            ("list/kv", vec![Some(0.0)]),
-            ("renew/kv", vec![Some(1.0)]),
-        ]);
+        let figures = Figures::from(
+            [
+                ("claim/engine", vec![Some(10.0), Some(30.0), Some(20.0)]),
+                ("claim/etcd", vec![Some(40.0), Some(60.0), Some(20.0)]),
+                ("claim/kv", vec![None, Some(60.0)]),
+                ("list/engine", vec![Some(5.0)]),
+                ("list/kv", vec![Some(0.0)]),
+                ("renew/kv", vec![Some(1.0)]),
+            ]
+            .map(|(turn, figures)| (turn.to_owned(), figures)),
+        );
         let ratios = of(&figures);
         let lines: Vec<String> = remarks(&ratios).collect();
         let line = "claim: rate, engine divided by etcd 0.50 (0.25 to 1.00), kv 0.33 (0.50 to 0.50)";

@@ -20,9 +20,9 @@ async fn every_design_does_every_operation_and_leaves_no_server() {
     let with_etcd = report["params"]["etcd"].is_string();
     assert_eq!(ended.stdout.contains("etcd was left out"), !with_etcd);
     assert_eq!(servers.len(), if with_etcd { 6 } else { 3 });
-    let designs = if with_etcd { &["engine", "kv", "etcd"][..] } else { &["engine", "kv"] };
+    let designs = if with_etcd { &["engine", "kv", "etcd", "etcd_node"][..] } else { &["engine", "kv"] };
     let figures = &report["params"]["figures"];
-    for operation in ["claim", "renew", "renew_burst", "list", "release"] {
+    for operation in ["claim", "renew", "renew_burst", "list", "release", "reclaim"] {
         for design in designs {
             let turn = format!("{operation}/{design}");
             let op = &report["ops"][&turn];
@@ -41,17 +41,47 @@ async fn every_design_does_every_operation_and_leaves_no_server() {
         let engine = &report["ops"][format!("{operation}/engine")];
         assert_eq!([&engine["refused"], &engine["unknown"], &engine["errors"]], [&json!(0); 3], "{engine}");
     }
-    for turn in ["renew_burst/baseline", "list/baseline"] {
+    let records = ["list_resting/engine", "list_first/engine", "list_changed/engine"];
+    let raw = ["renew_burst/baseline", "list/baseline", "list_first/baseline", "list_changed/baseline"];
+    for turn in records.into_iter().chain(raw).chain(["renew_latency/engine"]) {
         assert!(figures[turn].as_array().unwrap().iter().all(Value::is_number), "{turn}: {figures}");
     }
     until_gone(&servers).await;
+}
+
+#[test]
+fn against_and_work_leave_out_the_other_turns() {
+    let args =
+        "--against etcd_node --work reclaim,list_resting --seats 40 --nodes 2 --rounds 1 --duration 1s --brokers 1";
+    let ended = Running::scenario("peers", args).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    let all = [
+        "claim/engine",
+        "claim/etcd_node",
+        "list_resting/engine",
+        "list_resting/etcd",
+        "reclaim/engine",
+        "reclaim/etcd_node",
+    ];
+    let chosen = all.into_iter().filter(|turn| report["params"]["etcd"].is_string() || turn.ends_with("/engine"));
+    let mut measured: Vec<&str> = report["params"]["figures"].as_object().unwrap().keys().map(String::as_str).collect();
+    measured.sort_unstable();
+    assert_eq!(measured, chosen.collect::<Vec<_>>());
+    for turn in measured {
+        let op = &report["ops"][turn];
+        assert!(op["ok"].as_u64() >= Some(5) && op["ok"] == op["started"], "{turn}: {op}");
+    }
+    assert_eq!(report["ops"]["held/engine"]["ok"], 2, "a listing checks each turn of claims");
 }
 
 /// By Little's law, the rate times the mean latency is the number in flight. A median is at most twice the mean.
 #[test]
 fn claimers_sets_the_claims_in_flight_whatever_the_nodes() {
     for (claimers, nodes) in [(1, 16), (64, 1)] {
-        let rest = "--seats 320 --rounds 1 --heartbeat 1s --duration 1s --brokers 1";
+        let rest = "--work claim,release --seats 320 --rounds 1 --heartbeat 1s --duration 1s --brokers 1";
         let ended = Running::scenario("peers", &format!("--claimers {claimers} --nodes {nodes} {rest}")).end();
         assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
         let report = ended.report();

@@ -22,13 +22,16 @@ pub type Counts = [u64; COLUMNS.len()];
 /// An operation and its cost.
 pub type Row = (String, Counts);
 
+/// The line that begins a second table. The node's tests hold it.
+const TURNS: &str = "# Whole turns";
+
 /// Reads a table. Empty lines and lines that begin with `#` are comments.
 ///
 /// # Errors
 /// A malformed row or a repeated operation, with its line number.
 pub fn parse(text: &str) -> Result<Vec<Row>, String> {
     let mut rows: Vec<Row> = Vec::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    for (number, line) in (1..).zip(text.lines().take_while(|line| !line.starts_with(TURNS))) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -47,7 +50,7 @@ pub fn parse(text: &str) -> Result<Vec<Row>, String> {
     Ok(rows)
 }
 
-/// Writes a table: the header of `old`, then the measured rows.
+/// Writes a table: the header of `old`, the measured rows, and the turns of `old`.
 pub fn render(old: &str, found: &[Row]) -> String {
     let head = old.lines().take_while(|line| line.is_empty() || line.starts_with('#'));
     let width = found.iter().map(|(operation, _)| operation.len()).max().unwrap_or_default();
@@ -55,7 +58,8 @@ pub fn render(old: &str, found: &[Row]) -> String {
         let cells = counts.iter().zip(COLUMNS).map(|(count, column)| format!(" | {count:>0$}", column.len()));
         format!("{operation:width$}{}", cells.collect::<String>())
     });
-    head.map(str::to_owned).chain(rows).map(|line| line + "\n").collect()
+    let turns = old.lines().skip_while(|line| !line.starts_with(TURNS));
+    head.map(str::to_owned).chain(rows).chain(turns.map(str::to_owned)).map(|line| line + "\n").collect()
 }
 
 /// The differences between the measured rows and the table, one line each, with the operation's name.
@@ -92,7 +96,8 @@ mod tests {
     #[test]
     fn what_is_written_is_read_again() {
         let rows = [row("renew a seat", [1, 1, 330, 98, 8]), row("list", [3, 2, 500, 40_000, 700])];
-        let text = render("# For people.\n\n# operation | ...\nold | 1 | 1 | 1 | 1 | 1\n", &rows);
+        let text = render("# For people.\n\n# operation | ...\nold | 1 | 1 | 1 | 1 | 1\n# Whole turns\na | 1\n", &rows);
+        assert!(text.ends_with("700\n# Whole turns\na | 1\n"), "{text}");
         assert!(text.starts_with("# For people.\n\n# operation | ...\nrenew a seat |"), "{text}");
         assert_eq!(parse(&text), Ok(rows.to_vec()));
     }

@@ -2,6 +2,7 @@
 //!
 //! JSON objects. A waiting record is created once and never changed, so a purge can remove it. Tests: in this file.
 
+mod announcement;
 mod backlog;
 mod posted;
 
@@ -10,6 +11,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use self::announcement::Announcement;
 pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
 pub use self::posted::Posted;
 use super::keyed::{Keyed, key_of};

@@ -68,6 +68,11 @@ impl Brakes {
         self.0.seats.begin(seat).await
     }
 
+    /// Whether a process has ended during this seat's work, and no whole turn has cleared it since.
+    pub(crate) fn suspects(&self, seat: &str) -> bool {
+        self.0.suspects.lock().contains_key(seat)
+    }
+
     /// Clears a seat after a whole turn: it did not end this process.
     pub async fn clear(&self, seat: &str) {
         let Some(revision) = self.0.suspects.lock().remove(seat) else { return };

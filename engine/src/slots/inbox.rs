@@ -12,10 +12,11 @@ use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
-use coordproto::record::delivery::{DeadLetter, Delivery, FailedTurns, Hook, Waiting, seat_of};
+use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, FailedTurns, Hook, Waiting, seat_of};
 use coordproto::record::journal::{Head, entries_of};
 use coordproto::record::keyed::Keyed;
 use coordproto::record::status::cut;
@@ -80,6 +81,14 @@ impl<S: Store> Inbox<S> {
     /// An empty or too long handle or id, or a delivery too large, before anything is sent. Unknown: send it again, with the
     /// same id.
     pub async fn send(&self, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
+        Ok(self.store(seat, delivery).await?.is_some())
+    }
+
+    /// As [`Inbox::send`]. Returns the announcement of a new delivery, for [`Inbox::arrivals`].
+    ///
+    /// # Errors
+    /// As [`Inbox::send`].
+    pub async fn store(&self, seat: &str, delivery: &Delivery) -> Result<Option<Announcement>, Error> {
         self.add("send", &Waiting { seat: seat.to_owned(), delivery: delivery.clone() }, DEAD_LETTER_BYTES).await
     }
 
@@ -108,7 +117,17 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown, also when more deliveries wait than an index can name.
     pub async fn seats_waiting(&self) -> Result<BTreeSet<String>, Unknown> {
-        self.seats("seats_waiting", [Waiting::filter()]).await
+        Ok(self.seats_waiting_at().await?.0)
+    }
+
+    /// As [`Inbox::seats_waiting`], with the bucket's last sequence at that instant.
+    ///
+    /// # Errors
+    /// As [`Inbox::seats_waiting`].
+    pub async fn seats_waiting_at(&self) -> Result<(BTreeSet<String>, u64), Unknown> {
+        let index = self.bucket.index(&Waiting::filter(), self.bucket.deadline()).await;
+        let index = index.map_err(|unknown| unknown.during("seats_waiting", INBOX.name))?;
+        Ok((index.keys().filter_map(|key| seat_of(&key)).collect(), index.last_seq))
     }
 
     /// The seats that have deliveries, dead letters or failed turns.
@@ -252,12 +271,20 @@ impl<S: Store> Inbox<S> {
         self.oldest("hooks", &Hook::filter(), after, limit).await
     }
 
-    /// Creates a record that may grow by `room` bytes later. Returns whether it is new. The existing one stays.
-    async fn add<R: Keyed>(&self, op: &'static str, record: &R, room: usize) -> Result<bool, Error> {
+    /// Creates a record that may grow by `room` bytes later. An existing one stays.
+    async fn add<R: Keyed>(&self, op: &'static str, record: &R, room: usize) -> Result<Option<Announcement>, Error> {
         let (key, value) = (record.key()?, record.encode());
         check_size(&self.bucket, &key, value.len() + room)?;
-        let created = create(&self.bucket, &key, value).await;
-        Ok(matches!(created.map_err(|error| error.during(op, key.as_str()))?, Create::Created(_)))
+        self.create(op, &key, value).await
+    }
+
+    /// Returns the announcement of the record if it is new.
+    async fn create(&self, op: &'static str, key: &Key, value: Bytes) -> Result<Option<Announcement>, Error> {
+        let bytes = value.len();
+        Ok(match create(&self.bucket, key, value).await.map_err(|error| error.during(op, key.as_str()))? {
+            Create::Created(revision) => Some(Announcement::new(revision, bytes)),
+            Create::Exists(_) => None,
+        })
     }
 
     /// Returns no more than `limit` records, however long the queue is.

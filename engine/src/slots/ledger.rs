@@ -62,7 +62,7 @@ impl<S: Store> Ledger<S> {
         Ok(Ledger { bucket: settings.open(store, &LEDGER).await? })
     }
 
-    /// Which of `keys` were worked in `scope`. Sends one request per key, in a pipeline.
+    /// Which of `keys` were worked in `scope`. Sends one request per key in a pipeline, and a second for a worked one.
     ///
     /// # Errors
     /// An empty or too long scope or key, before anything is sent. Unknown if one read fails or finds an unreadable record,
@@ -73,7 +73,7 @@ impl<S: Store> Ledger<S> {
         let by = self.bucket.deadline();
         let reads = stream::iter(keys).map(async |(name, key): (String, Key)| {
             let told = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
-            let Some(value) = self.bucket.read(&key, by).await.map_err(told)?.and_then(|version| version.value) else {
+            let Some(value) = self.bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value) else {
                 return Ok(None);
             };
             let record = LedgerRecord::decode(&value);

@@ -13,7 +13,7 @@ use engine::slots::table::Row;
 
 use super::Retry;
 use crate::plane::{Plane, on};
-use crate::turn::Stop;
+use crate::turn::{Mark, Stop};
 
 /// How many turns may fail with the same first delivery.
 pub(super) const FAILURES_MAX: usize = 25;
@@ -80,13 +80,27 @@ impl Attempts {
         }
     }
 
-    /// Counts an attempt as failed, before it begins.
-    pub(super) async fn begin(&mut self, env: &Env, plane: &Plane, first: &str) -> Result<(), Error> {
-        let known = self.failed.as_ref().expect("the worker reads it first");
+    /// Counts an attempt as failed, in case it ends this process. A second call for one attempt changes nothing.
+    pub(super) async fn begin(&mut self, env: &Env, plane: &Plane, seat: &str, first: &str) -> Result<(), Error> {
+        self.last_begun(plane, seat).await?;
+        let known = self.failed.as_ref().expect("it was just read");
         // After an unknown, the same number counts once.
         let number = *self.running.get_or_insert_with(|| env.random());
         self.failed = Some(on!(plane, store => store.inbox().begin(known, first, number).await)?);
         Ok(())
+    }
+
+    /// As [`Attempts::begin`], beside a running attempt. It gives up when the attempt is over.
+    pub(super) async fn begin_beside(&mut self, env: &Env, plane: &Plane, seat: &str, first: &str, mark: Mark<'_>) {
+        let mut retry = Retry::default();
+        while mark.is_due().await {
+            let Err(error) = self.begin(env, plane, seat, first).await else { return };
+            tracing::warn!(seat, %error, "turn_not_recorded");
+            tokio::select! {
+                () = retry.wait(env) => {}
+                () = mark.until_over() => {}
+            }
+        }
     }
 
     /// Notes the tokens that an attempt spent without an answer.

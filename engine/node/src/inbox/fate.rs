@@ -68,7 +68,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
     }
     if let Some(waiting) = waiting {
         on!(plane, store => store.inbox().remove(&waiting.row).await)?;
-        announce(plane, &subject(seat)).await;
+        announce(plane, &subject(seat), None).await;
     }
     Ok(true)
 }

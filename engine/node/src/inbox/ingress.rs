@@ -15,13 +15,12 @@ use engine::slots::table::Row;
 use futures_util::future::{join_all, try_join_all};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
-use tokio::sync::Notify;
 
 use super::duty::Duty;
 use super::intake::body::Body;
 use super::intake::proof::recipient;
 use super::signature::hex;
-use super::{ASK_AFTER, Retry, announce, is_current, listen};
+use super::{ASK_AFTER, Retry, Wake, announce, is_current, listen};
 use crate::control::{Control, Dependencies};
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
@@ -58,7 +57,7 @@ struct Verified<'a> {
 /// A body that is too large, before anything is sent. Unknown.
 pub async fn receive(plane: &Plane, hook: &Hook) -> Result<(), Error> {
     on!(plane, store => store.inbox().receive(hook).await)?;
-    announce(plane, SUBJECT).await;
+    announce(plane, SUBJECT, None).await;
     Ok(())
 }
 
@@ -70,7 +69,7 @@ pub async fn run(control: &Control) {
 /// Handles the oldest webhooks first. It never ends.
 async fn verify(control: &Control) {
     let Dependencies { env, plane, runtime, .. } = control.deps();
-    let (wake, mut retry, mut company) = (Notify::new(), Retry::default(), runtime.watch());
+    let (wake, mut retry, mut company) = (Wake::default(), Retry::default(), runtime.watch());
     let work = async {
         // All webhooks up to the revision `read` are handled, or are kept for the next company.
         let (mut read, mut again_at) = (0, env.now() + ASK_AFTER.0);

@@ -11,7 +11,7 @@ mod tests;
 
 use coordproto::answer::Error;
 use coordproto::company::Scheme;
-use coordproto::record::delivery::{Delivery, Full};
+use coordproto::record::delivery::{Announcement, Delivery, Full};
 use engine::env::Env;
 use engine::slots::inbox::Offered;
 use hyper::HeaderMap;
@@ -74,8 +74,8 @@ pub(crate) enum Received {
 
 /// Puts an operator's message into a seat's inbox, and wakes the seat.
 pub(crate) async fn message(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
-    stored(on!(plane, store => store.inbox().offer(seat, delivery).await)).inspect_err(Refusal::count)?;
-    announce(plane, &subject(seat)).await;
+    let offered = on!(plane, store => store.inbox().offer(seat, delivery).await);
+    announce(plane, &subject(seat), stored(offered).inspect_err(Refusal::count)?).await;
     Ok(())
 }
 
@@ -105,12 +105,16 @@ pub(crate) async fn webhook(
         let text_bytes = serde_json::to_vec(&body.text()).expect("a text has a JSON form").len();
         let posted = posted.named(env.random());
         stored(on!(plane, store => store.inbox().offer_webhook(&posted, text_bytes + DELIVERY_BYTES).await))?;
-        announce(plane, ingress::SUBJECT).await;
+        announce(plane, ingress::SUBJECT, None).await;
         Ok(Received::Stored)
     };
     received.await.inspect_err(Refusal::count)
 }
 
-fn stored(offered: Result<Offered, Error>) -> Result<(), Refusal> {
-    if let Offered::Refused(full) = offered? { Err(Refusal::Full(full)) } else { Ok(()) }
+fn stored(offered: Result<Offered, Error>) -> Result<Option<Announcement>, Refusal> {
+    match offered? {
+        Offered::Refused(full) => Err(Refusal::Full(full)),
+        Offered::Stored(announcement) => Ok(announcement),
+        _ => unreachable!("this build knows every answer"),
+    }
 }

@@ -4,9 +4,11 @@
 //! messages of schedules ([`schedule`]), and one deletes what is left over ([`maintenance`]). Uses the slot `inbox`, whose
 //! deliveries are records: decision 26 in `docs/decisions`. Tests: `inbox/tests.rs`.
 
+mod agent;
 mod attempts;
 mod duty;
 mod fate;
+mod first_look;
 pub mod ingress;
 pub(crate) mod intake;
 pub mod maintenance;
@@ -15,6 +17,7 @@ pub mod schedule;
 mod signature;
 #[cfg(test)]
 mod tests;
+mod wake;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -28,16 +31,19 @@ use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Semaphore;
 
+use self::agent::Agent;
+pub(crate) use self::agent::Agents;
 pub(crate) use self::fate::{Found, discard, find};
-pub(crate) use self::worker::Agents;
-use self::worker::{Agent, Worker};
+use self::first_look::FirstLook;
+use self::wake::{Wake, announce, listen};
+use self::worker::Worker;
 use crate::plane::{Plane, on};
 use crate::retry::Retry;
 use crate::runtime::{Applied, Runtime};
 use crate::seats::Seat;
-use crate::turn::{Ended, Journal, Spent, Stop};
+use crate::turn::{Ended, Journal, Pace, Spent, Stop};
 use crate::waits::Waits;
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
@@ -61,7 +67,8 @@ struct Shared {
     /// One permit for each turn that may run at once.
     permits: Semaphore,
     /// Wakes the loops of this node's seats, by handle.
-    seats: Mutex<BTreeMap<String, Weak<Notify>>>,
+    seats: Mutex<BTreeMap<String, Weak<Wake>>>,
+    first_look: FirstLook,
 }
 
 impl Inboxes {
@@ -74,7 +81,8 @@ impl Inboxes {
     /// As [`Inboxes::new`]. Says in `waits` why deliveries wait.
     pub(crate) fn with_waits(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize, waits: Waits) -> Inboxes {
         let permits = Semaphore::new(max_concurrent);
-        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats: Mutex::default() }))
+        let (seats, first_look) = (Mutex::default(), FirstLook::default());
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
@@ -87,13 +95,13 @@ impl Inboxes {
     /// As [`Inboxes::work`], with an agent that keeps a journal.
     pub(crate) async fn serve(&self, seat: &Seat, agent: &impl Agent) {
         let Shared { env, plane, waits, seats, .. } = &*self.0;
-        let (wake, announced) = (Arc::new(Notify::new()), subject(seat.handle()));
+        let (wake, announced) = (Arc::new(Wake::default()), subject(seat.handle()));
         seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
-        let mut worker = Worker::new(&self.0, seat);
+        let mut worker = Worker::new(&self.0, seat, &wake);
         tokio::select! {
             biased;
             () = seat.fenced() => {}
-            () = worker.run(agent, &wake) => {}
+            () = worker.run(agent) => {}
             () = listen(env, plane, &announced, &wake) => {}
         }
         waits.clear(seat.handle());
@@ -110,7 +118,7 @@ impl Inboxes {
         let Shared { env, plane, seats, .. } = &*self.0;
         loop {
             env.sleep(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0)).await;
-            let held: Vec<(String, Arc<Notify>)> = {
+            let held: Vec<(String, Arc<Wake>)> = {
                 let mut seats = seats.lock();
                 seats.retain(|_, wake| wake.strong_count() > 0);
                 seats.iter().filter_map(|(handle, wake)| Some((handle.clone(), wake.upgrade()?))).collect()
@@ -126,7 +134,7 @@ impl Inboxes {
                     Err(unknown) => matches!(unknown.cause, Cause::TooMany { .. }),
                 };
                 if has_some {
-                    wake.notify_one();
+                    wake.tell(None);
                 }
             }
         }
@@ -143,7 +151,10 @@ impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given
         deliveries: &[Delivery],
         _: &mut Journal<'_>,
         _: &mut Spent,
+        pace: &Pace<'_>,
     ) -> Result<Outcome, Stop> {
+        // It may have any effect.
+        pace.until_marked().await;
         match (self.1)(seat.clone(), deliveries.to_vec()).await {
             Ended::Done { reply } => {
                 let mut outcome = Outcome::new(End::Done, self.0.wall());
@@ -163,8 +174,9 @@ impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given
 /// # Errors
 /// An invalid or too large delivery, before anything is sent. Unknown: send it again, with the same id.
 pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    let is_new = on!(plane, store => store.inbox().send(seat, delivery).await)?;
-    announce(plane, &subject(seat)).await;
+    let announcement = on!(plane, store => store.inbox().store(seat, delivery).await)?;
+    let is_new = announcement.is_some();
+    announce(plane, &subject(seat), announcement).await;
     Ok(is_new)
 }
 
@@ -174,36 +186,11 @@ pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool
 /// As [`send`].
 pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
     let is_there = on!(plane, store => store.inbox().replay(seat, id).await)?;
-    announce(plane, &subject(seat)).await;
+    announce(plane, &subject(seat), None).await;
     Ok(is_there)
 }
 
 /// Where a seat's holder hears of new deliveries. A handle needs no escape.
 fn subject(seat: &str) -> String {
     format!("inbox.{seat}")
-}
-
-/// Wakes those who read a queue.
-async fn announce(plane: &Plane, subject: &str) {
-    if let Err(unknown) = plane.broadcast().send(subject, bytes::Bytes::new()).await {
-        tracing::debug!(subject, %unknown, "delivery_not_announced");
-    }
-}
-
-/// Notifies `wake` of each announcement. It never ends.
-async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Notify) {
-    let mut retry = Retry::default();
-    loop {
-        match plane.broadcast().listen(subject).await {
-            Ok(mut listener) => {
-                // An announcement before this moment was missed.
-                wake.notify_one();
-                while listener.next().await.is_some() {
-                    wake.notify_one();
-                }
-            }
-            Err(unknown) => tracing::debug!(subject, %unknown, "inbox_not_heard"),
-        }
-        retry.wait(env).await;
-    }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use coordproto::record::budget::Scope;
 use engine::slots::budgets::Refused;
-use tokio::sync::{Notify, SemaphorePermit, watch};
+use tokio::sync::{SemaphorePermit, watch};
 
-use super::{Retry, Shared};
+use super::{Retry, Shared, Wake};
 use crate::plane::on;
 use crate::runtime::Applied;
 use crate::seats::Seat;
@@ -37,13 +37,13 @@ pub(super) enum Next {
 pub(super) struct Rest<'a> {
     shared: &'a Shared,
     seat: &'a Seat,
-    wake: &'a Notify,
+    wake: &'a Wake,
     company: watch::Receiver<Option<Arc<Applied>>>,
     retry: Retry,
 }
 
 impl<'a> Rest<'a> {
-    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Notify) -> Rest<'a> {
+    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Rest<'a> {
         Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Retry::default() }
     }
 
@@ -81,7 +81,7 @@ impl<'a> Rest<'a> {
         let pause = async {
             match &next {
                 Next::Read => {}
-                Next::Announced => self.wake.notified().await,
+                Next::Announced => self.wake.until_heard().await,
                 Next::After(wait) => env.sleep(*wait).await,
                 Next::Retry => tokio::select! {
                     () = self.retry.wait(env) => {}

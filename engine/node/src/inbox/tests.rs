@@ -1,6 +1,8 @@
 //! Seats and their inboxes on a store in memory, on a clock that runs only while they wait.
 
+mod arrivals;
 mod outcomes;
+mod retirement;
 mod webhooks;
 
 use std::collections::BTreeMap;

@@ -1,8 +1,6 @@
 //! The way of a delivery, from its seat's inbox to its outcome. [`Worker::step`] has it from top to bottom.
 //!
-//! `docs/internals/delivery.md` draws it. Uses [`crate::turn`] and [`crate::brake`]. Tests: `inbox/tests.rs`.
-
-use std::panic::AssertUnwindSafe;
+//! `docs/internals/delivery.md` draws it. Uses [`super::agent`]. Tests: `inbox/tests.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::delivery::{Delivery, Waiting};
@@ -14,51 +12,60 @@ use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
 use engine::slots::table::Row;
 use engine::tasks;
-use futures_util::future::{FutureExt, try_join_all};
-use tokio::sync::{Notify, SemaphorePermit, oneshot};
+use futures_util::future::{join, try_join_all};
+use tokio::sync::{SemaphorePermit, oneshot};
 
+use super::agent::Agent;
 use super::attempts::Attempts;
 use super::rest::{Next, Rest, ended};
+use super::wake::{Heard, Wake};
 use super::{Retry, Shared};
-use crate::activity::Activity;
-use crate::brake::Brakes;
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
-use crate::turn::{Journal, Spent, Stop, Turns};
+use crate::turn::{Journal, Pace, Spent, Stop};
 
 /// The most deliveries of one turn, and the most bytes of their records. One delivery may have more.
 const DELIVERIES_MAX: usize = 32;
 const BYTES_MAX: usize = 256 << 10;
 
-/// What runs the turns of a seat.
-pub(crate) trait Agent {
-    /// One attempt at a turn with these deliveries.
-    async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-    ) -> Result<Outcome, Stop>;
-}
-
 /// The loop of one held seat.
 pub(super) struct Worker<'a> {
     shared: &'a Shared,
     seat: &'a Seat,
+    wake: &'a Wake,
     backlog: Backlog,
+    /// Set while the loop waits for an announcement.
+    emptied: Option<Emptied>,
     pub(super) attempts: Attempts,
 }
 
+/// The holder has worked every delivery up to a revision.
+struct Emptied {
+    through: u64,
+    /// How often the connection was lost before that read. Each loss may hide announcements.
+    losses: u64,
+}
+
 impl<'a> Worker<'a> {
-    pub(super) fn new(shared: &'a Shared, seat: &'a Seat) -> Worker<'a> {
-        Worker { shared, seat, backlog: Backlog::default(), attempts: Attempts::default() }
+    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Worker<'a> {
+        Worker { shared, seat, wake, backlog: Backlog::default(), emptied: None, attempts: Attempts::default() }
     }
 
     /// Runs turns until the seat ends.
-    pub(super) async fn run(&mut self, agent: &impl Agent, wake: &Notify) {
-        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat);
-        let (mut rest, mut head) = (Rest::new(self.shared, seat, wake), None::<Row<Head>>);
+    pub(super) async fn run(&mut self, agent: &impl Agent) {
+        let (Shared { env, plane, waits, first_look, .. }, seat) = (self.shared, self.seat);
+        let (mut rest, mut head) = (Rest::new(self.shared, seat, self.wake), None::<Row<Head>>);
+        // The first message says that the seat listens.
+        rest.until(Next::Announced).await;
+        let (_covered, losses) = (self.wake.take(), plane.broadcast().losses());
+        let empty_at = tokio::select! {
+            empty_at = first_look.empty_at(plane, seat.handle()) => empty_at,
+            () = ended(seat) => None,
+        };
+        if let Some(through) = empty_at {
+            self.emptied = Some(Emptied { through, losses });
+            rest.until(Next::Announced).await;
+        }
         // Get the permit before reading the inbox. The turn then includes deliveries that arrived during the wait.
         while let Some(permit) = rest.until_admitted().await {
             let mut journal = Journal::new(env, plane, waits, seat, &mut head);
@@ -79,8 +86,8 @@ impl<'a> Worker<'a> {
         let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
 
         // 1. Read the oldest deliveries, and remove those that have an outcome.
-        let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
-        let Front { letters, is_all, .. } = front?;
+        let losses = plane.broadcast().losses();
+        let (Front { letters, is_all, through, .. }, is_first) = self.read(losses).await?;
         let mut letters = self.without_worked(letters).await?;
 
         // 2. Go on from a journal, or choose the deliveries of a new turn.
@@ -94,9 +101,9 @@ impl<'a> Worker<'a> {
         }
         let Some(first) = letters.first() else {
             waits.clear(seat);
-            return Ok(if is_all { Next::Announced } else { Next::Read });
+            return Ok(self.next(is_all.then_some(Emptied { through, losses })));
         };
-        let last_begun = self.attempts.last_begun(plane, seat).await?;
+        let last_begun = if is_first { 0 } else { self.attempts.last_begun(plane, seat).await? };
         if !journal.is_read() && (first.row.revision < last_begun || first.turn.is_some()) {
             // An earlier holder may have left a journal. The next step reads the inbox again, after the head.
             journal.read().await?;
@@ -118,20 +125,29 @@ impl<'a> Worker<'a> {
             return Ok(Next::Read);
         }
 
-        // 4. Wait for the current company, and count the attempt as failed in case it ends this process. Then run the turn.
+        // 4. Wait for the current company. Run the turn, and count it as failed in case it ends this process.
         tokio::select! {
             () = self.shared.runtime.confirmed() => journal.is_held()?,
             () = ended(self.seat) => return Ok(Next::Read),
         }
-        self.attempts.begin(env, plane, &id).await?;
-        waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
-        let mut spent = Spent::default();
-        let ended = match self.seat.state().is_open() {
-            true => agent.attempt(self.seat, &deliveries, journal, &mut spent).await,
-            false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
+        let (pace, mut spent) = (Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last), Spent::default());
+        let held = self.seat;
+        let attempt = async {
+            waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
+            let ended = match held.state().is_open() {
+                true => agent.attempt(held, &deliveries, journal, &mut spent, &pace).await,
+                false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
+            };
+            // Another seat may run while this one records its turn.
+            pace.end();
+            ended
         };
-        // Another seat may run while this one records its turn.
-        drop(permit);
+        let ended = if is_first {
+            join(self.attempts.begin_beside(env, plane, seat, &id, pace.mark()), attempt).await.1
+        } else {
+            self.attempts.begin(env, plane, seat, &id).await?;
+            attempt.await
+        };
         self.attempts.waste(&id, spent.estimated);
 
         // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
@@ -141,15 +157,41 @@ impl<'a> Worker<'a> {
                 self.finish(rows_of(seat, deliveries, revisions), outcome).await;
                 waits.clear(seat);
                 journal.close(count).await?;
-                Ok(if is_last { Next::Announced } else { Next::Read })
+                Ok(self.next(is_last.then_some(Emptied { through, losses })))
             }
             Err(stop) => {
+                if is_first && matches!(stop, Stop::Failed { .. } | Stop::Refused(_)) {
+                    self.attempts.begin(env, plane, seat, &id).await?;
+                }
                 // Deliveries that share a journal stay together: their tools ran for all of them.
                 let separable = if journal.turn().is_some() { 1 } else { deliveries.len() };
                 self.attempts.stop(env, plane, &id, separable, &stop).await;
                 Err(stop)
             }
         }
+    }
+
+    /// The oldest deliveries, and whether all arrived since this holder emptied the inbox. No attempt has had those.
+    async fn read(&mut self, losses: u64) -> Result<(Front, bool), Error> {
+        let (plane, seat) = (&self.shared.plane, self.seat.handle());
+        if let (Some(emptied), Heard::Deliveries { first, last, bytes }) = (self.emptied.take(), self.wake.take())
+            // An earlier revision may be new, if the store went back to an older copy.
+            && first > emptied.through
+            && emptied.losses == losses
+            && bytes <= BYTES_MAX as u64
+            && let revisions = (emptied.through, last)
+            && let Some(front) =
+                on!(plane, store => store.inbox().arrivals(seat, revisions, DELIVERIES_MAX, BYTES_MAX).await)?
+        {
+            return Ok((front, true));
+        }
+        let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
+        Ok((front?, false))
+    }
+
+    fn next(&mut self, emptied: Option<Emptied>) -> Next {
+        self.emptied = emptied;
+        if self.emptied.is_some() { Next::Announced } else { Next::Read }
     }
 
     /// Says why the seat's deliveries wait, and until when.
@@ -274,33 +316,4 @@ async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
 fn rows_of(seat: &str, deliveries: Vec<Delivery>, revisions: Vec<u64>) -> Vec<Row<Waiting>> {
     let row = |(delivery, revision)| Row { record: Waiting { seat: seat.to_owned(), delivery }, revision };
     deliveries.into_iter().zip(revisions).map(row).collect()
-}
-
-/// The agents of a node: a turn runs under the crash brake, and counts as the node's activity.
-#[derive(Clone)]
-pub(crate) struct Agents {
-    pub(crate) turns: Turns,
-    pub(crate) brakes: Brakes,
-    pub(crate) activity: Activity,
-}
-
-impl Agent for Agents {
-    async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-    ) -> Result<Outcome, Stop> {
-        let _running = self.activity.turn();
-        let working = self.brakes.begin(seat.handle()).await;
-        let turn = AssertUnwindSafe(self.turns.attempt(seat, deliveries, journal, spent)).catch_unwind().await;
-        drop(working);
-        let ended =
-            turn.unwrap_or_else(|_| Err(Stop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
-        if matches!(ended, Ok(_) | Err(Stop::Failed { .. } | Stop::Refused(_))) {
-            self.brakes.clear(seat.handle()).await;
-        }
-        ended
-    }
 }

@@ -1,8 +1,12 @@
 //! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: `turn/tests`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use coordproto::answer::Error;
 use coordproto::company::Company;
+use coordproto::tally::{Ceilings, Usage};
 use coordproto::wait::Reason;
-use coordproto::window::Windows;
+use coordproto::window::{Period, Windows};
 use engine::env::Env;
 use engine::slots::budgets::{Caps, FailsClosed, Round};
 use engine::tasks;
@@ -18,6 +22,10 @@ pub(super) struct Budget<'a> {
     pub(super) company: &'a Company,
     pub(super) seat: &'a str,
     pub(super) caps: Caps,
+    /// Whether the node's last request about a budget had an answer.
+    pub(super) answers: &'a AtomicBool,
+    /// Whether this attempt's last charge left room under every ceiling.
+    pub(super) left_room: AtomicBool,
 }
 
 impl Budget<'_> {
@@ -29,8 +37,15 @@ impl Budget<'_> {
 
     /// Stops the turn before a call that would be refused for certain. The refusal is recorded.
     pub(super) async fn has_room(&self) -> Result<(), Stop> {
+        // Without a ceiling, the read only shows that the next charge can be counted.
+        let has_room = self.caps == Caps::default() || self.left_room.load(Ordering::Relaxed);
+        if has_room && self.answers.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         let (windows, now) = self.windows()?;
-        match on!(self.plane, store => store.budgets().refuse(self.seat, &windows, &self.caps, now).await)? {
+        let refused = on!(self.plane, store => store.budgets().refuse(self.seat, &windows, &self.caps, now).await);
+        self.answers.store(!matches!(refused, Err(Error::Unknown(_))), Ordering::Relaxed);
+        match refused? {
             Some(refused) => Err(Stop::NoBudget(Box::new(refused))),
             None => Ok(()),
         }
@@ -41,12 +56,21 @@ impl Budget<'_> {
         let (windows, now) = self.windows()?;
         let charge =
             on!(self.plane, store => store.budgets().charge(self.seat, tokens, &windows, &self.caps, now).await);
-        match charge.fails_closed().map_err(|error| waits(Reason::Store, error))? {
+        let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
+        let left_room = matches!(&round, Round::GoesOn(counters)
+            if has_room(&counters.org, &self.caps.org) && has_room(&counters.seat, &self.caps.seat));
+        self.left_room.store(left_room, Ordering::Relaxed);
+        self.answers.store(!matches!(round, Round::Outage(_)), Ordering::Relaxed);
+        match round {
             Round::GoesOn(_) => Ok(()),
             Round::OutOfBudget(refused) => Err(Stop::NoBudget(Box::new(refused))),
             Round::Outage(error) => Err(waits(Reason::Store, error)),
         }
     }
+}
+
+fn has_room(usage: &Usage, ceilings: &Ceilings) -> bool {
+    Period::ALL.into_iter().all(|period| ceilings.of(period).is_none_or(|ceiling| usage[period].spent < ceiling.get()))
 }
 
 /// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.

@@ -1,11 +1,22 @@
 //! What was said in a seat's earlier turns, on any node. Uses the slot `histories`. Tests: in this file, and `turn/tests`.
 
+use std::collections::HashMap;
+use std::time::Duration;
+
 use coordproto::answer::Error;
 use coordproto::record::history::{Exchange, History};
+use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
+use parking_lot::Mutex;
 
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
+
+/// How many bytes of histories a node keeps. At the limit it forgets them all.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+
+/// How long a kept history is used: far shorter than the age of its record.
+const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads the history of a seat. A seat without a turn has an empty one.
 pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<History>, Error> {
@@ -13,24 +24,70 @@ pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<History>, Err
     Ok(row.unwrap_or_else(|| empty(seat)))
 }
 
-/// Adds an exchange to the history that was read. Returns false when a later holder of the seat has written meanwhile.
-pub(super) async fn append(
-    plane: &Plane,
-    seat: &Seat,
-    mut read: Row<History>,
-    exchange: Exchange,
-) -> Result<bool, Error> {
-    loop {
-        let mut next = History { token: seat.token(), ..read.record };
-        next.push(exchange.clone());
-        read = match on!(plane, store => store.histories().upsert(&next, read.revision).await)? {
-            Change::Applied(_) => return Ok(true),
-            Change::Conflict(newer) if newer.record.token > seat.token() => return Ok(false),
-            // The last write of an earlier holder.
-            Change::Conflict(earlier) => earlier,
-            Change::Absent => empty(seat),
-        };
+/// The histories that this node wrote last. A seat's holder is their only writer, so its next turn needs no read.
+#[derive(Default)]
+pub(super) struct Histories(Mutex<Kept>);
+
+#[derive(Default)]
+struct Kept {
+    by_seat: HashMap<String, (Instant, Row<History>)>,
+    bytes: usize,
+}
+
+impl Histories {
+    /// The history of a seat for a turn. Only [`Histories::append`] keeps it again.
+    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<History>, Error> {
+        let kept = self.0.lock().remove(seat.handle());
+        match kept {
+            Some((at, row)) if row.record.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
+            Some(_) | None => read(plane, seat).await,
+        }
     }
+
+    /// Adds an exchange to the history that was taken. Returns false when a later holder of the seat has written meanwhile.
+    pub(super) async fn append(
+        &self,
+        env: &Env,
+        plane: &Plane,
+        seat: &Seat,
+        mut read: Row<History>,
+        exchange: Exchange,
+    ) -> Result<bool, Error> {
+        loop {
+            let mut next = History { token: seat.token(), ..read.record };
+            next.push(exchange.clone());
+            read = match on!(plane, store => store.histories().upsert(&next, read.revision).await)? {
+                Change::Applied(revision) => {
+                    self.0.lock().keep(env.now(), Row { record: next, revision });
+                    return Ok(true);
+                }
+                Change::Conflict(newer) if newer.record.token > seat.token() => return Ok(false),
+                // The last write of an earlier holder.
+                Change::Conflict(earlier) => earlier,
+                Change::Absent => empty(seat),
+            };
+        }
+    }
+}
+
+impl Kept {
+    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<History>)> {
+        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record))
+    }
+
+    fn keep(&mut self, now: Instant, row: Row<History>) {
+        self.remove(&row.record.handle);
+        if self.bytes >= KEPT_BYTES_MAX {
+            *self = Kept::default();
+        }
+        self.bytes += bytes(&row.record);
+        self.by_seat.insert(row.record.handle.clone(), (now, row));
+    }
+}
+
+fn bytes(history: &History) -> usize {
+    let exchange = |exchange: &Exchange| size_of::<Exchange>() + exchange.asked.len() + exchange.replied.len();
+    size_of::<History>() + history.exchanges.iter().map(exchange).sum::<usize>()
 }
 
 fn empty(seat: &Seat) -> Row<History> {
@@ -46,7 +103,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn append_after_a_newer_holder_is_refused() {
-        let plane = Fleet::new().plane("n1").await;
+        let (fleet, histories) = (Fleet::new(), Histories::default());
+        let plane = fleet.plane("n1").await;
         let seat = |token| Seat::new("ada", token, []);
         let said =
             |asked: &str| Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: "yes".to_owned() };
@@ -56,9 +114,28 @@ mod tests {
         };
         // Three holders have read the same empty history.
         let [first, second, third] = [(); 3].map(|()| empty(&seat(1)));
-        assert!(append(&plane, &seat(1), first, said("one")).await.unwrap());
-        assert!(append(&plane, &seat(2), second, said("two")).await.unwrap());
-        assert!(!append(&plane, &seat(1), third, said("late")).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(1), first, said("one")).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(2), second, said("two")).await.unwrap());
+        assert!(!histories.append(&fleet.env, &plane, &seat(1), third, said("late")).await.unwrap());
         assert_eq!(asked().await, ["one", "two"]);
+        // The seat comes back after another node's turn.
+        let elsewhere = read(&plane, &seat(3)).await.unwrap();
+        assert!(Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, said("three")).await.unwrap());
+        assert_eq!(histories.take(&fleet.env, &plane, &seat(4)).await.unwrap().record.exchanges.len(), 3);
+    }
+
+    #[tokio::test]
+    async fn kept_histories_stay_near_their_limit() {
+        let (mut kept, now) = (Kept::default(), Env::seeded(1).now());
+        for seat in 0..40 {
+            let mut record = History::new(seat.to_string());
+            record.exchanges.push(Exchange {
+                at: Timestamp::UNIX_EPOCH,
+                asked: "a".repeat(1 << 20),
+                replied: String::new(),
+            });
+            kept.keep(now, Row { record, revision: 1 });
+            assert!(kept.by_seat.len() <= 16 && kept.by_seat.contains_key(&seat.to_string()));
+        }
     }
 }

@@ -9,6 +9,7 @@ mod conversation;
 mod cooling;
 mod history;
 mod journal;
+mod pace;
 mod refusals;
 mod rounds;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod toolbox;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use coordproto::answer::Error;
 use coordproto::record::delivery::Delivery;
@@ -32,7 +34,9 @@ use serde_json::json;
 
 use self::client::Client;
 use self::cooling::Cooling;
+use self::history::Histories;
 pub(crate) use self::journal::Journal;
+pub(crate) use self::pace::{Mark, Pace};
 use self::refusals::Refusals;
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
@@ -135,6 +139,9 @@ struct Shared {
     options: Options,
     providers: Client,
     refusals: Refusals,
+    histories: Histories,
+    /// Whether the last request of this node about a budget had an answer.
+    budgets_answer: AtomicBool,
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
     _pull: Task<()>,
@@ -156,7 +163,8 @@ impl Turns {
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
         let waits = Waits::new(options.env.clone());
-        Turns(Arc::new(Shared { options, providers, refusals: Refusals::default(), waits, _pull: pull }))
+        let (refusals, histories, budgets_answer) = Default::default();
+        Turns(Arc::new(Shared { options, providers, refusals, histories, budgets_answer, waits, _pull: pull }))
     }
 
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
@@ -174,7 +182,7 @@ impl Turns {
                 Some(_) | None => journal.close(0).await?,
             }
             journal.is_held()?;
-            let outcome = self.attempt(seat, deliveries, &mut journal, &mut Spent::default()).await?;
+            let outcome = self.attempt(seat, deliveries, &mut journal, &mut Spent::default(), &Pace::at_once()).await?;
             journal.close(deliveries.len()).await?;
             Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
         };
@@ -192,20 +200,28 @@ impl Turns {
         deliveries: &[Delivery],
         journal: &mut Journal<'_>,
         spent: &mut Spent,
+        pace: &Pace<'_>,
     ) -> Result<Outcome, Stop> {
         let env = &self.0.options.env;
         let began = env.now();
         let ended = tokio::select! {
             biased;
             () = seat.fenced() => Err(Stop::Fenced),
-            ended = Box::pin(self.0.work(seat, deliveries, journal, spent)) => ended,
+            ended = Box::pin(self.0.work(seat, deliveries, journal, spent, pace)) => ended,
         };
         let name = ended.as_ref().map_or_else(Stop::name, |outcome| outcome.end.name());
         metrics::counter!("crewlet_turns_total", "outcome" => name).increment(1);
         metrics::counter!("crewlet_turn_tokens_total").increment(spent.tokens);
         if spent.tokens > 0 || matches!(ended, Ok(_) | Err(Stop::Refused(_))) {
             metrics::histogram!("crewlet_turn_seconds").record(env.now().since(began).as_secs_f64());
-            self.0.record(seat, deliveries, spent, name).await;
+            let (event, local) = (self.0.event(seat, deliveries, spent, name), self.0.options.local.clone());
+            let record = async move {
+                if let Err(error) = local.record_event(&event).await {
+                    tracing::warn!(%error, kind = TURN_ENDED, "event_not_stored");
+                }
+            };
+            // The database stores one event after another, which would scatter a burst.
+            if pace.is_in_burst() { tasks::detach(record) } else { record.await }
         }
         ended
     }
@@ -218,6 +234,7 @@ impl Shared {
         deliveries: &[Delivery],
         journal: &mut Journal<'_>,
         spent: &mut Spent,
+        pace: &Pace<'_>,
     ) -> Result<Outcome, Stop> {
         // A pause counts as soon as it is stored, also if this node has not heard of it yet.
         let paused = on!(&self.options.plane, store => store.pauses().dispatch(seat.handle()).await);
@@ -228,12 +245,12 @@ impl Shared {
         }
         let _running = seat.begin_turn().ok_or_else(|| waits(Reason::Seat, "the seat starts no turn now"))?;
         let applied = self.options.runtime.current().ok_or_else(|| waits(Reason::Seat, "no company is applied"))?;
-        rounds::run(self, &applied, seat, deliveries, journal, spent).await
+        rounds::run(self, &applied, seat, deliveries, journal, spent, pace).await
     }
 
-    /// Records the turn in the node's own event log, without a word of its messages. The ids lead to the reply.
-    async fn record(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, outcome: &str) {
-        let Options { env, plane, local, .. } = &self.options;
+    /// The turn for the node's own event log, without a word of its messages. The ids lead to the reply.
+    fn event(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, outcome: &str) -> Event {
+        let Options { env, plane, .. } = &self.options;
         let (handle, Spent { rounds, tokens, estimated }) = (seat.handle(), spent);
         let ids: Vec<&str> = deliveries.iter().map(|delivery| &*delivery.id).collect();
         let from: BTreeSet<&str> = deliveries.iter().map(|delivery| &*delivery.from).collect();
@@ -254,8 +271,6 @@ impl Shared {
             "estimated_tokens": estimated,
             "outcome": outcome,
         });
-        if let Err(error) = local.record_event(&Event { row, payload }).await {
-            tracing::warn!(%error, kind = TURN_ENDED, "event_not_stored");
-        }
+        Event { row, payload }
     }
 }

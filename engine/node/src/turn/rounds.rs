@@ -17,7 +17,7 @@ use super::budget::{Budget, Unanswered};
 use super::client::{NoAnswer, Provider, estimate};
 use super::conversation::{Conversation, ask, instructions};
 use super::toolbox::{Called, Meta, Toolbox};
-use super::{Journal, Shared, Spent, Stop, history, waits};
+use super::{Journal, Pace, Shared, Spent, Stop, waits};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
@@ -32,12 +32,15 @@ pub(super) async fn run(
     deliveries: &[Delivery],
     journal: &mut Journal<'_>,
     spent: &mut Spent,
+    pace: &Pace<'_>,
 ) -> Result<Outcome, Stop> {
     let (env, plane, company, handle) = (&shared.options.env, &shared.options.plane, &applied.company, seat.handle());
     let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
-    let budget = Budget { env, plane, company, seat: handle, caps: Caps { org: company.budget, seat: role.budget } };
-    let past = history::read(plane, seat).await?;
+    let caps = Caps { org: company.budget, seat: role.budget };
+    let budget =
+        Budget { env, plane, company, seat: handle, caps, answers: &shared.budgets_answer, left_room: false.into() };
+    let past = shared.histories.take(env, plane, seat).await?;
     let tools = Toolbox::of(&shared.options.servers, applied, handle).await;
     if !matches!(journal::next(journal.entries()), Next::End(..)) {
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
@@ -72,12 +75,20 @@ pub(super) async fn run(
                     }
                 };
                 is_held(seat)?;
-                // The charge comes first, so that a round in the journal is never charged again.
-                let charged = budget.charge(answer.tokens).await;
-                let missing = tools.missing.iter().map(|missing| missing.server.clone()).collect();
-                let round = Round::new(env.wall(), provider.name(), answer, is_last, missing);
+                let (tokens, missing) = (answer.tokens, tools.missing.iter().map(|missing| missing.server.clone()));
+                let mut round = Round::new(env.wall(), provider.name(), answer, is_last, missing.collect());
                 let has_calls = round.end.is_none();
+                if !has_calls {
+                    // The node may lose the seat while it waits.
+                    let mut uncharged = Unanswered { budget: &budget, tokens };
+                    pace.until_burst().await;
+                    uncharged.tokens = 0;
+                }
+                // The charge comes first, so that a round in the journal is never charged again.
+                let charged = budget.charge(tokens).await;
+                round.at = env.wall();
                 if has_calls && journal.turn().is_none() {
+                    pace.until_marked().await;
                     journal.open(deliveries.iter().map(|delivery| delivery.id.clone()).collect()).await?;
                 }
                 journal.add(Entry::Round(round)).await?;
@@ -233,7 +244,7 @@ async fn remember(
     let Some(exchange) = alone.exchanges.pop().filter(|new| past.record.exchanges.last() != Some(new)) else {
         return Ok(());
     };
-    match history::append(&shared.options.plane, seat, past, exchange).await {
+    match shared.histories.append(&shared.options.env, &shared.options.plane, seat, past, exchange).await {
         Ok(true) => {}
         Ok(false) => return Err(Stop::Fenced),
         // The work is done, and a repetition would cost more than the missing lines.

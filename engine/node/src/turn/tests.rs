@@ -1,5 +1,6 @@
 //! Turns against a scripted provider over HTTP, on a store in memory.
 
+mod costs;
 mod ends;
 mod fences;
 mod held;
@@ -50,8 +51,16 @@ struct Node {
 
 impl Fleet {
     pub(super) fn new() -> Fleet {
+        Fleet::on(Memory::new)
+    }
+
+    fn with_bursts() -> Fleet {
+        Fleet::on(|env| Memory::new(env).with_bursts())
+    }
+
+    fn on(memory: fn(Env) -> Memory) -> Fleet {
         let env = Env::seeded(7);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+        let store = Faulty::new(memory(env.clone()), env.clone(), |_| Fault::None);
         Fleet { env, store, dir: tempfile::tempdir().unwrap() }
     }
 

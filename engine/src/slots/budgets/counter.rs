@@ -31,7 +31,7 @@ pub(super) const CHARGE_WITHIN: Duration = Duration::from_secs(12);
 const GRACE: Duration = Duration::from_millis(500);
 
 /// How many records are remembered.
-const REMEMBERED: usize = 1024;
+const REMEMBERED: usize = 8192;
 
 /// Alive while the caller waits for the result.
 pub(super) type Caller = Weak<()>;
@@ -172,6 +172,10 @@ struct Work<B: Bucket> {
 
 impl<B: Bucket> Work<B> {
     async fn run(mut self) {
+        if self.counter.company.as_ref().is_some_and(|(company, _)| *company == self.key) {
+            // The other charges of a burst are ready to run, and then share the first write.
+            tokio::task::yield_now().await;
+        }
         while let Some((items, callers)) = self.take() {
             // A caller may be gone.
             match self.counter.write(&self.key, items).await {

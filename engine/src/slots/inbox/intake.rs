@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::record::delivery::{Backlog, Delivery, Full, Posted, Waiting};
+use coordproto::record::delivery::{Announcement, Backlog, Delivery, Full, Posted, Waiting};
 use coordproto::record::keyed::Keyed;
 use coordproto::slot::INBOX;
 
 use super::{DEAD_LETTER_BYTES, Inbox};
 use crate::env::Instant;
-use crate::slots::table::{Create, Row};
-use crate::store::create::create;
+use crate::slots::table::Row;
 use crate::store::{Bucket, Store, check_size};
 
 /// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
@@ -28,8 +27,8 @@ const REPORTED_FOR: Duration = Duration::from_secs(60);
 #[must_use = "what was refused is not stored"]
 #[non_exhaustive]
 pub enum Offered {
-    /// It is in the inbox.
-    Stored,
+    /// It is in the inbox. It has no announcement if its id was there before.
+    Stored(Option<Announcement>),
     /// A limit is reached, and nothing was written.
     Refused(Full),
 }
@@ -108,12 +107,12 @@ impl<S: Store> Inbox<S> {
         if let Some(full) = self.refuses(integration).await? {
             return Ok(Offered::Refused(full));
         }
-        let created = create(&self.bucket, &key, value).await.map_err(|error| error.during(op, key.as_str()))?;
-        if let Create::Created(revision) = created {
+        let announcement = self.create(op, &key, value).await?;
+        if let Some(Announcement { revision, .. }) = announcement {
             // Not the maximum: the revisions of a restored bucket begin lower.
             self.intake.revision.store(revision, Ordering::Relaxed);
         }
-        Ok(Offered::Stored)
+        Ok(Offered::Stored(announcement))
     }
 
     /// The limit that refuses a webhook of this integration, or a message.
@@ -195,12 +194,12 @@ mod tests {
         let inbox = open(&store).await;
         store.take();
         for n in 0..1000 {
-            assert_eq!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored));
+            assert!(matches!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored(_))));
         }
         let calls = store.take();
         assert_eq!((calls.put, calls.total()), (1000, 1001), "{calls:?}");
         for n in 0..600 {
-            assert_eq!(inbox.offer_webhook(&webhook("shop", n, 1), 0).await, Ok(Offered::Stored));
+            assert!(matches!(inbox.offer_webhook(&webhook("shop", n, 1), 0).await, Ok(Offered::Stored(_))));
         }
         let calls = store.take();
         assert_eq!((calls.put, calls.total()), (600, 610), "{calls:?}");
@@ -213,7 +212,10 @@ mod tests {
         let inboxes = [open(&store).await, open(&store).await];
         let mut stored = 0;
         for (n, inbox) in (0..1000).zip(inboxes.iter().cycle()) {
-            stored += u64::from(inbox.offer_webhook(&webhook("shop", n, 512), 0).await.unwrap() == Offered::Stored);
+            stored += u64::from(matches!(
+                inbox.offer_webhook(&webhook("shop", n, 512), 0).await.unwrap(),
+                Offered::Stored(_)
+            ));
         }
         assert!((128..=129).contains(&stored), "{stored}");
         let [inbox, _] = &inboxes;
@@ -221,14 +223,14 @@ mod tests {
         let Ok(Offered::Refused(full)) = inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await else { panic!() };
         assert_eq!((full.limit, store.take().total()), (Limit::WebhookBytes, 0));
         assert_eq!((inbox.refusing().len(), inbox.full().await.unwrap().len()), (1, 1));
-        assert_eq!(inbox.offer_webhook(&webhook("bank", 0, 1), 0).await, Ok(Offered::Stored));
-        assert_eq!(inbox.offer("alpha", &message(0)).await, Ok(Offered::Stored));
+        assert!(matches!(inbox.offer_webhook(&webhook("bank", 0, 1), 0).await, Ok(Offered::Stored(_))));
+        assert!(matches!(inbox.offer("alpha", &message(0)).await, Ok(Offered::Stored(_))));
 
         for row in inbox.posted(0, 10).await.unwrap() {
             inbox.remove(&row).await.unwrap();
         }
         env.sleep(REFUSES_FOR).await;
-        assert_eq!(inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await, Ok(Offered::Stored));
+        assert!(matches!(inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await, Ok(Offered::Stored(_))));
         assert_eq!(inbox.refusing(), []);
     }
 

@@ -15,7 +15,7 @@ use super::{Inbox, Letter};
 use crate::env::Instant;
 use crate::slots::table::Row;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, KeyScan, Store, Values};
+use crate::store::{Bucket, Copy, KeyScan, Store, Values};
 
 /// A read of more deliveries than this waits for its process's other such reads, because each may have 1 MiB.
 const SMALL_READ: usize = 2;
@@ -54,6 +54,8 @@ pub struct Front {
     pub letters: Vec<Letter<Waiting>>,
     /// Whether the seat had no others.
     pub is_all: bool,
+    /// With `is_all`: the seat had no other delivery up to this revision.
+    pub through: u64,
 }
 
 impl<S: Store> Inbox<S> {
@@ -69,7 +71,7 @@ impl<S: Store> Inbox<S> {
                 if let Some(index) = index.as_ref().filter(|index| index.len() <= limit) {
                     let keys: Vec<Key> = index.keys().collect();
                     let (letters, found) = self.fitting(&filter, &keys, index.last_seq, bytes, by).await?;
-                    return Ok(Front { is_all: letters.len() == found.len(), letters });
+                    return Ok(Front { is_all: letters.len() == found.len(), letters, through: index.last_seq });
                 }
                 *backlog = self.order(&filter, index.as_ref(), by).await?;
             }
@@ -80,9 +82,39 @@ impl<S: Store> Inbox<S> {
             backlog.keys.drain(..keys.len());
             found.into_iter().rev().for_each(|key| backlog.keys.push_front(key));
             backlog.fitted = letters.len();
-            Ok(Front { letters, is_all: false })
+            Ok(Front { letters, is_all: false, through: 0 })
         };
         read.await.map_err(|unknown: Unknown| unknown.during("waiting", filter.as_str()).into())
+    }
+
+    /// All deliveries of a seat after the revision `after`, in one request to any replica. `announced` is the revision of one.
+    ///
+    /// A delivery is never rewritten, so a replica that has the announced one has all earlier ones. Returns `None` if the
+    /// replica lacks it, or if they exceed `limit` or `bytes`. Use [`Inbox::front`] then.
+    ///
+    /// # Errors
+    /// As [`Inbox::front`].
+    pub async fn arrivals(
+        &self,
+        seat: &str,
+        (after, announced): (u64, u64),
+        limit: usize,
+        bytes: usize,
+    ) -> Result<Option<Front>, Error> {
+        let filter = Waiting::of(seat)?;
+        let told = |unknown: Unknown| unknown.during("waiting", filter.as_str());
+        let copy = self.bucket.copy(&[filter.as_str()], self.bucket.deadline()).await.map_err(told)?;
+        let Copy::Whole(copy) = copy else { return Ok(None) };
+        let live = copy.entries.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?)));
+        let mut found: Vec<(Key, Row)> = live.filter(|(_, row)| row.revision > after).collect();
+        let fits = found.len() <= limit && found.iter().map(|(_, row)| row.record.len()).sum::<usize>() <= bytes;
+        if !fits || !found.iter().any(|(_, row)| row.revision == announced) {
+            return Ok(None);
+        }
+        found.sort_unstable_by_key(|(_, row)| row.revision);
+        let through = found.last().map_or(announced, |(_, row)| row.revision);
+        let letters = found.into_iter().map(|(key, row)| Letter::decode(&key, row)).collect::<Result<_, _>>();
+        Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
     }
 
     /// The ids of a seat's deliveries, the oldest first. Above 100,000, a stale replica may lack the newest.

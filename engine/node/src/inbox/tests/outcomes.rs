@@ -61,6 +61,7 @@ impl Agent for Timeouts {
         deliveries: &[Delivery],
         _: &mut Journal<'_>,
         spent: &mut Spent,
+        _: &Pace<'_>,
     ) -> Result<Outcome, Stop> {
         if deliveries[0].id != "slow" {
             return Ok(Outcome::new(crate::inbox::End::Done, Timestamp::UNIX_EPOCH));

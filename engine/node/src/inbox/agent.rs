@@ -1,0 +1,72 @@
+//! What runs the turns of a seat, and the node's own agents.
+//!
+//! Uses [`crate::turn`] and [`crate::brake`]. Tests: `turn/tests`.
+
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+
+use coordproto::record::delivery::Delivery;
+use coordproto::record::outcome::Outcome;
+use futures_util::future::{FutureExt, pending};
+
+use crate::activity::Activity;
+use crate::brake::Brakes;
+use crate::seats::Seat;
+use crate::turn::{Journal, Pace, Spent, Stop, Turns};
+
+/// What runs the turns of a seat.
+pub(crate) trait Agent {
+    /// One attempt at a turn with these deliveries.
+    async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+        pace: &Pace<'_>,
+    ) -> Result<Outcome, Stop>;
+}
+
+/// The agents of a node: a turn runs under the crash brake, and counts as the node's activity.
+#[derive(Clone)]
+pub(crate) struct Agents {
+    pub(crate) turns: Turns,
+    pub(crate) brakes: Brakes,
+    pub(crate) activity: Activity,
+}
+
+impl Agent for Agents {
+    async fn attempt(
+        &self,
+        seat: &Seat,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        spent: &mut Spent,
+        pace: &Pace<'_>,
+    ) -> Result<Outcome, Stop> {
+        let (_running, mark) = (self.activity.turn(), pace.mark());
+        let at_work = async {
+            mark.is_due().await;
+            let _working = self.brakes.begin(seat.handle()).await;
+            drop(mark);
+            pending::<Infallible>().await
+        };
+        let turn = async {
+            if pace.is_urgent() || self.brakes.suspects(seat.handle()) {
+                pace.until_marked().await;
+            }
+            AssertUnwindSafe(self.turns.attempt(seat, deliveries, journal, spent, pace)).catch_unwind().await
+        };
+        let turn = tokio::select! {
+            biased;
+            never = at_work => match never {},
+            turn = turn => turn,
+        };
+        let ended =
+            turn.unwrap_or_else(|_| Err(Stop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
+        if matches!(ended, Ok(_) | Err(Stop::Failed { .. } | Stop::Refused(_))) {
+            self.brakes.clear(seat.handle()).await;
+        }
+        ended
+    }
+}

@@ -1,0 +1,52 @@
+//! The first look at the inboxes of seats that a node takes together: one request for all of them.
+//!
+//! Uses [`engine::bursts`]. Tests: `inbox/tests/arrivals.rs`.
+
+use std::sync::Arc;
+
+use engine::tasks;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::plane::{Plane, on};
+
+/// Fewer seats read their own inboxes, because the shared request names every delivery of the fleet.
+const SEATS_MIN: usize = 8;
+
+/// A seat, and where its answer goes.
+type Asked = (String, oneshot::Sender<u64>);
+
+/// The seats that wait for the next look.
+#[derive(Default)]
+pub(super) struct FirstLook(Arc<Mutex<Vec<Asked>>>);
+
+impl FirstLook {
+    /// A sequence of the inbox after this call at which the seat had no delivery. Without one, the seat reads its inbox.
+    pub(super) async fn empty_at(&self, plane: &Plane, seat: &str) -> Option<u64> {
+        let (answer, answered) = oneshot::channel();
+        let is_first = {
+            let mut asked = self.0.lock();
+            asked.push((seat.to_owned(), answer));
+            asked.len() == 1
+        };
+        if is_first {
+            // The other seats wait for it, also if this one ends.
+            tasks::detach(look(plane.clone(), self.0.clone()));
+        }
+        answered.await.ok()
+    }
+}
+
+async fn look(plane: Plane, asked: Arc<Mutex<Vec<Asked>>>) {
+    plane.bursts().next().await;
+    tokio::task::yield_now().await;
+    let asked = std::mem::take(&mut *asked.lock());
+    if asked.len() < SEATS_MIN {
+        return;
+    }
+    // After an unknown, each seat asks for itself and reports the error.
+    let Ok((waiting, seq)) = on!(&plane, store => store.inbox().seats_waiting_at().await) else { return };
+    for (_, answer) in asked.into_iter().filter(|(seat, _)| !waiting.contains(seat)) {
+        let _ended = answer.send(seq);
+    }
+}

@@ -1,0 +1,71 @@
+//! How a holder finds new deliveries, and the first look at many inboxes.
+
+use engine::bursts::TICK;
+use futures_util::future::join_all;
+
+use super::*;
+
+/// Counts the requests of one verb to the inbox, and gives them this fault.
+fn count(fleet: &Fleet, verb: Verb, fault: Fault) -> impl Fn() -> usize + use<> {
+    let count = Arc::new(Mutex::new(0));
+    let counted = count.clone();
+    fleet.store.choose(move |call| {
+        let is_counted = call.verb == verb && call.bucket.ends_with("inbox");
+        *counted.lock() += usize::from(is_counted);
+        if is_counted { fault } else { Fault::None }
+    });
+    move || *count.lock()
+}
+
+async fn resting() -> (Fleet, Task<()>) {
+    let fleet = Fleet::new().await;
+    let working = fleet.work(&Seat::new("ada", 1, []), done);
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    (fleet, working)
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_delivery_needs_no_index_and_comes_after_one_whose_announcement_was_lost() {
+    let (fleet, _working) = resting().await;
+    let indexes = count(&fleet, Verb::Index, Fault::None);
+    on!(&fleet.plane, store => store.inbox().send("ada", &delivery("lost")).await).unwrap();
+    fleet.send(&["heard"]).await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    assert_eq!((fleet.turns.lock().concat(), indexes()), (vec!["lost".to_owned(), "heard".to_owned()], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn announced_delivery_that_a_replica_lacks_is_read_through_the_leader() {
+    let (fleet, _working) = resting().await;
+    // Each stale copy repeats the first one, which has the worked delivery and lacks the next.
+    let _stale = count(&fleet, Verb::Copy, Fault::Stale);
+    fleet.send(&["a"]).await;
+    fleet.until("a is worked", async || fleet.is_empty().await).await;
+    fleet.send(&["b"]).await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    assert_eq!(*fleet.turns.lock(), [["a"], ["b"]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_attempt_that_fails_is_counted() {
+    let fleet = Fleet::new().await;
+    let _working = fleet.work(&Seat::new("ada", 1, []), |_| Some(Ended::Failed { error: "no".to_owned() }));
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    fleet.send(&["a"]).await;
+    fleet.until("it is given up", async || !fleet.dead_letters().await.is_empty()).await;
+    assert_eq!(fleet.turns.lock().len(), FAILURES_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn seats_that_start_together_share_one_look_and_miss_no_delivery() {
+    let fleet = Fleet::new().await;
+    fleet.send(&["before"]).await;
+    let (indexes, inboxes) = (count(&fleet, Verb::Index, Fault::None), fleet.inboxes());
+    let handles = (0..200).map(|n| format!("s{n}")).chain(["ada".to_owned()]);
+    let _working: Vec<_> = handles.map(|seat| fleet.work_in(inboxes.clone(), &Seat::new(seat, 1, []), done)).collect();
+    fleet.env.sleep(TICK * 2).await;
+    assert!(indexes() <= 6, "{} indexes for 201 seats", indexes());
+    join_all(["s0", "s199"].map(async |seat| send(&fleet.plane, seat, &delivery(seat)).await.unwrap())).await;
+    fleet.env.sleep(TICK * 2).await;
+    assert_eq!(*fleet.turns.lock(), [["before"], ["s0"], ["s199"]]);
+}

@@ -1,0 +1,154 @@
+//! When an attempt sends the writes that no caller waits for: its marks at the start, and its records at the end.
+//!
+//! A mark is a record that outlives a crash. See "What rides in a burst" in `docs/internals/delivery.md`. Uses
+//! [`engine::bursts`]. Tests: in this file, and `turn/tests/costs.rs`.
+
+use engine::bursts::Bursts;
+use parking_lot::Mutex;
+use tokio::sync::{SemaphorePermit, watch};
+
+/// The pace of one attempt.
+pub(crate) struct Pace<'a> {
+    bursts: Bursts,
+    /// Whether the last answer's records wait for a burst.
+    ends_in_burst: bool,
+    permit: Mutex<Option<SemaphorePermit<'a>>>,
+    state: watch::Sender<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// How many marks are not stored yet.
+    marks: usize,
+    /// Whether the turn waits for them.
+    is_urgent: bool,
+    is_over: bool,
+    has_waited: bool,
+}
+
+/// A mark that is not stored yet. Drop it when it is.
+pub(crate) struct Mark<'a> {
+    bursts: &'a Bursts,
+    state: &'a watch::Sender<State>,
+}
+
+impl<'a> Pace<'a> {
+    /// An attempt whose caller waits for every write.
+    pub(crate) fn at_once() -> Pace<'static> {
+        Pace::new(Bursts::none(), None, false, false)
+    }
+
+    /// An attempt under `permit`. A `first` attempt may ask the provider before its marks are stored.
+    pub(crate) fn new(
+        bursts: Bursts,
+        permit: Option<SemaphorePermit<'a>>,
+        first: bool,
+        ends_in_burst: bool,
+    ) -> Pace<'a> {
+        let state = watch::Sender::new(State { is_urgent: !first, ..State::default() });
+        Pace { bursts, ends_in_burst, permit: Mutex::new(permit), state }
+    }
+
+    /// Whether the marks must be stored before the turn goes on.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.state.borrow().is_urgent
+    }
+
+    /// Whether the attempt has left with a burst. Its remaining writes then keep up with the others.
+    pub(super) fn is_in_burst(&self) -> bool {
+        self.state.borrow().has_waited
+    }
+
+    pub(crate) fn mark(&self) -> Mark<'_> {
+        self.state.send_modify(|state| state.marks += 1);
+        Mark { bursts: &self.bursts, state: &self.state }
+    }
+
+    /// Sends the marks now, and waits until they are stored. Call it before anything with an effect.
+    pub(crate) async fn until_marked(&self) {
+        self.state.send_modify(|state| state.is_urgent = true);
+        // The sender is this value's own.
+        drop(self.state.subscribe().wait_for(|state| state.marks == 0).await);
+    }
+
+    /// The model has given its last answer. Lets another seat run, and waits for the next burst.
+    pub(super) async fn until_burst(&self) {
+        if self.ends_in_burst {
+            drop(self.permit.lock().take());
+            self.bursts.next().await;
+            self.state.send_modify(|state| state.has_waited = true);
+        }
+    }
+
+    /// The attempt is over. A mark that was not sent is no longer needed.
+    pub(crate) fn end(&self) {
+        drop(self.permit.lock().take());
+        self.state.send_modify(|state| state.is_over = true);
+    }
+}
+
+impl Mark<'_> {
+    /// Waits for the next burst, or until the turn waits. Returns `false` if the attempt ended first.
+    pub(crate) async fn is_due(&self) -> bool {
+        let mut state = self.state.subscribe();
+        tokio::select! {
+            biased;
+            _ = state.wait_for(|state| state.is_urgent || state.is_over) => {}
+            () = self.bursts.next() => {}
+        }
+        !self.state.borrow().is_over
+    }
+
+    /// Waits until the attempt is over.
+    pub(crate) async fn until_over(&self) {
+        drop(self.state.subscribe().wait_for(|state| state.is_over).await);
+    }
+}
+
+impl Drop for Mark<'_> {
+    fn drop(&mut self) {
+        self.state.send_modify(|state| state.marks -= 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::bursts::TICK;
+    use engine::env::Env;
+    use futures_util::future::join;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    /// Bursts of a node that is not quiet.
+    async fn busy(env: &Env) -> Bursts {
+        let bursts = Bursts::from_now(env.clone());
+        bursts.next().await;
+        bursts
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn mark_is_due_at_the_burst_at_once_before_an_effect_and_never_after_the_end() {
+        let env = Env::seeded(1);
+        let (bursts, began) = (busy(&env).await, env.now());
+        let pace = || Pace::new(bursts.clone(), None, true, true);
+        let ended = pace();
+        assert!(!join(ended.mark().is_due(), async { ended.end() }).await.0);
+        let urgent = pace();
+        let mark = urgent.mark();
+        assert!(join(async move { mark.is_due().await }, urgent.until_marked()).await.0);
+        assert_eq!(env.now(), began);
+        assert!(pace().mark().is_due().await);
+        assert_eq!(env.now(), began + TICK);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_answer_frees_its_permit_and_waits_for_the_burst_unless_more_deliveries_wait() {
+        let (env, permits) = (Env::seeded(1), Semaphore::new(1));
+        let (bursts, began) = (busy(&env).await, env.now());
+        Pace::new(bursts.clone(), None, true, false).until_burst().await;
+        let pace = Pace::new(bursts, Some(permits.acquire().await.unwrap()), true, true);
+        let next_seat = async { (permits.acquire().await.unwrap(), env.now()).1 };
+        assert_eq!((join(pace.until_burst(), next_seat).await.1, env.now()), (began, began + TICK));
+    }
+}

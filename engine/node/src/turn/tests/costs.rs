@@ -1,0 +1,123 @@
+//! The requests of a whole turn, and what rides in a burst. `tests/costs.txt` has the rows.
+
+use coordproto::record::outcome::End;
+use engine::store::faulty::Verb;
+use parking_lot::Mutex;
+
+use super::held::has_result;
+use super::*;
+use crate::inbox;
+
+const TABLE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/costs.txt"));
+
+/// Each request: its verb, its bucket and its key or filter.
+type Requests = Arc<Mutex<Vec<(Verb, String, String)>>>;
+
+impl Fleet {
+    fn record_requests(&self) -> Requests {
+        let requests = Requests::default();
+        let noted = requests.clone();
+        self.store.choose(move |call| {
+            noted.lock().push((call.verb, call.bucket.to_owned(), call.about.to_owned()));
+            Fault::None
+        });
+        requests
+    }
+}
+
+/// A model that calls `send` if the message asks for it.
+async fn model() -> Provider {
+    Provider::start(|request| match !has_result(request) && request.last().contains("call") {
+        true => Reply::Calls("mail__send", json!({})),
+        false => Reply::Says("done".to_owned()),
+    })
+    .await
+}
+
+/// Sends a message, and waits until its turn has removed `last`, the class of its last record.
+async fn turn(fleet: &Fleet, plane: &Plane, id: &str, last: &str) -> Vec<(Verb, String, String)> {
+    let requests = fleet.record_requests();
+    let delivery = Delivery { id: id.to_owned(), at: fleet.env.wall(), ..delivery(id) };
+    assert_eq!(inbox::send(plane, "ada", &delivery).await, Ok(true));
+    let is_last = |(verb, _, key): &(Verb, String, String)| *verb == Verb::Purge && key.starts_with(last);
+    fleet.until("the turn has ended", || requests.lock().iter().any(is_last)).await;
+    let mut requests = requests.lock().clone();
+    // The node pulls cooldowns at rest, too. The brake's record of the node serves all turns of a burst.
+    requests.retain(|(_, bucket, _)| !bucket.ends_with("cooldowns") && !bucket.ends_with("changes"));
+    requests
+}
+
+#[tokio::test]
+async fn whole_turn_costs_what_the_table_says() {
+    let (fleet, provider) = (Fleet::new(), model().await);
+    let mut company = fleet.with_mail(&provider.url);
+    let (holder, plane) = (fleet.holder(1, &company).await, fleet.plane("sender").await);
+    // The first turn of a tenure also reads the seat's records.
+    turn(&fleet, &plane, "call first", "entry").await;
+    let mut rows = Vec::new();
+    for budget in ["", ", with ceilings"] {
+        for (tools, text, last) in [("without tools", "say", "wait"), ("with one tool call", "call", "entry")] {
+            let requests = turn(&fleet, &plane, &format!("{text}{}", budget.len()), last).await;
+            let writes = requests.iter().filter(|(verb, ..)| matches!(verb, Verb::Put | Verb::Purge)).count();
+            rows.push(format!("a turn {tools}{budget} | {} | {writes}", requests.len()));
+        }
+        company["budget"] = json!({"day": 1_000_000});
+        company["roles"]["ada"]["budget"] = json!({"day": 1_000_000});
+        holder.apply(&company);
+    }
+    let cells = |line: &str| line.split('|').map(str::trim).collect::<Vec<_>>().join(" | ");
+    let table: Vec<String> = TABLE.lines().filter(|line| line.starts_with("a turn")).map(cells).collect();
+    assert_eq!(rows, table);
+}
+
+#[tokio::test]
+async fn first_attempt_asks_the_provider_beside_its_marks_and_calls_a_tool_after_them() {
+    let (fleet, provider) = (Fleet::with_bursts(), model().await);
+    let (_holder, plane) = (fleet.holder(1, &fleet.with_mail(&provider.url)).await, fleet.plane("sender").await);
+    turn(&fleet, &plane, "call first", "entry").await;
+    const SLOW: Duration = Duration::from_millis(400);
+    for mark in ["failed.", "work."] {
+        // While the brake's record still names the seat, a turn needs no new one.
+        let (by, brakes) = (fleet.env.now() + SOON, async || on!(&plane, store => store.brakes().crashes().await));
+        while brakes().await.unwrap().at_work.iter().any(|row| !row.record.seats.is_empty()) {
+            assert!(fleet.env.now() < by, "the seat stays at work");
+            fleet.env.sleep(Duration::from_millis(10)).await;
+        }
+        let (env, stored_from, is_early) = (fleet.env.clone(), Mutex::new(None), Arc::new(Mutex::new(false)));
+        let early = is_early.clone();
+        fleet.store.choose(move |call| {
+            if call.verb == Verb::Put && call.about.starts_with(mark) {
+                stored_from.lock().get_or_insert_with(|| env.now() + SLOW);
+                return Fault::Delay(SLOW);
+            }
+            if call.verb == Verb::Put && call.about.starts_with("journal.") {
+                *early.lock() |= stored_from.lock().is_none_or(|from| env.now() < from);
+            }
+            Fault::None
+        });
+        let id = format!("call after {mark}");
+        fleet.send(&[&id]).await;
+        let outcome = fleet.outcome(&id).await;
+        fleet.until_journal_is_gone(&outcome.calls[0].id).await;
+        assert_eq!((outcome.end, *is_early.lock()), (End::Done, false), "{mark}");
+    }
+    fleet.store.choose(|call| if call.about.starts_with("failed.") { Fault::DropRequest } else { Fault::None });
+    let asked = provider.requests().len();
+    fleet.send(&["last"]).await;
+    fleet.until("the provider is asked without the mark", || provider.requests().len() > asked).await;
+}
+
+#[tokio::test]
+async fn turn_without_ceilings_asks_no_provider_after_a_lost_charge_until_the_budgets_answer() {
+    let (fleet, provider) = (Fleet::new(), model().await);
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert_eq!(node.says(&seat("ada"), "one").await, done("done"));
+    fleet.store.choose(|call| if call.bucket.ends_with("budgets") { Fault::TooLarge } else { Fault::None });
+    assert_eq!(node.says(&seat("ada"), "two").await, done("done"), "a last answer counts without its charge");
+    let requests = fleet.record_requests();
+    assert_eq!(node.says(&seat("ada"), "three").await, done("done"));
+    let first = requests.lock().iter().find(|(_, bucket, _)| bucket.ends_with("budgets")).map(|(verb, ..)| *verb);
+    let reads =
+        requests.lock().iter().filter(|(verb, bucket, _)| *verb == Verb::Read && bucket.ends_with("budgets")).count();
+    assert_eq!((first, reads), (Some(Verb::Read), 2), "it read both budgets before its request");
+}

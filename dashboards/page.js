@@ -43,6 +43,7 @@ function held(run) {
 }
 
 const RESOURCES = { cores: "CPU", disk: "Disk", company_budget: "Company budget", generator: "Load generator" };
+const LOADS = { nodes: "on real nodes that work messages", mix: "with simulated turns, without inbox and history", heartbeats: "with heartbeats alone" };
 /* A search without an answer has proved no size. */
 const proved = (size) => ["carries", "at_least", "fits"].includes(size?.answer) ? size.seats : null;
 
@@ -59,7 +60,7 @@ function summary(run) {
     const best = size.steps.findLast((step) => step.seats === proved(size) && step.verdict === "holds" && step.stage !== "broker_lost");
     const lost = size.lost_broker, limit = size.limit;
     return facts([
-      ["Seats", `${size.answer === "at_least" ? "at least " : ""}${count(proved(size))}`, `${size.load === "mix" ? "with simulated turns, without inbox and history" : "with heartbeats alone"}, renewed every ${clock(size.heartbeat_ns / 1e9)}`],
+      ["Seats", `${size.answer === "at_least" ? "at least " : ""}${count(proved(size))}`, `${LOADS[params.load ?? size.load]}, renewed every ${clock(size.heartbeat_ns / 1e9)}`],
       ["Renewal p99", time(best?.renew.p99_ns), run.slos.filter((slo) => slo.slo.startsWith("renew.")).map((slo) => `limit: ${text(level(slo).words)}`).join("<br>")],
       ["Room", ...room(size)],
       ["Fills up first", limit ? RESOURCES[limit.resource] : "not known", limit?.broker ? `of ${text(limit.broker)}${limit.leads_leases ? ", which leads the leases" : ""}` : ""],
@@ -70,7 +71,7 @@ function summary(run) {
   const [first] = resources(run), shared = is_shared(run), latency = run.ops[name]?.latency_ok.corrected;
   return facts([
     ...params.seats ? [["Seats", count(params.seats), params.heartbeat ? `renewed every ${every(params.heartbeat)}` : "",
-      params.scenario === "mix" ? "with simulated turns, without inbox and history" : "without turns and budgets: <code>loadgen mix</code> has them"]] : [],
+      { mix: LOADS.mix, company: LOADS.nodes }[params.scenario] ?? "without turns and budgets: <code>loadgen mix</code> has them"]] : [],
     ...latency ? [[name === "renew" ? "Renewal p99" : `<code>${text(name)}</code> p99`, time(latency.p99_ns), `half took ${time(latency.p50_ns)} or less`]] : [],
     ["Room", first && !shared ? `${percent(Math.max(0, 100 - first.share))} free` : "not known",
       shared ? "Other work used this machine too" : first ? `${first.name} was nearest to full, on ${plural(environment.cores, "core")}` : "The brokers were on other machines"],

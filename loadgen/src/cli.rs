@@ -38,7 +38,9 @@ impl Cli {
         match self.command {
             _ if self.verbose => "warn,loadgen=info,engine=info",
             // The run kills a broker on purpose, and each of its clients would warn about it.
-            Command::Size { .. } => "warn,engine::jetstream::connection=error,engine::store::follow=error",
+            Command::Size { .. } => {
+                "warn,engine::jetstream::connection=error,engine::store::follow=error,crewlet=error"
+            }
             _ => "warn",
         }
     }

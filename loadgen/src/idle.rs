@@ -1,30 +1,26 @@
 //! `loadgen idle`: what the nodes of a company cost the brokers while nothing happens.
 //!
-//! All nodes run in this process. Each has its own connection and database. They use the buckets of a real fleet, so the run takes only
-//! brokers that it starts itself.
+//! All nodes run [in this process](in_process). They use the buckets of a real fleet, so the run takes only brokers that it starts
+//! itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use coordproto::node_file;
-use crewlet::config::{Broker, Settings};
-use crewlet::control::{Author, AuthorKind, Change, Control, Expect};
-use crewlet::seal::Keyring;
+use crewlet::control::Control;
 use engine::Coordination;
 use engine::jetstream::Meter;
 use engine::store::nats::Nats;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use tokio::sync::{mpsc, watch};
 
 use crate::duration::{self, count};
+use crate::in_process;
 use crate::recorder::Outcome;
 use crate::report::Report;
-use crate::run::{DRAIN, Run};
+use crate::run::Run;
 use crate::scenario::Scenario;
 use crate::target::{Target, Unavailable};
 use crate::units::percent;
@@ -70,19 +66,6 @@ pub(crate) struct Idle {
 type Tokens = BTreeMap<String, u64>;
 
 impl Idle {
-    /// Runs a node until `stop`. It sends its control plane once it serves.
-    async fn node(&self, settings: Settings, started: mpsc::Sender<Control>, mut stop: watch::Receiver<bool>) {
-        let node = settings.node.clone();
-        let stopped = async {
-            drop(stop.wait_for(|stop| *stop).await);
-            Duration::ZERO
-        };
-        let started = move |control: &Control| drop(started.try_send(control.clone()));
-        if let Err(error) = Box::pin(crewlet::run::run(self.run.env.clone(), settings, None, started, stopped)).await {
-            tracing::error!(node, %error, "node_failed");
-        }
-    }
-
     /// Lists the seats, and records the listing as an operation.
     async fn list_seats(&self, fleet: &Coordination) -> Result<Tokens, engine::Error> {
         let Run { env, recorder, .. } = &*self.run;
@@ -109,17 +92,7 @@ impl Idle {
         let (run, began) = (&self.run, self.run.env.now());
         let roles: Map<String, Value> =
             (0..self.args.seats).map(|seat| (format!("seat-{seat:05}"), json!({}))).collect();
-        let change = Change {
-            document: json!({"name": "Idle", "roles": roles}),
-            summary: "an idle company".to_owned(),
-            author: Author { name: "loadgen".to_owned(), kind: AuthorKind::Operator },
-            source: "api",
-            expect: Expect::Any,
-            confirm_within: None,
-            again: false,
-            known: false,
-        };
-        Box::pin(control.activate(change)).await.map_err(|error| Unavailable::Client(error.to_string()))?;
+        in_process::activate(control, json!({"name": "Idle", "roles": roles})).await?;
         while !matches!(self.list_seats(fleet).await, Ok(seats) if seats.len() >= self.args.seats) {
             if run.env.now().since(began) > UP_WITHIN {
                 return Err(Unavailable::Client(format!(
@@ -189,47 +162,11 @@ impl Scenario for Idle {
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(LEASE_TTL);
         let fleet = Box::pin(fleet.into_future()).await?;
         let dir = tempfile::tempdir()?;
-        let (stop, stopped) = watch::channel(false);
-        let (started, mut controls) = mpsc::channel(self.args.nodes);
-        let nodes = (0..self.args.nodes).map(|number| {
-            let node = format!("n{number:03}");
-            let settings = Settings {
-                about: node_file::Node::default(),
-                broker: Broker::External(target.access.clone()),
-                replicas: None,
-                lease_ttl: LEASE_TTL,
-                store: dir.path().join(&node),
-                keyring: Keyring::default(),
-                api: None,
-                log: None,
-                node,
-            };
-            self.node(settings, started.clone(), stopped.clone())
-        });
-        let nodes = join_all(nodes.collect::<Vec<_>>());
-        drop(started);
-        let all_started = async {
-            let mut all = Vec::new();
-            while let Some(started) = controls.recv().await {
-                all.push(started);
-            }
-            all
-        };
-        let work = async {
-            let controls = tokio::select! {
-                controls = all_started => controls,
-                () = self.run.over() => Vec::new(),
-            };
-            let measured = match controls.last() {
-                Some(control) if controls.len() == self.args.nodes => Box::pin(self.measure(&fleet, control)).await,
-                _ if self.run.is_over() => Ok(()),
-                _ => Err(Unavailable::Client(format!("{} of {} nodes started", controls.len(), self.args.nodes))),
-            };
-            self.run.enter(DRAIN);
-            stop.send_replace(true);
-            measured
-        };
-        tokio::join!(Box::pin(work), nodes).0
+        let settings = |number| in_process::settings(number, &target.access, LEASE_TTL, dir.path());
+        let measure = async |controls: &[Control]| self.measure(&fleet, &controls[controls.len() - 1]).await;
+        Box::pin(in_process::with_nodes(&self.run, (0..self.args.nodes).map(settings).collect(), measure))
+            .await
+            .map(drop)
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {

@@ -24,6 +24,8 @@ mod hgrm;
 mod histogram;
 #[cfg(feature = "rollout")]
 mod idle;
+#[cfg(feature = "rollout")]
+mod in_process;
 mod limits;
 mod listing;
 mod live;

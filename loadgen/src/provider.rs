@@ -64,6 +64,13 @@ pub(crate) struct Answers {
     limited: usize,
 }
 
+impl Answers {
+    /// Every call gets an answer, after `latency` on average.
+    pub(crate) fn after(latency: Duration) -> Answers {
+        Answers { latency, failing: 0, limited: 0 }
+    }
+}
+
 /// The ended calls by their outcome, and the tokens of all answers.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Count {

@@ -7,7 +7,7 @@ mod account;
 mod calls;
 mod faults;
 mod figures;
-mod node;
+pub(crate) mod node;
 mod tenures;
 #[cfg(test)]
 mod tests;
@@ -57,8 +57,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const SWEEP: Duration = Duration::from_secs(5);
 /// How long nodes may take to claim a seat that they know to be free.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// How long a node may take to answer a message. The sender then tries the next node.
-const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 /// How long a message is tried, how long the last ones may wait for their turn, and how long a final read may take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -376,10 +374,7 @@ impl Scenario for Company {
         let calls = dir.path().join("calls");
         *self.calls.lock() = Calls::create(&calls)?;
         std::fs::write(dir.path().join("company.json"), self.document(&provider, &calls)?.to_string())?;
-        // Another part of the process may have installed it.
-        let _installed = rustls::crypto::ring::default_provider().install_default();
-        let http = Client::builder().timeout(ACCEPTS_WITHIN).build();
-        let http = http.map_err(|error| Unavailable::Client(error.to_string()))?;
+        let http = node::client()?;
         let mut nodes = Vec::new();
         for number in 1..=args.nodes {
             let (name, brokers) = (format!("node-{number}"), target.access.exposed());

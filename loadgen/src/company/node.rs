@@ -17,12 +17,16 @@ use serde_json::json;
 use tokio::process::{Child, Command};
 
 use crate::sampler::Sampler;
+use crate::target::Unavailable;
 
 /// The name under which this program is `crewlet`.
 const CREWLET: &str = "crewlet";
 
 /// How long a process may take to end: longer than a drain with a running turn.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a node may take to answer a message.
+const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Whether `loadgen company` started this process as a node, or a node started it as the guard of an MCP server. Such a process
 /// ends with its parent.
@@ -53,7 +57,7 @@ pub(super) fn other_program(input: &str) -> Result<PathBuf, String> {
 
 /// A free port for the API of a node. It is below the system's range for outgoing connections, so it stays free between two
 /// processes.
-pub(super) fn free_port() -> io::Result<u16> {
+pub(crate) fn free_port() -> io::Result<u16> {
     // With the run's randomness, two runs at once would choose the same ports.
     let mut ports = (0..100).map(|_| 10_000 + Env::system().below(20_000) as u16);
     ports
@@ -135,8 +139,15 @@ impl Node {
     }
 }
 
+/// A client for the API of nodes.
+pub(crate) fn client() -> Result<Client, Unavailable> {
+    // Another part of the process may have installed it.
+    let _installed = rustls::crypto::ring::default_provider().install_default();
+    Client::builder().timeout(ACCEPTS_WITHIN).build().map_err(|error| Unavailable::Client(error.to_string()))
+}
+
 /// Sends a message to a seat. Returns whether the node has accepted it.
-pub(super) async fn send(http: &Client, (node, token): (&str, &str), seat: &str, number: usize) -> bool {
+pub(crate) async fn send(http: &Client, (node, token): (&str, &str), seat: &str, number: usize) -> bool {
     let message = json!({"text": super::account::text(number), "id": format!("delivery-{number}")});
     let request = http.post(format!("{node}/seats/{seat}/messages")).bearer_auth(token).json(&message);
     // Without an answer, the caller sends the message again. Its id prevents a second turn.

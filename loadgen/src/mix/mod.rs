@@ -1,4 +1,4 @@
-//! `loadgen mix`: a model of a fleet's workload, with every record family in proportion, on an open-loop schedule.
+//! `loadgen mix`: a synthetic load on the library's slots, in fixed proportions, on an open-loop schedule. It is not the node's turn.
 //!
 //! The nodes hold their seats on a heartbeat, as in [`fleet`]. In addition, `schedule` starts the turns of the seats, the ticks of
 //! the nodes and the operations of the company. A `model` of the acknowledged writes checks every answer.
@@ -104,7 +104,7 @@ Examples:
   loadgen mix --seats 200 --duration 10s
   loadgen mix --turns 1/m --duration 2m";
 
-/// Runs a model of a fleet's workload, with every record family in proportion, and checks every answer.
+/// Puts a synthetic load on every slot of the library, in fixed proportions, and checks every answer.
 #[derive(Clone, Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct MixArgs {

@@ -1,4 +1,4 @@
-//! A fleet that grows and shrinks between the steps, in groups of nodes.
+//! A fleet with a synthetic load, which grows and shrinks between the steps, in groups of nodes.
 //!
 //! Nodes of a new group renew their seats as soon as they hold them. A group that leaves stops like a killed node: its leases end
 //! after their TTL. So every group has seats of its own, and no claim waits for an old lease.
@@ -12,7 +12,7 @@ use engine::store::Store;
 use engine::tasks::{self, Task};
 use futures_util::future::join_all;
 
-use super::Load;
+use super::{Load, Resize};
 use crate::fleet::{Context, Joining, Model, node_id};
 use crate::mix;
 use crate::rate::Rate;
@@ -29,6 +29,8 @@ pub(super) struct Fleet<S: Store, O> {
     run: Arc<Run>,
     load: Load,
     heartbeat: Duration,
+    /// Turns of each seat, in the mix.
+    pub(super) turns: Rate,
     /// Opens the store of a node, with its own connection.
     open: O,
     model: Model,
@@ -59,44 +61,8 @@ impl<S: Store> Group<S> {
 impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
     pub(super) fn new(run: &Arc<Run>, load: Load, heartbeat: Duration, open: O) -> Fleet<S, O> {
         let (model, beats_from) = (Model::new(&run.found), run.env.now());
-        Fleet { run: run.clone(), load, heartbeat, open, model, beats_from, groups: Vec::new(), named: (0, 0) }
-    }
-
-    pub(super) fn seats(&self) -> usize {
-        self.groups.iter().map(|group| group.context.seats).sum()
-    }
-
-    /// Changes the number of seats. Returns whether all of them came up within a lease's TTL.
-    pub(super) async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable> {
-        let mut leaving = Vec::new();
-        while self.seats() > seats {
-            leaving.extend(self.groups.pop());
-        }
-        join_all(leaving.iter_mut().map(Group::stop)).await;
-        drop(leaving);
-        while self.seats() < seats {
-            // The first group creates the buckets and founds the company.
-            let at_once = if self.groups.is_empty() { 1 } else { usize::MAX };
-            let (mut planned, firsts) = (Vec::new(), (self.seats()..seats).step_by(GROUP).take(at_once));
-            for (group, first) in (self.groups.len()..).zip(firsts) {
-                let ((seat, node), more) = (self.named, GROUP.min(seats - first));
-                self.named = (seat + more, node + mix::nodes(more));
-                planned.push((Joining { seat, node, beats_from: self.beats_from, group }, more));
-            }
-            let started = join_all(planned.into_iter().map(|(joining, seats)| self.start(joining, seats))).await;
-            let mut all_up = Ok(true);
-            for group in started {
-                match group {
-                    Ok(Some(group)) => self.groups.push(group),
-                    Ok(None) => all_up = all_up.and(Ok(false)),
-                    Err(error) => all_up = Err(error),
-                }
-            }
-            if !all_up? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        let turns = super::turns_by_default();
+        Fleet { run: run.clone(), load, heartbeat, turns, open, model, beats_from, groups: Vec::new(), named: (0, 0) }
     }
 
     /// Starts a group; `None` when its seats did not come up within a lease's TTL.
@@ -130,13 +96,12 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
                 return Some((context.bring_up(&leases).await?, None));
             }
             let nodes = opened.into_iter().filter_map(|(_, node)| node).collect();
-            let turns = mix::TURNS.parse::<Rate>().expect("a constant rate");
-            let mut mix = mix::Group::start(context.clone(), nodes, turns, company).await?;
+            let mut mix = mix::Group::start(context.clone(), nodes, self.turns, company).await?;
             Some((std::mem::take(&mut mix.tasks), Some(mix)))
         };
         let mut start = Box::pin(start);
         let too_late = async {
-            run.env.sleep(self.heartbeat * 3).await;
+            run.env.sleep(self.up_within()).await;
             if run.phase() == mix::FOUNDING {
                 run.env.sleep(FOUNDING_WITHIN).await;
             }
@@ -184,5 +149,47 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
         let seats = self.groups.iter().flat_map(|group| group.context.seats(None)).collect();
         first.context.final_listing_of(&first.leases[0], seats).await;
         mix::Group::check(&self.groups.iter().filter_map(|group| group.mix.as_ref()).collect::<Vec<_>>()).await;
+    }
+}
+
+impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Resize for Fleet<S, O> {
+    fn seats(&self) -> usize {
+        self.groups.iter().map(|group| group.context.seats).sum()
+    }
+
+    fn up_within(&self) -> Duration {
+        self.heartbeat * 3
+    }
+
+    async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable> {
+        let mut leaving = Vec::new();
+        while self.seats() > seats {
+            leaving.extend(self.groups.pop());
+        }
+        join_all(leaving.iter_mut().map(Group::stop)).await;
+        drop(leaving);
+        while self.seats() < seats {
+            // The first group creates the buckets and founds the company.
+            let at_once = if self.groups.is_empty() { 1 } else { usize::MAX };
+            let (mut planned, firsts) = (Vec::new(), (self.seats()..seats).step_by(GROUP).take(at_once));
+            for (group, first) in (self.groups.len()..).zip(firsts) {
+                let ((seat, node), more) = (self.named, GROUP.min(seats - first));
+                self.named = (seat + more, node + mix::nodes(more));
+                planned.push((Joining { seat, node, beats_from: self.beats_from, group }, more));
+            }
+            let started = join_all(planned.into_iter().map(|(joining, seats)| self.start(joining, seats))).await;
+            let mut all_up = Ok(true);
+            for group in started {
+                match group {
+                    Ok(Some(group)) => self.groups.push(group),
+                    Ok(None) => all_up = all_up.and(Ok(false)),
+                    Err(error) => all_up = Err(error),
+                }
+            }
+            if !all_up? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

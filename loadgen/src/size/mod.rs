@@ -1,9 +1,13 @@
 //! `loadgen size`: finds how many seats the brokers carry at a service level.
 //!
-//! One fleet grows in steps, and each step measures it for up to four heartbeats. `search` chooses the sizes and `step` decides
-//! whether one holds. The size found is measured for a minute, and again after the loss of the broker that leads the leases.
+//! The fleet is real `nodes`, or a `fleet` with a synthetic load. It grows in steps, and each step measures it for up to four
+//! heartbeats. `search` chooses the sizes and `step` decides whether one holds. The size found is measured for a minute, and again
+//! after the loss of the broker that leads the leases.
 
 mod fleet;
+mod load;
+#[cfg(feature = "rollout")]
+mod nodes;
 mod result;
 mod search;
 mod sentence;
@@ -17,21 +21,22 @@ use std::time::Duration;
 use clap::Args;
 use engine::broker::Member;
 use engine::env::Env;
-use engine::store::Store;
 use engine::store::nats::Nats;
 use engine::tasks;
 use parking_lot::Mutex;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub use result::{Answer, Before, BrokerLoad, Limit, Load, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
 
+use crate::console::say;
 use crate::duration::{self, count};
 use crate::exit::Exit;
 use crate::fleet::heartbeat;
 use crate::histogram::nanos;
 use crate::members::Members;
 use crate::mix::{self, Mix};
+use crate::rate::Rate;
 use crate::recorder::Outcome;
 use crate::report::{Fault, Judged, Measurements, Report};
 use crate::run::Run;
@@ -41,6 +46,7 @@ use crate::table::Style;
 use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
+use load::{OPS_OF_NODES, Work};
 use search::{NEAR_CPU_LIMIT, Search};
 use step::Measuring;
 
@@ -49,6 +55,10 @@ const SEATS_FIRST: u64 = 2_000;
 
 /// The largest size: a listing has at most this many keys.
 const SEATS_MOST: usize = 100_000;
+
+/// The most real nodes, unless `--nodes` says otherwise. Each keeps the whole company in this process.
+#[cfg(feature = "rollout")]
+const NODES_MOST: usize = 100;
 
 /// How long to look at the machine before the first step.
 const LOOK: Duration = Duration::from_secs(5);
@@ -75,11 +85,12 @@ const SETTLE: Duration = Duration::from_secs(5);
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
-The search takes about six minutes and needs an idle machine.
+The search takes about ten minutes and needs an idle machine.
 
 Examples:
   loadgen size
-  loadgen size --slo 'renew.p99<20ms' --slo 'budgets/charge.p99<500ms'
+  loadgen size --slo 'renew.p99<20ms' --slo 'deliver.p99<1s'
+  loadgen size --load mix --slo 'budgets/charge.p99<500ms'
   loadgen size --seats 30000    # does this many fit? status 0: yes, 3: no";
 
 /// Finds how many seats the brokers carry at a service level, and what fills up first.
@@ -90,13 +101,36 @@ pub(crate) struct SizeArgs {
     #[arg(long, value_name = "N", value_parser = count::<1, SEATS_MOST>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     seats: Option<usize>,
-    /// What a seat does: mix is the load of `loadgen mix`, without inbox and history; heartbeats is renewals alone.
-    #[arg(long, value_name = "mix|heartbeats", value_enum, hide_possible_values = true, default_value_t = Load::Mix)]
-    load: Load,
+    /// What a seat does: nodes is real nodes that work messages; mix is the load of `loadgen mix`; heartbeats is renewals alone. Defaults to nodes, and to mix where nodes cannot run, as with --url.
+    #[arg(long, value_name = "nodes|mix|heartbeats", value_enum, hide_possible_values = true)]
+    load: Option<Work>,
+    /// Turns per seat, as a rate; defaults to 1/5m, one in five minutes.
+    #[arg(long, value_name = "RATE")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    turns: Option<Rate>,
+    /// Real nodes for the load nodes, all in this process; defaults to 100, or to one for every 100 of --seats if that is fewer.
+    #[arg(long, value_name = "N", value_parser = count::<1, 1_000>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<usize>,
     /// Interval between renewals of a seat; a lease lasts three intervals.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = heartbeat)]
     #[serde(with = "duration")]
     heartbeat: Duration,
+}
+
+fn turns_by_default() -> Rate {
+    mix::TURNS.parse().expect("a constant rate")
+}
+
+/// A fleet whose number of seats can change.
+trait Resize {
+    fn seats(&self) -> usize;
+
+    /// How long the seats of a new size may take to get a holder.
+    fn up_within(&self) -> Duration;
+
+    /// Changes the number of seats. Returns whether all of them came up in time.
+    async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable>;
 }
 
 pub(crate) struct Size {
@@ -110,6 +144,8 @@ pub(crate) struct Size {
 struct State {
     /// What it does now, for the progress.
     doing: String,
+    /// The load that runs; unset before it is chosen.
+    work: Option<Work>,
     answer: Option<Answer>,
     seats: Option<u64>,
     too_many: Option<u64>,
@@ -123,6 +159,8 @@ struct State {
 struct Brokers<'a> {
     members: &'a [Member],
     asked: Members,
+    /// The first part of the names of the fleet's buckets.
+    prefix: &'a str,
 }
 
 impl Brokers<'_> {
@@ -131,8 +169,8 @@ impl Brokers<'_> {
     }
 
     /// The broker that leads the leases.
-    async fn leader(&self, run: &Run) -> Option<String> {
-        self.asked.leader(self.pids().len(), &format!("KV_{}_leases", run.prefix)).await
+    async fn leader(&self) -> Option<String> {
+        self.asked.leader(self.pids().len(), &format!("KV_{}_leases", self.prefix)).await
     }
 }
 
@@ -146,12 +184,7 @@ impl Size {
         self.state.lock().doing = what;
     }
 
-    async fn search<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>>(
-        &self,
-        fleet: &mut Fleet<S, O>,
-        brokers: Option<&Brokers<'_>>,
-    ) -> Result<Answer, Unavailable> {
-        self.look(brokers.is_some()).await;
+    async fn search(&self, fleet: &mut impl Resize, brokers: Option<&Brokers<'_>>) -> Result<Answer, Unavailable> {
         let (run, before) = (&self.run, self.state.lock().before);
         if let Some(seats) = self.args.seats {
             let next = (Stage::Prove, seats as u64);
@@ -222,9 +255,9 @@ impl Size {
     }
 
     /// Brings the fleet to a size and measures it, again if it does not hold.
-    async fn step<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>>(
+    async fn step(
         &self,
-        fleet: &mut Fleet<S, O>,
+        fleet: &mut impl Resize,
         (stage, seats): (Stage, u64),
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
@@ -235,9 +268,9 @@ impl Size {
     }
 
     /// Brings the fleet to a size. Returns a verdict when its seats do not come up.
-    async fn resize<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>>(
+    async fn resize(
         &self,
-        fleet: &mut Fleet<S, O>,
+        fleet: &mut impl Resize,
         (stage, seats): (Stage, u64),
         brokers: Option<&Brokers<'_>>,
     ) -> Result<Option<StepVerdict>, Unavailable> {
@@ -248,7 +281,7 @@ impl Size {
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
             if !growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await? {
-                let within = duration::format(self.args.heartbeat * 3);
+                let within = duration::format(fleet.up_within());
                 return Ok(Some(self.record(growing.fail(format!("not all seats came up within {within}")))));
             }
             run.before(run.env.now() + SETTLE).await;
@@ -320,7 +353,7 @@ impl Size {
     async fn limit(&self, search: &Search, brokers: Option<&Brokers<'_>>) -> Option<Limit> {
         let too_many = search.too_many()?;
         let leader = match brokers {
-            Some(brokers) => brokers.leader(&self.run).await,
+            Some(brokers) => brokers.leader().await,
             None => None,
         };
         let state = self.state.lock();
@@ -331,7 +364,7 @@ impl Size {
     /// Kills the broker that leads the leases, and measures the fleet after the election.
     async fn lose_broker(&self, seats: u64, brokers: &Brokers<'_>) -> Result<(), Unavailable> {
         let run = &self.run;
-        let leader = brokers.leader(run).await;
+        let leader = brokers.leader().await;
         let Some(member) = brokers.members.iter().find(|member| Some(member.name()) == leader.as_deref()) else {
             tracing::warn!("leader_not_found");
             return Ok(());
@@ -375,7 +408,46 @@ impl Size {
         Ok(())
     }
 
+    fn chosen(&self) -> Work {
+        self.state.lock().work.or(self.args.load).unwrap_or(Work::Mix)
+    }
+
+    /// Searches with real nodes.
+    #[cfg(feature = "rollout")]
+    async fn on_nodes(&self, target: &Target, brokers: Option<Brokers<'_>>) -> Result<Answer, Unavailable> {
+        let SizeArgs { seats, nodes, heartbeat, turns, .. } = self.args;
+        let nodes = nodes.unwrap_or_else(|| mix::nodes(seats.unwrap_or(SEATS_MOST)).min(NODES_MOST));
+        let options = nodes::Options { nodes, heartbeat, turns: turns.unwrap_or_else(turns_by_default) };
+        let brokers = brokers.map(|brokers| Brokers { prefix: nodes::PREFIX, ..brokers });
+        self.run.enter("start");
+        self.doing(format!("starting {nodes} nodes"));
+        let search = async |fleet: &mut nodes::Nodes| {
+            let answer = Box::pin(self.search(fleet, brokers.as_ref())).await;
+            self.doing("stopping the nodes".to_owned());
+            answer
+        };
+        Ok(nodes::with(&self.run, target, options, search).await?.unwrap_or(Answer::None))
+    }
+
+    /// Searches with a synthetic load.
+    async fn simulated(
+        &self,
+        target: &Target,
+        first: &Nats,
+        brokers: Option<Brokers<'_>>,
+    ) -> Result<Answer, Unavailable> {
+        let open = async |client| if client == 0 { Ok(first.clone()) } else { target.store(client).await };
+        let mut fleet = Fleet::new(&self.run, self.chosen().load(), self.args.heartbeat, open);
+        fleet.turns = self.args.turns.unwrap_or(fleet.turns);
+        let answer = Box::pin(self.search(&mut fleet, brokers.as_ref())).await;
+        self.run.enter(crate::run::DRAIN);
+        self.doing("checking the seats and the company's records".to_owned());
+        Box::pin(fleet.end()).await;
+        answer
+    }
+
     fn sizing(&self) -> Sizing {
+        let work = self.chosen();
         let state = self.state.lock();
         let mut sizing = Sizing {
             sentence: String::new(),
@@ -383,14 +455,14 @@ impl Size {
             seats: state.seats,
             too_many: state.too_many,
             slos: self.slos.iter().map(ToString::to_string).collect(),
-            load: self.args.load,
+            load: work.load(),
             heartbeat_ns: nanos(self.args.heartbeat),
             limit: state.limit.clone(),
             before: state.before,
             steps: state.steps.clone(),
             lost_broker: state.lost_broker.clone(),
         };
-        sizing.sentence = sentence::sentence(&sizing);
+        sizing.sentence = sentence::sentence(&sizing, work);
         sizing
     }
 }
@@ -417,7 +489,9 @@ impl Scenario for Size {
     type Args = SizeArgs;
 
     fn ops() -> Vec<&'static str> {
-        Mix::ops()
+        let mut ops = Mix::ops();
+        ops.extend(OPS_OF_NODES.into_iter().filter(|op| !Mix::ops().contains(op)));
+        ops
     }
 
     fn clients(args: &SizeArgs) -> usize {
@@ -433,16 +507,22 @@ impl Scenario for Size {
     }
 
     async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
-        let brokers = match target.members() {
-            None => None,
-            Some((members, system)) => Some(Brokers { members, asked: Members::connect(&self.run.env, system).await? }),
+        let (work, obstacle) = Work::choose(self.args.load, target.members().is_some(), &self.slos)?;
+        self.state.lock().work = Some(work);
+        if let Some(obstacle) = obstacle {
+            say(format_args!("loadgen: {obstacle}, so this run simulates the turns (--load mix)"));
+        }
+        let mut brokers = None;
+        if let Some((members, system)) = target.members() {
+            let asked = Members::connect(&self.run.env, system).await?;
+            brokers = Some(Brokers { members, asked, prefix: &self.run.prefix });
+        }
+        self.look(brokers.is_some()).await;
+        let answer = match work {
+            #[cfg(feature = "rollout")]
+            Work::Nodes => Box::pin(self.on_nodes(target, brokers)).await,
+            _ => Box::pin(self.simulated(target, first, brokers)).await,
         };
-        let open = async |client| if client == 0 { Ok(first.clone()) } else { target.store(client).await };
-        let mut fleet = Fleet::new(&self.run, self.args.load, self.args.heartbeat, open);
-        let answer = Box::pin(self.search(&mut fleet, brokers.as_ref())).await;
-        self.run.enter(crate::run::DRAIN);
-        self.doing("checking the seats and the company's records".to_owned());
-        Box::pin(fleet.end()).await;
         let now = self.run.env.now();
         if !self.run.is_over() && self.run.recorder.measured_from().is_none() {
             self.run.recorder.measure_only(&(now..now));
@@ -452,7 +532,7 @@ impl Scenario for Size {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
-        vec![("sizing", serde_json::to_value(self.sizing()).expect("a result always serialises"))]
+        vec![("load", json!(self.chosen())), ("sizing", json!(self.sizing()))]
     }
 
     fn faults(&self) -> Vec<Fault> {

@@ -21,7 +21,7 @@ pub struct Sizing {
     pub too_many: Option<u64>,
     /// The service levels, as in `renew.p99<50ms`.
     pub slos: Vec<String>,
-    /// The load of a seat.
+    /// Whether the seats had turns.
     pub load: Load,
     /// The interval between renewals of a seat.
     pub heartbeat_ns: u64,
@@ -55,7 +55,7 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Load {
-    /// The load of `loadgen mix`. Its seats have no inbox and no history.
+    /// Heartbeats and turns. `load` in the report's `params` says whether real nodes worked them, or `loadgen mix` simulated them.
     #[default]
     Mix,
     /// Renewals and listings of the nodes.

@@ -1,16 +1,16 @@
 //! The result in words.
 
 use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Step, StepVerdict};
-use super::{Load, step};
+use super::{Work, step};
 use crate::report::Judged;
 use crate::table::table;
 use crate::units::{count, percent, time};
 
 /// The answer as a sentence or two, with the figures between asterisks.
-pub(super) fn sentence(sizing: &Sizing) -> String {
+pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
     let Sizing { answer, seats, too_many, steps, .. } = sizing;
     let seats = seats.map(count).unwrap_or_default();
-    let level = level(sizing);
+    let level = level(sizing, work);
     match answer {
         Answer::Carries => {
             format!("This cluster carries **{seats} seats**{level}{}.{}", lost(sizing), beyond(sizing))
@@ -76,14 +76,13 @@ pub(super) fn summary(sizing: &Sizing, unsettled: u64, colour: bool) -> String {
     format!("{steps}{facts}{sentence}\n")
 }
 
-fn level(sizing: &Sizing) -> String {
+fn level(sizing: &Sizing, work: Work) -> String {
     let words = |slo: &String| {
         let (asked, limit) = Judged::words_of(slo);
         format!("{asked} {limit}")
     };
     let levels: Vec<String> = sizing.slos.iter().map(words).collect();
-    let load = if sizing.load == Load::Heartbeats { " with heartbeats alone" } else { "" };
-    format!("{load} at {}", levels.join(" and "))
+    format!("{} at {}", work.words(), levels.join(" and "))
 }
 
 fn lost(sizing: &Sizing) -> &'static str {
@@ -138,7 +137,7 @@ fn disturbance(sizing: &Sizing) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::result::{Before, Stage};
+    use super::super::result::{Before, Load, Stage};
     use super::super::step::tests::slow;
     use super::*;
 
@@ -163,7 +162,8 @@ mod tests {
     fn says(expected: &str, change: impl FnOnce(&mut Sizing)) {
         let mut sizing = found();
         change(&mut sizing);
-        assert_eq!(sentence(&sizing), expected);
+        let work = if sizing.load == Load::Heartbeats { Work::Heartbeats } else { Work::Nodes };
+        assert_eq!(sentence(&sizing, work), expected);
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn summary_ends_with_the_sentence() {
         let mut sizing = found();
-        sizing.sentence = sentence(&sizing);
+        sizing.sentence = sentence(&sizing, Work::Nodes);
         sizing.steps = vec![slow(); 40];
         let text = summary(&sizing, 0, false);
         assert!(text.lines().count() <= 20 && text.ends_with("\n\nThis cluster carries 12,000 seats at renew p99 < 50 ms, also with one broker lost. At 14,000 the disk of n2, which leads `leases`, fills up first.\n"), "{text}");

@@ -1,6 +1,7 @@
 //! Searches on the in-memory store, with simulated time.
 
 use engine::env::Env;
+use engine::store::Store;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 
@@ -33,7 +34,8 @@ async fn run_with<St: Store>(
             run.interrupt();
         })
     });
-    let mut fleet = Fleet::new(&size.run, size.args.load, size.args.heartbeat, async |_| Ok(store.clone()));
+    let mut fleet = Fleet::new(&size.run, size.chosen().load(), size.args.heartbeat, async |_| Ok(store.clone()));
+    size.look(false).await;
     let answer = Box::pin(size.search(&mut fleet, None)).await.unwrap();
     Box::pin(fleet.end()).await;
     size.state.lock().answer = Some(answer);

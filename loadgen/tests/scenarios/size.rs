@@ -19,3 +19,26 @@ fn size_with_seats_prints_the_answer_and_exits_with_its_status() {
     assert!(ended.stdout.contains(sentence), "{}", ended.stdout);
     assert!(ended.files().iter().any(|file| file.ends_with("report.html")), "{:?}", ended.files());
 }
+
+#[cfg(feature = "rollout")]
+#[test]
+fn size_by_default_has_real_nodes_work_the_messages() {
+    let ended = Running::scenario("size", "--seats 60 --turns 1/10s --heartbeat 2s --brokers 1").end();
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    assert_eq!(report["params"]["load"], "nodes");
+    // Other tests may take the cores, so the answer may be any.
+    assert!(matches!(ended.code, Some(0 | 3 | 4)), "{}\n{}", ended.stderr, ended.stdout);
+    let ok = |op: &str| report["ops"][op]["ok"].as_u64().unwrap();
+    assert!(ok("send") >= 24 && ok("deliver") >= 24, "half of 48 messages reach the provider: {}", ended.stdout);
+    assert!(ok("renew") >= 120, "half of four heartbeats are answered: {}", ended.stdout);
+    assert_eq!(ok("budgets/charge"), 0, "the generator simulates no turn");
+}
+
+#[test]
+fn size_with_nodes_and_a_level_of_the_mix_is_refused() {
+    let ended = Running::scenario("size", "--load nodes --slo budgets/charge.p99<1s --brokers 1").end();
+    assert_eq!(ended.code, Some(2), "{}", ended.stderr);
+    assert!(ended.stderr.contains("real nodes"), "{}", ended.stderr);
+}

@@ -3,10 +3,13 @@
 //! - [`Collected`] completes a scan with the leader's index, because a scan misses keys that are rewritten ahead of it.
 //! - [`prove`] checks a replica against a barrier. Live keys may still be missing: see [`Index::missing_from`].
 //! - [`FullScan`] needs no index.
+//! - [`Mirror`] needs only the changes since the last listing, and [`Habit`] says when it pays.
 //!
 //! Proofs: "How a listing works" in `docs/internals/architecture.md`. Tests: `listing/tests.rs`.
 
 mod drained;
+mod habit;
+mod mirror;
 
 use std::collections::BTreeMap;
 
@@ -17,6 +20,8 @@ use crate::answer::Cause;
 use crate::api::Subjects;
 use crate::key::{Filter, Key};
 pub use drained::{FullScan, goes_on, is_drained};
+pub use habit::{Habit, MIRROR_BYTES_MAX};
+pub use mirror::{Finding, Head, Mirror, Origin, Round, Tail};
 
 /// The most keys that a listing can certify: one page of the leader's index. A removal between two pages could hide a key from
 /// both.
@@ -190,16 +195,15 @@ pub struct Collected {
     delivered: Vec<(Key, Version)>,
     /// Whether `delivered` is sorted, with each key once at its newest revision.
     in_order: bool,
-    /// Whether the versions are at the index's revision or later. Then a marker proves a removal.
-    is_current: bool,
     /// The keys that were read again: a version, or the stream's last sequence when there was none.
     read: BTreeMap<Key, Result<Version, u64>>,
 }
 
 impl Collected {
-    /// The versions of replicas that are proved to be at the index's revision or later.
+    /// The versions of replicas that are proved to be at the index's revision or later. Their markers are read again too,
+    /// because a deposed leader can supply both the index and an old marker.
     pub fn current(delivered: Vec<(Key, Version)>) -> Collected {
-        Collected { delivered, is_current: true, ..Collected::default() }
+        Collected { delivered, ..Collected::default() }
     }
 
     /// Adds a delivered revision. A revision older than the known one changes nothing.
@@ -225,9 +229,7 @@ impl Collected {
         let mut delivered = self.delivered.iter().peekable();
         let doubtful = index.names().filter(|name| {
             while delivered.next_if(|(key, _)| key.as_str() < *name).is_some() {}
-            !delivered
-                .peek()
-                .is_some_and(|(key, version)| key.as_str() == *name && (version.value.is_some() || self.is_current))
+            !delivered.peek().is_some_and(|(key, version)| key.as_str() == *name && version.value.is_some())
         });
         doubtful.filter_map(|name| Key::parse(name).ok()).collect()
     }
@@ -322,7 +324,8 @@ pub fn prove(copy: &[(Key, Version)], barrier: &Key, revision: u64) -> Result<()
 
 /// The live keys in proved replicas that `filter` selects, sorted, each at its newest revision.
 pub fn live(mut copies: Vec<(Key, Version)>, filter: &Filter) -> Vec<(Key, Version)> {
-    copies.retain(|(key, _)| filter.selects(key.as_str()) && *key != Key::barrier());
+    let barrier = Key::barrier();
+    copies.retain(|(key, _)| filter.selects(key.as_str()) && *key != barrier);
     // A barrier among the records is in every copy, and may have been overwritten or removed between two of them.
     copies.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then(other.revision.cmp(&one.revision)));
     copies.dedup_by(|later, kept| later.0 == kept.0);

@@ -191,7 +191,7 @@ pub enum OnUnknown {
     Open(&'static str),
     /// Keep the last known answer.
     Holds(&'static str),
-    /// No safe default: the caller also returns unknown, never a shorter list, and retries.
+    /// No safe default: the caller also returns unknown, and retries. Only a cut-off leader gives a shorter list, for up to 20 s.
     Unknown(&'static str),
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
 use engine::env::{Env, Instant};
 use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
 
@@ -98,6 +98,11 @@ impl<B: Bucket> Bucket for Watched<B> {
         self.below.last(key, at_least, by).await
     }
 
+    async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
+        let _call = self.call();
+        self.below.revision(key, by).await
+    }
+
     async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
         if self.wasteful {
             self.last(key, 0, by).await?;
@@ -134,6 +139,16 @@ impl<B: Bucket> Bucket for Watched<B> {
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         let _call = self.call();
         self.below.standing(by).await
+    }
+
+    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+        let _call = self.call();
+        self.below.head(by).await
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        let _call = self.call();
+        self.below.tail(filter, after, most, by).await
     }
 
     fn may_be_lost(&self, revision: u64) -> bool {

@@ -91,6 +91,21 @@ contract! {
         a_large_class_under_rewrites_is_never_short
         a_drain_that_proves_nothing_is_followed_by_what_does
         many_list_a_large_class_at_once
+        first_listing_of_a_large_class_needs_no_index
+        write_during_a_full_scan_is_read_afterwards
+    }
+    mirrors {
+        repeated_listing_reads_only_the_changes
+        expired_records_leave_the_mirror
+        tail_with_a_hole_leaves_no_old_value
+        old_marker_in_the_mirror_hides_no_key
+        quorum_listing_refuses_a_stale_head_and_follows_a_hole_with_a_barrier
+        mirror_under_random_faults_lists_what_was_written
+        class_that_always_changes_is_listed_without_a_mirror
+    }
+    absences {
+        listing_by_quorum_with_a_cut_off_leader_is_complete_or_unknown
+        watch_with_a_cut_off_leader_begins_with_every_pause
     }
     lease_claim {
         a_fresh_resource_is_granted_at_epoch_one
@@ -125,10 +140,26 @@ contract! {
         lease_after_a_leap_of_the_clock_is_doubtful_until_it_is_renewed
         meta_nested_too_deep_is_refused
     }
+    lease_two_writes {
+        seat_has_its_epoch_in_the_counter_until_its_next_write
+        claim_guesses_what_the_last_one_found
+        concurrent_claims_share_a_later_check_of_the_gate
+        deadline_counts_from_the_win_and_not_from_the_bump
+        bump_after_the_records_end_grants_nothing
+        epoch_of_another_claim_is_not_shown
+        late_bump_under_a_lease_in_two_writes_changes_no_epoch
+        late_bump_of_a_claim_given_back_gives_no_token_twice
+        replaced_claim_of_the_same_owner_cannot_end_with_its_bump
+        listing_with_stale_counters_is_never_short
+        record_without_an_epoch_belongs_to_its_claim_alone
+        old_node_that_joins_later_shares_the_seats
+        claims_take_two_writes_again_when_the_old_build_is_gone
+    }
     version_gate {
         an_older_lease_closes_the_gate
         the_gate_is_about_seats
         a_holder_outranks_the_gate
+        gate_closes_at_once_for_an_older_build_that_comes_later
         the_gate_sees_every_lease_written_before
         the_gates_cost_does_not_grow
         a_protocol_out_of_use_is_retired
@@ -461,6 +492,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("drains", include_str!("../src/cases/drains.rs")),
         ("lease_claim", include_str!("../src/cases/lease_claim.rs")),
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
+        ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),
         ("version_gate", include_str!("../src/cases/version_gate.rs")),
         ("opening", include_str!("../src/cases/opening.rs")),
         ("coordination", include_str!("../src/cases/coordination.rs")),

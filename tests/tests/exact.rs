@@ -187,16 +187,16 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>)
         })
         .await;
     found
-        .of("claim a seat, a peer holds it", async |n| {
-            let (claim, counts) = gauge.counted(leases.claim(&of(n, "n2:1"))).await;
-            assert!(matches!(claim, Ok(Claim::Refused(_))), "{claim:?}");
+        .of("renew a seat", async |n| {
+            let (renewed, counts) = gauge.counted(leases.renew(&all[n])).await;
+            assert_eq!(renewed, Ok(Renew::Extended));
             counts
         })
         .await;
     found
-        .of("renew a seat", async |n| {
-            let (renewed, counts) = gauge.counted(leases.renew(&all[n])).await;
-            assert_eq!(renewed, Ok(Renew::Extended));
+        .of("claim a seat, a peer holds it", async |n| {
+            let (claim, counts) = gauge.counted(leases.claim(&of(n, "n2:1"))).await;
+            assert!(matches!(claim, Ok(Claim::Refused(_))), "{claim:?}");
             counts
         })
         .await;
@@ -335,7 +335,7 @@ async fn a_request_too_many_is_caught_and_its_operation_named() {
     let told = |what: &str| {
         assert!(differences.iter().any(|line| line == what), "{what}: not in\n  {}", differences.join("\n  "));
     };
-    told("claim a seat, fresh: requests: 9, and the table says 6");
+    told("claim a seat, fresh: requests: 5, and the table says 3");
     told("renew a seat: requests: 2, and the table says 1");
     told("renew a seat: rounds: 2, and the table says 1");
     told("renew 100 seats in a burst: requests: 200, and the table says 100");
@@ -345,6 +345,37 @@ async fn a_request_too_many_is_caught_and_its_operation_named() {
     for operation in untouched {
         let named = differences.iter().find(|line| line.starts_with(operation) && line.contains("requests"));
         assert_eq!(named, None, "it writes nothing");
+    }
+}
+
+/// Dropping a handle frees its mirror, and every buffer that the mirror keeps alive.
+#[tokio::test]
+async fn mirror_takes_less_than_twice_the_bytes_of_its_records() {
+    const RECORDS: usize = 2_000;
+    let (_brokers, store, _) = brokers().await;
+    for value_bytes in [60, 200] {
+        let spec = BucketSpec { name: format!("mirror{value_bytes}"), age: None, raise_age: false, replicas: 1 };
+        let writer = store.open(&spec).await.expect("the bucket opens");
+        let (seats, value) = ((0..RECORDS).map(other).collect::<Vec<_>>(), Bytes::from(vec![b'v'; value_bytes]));
+        let write = async |seats: &[Resource]| {
+            let puts = seats.iter().map(|seat| writer.put(seat.key(), Write::Value(value.clone()), Expect::Any));
+            assert!(join_all(puts).await.iter().all(|put| matches!(put, Ok(Put::Stored(_)))));
+        };
+        write(&seats).await;
+        let kept_after = async |listings: usize| {
+            let bucket = store.open(&spec).await.expect("the bucket opens");
+            for n in 0..listings {
+                write(&seats[n * 100..][..100]).await;
+                assert_eq!(tests::list(&bucket, "other").await.map(|listing| listing.entries.len()), Ok(RECORDS));
+            }
+            let before = LIVE.get();
+            drop(bucket);
+            before - LIVE.get()
+        };
+        let bytes = live(seats.iter().map(|seat| seat.key().as_str().len() + value_bytes).sum());
+        let (once, repeated) = (kept_after(1).await, kept_after(4).await);
+        println!("records of {bytes} bytes: {once} bytes after one listing, {repeated} after four");
+        assert!(once < bytes / 20 && (bytes..2 * bytes).contains(&repeated), "{once} and {repeated} for {bytes}");
     }
 }
 

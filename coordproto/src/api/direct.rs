@@ -1,4 +1,5 @@
-//! The replies to a batched direct get: the last record of every subject that matches a list of filters.
+//! The replies to a batched direct get: the last record of every subject that matches a list of filters, or the
+//! records after a sequence.
 //!
 //! Any member replies from its own replica, as of one instant, so newer writes may be missing.
 //!
@@ -35,6 +36,8 @@ pub struct Batch<'s> {
     last: u64,
     /// How many records follow the last one; `None` before the first.
     pending: Option<u64>,
+    /// Whether it answers [`next_after`](super::requests::next_after). Its count of the rest is an estimate then.
+    is_tail: bool,
 }
 
 /// One message of a batch.
@@ -76,7 +79,17 @@ pub enum End {
 impl<'s> Batch<'s> {
     /// An empty batch of `stream`'s records.
     pub fn of(stream: &'s str) -> Batch<'s> {
-        Batch { stream, last: 0, pending: None }
+        Batch { stream, last: 0, pending: None, is_tail: false }
+    }
+
+    /// An empty batch of the records after a sequence. It may end before the member's last record, and has no `last_seq`.
+    pub fn tail_of(stream: &'s str) -> Batch<'s> {
+        Batch { is_tail: true, ..Batch::of(stream) }
+    }
+
+    /// How many matching records the member had after the last one taken.
+    pub fn pending(&self) -> u64 {
+        self.pending.unwrap_or(0)
     }
 
     /// Reads the next message: its status, the text of its status line, and its headers in order.
@@ -91,7 +104,8 @@ impl<'s> Batch<'s> {
     ) -> Result<Part<'h>, Cause> {
         let headers = Headers::read(headers);
         let Some(status) = status else { return Ok(Part::Record(self.record(&headers)?)) };
-        match verdict::batch_end(status, text)? {
+        let end = if self.is_tail && status == 404 { BatchEnd::Nothing } else { verdict::batch_end(status, text)? };
+        match end {
             BatchEnd::Counted => Ok(Part::End(self.counted(&headers)?)),
             _ if self.pending.is_some() => Err(Garbage("records, and then none").into()),
             BatchEnd::Nothing => Ok(Part::End(End::Whole { last_seq: None })),
@@ -105,7 +119,7 @@ impl<'s> Batch<'s> {
         }
         let revision = number(headers.sequence)?;
         let pending = number(headers.pending)?;
-        let follows = self.pending.is_none_or(|before| before.checked_sub(1) == Some(pending));
+        let follows = self.is_tail || self.pending.is_none_or(|before| before.checked_sub(1) == Some(pending));
         if number(headers.last)? != self.last || revision <= self.last || !follows {
             return Err(MISSING);
         }
@@ -119,7 +133,11 @@ impl<'s> Batch<'s> {
         })
     }
 
-    fn counted(&self, headers: &Headers<'_>) -> Result<End, Garbage> {
+    fn counted(&mut self, headers: &Headers<'_>) -> Result<End, Garbage> {
+        if self.is_tail {
+            self.pending = Some(number(headers.pending)?);
+            return if number(headers.last)? == self.last { Ok(End::Whole { last_seq: None }) } else { Err(MISSING) };
+        }
         let (last, pending, last_seq) = (number(headers.last)?, number(headers.pending)?, number(headers.up_to)?);
         if last != self.last || Some(pending) != self.pending {
             return Err(MISSING);

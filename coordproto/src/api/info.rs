@@ -35,6 +35,8 @@ pub struct Info {
     pub limit: u64,
     /// The subjects of this page; empty without a filter.
     pub subjects: Subjects,
+    bytes: u64,
+    leader_since: Option<Timestamp>,
     reply: Bytes,
     config: Range<usize>,
 }
@@ -100,6 +102,16 @@ pub struct ReplicaState {
 }
 
 impl Info {
+    /// The size of the messages held.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Since when the member that replied has led the stream. A stream with one replica has no such time.
+    pub fn leader_since(&self) -> Option<Timestamp> {
+        self.leader_since
+    }
+
     /// Every replica, the leader first. A server outside a cluster has none.
     ///
     /// # Errors
@@ -140,6 +152,7 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
     }
     let (mut created, mut ts, mut total, mut limit, mut config) = (None, None, 0, 0, None);
     let (mut state, mut leadership, mut refused) = (None, Leadership::Leaderless, None);
+    let mut leader_since = None;
     let mut scan = Scan::object(payload)?;
     while let Some(name) = scan.field()? {
         match name {
@@ -150,7 +163,7 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
             b"created" => created = Some(time(&mut scan)?),
             b"ts" => ts = Some(time(&mut scan)?),
             b"state" => state = Some(State::read(&mut scan, payload)?),
-            b"cluster" => leadership = cluster(&mut scan, payload)?,
+            b"cluster" => (leadership, leader_since) = cluster(&mut scan, payload)?,
             _ => {
                 scan.skip()?;
             }
@@ -172,6 +185,8 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
         total,
         limit,
         subjects: state.subjects,
+        bytes: state.bytes,
+        leader_since,
         reply: payload.clone(),
         config: config.ok_or(Garbage("a stream without a configuration"))?,
     }))
@@ -180,6 +195,7 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
 #[derive(Default)]
 struct State {
     messages: Option<u64>,
+    bytes: u64,
     first_seq: Option<u64>,
     last_seq: Option<u64>,
     consumers: u64,
@@ -194,6 +210,7 @@ impl State {
         while let Some(name) = scan.field()? {
             match name {
                 b"messages" => state.messages = Some(scan.number()?),
+                b"bytes" => state.bytes = scan.number()?,
                 b"first_seq" => state.first_seq = Some(scan.number()?),
                 b"last_seq" => state.last_seq = Some(scan.number()?),
                 b"num_subjects" => expected = scan.number()?,
@@ -239,13 +256,14 @@ struct Replica<'a> {
 
 /// A reply that names no leader is leaderless. So is one that lists the leader among the other members, because the leader did
 /// not send it. A server outside a cluster names itself.
-fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<Leadership, Garbage> {
-    let (mut named, mut leader, mut replicas) = (false, None, Vec::new());
+fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<(Leadership, Option<Timestamp>), Garbage> {
+    let (mut named, mut leader, mut since, mut replicas) = (false, None, None, Vec::new());
     scan.open()?;
     while let Some(name) = scan.field()? {
         match name {
             b"name" => named = !scan.string()?.text.is_empty(),
             b"leader" => leader = Some(scan.string()?.unescape()?),
+            b"leader_since" => since = Some(time(scan)?),
             b"replicas" => {
                 replicas = serde_json::from_slice::<Vec<Replica<'_>>>(&payload[scan.skip()?])
                     .map_err(|_| Garbage("a group whose members cannot be read"))?;
@@ -255,12 +273,13 @@ fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<Leadership, Garbage> {
             }
         }
     }
-    Ok(match leader.filter(|name| !name.is_empty()) {
+    let leadership = match leader.filter(|name| !name.is_empty()) {
         None => Leadership::Leaderless,
         Some(_) if !named => Leadership::Single,
         Some(name) if replicas.iter().any(|replica| replica.name == name) => Leadership::Leaderless,
         Some(name) => Leadership::Led(name.into()),
-    })
+    };
+    Ok((leadership, since))
 }
 
 fn time(scan: &mut Scan<'_>) -> Result<Timestamp, Garbage> {

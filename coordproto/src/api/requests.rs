@@ -100,6 +100,20 @@ pub fn last_of_each(into: &mut impl BufMut, filters: &[impl AsRef<str>]) {
     into.put_slice(b"]}");
 }
 
+/// `{"seq":..,"batch":..,"max_bytes":..,"next_by_subj":"<filter>"}`: up to `most` records after sequence `after`, in their
+/// order, and up to [`DRAIN_BYTES`].
+pub fn next_after(into: &mut impl BufMut, filter: &str, after: u64, most: usize) {
+    into.put_slice(br#"{"seq":"#);
+    number(into, after.saturating_add(1));
+    into.put_slice(br#","batch":"#);
+    number(into, most as u64);
+    into.put_slice(br#","max_bytes":"#);
+    number(into, DRAIN_BYTES as u64);
+    into.put_slice(br#","next_by_subj":"#);
+    quoted(into, filter);
+    into.put_slice(b"}");
+}
+
 /// `{"subjects_filter":"<filter>"}`: the first page of the subject index. A key can move between pages and be missed, so no
 /// second page is requested.
 pub fn index(into: &mut impl BufMut, filter: &str) {

@@ -1,5 +1,6 @@
 mod copies;
 mod drains;
+mod mirrors;
 
 use proptest::prelude::*;
 

@@ -68,6 +68,7 @@ impl Changes {
         loop {
             self.0.wake.notified().await;
             env.sleep(GATHER).await;
+            self.0.plane.bursts().next().await;
             let mut wait = RETRY_AFTER.0;
             while let Err(error) = self.write().await {
                 tracing::debug!(%error, "changes_not_written");
@@ -124,7 +125,7 @@ impl Changes {
     /// The changes of the whole fleet since a time, the oldest first.
     ///
     /// # Errors
-    /// Unknown. Never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, since: Timestamp) -> Result<Vec<FleetChange>, Unknown> {
         let journals = on!(&self.0.plane, store => store.changes().list().await)?;
         Ok(merge(journals.into_iter().map(|row| row.record).collect(), since))
@@ -136,7 +137,7 @@ impl Changes {
         let (mut members, process) = (Members::default(), on!(plane, store => store.owner().to_owned()));
         let mut listed = BTreeSet::new();
         loop {
-            env.sleep(LOOK_EVERY / 2 + env.jitter(LOOK_EVERY)).await;
+            env.sleep(plane.bursts().align(LOOK_EVERY / 2 + env.jitter(LOOK_EVERY))).await;
             let names = match on!(plane, store => store.names("node").await) {
                 Ok(names) => names,
                 Err(error) => {

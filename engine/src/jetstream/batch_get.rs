@@ -98,24 +98,45 @@ impl Jetstream {
         if body.len() > self.max_payload() {
             return Ok(BatchGet::TooMuch);
         }
+        Ok(self.batch(stream, Batch::of(stream), body.freeze(), by).await?.0)
+    }
+
+    /// Reads up to `most` records after sequence `after` that match `filter`, from one replica at one instant. Also returns
+    /// how many more it had. The replica may be stale.
+    pub(crate) async fn next_many(
+        &self,
+        stream: &str,
+        filter: &str,
+        after: u64,
+        most: usize,
+        by: Instant,
+    ) -> Result<(Vec<Record>, u64), Unknown> {
+        let body = self.desk().carve(|into| requests::next_after(into, filter, after, most.clamp(1, MOST_RECORDS)));
+        match self.batch(stream, Batch::tail_of(stream), body, by).await? {
+            (BatchGet::Snapshot(snapshot), pending) => Ok((snapshot.records, pending)),
+            (BatchGet::TooMuch, _) => Err(Unknown::settled(OP, stream, Cause::Unavailable { code: 413, err_code: 0 })),
+        }
+    }
+
+    async fn batch(&self, stream: &str, empty: Batch<'_>, payload: Bytes, by: Instant) -> Result<Answer, Unknown> {
         let call = Call {
             kind: Kind::Direct,
             op: OP,
             resource: stream,
             subject: self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?,
             headers: None,
-            payload: body.freeze(),
+            payload,
             by,
         };
         let _permit = self.permit(&call).await?;
-        let mut asking = Asking::begin(self, call).await?;
+        let mut asking = Asking::begin(self, call, empty).await?;
         let answer = loop {
             match poll_fn(|context| asking.poll(context)).await {
                 Step::Done(answer) => break answer,
                 Step::Idle => asking.hedge(),
             }
         };
-        if let Ok(BatchGet::Snapshot(Snapshot { records, .. })) = &answer
+        if let Ok((BatchGet::Snapshot(Snapshot { records, .. }), _)) = &answer
             && let Some(last) = records.last()
         {
             self.learn(stream, |mark| mark.raise_read(last.revision, last.time));
@@ -124,10 +145,13 @@ impl Jetstream {
     }
 }
 
+/// A result, and how many more records its replica had.
+type Answer = (BatchGet, u64);
+
 /// The next step of a request.
 enum Step {
     /// The request has its result.
-    Done(Result<BatchGet, Unknown>),
+    Done(Result<Answer, Unknown>),
     /// Check whether another attempt is due.
     Idle,
 }
@@ -136,6 +160,8 @@ enum Step {
 struct Asking<'a> {
     jetstream: &'a Jetstream,
     call: Call<'a>,
+    /// Every attempt starts with this batch.
+    empty: Batch<'a>,
     meter: Outstanding,
     /// The last attempt runs the timer, even after it failed.
     attempts: Vec<Attempt<'a>>,
@@ -147,8 +173,8 @@ struct Asking<'a> {
 
 impl<'a> Asking<'a> {
     /// Sends the first attempt.
-    async fn begin(jetstream: &'a Jetstream, mut call: Call<'a>) -> Result<Asking<'a>, Unknown> {
-        let (first, reply) = Attempt::begin(jetstream, &call);
+    async fn begin(jetstream: &'a Jetstream, mut call: Call<'a>, empty: Batch<'a>) -> Result<Asking<'a>, Unknown> {
+        let (first, reply) = Attempt::begin(jetstream, &call, empty.clone());
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !jetstream.connected() {
             return Err(call.unsent(Cause::Disconnected));
@@ -159,7 +185,7 @@ impl<'a> Asking<'a> {
         let meter = Meter::request();
         jetstream.desk().counters.request(call.kind);
         let heard = jetstream.env().now();
-        let asking = Asking { jetstream, call, meter, attempts: vec![first], heard, doubt: None };
+        let asking = Asking { jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
         asking.sent(bytes);
         asking.attempts[0].waiting.turn().await;
         Ok(asking)
@@ -193,7 +219,7 @@ impl<'a> Asking<'a> {
         if !self.jetstream.take_resend(self.call.stream()) {
             return false;
         }
-        let (attempt, reply) = Attempt::begin(self.jetstream, &self.call);
+        let (attempt, reply) = Attempt::begin(self.jetstream, &self.call, self.empty.clone());
         let bytes = wire_len(&self.call.subject, None, &self.call.payload) + reply.len();
         let message = self.call.message(reply);
         if !self.jetstream.connected()
@@ -222,7 +248,7 @@ impl<'a> Asking<'a> {
                     Event::Reply(message) => {
                         if let Some(many) = self.take(n, message) {
                             self.jetstream.record_reply(self.call.stream(), self.attempts[n].began);
-                            return Poll::Ready(Step::Done(Ok(many)));
+                            return Poll::Ready(Step::Done(Ok((many, self.attempts[n].batch.pending()))));
                         }
                         heard = true;
                         continue;
@@ -287,11 +313,10 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    fn begin(jetstream: &'a Jetstream, call: &Call<'a>) -> (Attempt<'a>, Subject) {
+    fn begin(jetstream: &'a Jetstream, call: &Call<'a>, batch: Batch<'a>) -> (Attempt<'a>, Subject) {
         let began = jetstream.env().now();
         let next = began + HEDGE + jetstream.env().jitter(HEDGE);
         let (waiting, reply) = jetstream.desk().wait(call.by, Some(next), Room::Batch);
-        let batch = Batch::of(call.resource);
         (Attempt { waiting, began, batch, records: Vec::new(), failed: false }, reply)
     }
 

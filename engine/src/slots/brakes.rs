@@ -92,7 +92,7 @@ impl<S: Store> Brakes<S> {
     /// Every brake, also those of seats that were cleared.
     ///
     /// # Errors
-    /// Unknown. Never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self) -> Result<Vec<Row<Brake>>, Unknown> {
         self.seats.list().await
     }

@@ -315,7 +315,8 @@ impl<S: Store> Budgets<S> {
     /// The counters of every scope that has a record, by key.
     ///
     /// # Errors
-    /// Unknown, also when one record cannot be read; the error names it. Never a shorter list.
+    /// Unknown, also when one record cannot be read; the error names it.
+    /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
         const OP: &str = "usage";
         let bucket = &self.counter.bucket;

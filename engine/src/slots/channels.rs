@@ -99,7 +99,8 @@ impl<S: Store> Channels<S> {
     /// Every channel, open or closed, by id. A channel that changed during the listing may show its earlier state.
     ///
     /// # Errors
-    /// Unknown, also when one record cannot be read; the error names it. Never a shorter list.
+    /// Unknown, also when one record cannot be read; the error names it.
+    /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn aged(&self) -> Result<Vec<AgedChannel>, Unknown> {
         let (entries, clock) = self.entries("list").await?;
         let channels = entries.into_iter().map(|entry| {

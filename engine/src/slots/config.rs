@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
-use coordproto::key::Key;
+use coordproto::key::{Filter, Key};
 use coordproto::listing::Version;
 use coordproto::record::config::{
     Origin, PointerRecord, Proposal, attempt, bodies, body_key, instant_after, pointer_key,
@@ -33,7 +33,7 @@ use jiff::Timestamp;
 
 use crate::env::Elapsed;
 use crate::slots::Settings;
-use crate::store::{Bucket, OpenError, ROUNDS, Store, Write, back_off, check_value, write_over};
+use crate::store::{Bucket, OpenError, ROUNDS, ReadConsistency, Store, Write, back_off, check_value, write_over};
 
 /// How long an activation spends on deleting old bodies after it succeeded.
 const DELETE_WITHIN: Duration = Duration::from_secs(2);
@@ -135,6 +135,30 @@ impl<S: Store> Activations<S> {
     pub async fn target(&self) -> Result<Option<Target>, Unknown> {
         let current = self.current().await.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
         Ok(current.map(|current| current.target))
+    }
+
+    /// As [`Activations::target`], after one write that a quorum acknowledges. A cut-off leader cannot answer it.
+    ///
+    /// # Errors
+    /// Unknown, also without a quorum, and for a pointer that cannot be read.
+    pub async fn target_by_quorum(&self) -> Result<Option<Target>, Unknown> {
+        let during = |unknown: Unknown| unknown.during("target", self.pointer.as_str());
+        let quorum = ReadConsistency::Quorum(self.bucket.barrier(self.bucket.deadline()).await.map_err(during)?);
+        let listing = self.bucket.list(&Filter::only(&self.pointer), &quorum, self.bucket.deadline()).await;
+        let Some((_, version)) = listing.map_err(during)?.entries.pop() else { return Ok(None) };
+        Ok(self.read(&version).map_err(during)?.map(|current| current.target))
+    }
+
+    /// As [`Activations::target`], for a caller that has read `known` before. It costs a probe while the epoch is the same.
+    ///
+    /// A store that was restored to an older state can repeat an epoch. Only [`Activations::target`] shows that.
+    ///
+    /// # Errors
+    /// As [`Activations::target`].
+    pub async fn target_after(&self, known: &Target) -> Result<Option<Target>, Unknown> {
+        let epoch = self.bucket.revision(&self.pointer, self.bucket.deadline()).await;
+        let epoch = epoch.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
+        if epoch == known.epoch { Ok(Some(known.clone())) } else { self.target().await }
     }
 
     /// The body of a revision, if it is active.
@@ -280,6 +304,21 @@ mod tests {
     use crate::env::Env;
     use crate::store::faulty::{Fault, Faulty, Verb};
     use crate::store::memory::Memory;
+
+    #[tokio::test(start_paused = true)]
+    async fn target_after_a_known_one_reads_the_pointer_only_at_another_epoch() {
+        let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
+        let config = Activations::open(&Memory::new(Env::seeded(1)), &settings).await.unwrap();
+        let at = Timestamp::UNIX_EPOCH;
+        let origin =
+            Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: at };
+        let activate = async || config.activate(&Proposal::new("cfg-1", origin.clone()), "body".into(), at).await;
+        let Ok(Activation::Activated(first)) = activate().await else { panic!("it expects nothing") };
+        let known = Target { revision: "not in the store".into(), ..first };
+        assert_eq!(config.target_after(&known).await.unwrap().as_ref(), Some(&known));
+        let Ok(Activation::Activated(second)) = activate().await else { panic!("it expects nothing") };
+        assert_eq!(config.target_after(&known).await.unwrap(), Some(second));
+    }
 
     /// A slow broker keeps another write in process for longer than all attempts take.
     #[tokio::test(start_paused = true)]

@@ -72,7 +72,7 @@ impl<S: Store> Cooldowns<S> {
     /// Every credential that still cools down at `now`, by key. Skips expired and unreadable rows.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn active(&self, now: Timestamp) -> Result<Vec<Cooling>, Unknown> {
         let (filter, by) = (Filter::every(), self.bucket.env().now() + LIST_WITHIN);
         let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;

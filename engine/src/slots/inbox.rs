@@ -250,7 +250,7 @@ impl<S: Store> Inbox<S> {
     /// Every dead letter, by seat and id.
     ///
     /// # Errors
-    /// Unknown, also when one cannot be read. Never a shorter list.
+    /// Unknown, also when one cannot be read. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn dead_letters(&self) -> Result<Vec<Row<DeadLetter>>, Unknown> {
         self.dead_letters.list().await
     }

@@ -65,7 +65,7 @@ impl<S: Store> Statuses<S> {
     /// The last report of every node that reported within the bucket's age.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn fleet(&self) -> Result<Fleet, Unknown> {
         self.read().await.map_err(|unknown| unknown.during("fleet", STATUS.name))
     }

@@ -1,7 +1,7 @@
 //! Typed tables: the records of one kind in a bucket, by name. Most slots are a table, with a few operations of their own.
 //!
 //! A record that cannot be read makes the result unknown, and the error names its key. A listing is never shorter than the
-//! table.
+//! table, except from a cut-off leader: see [`Table::list_by_quorum`].
 //!
 //! Uses [`crate::store`]. Tests: those of the slots, in `tests/src/cases`.
 
@@ -75,12 +75,34 @@ impl<S: Store, R: Keyed> Table<S, R> {
         Ok(Row::live(version).map(|row| read("get", &key, row)).transpose()?)
     }
 
+    /// As [`Table::get`], for a name that usually has no record.
+    pub(super) async fn get_rare(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
+        let key = R::key_of(name)?;
+        let version = self.bucket.read_rare(&key, self.bucket.deadline()).await;
+        let version = version.map_err(|unknown| unknown.during("get", key.as_str()))?;
+        Ok(Row::live(version).map(|row| read("get", &key, row)).transpose()?)
+    }
+
     /// Every record, by name. A record that changed during the listing may show its earlier state.
     ///
     /// # Errors
-    /// Unknown, also when one record cannot be read; the error names it. Never a shorter list.
+    /// Unknown, also when one record cannot be read; the error names it. Only a cut-off leader gives a shorter list, for up
+    /// to 20 s.
     pub async fn list(&self) -> Result<Vec<Row<R>>, Unknown> {
-        let (entries, _) = self.entries("list").await?;
+        Self::rows(self.entries("list").await?.0)
+    }
+
+    /// As [`Table::list`], after one write that a quorum acknowledges. Use it to act on the absence of a record.
+    ///
+    /// # Errors
+    /// Unknown, also without a quorum, and when one record cannot be read. Never a shorter list.
+    pub async fn list_by_quorum(&self) -> Result<Vec<Row<R>>, Unknown> {
+        let barrier = self.bucket.barrier(self.bucket.deadline()).await;
+        let barrier = barrier.map_err(|unknown| unknown.during("list", format!("{} {}", R::SLOT.name, R::filter())))?;
+        Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
+    }
+
+    fn rows(entries: Vec<Entry<R>>) -> Result<Vec<Row<R>>, Unknown> {
         let mut rows = entries.into_iter().map(Entry::row).collect::<Result<Vec<Row<R>>, Unknown>>()?;
         // Escaped keys sort differently from names.
         rows.sort_unstable_by(|a, b| a.record.name().cmp(&b.record.name()));
@@ -154,9 +176,10 @@ impl<S: Store, R: Keyed> Table<S, R> {
         Ok(deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?)
     }
 
-    /// Watches the records, starting with a complete listing. An unreadable record interrupts the watch until it is fixed.
+    /// Watches the records, starting with a listing that a quorum certifies. An unreadable record interrupts the watch until
+    /// it is fixed.
     pub fn watch(&self) -> Watcher<S::Bucket, Row<R>> {
-        Watcher::new(self.bucket.clone(), R::filter(), |key, revision, value| {
+        Watcher::by_quorum(self.bucket.clone(), R::filter(), |key, revision, value| {
             Ok(Row { record: R::decode(key, value)?, revision })
         })
     }
@@ -209,8 +232,12 @@ impl<S: Store, R: Keyed> Table<S, R> {
 
     /// Every record, also unreadable ones, and the broker's clock at an instant during the listing.
     pub(super) async fn entries(&self, op: &'static str) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
+        self.certified(op, &ReadConsistency::Leader).await
+    }
+
+    async fn certified(&self, op: &'static str, how: &ReadConsistency) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
         let (filter, by) = (R::filter(), self.bucket.env().now() + LIST_WITHIN);
-        let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;
+        let listing = self.bucket.list(&filter, how, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
         let entries = listing.entries.into_iter().filter(|(key, _)| R::is_key(key));
         let entries = entries.filter_map(|(key, version)| {

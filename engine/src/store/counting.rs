@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
 use futures_util::stream::BoxStream;
 
 use super::{Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
@@ -175,6 +175,16 @@ impl<B: Bucket> Bucket for Counting<B> {
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
         self.below.standing(by).await
+    }
+
+    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+        self.counters.standing.fetch_add(1, Ordering::Relaxed);
+        self.below.head(by).await
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        self.below.tail(filter, after, most, by).await
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {

@@ -2,27 +2,29 @@
 //!
 //! The test's function chooses the fault for each call, or a seed does. The real store shows every one of these faults.
 
-use std::collections::{HashMap, VecDeque};
+mod pass;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
-use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Refusal, Sent, Store,
-    Values, Write, check_value,
+    Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Refusal, Sent, Store, Values, Write,
+    check_value,
 };
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::tasks;
+pub use pass::FaultyPass;
 
 /// The fault of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +40,7 @@ pub enum Fault {
     /// The request is sent this much later, so that a later one may overtake it.
     Delay(Duration),
     /// A member that is behind answers a read, and a deposed leader refuses a write. A scan delivers older versions first. An
-    /// index and a copy repeat their first result. A full scan lacks the newest record.
+    /// index, a head and a copy repeat their first result. A full scan and a tail lack the newest record.
     Stale,
     /// A member whose replica is from before the key answers a read: no record.
     Before,
@@ -55,8 +57,8 @@ pub enum Fault {
     ClockAhead(Duration),
     /// A write exceeds the limit of a broker that is configured with a very low one. Nothing is sent.
     TooLarge,
-    /// After this many deliveries, a scan reports that none are pending. A full scan and a copy contain this many of the oldest
-    /// records, and the newest.
+    /// After this many deliveries, a scan reports that none are pending. A full scan, a tail and a copy contain this many of the
+    /// oldest records, and the newest.
     Split(usize),
     /// A scan stops after this many deliveries. A full scan does not end.
     Silent(usize),
@@ -78,7 +80,9 @@ pub enum Verb {
     Index,
     KeyScan,
     Copy,
+    /// A full scan, or a tail with its filter.
     Drain,
+    /// The stream's state, or its head.
     StreamState,
     /// A message to another process.
     Ask,
@@ -121,6 +125,7 @@ struct Script {
     /// The first index of every filter.
     indexes: Mutex<HashMap<String, Index>>,
     copies: Mutex<HashMap<String, Copy>>,
+    heads: Mutex<HashMap<String, Option<Head>>>,
     /// Late writes not yet sent.
     late: AtomicUsize,
     env: Env,
@@ -147,6 +152,7 @@ impl<S: Store> Faulty<S> {
             past: Mutex::default(),
             indexes: Mutex::default(),
             copies: Mutex::default(),
+            heads: Mutex::default(),
             late: AtomicUsize::new(0),
             env,
         };
@@ -406,17 +412,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
         let fault = self.fault(Verb::KeyScan, filter.as_str());
         let below = self.ask(fault, "pass", filter.as_str(), self.below.pass(filter, values, by)).await?;
-        let (bucket, script) = (self.name().to_owned(), self.script.clone());
-        Ok(FaultyPass {
-            below,
-            bucket,
-            script,
-            fault,
-            delivered: 0,
-            again: VecDeque::new(),
-            replaying: false,
-            followed: false,
-        })
+        Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
@@ -474,6 +470,29 @@ impl<B: Bucket> Bucket for Faulty<B> {
         self.ask(self.fault(Verb::StreamState, ""), "standing", "", self.below.standing(by)).await
     }
 
+    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+        let fault = self.fault(Verb::StreamState, "");
+        let head = self.ask(fault, "head", "", self.below.head(by)).await?;
+        let mut first = self.script.heads.lock();
+        let first = first.entry(self.named("")).or_insert_with(|| head.clone());
+        Ok(if fault == Fault::Stale { first.clone() } else { head })
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        let fault = self.fault(Verb::Drain, filter.as_str());
+        let mut tail = self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?;
+        match fault {
+            Fault::Stale => drop(tail.entries.pop()),
+            Fault::Split(most) => {
+                let newest = tail.entries.pop();
+                tail.entries.truncate(most);
+                tail.entries.extend(newest);
+            }
+            _ => {}
+        }
+        Ok(tail)
+    }
+
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         let fault = self.fault(Verb::Ask, name);
         match fault {
@@ -508,76 +527,5 @@ impl<B: Bucket> Bucket for Faulty<B> {
 
     fn notes(&self) -> &Notes {
         self.below.notes()
-    }
-}
-
-/// A scan with a fault.
-pub struct FaultyPass<P> {
-    below: P,
-    bucket: String,
-    script: Arc<Script>,
-    fault: Fault,
-    delivered: usize,
-    /// Deliveries to repeat once all have arrived.
-    again: VecDeque<Delivery>,
-    replaying: bool,
-    /// Whether it has reported that none are pending. Later deliveries are changes.
-    followed: bool,
-}
-
-impl<P: KeyScan> KeyScan for FaultyPass<P> {
-    fn to_deliver(&self) -> u64 {
-        if self.fault == Fault::Split(0) { 0 } else { self.below.to_deliver() }
-    }
-
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
-        let lost = |cause| Unknown::settled("pass", self.bucket.as_str(), cause);
-        match self.fault {
-            Fault::Silent(most) if self.delivered >= most => {
-                self.script.env.sleep_until(by).await;
-                return Err(lost(Cause::Timeout));
-            }
-            Fault::Broken(most) if self.delivered >= most => {
-                return Err(lost(Cause::Garbage("a delivery is missing".into())));
-            }
-            Fault::Slow(wait) => self.script.env.sleep(wait).await,
-            _ => {}
-        }
-        if self.replaying
-            && let Some(again) = self.again.pop_front()
-        {
-            return Ok(Delivery { pending: self.again.len() as u64, ..again });
-        }
-        let mut delivery = self.below.next(by).await?;
-        self.delivered += 1;
-        match self.fault {
-            Fault::Split(most) if self.delivered >= most => delivery.pending = 0,
-            Fault::Replay => {
-                self.replaying |= delivery.pending == 0;
-                self.again.push_back(delivery.clone());
-                delivery.pending += 1;
-            }
-            _ => {}
-        }
-        let initial = !self.followed;
-        self.followed |= delivery.pending == 0;
-        if let Some(key) = &delivery.key {
-            let old = self.script.old(&self.bucket, key).map(|old| old.version);
-            let old = old.filter(|old| old.revision < delivery.version.revision);
-            if let (Fault::Stale, true, Some(old)) = (self.fault, initial, old) {
-                // The member catches up, and the newer version follows as a change.
-                self.again.push_back(delivery.clone());
-                delivery.version = old;
-            } else {
-                let last = Last { version: delivery.version.clone(), trail: Trail::default() };
-                self.script.remember(&self.bucket, key, Some(&last));
-            }
-            self.replaying |= self.fault == Fault::Stale && self.followed;
-        }
-        Ok(delivery)
-    }
-
-    async fn end(self, by: Instant) -> Result<(), Unknown> {
-        self.below.end(by).await
     }
 }

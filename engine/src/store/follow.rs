@@ -17,7 +17,7 @@ use coordproto::listing::Version;
 use jiff::Timestamp;
 
 use super::listing::LIST_WITHIN;
-use super::watch::Changes;
+use super::watch::{Changes, watch_by_quorum};
 use super::{Bucket, Watch};
 use crate::env::{Env, Instant};
 
@@ -54,6 +54,8 @@ pub struct Watcher<B: Bucket, T> {
     bucket: B,
     filter: Filter,
     decode: Decode<T>,
+    /// Whether a quorum certifies each snapshot.
+    by_quorum: bool,
     state: State<B::KeyScan>,
     /// Consecutive openings that led to no lasting watch.
     failed: u32,
@@ -71,8 +73,17 @@ enum State<P> {
 impl<B: Bucket, T> Watcher<B, T> {
     /// Watches the keys that `filter` selects. Nothing is sent before the first call of `next`.
     pub fn new(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
-        let state = State::Opening(open(&bucket, &filter, bucket.env().now()));
-        Watcher { bucket, filter, decode, state, failed: 0, ended: None }
+        Watcher::certified(bucket, filter, decode, false)
+    }
+
+    /// As [`Watcher::new`], but every snapshot begins with a barrier. A cut-off leader then hides no key.
+    pub(crate) fn by_quorum(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
+        Watcher::certified(bucket, filter, decode, true)
+    }
+
+    fn certified(bucket: B, filter: Filter, decode: Decode<T>, by_quorum: bool) -> Watcher<B, T> {
+        let state = State::Opening(open(&bucket, &filter, by_quorum, bucket.env().now()));
+        Watcher { bucket, filter, decode, by_quorum, state, failed: 0, ended: None }
     }
 
     /// Waits for the next event. The first is [`WatchEvent::Snapshot`], or [`WatchEvent::Interrupted`] with its cause.
@@ -116,7 +127,7 @@ impl<B: Bucket, T> Watcher<B, T> {
         }
         let wait = reopen_after(self.env(), self.failed);
         self.failed = self.failed.saturating_add(1);
-        self.state = State::Opening(open(&self.bucket, &self.filter, now + wait));
+        self.state = State::Opening(open(&self.bucket, &self.filter, self.by_quorum, now + wait));
         let about = (unknown.resource.clone(), discriminant(&unknown.cause));
         if self.ended.as_ref() != Some(&about) {
             tracing::warn!(%unknown, "watch_ended");
@@ -137,11 +148,12 @@ impl<B: Bucket, T> Watcher<B, T> {
     }
 }
 
-fn open<B: Bucket>(bucket: &B, filter: &Filter, at: Instant) -> Opening<B::KeyScan> {
+fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) -> Opening<B::KeyScan> {
     let (bucket, filter) = (bucket.clone(), filter.clone());
     Box::pin(async move {
         bucket.env().sleep_until(at).await;
-        bucket.watch(&filter, bucket.env().now() + LIST_WITHIN).await
+        let by = bucket.env().now() + LIST_WITHIN;
+        if by_quorum { watch_by_quorum(&bucket, &filter, by).await } else { bucket.watch(&filter, by).await }
     })
 }
 

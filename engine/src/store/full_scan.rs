@@ -1,7 +1,8 @@
 //! Lists a class by a full scan: one member's records, read to their end, without an index of the keys.
 //!
 //! This pays only for a large class that fills most of its bucket, so every bucket remembers for which filters it does. After a
-//! failed full scan the usual listing follows, and the next listings skip the full scan too.
+//! failed full scan the usual listing follows, and the next listings skip the full scan too. Writes during the scan are read
+//! as a [mirror](super::mirror) reads them.
 //!
 //! Proof: "Full scans of large classes" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/drains.rs`.
 
@@ -10,11 +11,12 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::key::Filter;
-use coordproto::listing::{KEYS_MAX, StreamState, is_drained, live, prove};
+use coordproto::listing::{Index, KEYS_MAX, Mirror, StreamState, is_drained, live, prove};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 
 use super::listing::{timeout, unknown};
+use super::mirror::{Failure, Request};
 use super::{Barrier, Bucket, Listing};
 use crate::env::Instant;
 
@@ -30,6 +32,12 @@ const FILTERS_MOST: usize = 64;
 
 /// A full scan may use half of the deadline. The fallback needs the other half.
 const PART: u32 = 2;
+
+/// How long a first listing waits for the size of its class.
+const COUNT_WITHIN: Duration = Duration::from_millis(250);
+
+/// The expected time for each key, until a listing has measured it.
+const KEY_TIME: Duration = Duration::from_micros(10);
 
 /// The filters for which full scans pay, and their results.
 #[derive(Debug, Default)]
@@ -47,7 +55,7 @@ struct Pause {
 
 impl FullScanPolicy {
     /// Whether this listing of `filter`, with the time `within` left, should try a full scan.
-    fn is_due(&self, filter: &Filter, within: Duration) -> bool {
+    pub(super) fn is_due(&self, filter: &Filter, within: Duration) -> bool {
         match self.0.lock().get_mut(filter.as_str()) {
             Some(Pause { left: 0, took, .. }) => *took * PART <= within / PART,
             Some(pause) => {
@@ -70,7 +78,12 @@ impl FullScanPolicy {
         }
     }
 
-    fn failed(&self, filter: &Filter) {
+    /// Records the size of a class that was not listed yet.
+    fn expect(&self, filter: &Filter, keys: u64, records: u64) {
+        self.learn(filter, keys, records, KEY_TIME * keys.min(KEYS_MAX) as u32);
+    }
+
+    pub(super) fn failed(&self, filter: &Filter) {
         // Of several concurrent failures, only the first counts.
         if let Some(pause) = self.0.lock().get_mut(filter.as_str()).filter(|pause| pause.left == 0) {
             *pause = Pause { left: pause.next, next: (pause.next * 2).min(PAUSE_MOST), ..*pause };
@@ -83,6 +96,39 @@ impl FullScanPolicy {
         }
         self.learn(filter, keys, records, took);
     }
+}
+
+/// Before the first listing of a filter in a large bucket, finds out whether a full scan pays. Any replica counts the class.
+pub(super) async fn size_up<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) {
+    let (env, records) = (bucket.env(), bucket.notes().records());
+    if !is_drained(records.min(KEYS_MAX), 0) {
+        return;
+    }
+    let keys = if filter.as_str() == Filter::every().as_str() {
+        records
+    } else {
+        let by = env.now() + COUNT_WITHIN.min(by.since(env.now()) / 8);
+        // Without a count, the index shows the size.
+        let Ok(Ok(tail)) = env.within(by, bucket.tail(filter, 0, 1, by)).await else { return };
+        tail.entries.len() as u64 + tail.pending
+    };
+    bucket.notes().drains.expect(filter, keys, records);
+}
+
+/// As [`list`], for a first listing whose index has shown a large class. The bucket has grown since this process looked.
+pub(super) async fn list_if_first<B: Bucket>(
+    bucket: &B,
+    filter: &Filter,
+    barrier: Option<&Barrier>,
+    index: &Index,
+    by: Instant,
+) -> Option<Listing> {
+    let notes = bucket.notes();
+    if !notes.mirrors.is_first(filter) {
+        return None;
+    }
+    notes.drains.expect(filter, index.len() as u64, index.records);
+    list(bucket, filter, barrier, by).await
 }
 
 /// A listing by a full scan, certified by the leader or proved by the barrier. `None` when no full scan was due or it failed.
@@ -99,7 +145,7 @@ pub(super) async fn list<B: Bucket>(
         return None;
     }
     let until = env.now() + within / PART;
-    let listed = env.within(until, drained(bucket, filter, barrier, until)).await;
+    let listed = env.within(until, Box::pin(drained(bucket, filter, barrier, until))).await;
     match listed.unwrap_or_else(|_| Err(timeout())) {
         Ok(listing) => Some(listing),
         Err(unknown) => {
@@ -125,7 +171,22 @@ async fn drained<B: Bucket>(
             (began.last_seq, drained)
         }
     };
-    let StreamState { records, clock, .. } = drained.after;
+    let worked = |keys, stream: StreamState| {
+        bucket.notes().drains.worked(filter, keys, stream.records, bucket.env().now().since(sent));
+        bucket.notes().mirrors.learn(filter, keys, stream);
+    };
+    let stream = drained.after;
+    if drained.last < since.max(stream.last_seq) && drained.others == 0 {
+        let mut mirror = Mirror::default();
+        mirror.require(since);
+        mirror.take(&drained.entries);
+        drop(drained);
+        let request = Request { bucket, filter, barrier, is_paced: false, by };
+        let answer = request.answer(&mut mirror, None, None).await;
+        let (listing, stream) = answer.map_err(|(Failure::Unproved(why) | Failure::Worthless(why))| why)?;
+        worked(mirror.keys(filter), stream);
+        return Ok(listing);
+    }
     let entries = drained.whole(since).map_err(unknown)?;
     if let Some(barrier) = barrier {
         prove(&entries, &barrier.key, barrier.revision).map_err(unknown)?;
@@ -134,8 +195,8 @@ async fn drained<B: Bucket>(
     if keys > KEYS_MAX {
         return Err(unknown(Cause::TooMany { keys, most: KEYS_MAX }));
     }
-    bucket.notes().drains.worked(filter, keys, records, bucket.env().now().since(sent));
-    Ok(Listing { entries: live(entries, filter), clock, last_seq: since })
+    worked(keys, stream);
+    Ok(Listing { entries: live(entries, filter), clock: stream.clock, last_seq: since })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! The leader's index names the keys, and batched direct gets or a scan read the values. A key missing from one replica is not
 //! proof of deletion, because a member that is catching up lacks live keys. A large class may use a full scan instead:
-//! [`FullScanPolicy`](super::FullScanPolicy).
+//! [`FullScanPolicy`](super::FullScanPolicy). Repeated listings of a class that mostly rests come from a mirror.
 //!
 //! Uses the decisions of [`coordproto::listing`]. Requests and proofs: "How a listing works" in `docs/internals/architecture.md`. Tests:
 //! `tests/src/cases/listings.rs` and `listing_faults.rs`.
@@ -22,6 +22,7 @@ use futures_util::future::{join, try_join};
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use tokio::sync::watch;
 
+use super::mirror::{self, Request};
 use super::{
     Barrier, Bucket, Copy, Expect, KeyScan, Listing, Put, ReadConsistency, ReplicaSnapshot, Values, Write, full_scan,
 };
@@ -43,13 +44,13 @@ pub(super) const END_WITHIN: Duration = Duration::from_secs(1);
 const READS_AT_ONCE: usize = 64;
 
 /// Keys in one batched direct get. The broker accepts 1,024, the barrier included.
-const COPY_KEYS: usize = 1000;
+pub(super) const COPY_KEYS: usize = 1000;
 
 /// The most concurrent batched direct gets of one listing.
 const COPIES_AT_ONCE: usize = 4;
 
 /// After a slower reply, a listing sends fewer direct gets at once. On busy brokers, renewals queue behind their records.
-const COPY_SLOW: Duration = Duration::from_millis(50);
+pub(super) const COPY_SLOW: Duration = Duration::from_millis(50);
 
 /// Extra time for the last request. It ends within milliseconds of its deadline, with a better error than a timeout.
 const LAST_WORD: Duration = Duration::from_millis(20);
@@ -72,29 +73,48 @@ pub(super) async fn list<B: Bucket>(
 ) -> Result<Listing, Unknown> {
     // Boxed, so that the caller's future holds only a pointer.
     let listing = Box::pin(async {
-        match certified {
-            ReadConsistency::Leader => {
-                if let Some(listing) = full_scan::list(bucket, filter, None, by).await {
-                    return Ok(listing);
-                }
-                let sent = bucket.env().now();
-                let (index, collected) = if bucket.replicas() > 1 {
-                    // A consumer may read from a replica that is behind, with values from before the listing.
-                    let index = Arc::new(bucket.index(filter, by).await?);
-                    let collected = copy(bucket, filter, &index, by).await?;
-                    (index, collected)
-                } else {
-                    scan_with_index(bucket, filter, by).await?
-                };
-                let took = bucket.env().now().since(sent);
-                bucket.notes().drains.learn(filter, index.len() as u64, index.records, took);
-                let entries = certify(bucket, filter, &index, collected, by).await?.live;
-                Ok(Listing { entries, clock: index.clock, last_seq: index.last_seq })
+        let own;
+        let barrier = match certified {
+            ReadConsistency::Leader => None,
+            ReadConsistency::Quorum(barrier) if *barrier.bucket == *bucket.name() => Some(barrier),
+            // The barrier is from another bucket and proves nothing here, so write one.
+            ReadConsistency::Quorum(_) => {
+                own = barrier(bucket, by).await?;
+                Some(&own)
             }
-            ReadConsistency::Quorum(barrier) => quorum(bucket, filter, barrier, by).await,
+        };
+        if bucket.notes().mirrors.is_first(filter) {
+            full_scan::size_up(bucket, filter, by).await;
+        } else if let Some(listing) = mirror::list(Request { bucket, filter, barrier, is_paced: false, by }).await {
+            return Ok(listing);
+        }
+        if let Some(listing) = full_scan::list(bucket, filter, barrier, by).await {
+            return Ok(listing);
+        }
+        match barrier {
+            None => leader(bucket, filter, by).await,
+            Some(barrier) => quorum(bucket, filter, barrier, by).await,
         }
     });
     within_deadline(bucket, filter, by, listing).await
+}
+
+async fn leader<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
+    let sent = bucket.env().now();
+    let (index, collected) = if bucket.replicas() > 1 {
+        // A consumer may read from a replica that is behind, with values from before the listing.
+        let index = Arc::new(bucket.index(filter, by).await?);
+        if let Some(listing) = full_scan::list_if_first(bucket, filter, None, &index, by).await {
+            return Ok(listing);
+        }
+        let collected = copy(bucket, filter, &index, by).await?;
+        (index, collected)
+    } else {
+        scan_with_index(bucket, filter, by).await?
+    };
+    bucket.notes().listed(filter, index.len() as u64, index.stream(), bucket.env().now().since(sent));
+    let entries = certify(bucket, filter, &index, collected, by).await?.live;
+    Ok(Listing { entries, clock: index.clock, last_seq: index.last_seq })
 }
 
 /// One deadline for the whole listing, and a moment more for the last request to return its cause.
@@ -363,14 +383,6 @@ fn current(mut entries: Vec<(Key, Version)>) -> Collected {
 }
 
 async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: Instant) -> Result<Listing, Unknown> {
-    if *barrier.bucket != *bucket.name() {
-        // The barrier is from another bucket and proves nothing here, so write one.
-        let own = self::barrier(bucket, by).await?;
-        return Box::pin(quorum(bucket, filter, &own, by)).await;
-    }
-    if let Some(listing) = full_scan::list(bucket, filter, Some(barrier), by).await {
-        return Ok(listing);
-    }
     let (proof, mut names) = (Proof::Barrier(barrier), vec![filter.as_str()]);
     if !filter.selects(barrier.key.as_str()) {
         names.push(barrier.key.as_str());
@@ -381,13 +393,13 @@ async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: I
     let mut entries = match copied {
         Copy::Whole(held) => held.entries,
         Copy::TooMuch => {
-            let names: Vec<&str> = index.names().collect();
-            let entries = copies(bucket, &names, proof, by).await?;
-            let took = bucket.env().now().since(sent);
-            bucket.notes().drains.learn(filter, index.len() as u64, index.records, took);
-            entries
+            if let Some(listing) = full_scan::list_if_first(bucket, filter, Some(barrier), &index, by).await {
+                return Ok(listing);
+            }
+            copies(bucket, &index.names().collect::<Vec<_>>(), proof, by).await?
         }
     };
+    bucket.notes().listed(filter, index.len() as u64, index.stream(), bucket.env().now().since(sent));
     let missing = index.missing_from(&entries);
     if !missing.is_empty() {
         entries.extend(resolve_missing(bucket, filter, missing, proof, by).await?.0);
@@ -396,7 +408,12 @@ async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: I
 }
 
 /// Reads the leader's index at `revision` or later. Retries while the reply is stale.
-async fn index_since<B: Bucket>(bucket: &B, filter: &Filter, revision: u64, by: Instant) -> Result<Index, Unknown> {
+pub(super) async fn index_since<B: Bucket>(
+    bucket: &B,
+    filter: &Filter,
+    revision: u64,
+    by: Instant,
+) -> Result<Index, Unknown> {
     let mut stale = None;
     for try_ in 0..COPY_TRIES {
         catch_up(bucket, try_).await;
@@ -437,7 +454,7 @@ impl Proof<'_> {
 }
 
 /// Waits for members to catch up, before try number `try_`, counted from 0.
-async fn catch_up<B: Bucket>(bucket: &B, try_: u32) {
+pub(super) async fn catch_up<B: Bucket>(bucket: &B, try_: u32) {
     if let Some(again) = try_.checked_sub(1) {
         let wait = CATCH_UP * (1 << again);
         bucket.env().sleep(wait + bucket.env().jitter(wait)).await;
@@ -514,14 +531,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn listing_rereads_a_marker_from_a_scan_but_not_from_a_current_replica() {
+    async fn listing_rereads_a_marker_from_a_scan_and_from_a_batched_direct_get() {
         let b = Scripted::new().await;
         b.put(Write::Removal).await;
-        for (scan, reads) in [(Fault::None, 1), (Fault::DropRequest, 0)] {
+        for scan in [Fault::None, Fault::DropRequest] {
             b.befalls(Verb::KeyScan, [scan]);
             let listing = list(&b.faulty, &Filter::every(), &ReadConsistency::Leader, b.faulty.deadline()).await;
             assert_eq!(listing.unwrap().entries, []);
-            assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == Verb::Read).count(), reads, "{scan:?}");
+            assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == Verb::Read).count(), 1, "{scan:?}");
         }
     }
 

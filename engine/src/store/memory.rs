@@ -14,7 +14,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState, Version, goes_on, is_whole};
+use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version, goes_on, is_whole};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use super::{
     Sent, Store, Values, Write, check_value,
 };
 use crate::broadcast::Broadcast;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 
 /// The default deadline of a request, as in the real store.
@@ -39,6 +40,7 @@ pub struct Memory {
     buckets: Arc<Mutex<HashMap<String, Arc<Mutex<State>>>>>,
     clock: Clock,
     broadcast: Broadcast,
+    bursts: Bursts,
 }
 
 /// The store's own clock. It starts at the wall clock and runs with the monotonic one, so it never steps.
@@ -102,7 +104,13 @@ impl Memory {
     /// An empty store.
     pub fn new(env: Env) -> Memory {
         let clock = Clock { began: env.now(), began_wall: env.wall(), env };
-        Memory { buckets: Arc::default(), clock, broadcast: Broadcast::memory() }
+        Memory { buckets: Arc::default(), clock, broadcast: Broadcast::memory(), bursts: Bursts::none() }
+    }
+
+    /// The same store with bursts, as a connection to brokers has them.
+    #[must_use]
+    pub fn with_bursts(self) -> Memory {
+        Memory { bursts: Bursts::from_now(self.clock.env.clone()), ..self }
     }
 }
 
@@ -111,6 +119,10 @@ impl Store for Memory {
 
     fn broadcast(&self) -> Broadcast {
         self.broadcast.clone()
+    }
+
+    fn bursts(&self) -> Bursts {
+        self.bursts.clone()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<MemoryBucket, OpenError> {
@@ -131,9 +143,10 @@ impl Store for Memory {
         if let Some(raised) = spec.check_existing(usize::from(bucket.replicas), bucket.age)? {
             bucket.age = Some(raised);
         }
-        let (age, replicas) = (bucket.age, bucket.replicas);
+        let (age, replicas, records) = (bucket.age, bucket.replicas, bucket.records.len() as u64);
         drop(bucket);
         let (state, clock, notes) = (state.clone(), self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
+        notes.counted(records);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, clock, notes })
     }
 }
@@ -286,6 +299,26 @@ impl Bucket for MemoryBucket {
 
     async fn standing(&self, _by: Instant) -> Result<StreamState, Unknown> {
         Ok(self.with(|state, clock| state.standing(clock)))
+    }
+
+    async fn head(&self, _by: Instant) -> Result<Option<Head>, Unknown> {
+        Ok(Some(self.with(|state, clock| {
+            let stream = state.standing(clock);
+            let first_seq = state.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
+            let size =
+                |(key, version): (&Key, &Version)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
+            Head::new(stream, first_seq, state.records.iter().map(size).sum::<usize>() as u64, Origin::default())
+        })))
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, _by: Instant) -> Result<Tail, Unknown> {
+        Ok(self.with(|state, _| {
+            let later = state.by_revision.range((Bound::Excluded(after), Bound::Unbounded));
+            let mut keys = later.map(|(_, key)| key).filter(|key| filter.selects(key.as_str()));
+            let entries =
+                keys.by_ref().take(most.clamp(1, COPY_KEYS)).map(|key| (key.clone(), state.records[key].clone()));
+            Tail::new(entries.collect(), 0, keys.count() as u64)
+        }))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {

@@ -12,6 +12,7 @@ pub mod follow;
 mod full_scan;
 pub mod listing;
 pub mod memory;
+mod mirror;
 pub mod modify;
 pub mod nats;
 mod notes;
@@ -33,7 +34,7 @@ use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 pub use coordproto::api::Refusal;
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState, Version};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
 use coordproto::slot::Slot;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
@@ -135,7 +136,7 @@ pub enum ReadConsistency {
     /// connection knows a later state.
     Leader,
     /// A write that a quorum acknowledged. The listing begins when that write was *sent*, and contains nothing overwritten
-    /// before it was stored.
+    /// before it was stored. A caller that acts on a key's absence needs this. The listing may write another barrier.
     Quorum(Barrier),
 }
 
@@ -287,6 +288,30 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::index`].
     fn standing(&self, by: Instant) -> impl Future<Output = Result<StreamState, Unknown>> + Send;
 
+    /// As [`Bucket::standing`], with all that a mirror needs. `None`, without a request, if the bucket cannot be mirrored.
+    ///
+    /// # Errors
+    /// As [`Bucket::index`].
+    fn head(&self, _by: Instant) -> impl Future<Output = Result<Option<Head>, Unknown>> + Send {
+        std::future::ready(Ok(None))
+    }
+
+    /// Up to `most` records that `filter` selects after sequence `after`, from one member at one instant: one request. The
+    /// member may be behind, and may lack live keys.
+    ///
+    /// # Errors
+    /// [`Cause::NoResponders`] if the bucket cannot be mirrored; otherwise unknown.
+    fn tail(
+        &self,
+        filter: &Filter,
+        after: u64,
+        most: usize,
+        by: Instant,
+    ) -> impl Future<Output = Result<Tail, Unknown>> + Send {
+        let _unused = (filter, after, most, by);
+        std::future::ready(Err(Unknown::settled("tail", self.name(), Cause::NoResponders)))
+    }
+
     /// Sends a message to the process that [serves](Bucket::serve) `name`, and returns its reply. Nothing stores the message.
     ///
     /// # Errors
@@ -352,8 +377,10 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         self.read(key, self.deadline())
     }
 
-    /// Every key live throughout the listing, or unknown; never fewer. `by` is the deadline of the whole listing. Dropping the
-    /// future leaves no consumer behind.
+    /// Every key live throughout the listing, or unknown. [`ReadConsistency::Leader`] has an exception: a cut-off leader, for
+    /// up to 20 s. `by` is the deadline of the whole listing. Dropping the future leaves no consumer behind.
+    ///
+    /// Repeated listings of a class that mostly rests come from a mirror, which all clones of the bucket share.
     fn list(
         &self,
         filter: &Filter,

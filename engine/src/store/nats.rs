@@ -14,7 +14,7 @@ use coordproto::api;
 use coordproto::api::info::ReplicaState;
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState, Version, is_whole};
+use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version, is_whole};
 use futures_util::future::join;
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
@@ -67,9 +67,9 @@ impl Nats {
         self.jetstream.delete_stream(&stream_of(bucket), self.jetstream.deadline()).await
     }
 
-    /// The configuration of a bucket's stream, which is created if it does not exist. Writes from this connection reach it by
-    /// then.
-    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<StreamConfig, Unknown> {
+    /// The configuration of a bucket's stream, which is created if it does not exist, and its number of records. Writes from
+    /// this connection reach it by then.
+    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, u64), Unknown> {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
@@ -79,7 +79,8 @@ impl Nats {
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
                 Ok(Some(info)) => match self.reaches(&spec.name, js.deadline().min(until)).await {
                     Ok(()) => {
-                        return info.config().map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()));
+                        let found = info.config().map(|config| (config, info.messages));
+                        return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()));
                     }
                     Err(unknown) => Some(unknown),
                 },
@@ -140,7 +141,7 @@ impl Store for Nats {
 
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         spec.check()?;
-        let mut config = self.open_or_create_stream(spec).await?;
+        let (mut config, records) = self.open_or_create_stream(spec).await?;
         check_stream(&spec.name, &config, self.storage)?;
         let age = |config: &StreamConfig| (!config.max_age.is_zero()).then_some(config.max_age);
         if let Some(raised) = spec.check_existing(config.replicas, age(&config))? {
@@ -148,8 +149,10 @@ impl Store for Nats {
             config.max_age = raised;
             let by = self.jetstream.deadline();
             self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
-            config = self.open_or_create_stream(spec).await?;
+            (config, _) = self.open_or_create_stream(spec).await?;
         }
+        let notes = Notes::new(self.jetstream.env());
+        notes.counted(records);
         Ok(NatsBucket {
             jetstream: self.jetstream.clone(),
             name: spec.name.as_str().into(),
@@ -158,7 +161,8 @@ impl Store for Nats {
             age: age(&config),
             replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
             one_revision: config.max_msgs_per_subject == 1,
-            notes: Arc::new(Notes::new(self.jetstream.env())),
+            has_tail: config.max_msgs_per_subject == 1 && config.allow_direct,
+            notes: Arc::new(notes),
             probing: Arc::default(),
         })
     }
@@ -189,6 +193,8 @@ pub struct NatsBucket {
     age: Option<Duration>,
     replicas: u8,
     one_revision: bool,
+    /// Whether its settings allow a mirror.
+    has_tail: bool,
     notes: Arc<Notes>,
     /// Whether a probe is under way, to see if the stream went back to an older copy.
     probing: Arc<AtomicBool>,
@@ -238,6 +244,10 @@ impl NatsBucket {
         loop {
             match self.jetstream.info(&self.stream, filter, self.patience(by)).await {
                 Err(unknown) if self.asks_again(&unknown, by).await => {}
+                Ok(Some(info)) => {
+                    self.notes.counted(info.messages);
+                    return Ok(Some(info));
+                }
                 answer => return answer,
             }
         }
@@ -268,8 +278,8 @@ impl NatsBucket {
     }
 
     fn version(&self, record: Record) -> Option<(Key, Version)> {
-        let barrier = record.subject.strip_prefix(&*self.prefix) == Some(Key::barrier().as_str());
-        let key = if barrier { Key::barrier() } else { self.key(&record.subject)? };
+        let name = record.subject.strip_prefix(&*self.prefix)?;
+        let key = Key::parse(name).ok().or_else(|| Some(Key::barrier()).filter(|barrier| barrier.as_str() == name))?;
         let value = record.marker.is_none().then_some(record.value);
         Some((key, Version { revision: record.revision, written: record.time, value }))
     }
@@ -387,7 +397,7 @@ impl Bucket for NatsBucket {
             // With several revisions per key, the server walks a fixed list, and stops at the first revision that is gone.
             return Err(self.unknown("drain", Cause::Garbage("a bucket with several revisions of a key".into())));
         }
-        let (mut entries, mut others) = (Vec::new(), 0);
+        let (mut entries, mut others) = (Vec::with_capacity(self.notes.records().min(KEYS_MAX) as usize), 0);
         let take = |record| match self.version(record) {
             Some(entry) => entries.push(entry),
             None => others += 1,
@@ -407,6 +417,30 @@ impl Bucket for NatsBucket {
         let info = self.info(None, by).await?;
         let info = info.ok_or_else(|| self.gone("info"))?;
         Ok(StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages })
+    }
+
+    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+        if !self.has_tail {
+            return Ok(None);
+        }
+        let info = self.info(None, by).await?.ok_or_else(|| self.gone("info"))?;
+        let stream = StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages };
+        let resets = self.jetstream.link().borrow().losses + self.jetstream.restarts();
+        let origin = Origin::new(info.created, info.leader_since(), resets);
+        Ok(Some(Head::new(stream, info.first_seq, info.bytes(), origin)))
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        if !self.has_tail {
+            return Err(self.unknown("tail", Cause::NoResponders));
+        }
+        // With a bare wildcard, the server counts the rest without matching subjects.
+        let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
+        let (records, pending) = self.jetstream.next_many(&self.stream, &subject, after, most, by).await?;
+        let delivered = records.len();
+        let entries: Vec<_> = records.into_iter().filter_map(|record| self.version(record)).collect();
+        let others = (delivered - entries.len()) as u64;
+        Ok(Tail::new(entries, others, pending))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {

@@ -4,7 +4,7 @@
 //! - The newest revision it saw of any key. Its next write gets a later one.
 //! - How often the store went back to an older copy, which makes all earlier revisions worthless.
 //! - Its own conditional writes without a reply, see [`coordproto::attempt`].
-//! - Which listings use a full scan.
+//! - Which listings use a full scan, and the bucket's mirror.
 //!
 //! Tests: in this file.
 
@@ -14,10 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::attempt::AttemptId;
-use coordproto::key::Key;
+use coordproto::key::{Filter, Key};
+use coordproto::listing::StreamState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
+use super::mirror::Mirrors;
 use crate::env::{Env, Instant};
 
 /// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
@@ -34,6 +36,9 @@ const WRITER_BITS: u32 = 40;
 #[derive(Debug)]
 pub struct Notes {
     pub(super) drains: FullScanPolicy,
+    pub(super) mirrors: Mirrors,
+    /// How many records the bucket had at the last look.
+    records: AtomicU64,
     /// By the key's hash.
     revisions: Mutex<HashMap<u64, Noted, Hasher>>,
     newest: AtomicU64,
@@ -65,6 +70,8 @@ impl Notes {
         let drawn = env.random() ^ hash(&env.wall().as_nanosecond());
         Notes {
             drains: FullScanPolicy::default(),
+            mirrors: Mirrors::default(),
+            records: AtomicU64::new(0),
             revisions: Mutex::default(),
             newest: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
@@ -84,6 +91,22 @@ impl Notes {
     /// How often the store has gone back to an older copy.
     pub fn restarts(&self) -> u64 {
         self.restarts.load(Ordering::Acquire)
+    }
+
+    /// Records how many records the bucket has.
+    pub(super) fn counted(&self, records: u64) {
+        self.records.store(records, Ordering::Relaxed);
+    }
+
+    /// How many records the bucket had at the last look.
+    pub(super) fn records(&self) -> u64 {
+        self.records.load(Ordering::Relaxed)
+    }
+
+    /// Records a listing without the mirror: `filter` selected `keys` keys, removal markers included, in the time `took`.
+    pub(super) fn listed(&self, filter: &Filter, keys: u64, stream: StreamState, took: Duration) {
+        self.drains.learn(filter, keys, stream.records, took);
+        self.mirrors.learn(filter, keys, stream);
     }
 
     /// Records that a key has reached a revision.

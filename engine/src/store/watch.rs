@@ -14,9 +14,9 @@ use coordproto::listing::{Finished, Version, is_news};
 use futures_util::future::try_join;
 use tokio::sync::watch;
 
-use super::listing::{certify, collect, describe, timeout};
+use super::listing::{certify, collect, describe, index_since, timeout};
 use super::{Bucket, KeyScan, Listing, Values};
-use crate::env::Env;
+use crate::env::{Env, Instant};
 
 /// The deadline of one wait for a change. The wait is repeated without end.
 const A_DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -65,15 +65,31 @@ impl<P: KeyScan> Changes<P> {
     }
 }
 
-pub(super) async fn watch<B: Bucket>(
+pub(super) async fn watch<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Watch<B::KeyScan>, Unknown> {
+    watch_since(bucket, filter, 0, by).await
+}
+
+/// A watch whose listing has every key that was live at a new barrier. A cut-off leader cannot certify it.
+pub(super) async fn watch_by_quorum<B: Bucket>(
     bucket: &B,
     filter: &Filter,
-    by: crate::env::Instant,
+    by: Instant,
+) -> Result<Watch<B::KeyScan>, Unknown> {
+    let barrier = bucket.barrier(by).await.map_err(|unknown| unknown.during("watch", describe(bucket, filter)))?;
+    watch_since(bucket, filter, barrier.revision, by).await
+}
+
+/// A watch that begins with an index at `revision` or later.
+async fn watch_since<B: Bucket>(
+    bucket: &B,
+    filter: &Filter,
+    revision: u64,
+    by: Instant,
 ) -> Result<Watch<B::KeyScan>, Unknown> {
     let opening = Box::pin(async {
         let (named, open) = (watch::Sender::new(None), watch::Sender::new(false));
         let index = async {
-            let index = bucket.index(filter, by).await?;
+            let index = index_since(bucket, filter, revision, by).await?;
             named.send_replace(Some(()));
             Ok(index)
         };

@@ -14,6 +14,7 @@ use engine::tasks;
 use futures_util::stream::{self, StreamExt};
 
 use super::listings::{barrier, barrier_at, fill, seat_names, seats};
+use super::mirrors::costs;
 use super::stores::{bucket, bucket_through, key, stored, value};
 use crate::{Fixture, class};
 
@@ -23,59 +24,40 @@ const LARGE: usize = 1_100;
 /// How many listings to try until one uses a full scan. A stale replica makes a full scan unusable.
 const ROUNDS: usize = 200;
 
-/// After a failed full scan, this many listings do without one.
-const PAUSE: u64 = 16;
-
 fn revisions(listing: &Listing) -> BTreeMap<Key, u64> {
     listing.entries.iter().map(|(key, version)| (key.clone(), version.revision)).collect()
 }
 
-/// Lists until a full scan answers, and checks every listing. Returns the calls of the last one.
-async fn by_a_drain<S: Store, B: Bucket>(
-    t: &Fixture<S>,
-    b: &B,
-    asked: impl Fn() -> Calls,
-    certified: &ReadConsistency,
-    want: &BTreeMap<Key, u64>,
-) -> Calls {
+/// Lists with new handles, which have no mirror, until a full scan answers. Checks every listing, and returns the calls of
+/// the last one.
+async fn by_a_drain<S: Store>(t: &Fixture<S>, certified: &ReadConsistency, want: &BTreeMap<Key, u64>) -> Calls {
+    let counting = Counting::new(t.store.clone());
     for _ in 0..ROUNDS {
-        asked();
-        let listing = seats(b, certified).await.expect("nothing is failing");
-        let calls = asked();
-        let drained = calls.drain > 0 && calls.index + calls.copy == 0;
+        let b = bucket_through(t, &counting, None).await;
+        let listing = seats(&b, certified).await.expect("nothing is failing");
+        let calls = counting.take();
         assert!(listing.entries.windows(2).all(|two| two[0].0 < two[1].0), "in order, each once");
-        // With only the leader's index as proof, a value may come from a stale replica.
-        if drained || *certified != ReadConsistency::Leader || !t.lags() {
-            assert_eq!(revisions(&listing), *want, "{certified:?} {calls:?}");
-        }
-        if drained {
+        assert_eq!(revisions(&listing), *want, "{certified:?} {calls:?}");
+        if calls.drain > 0 && calls.index == 0 {
             return calls;
         }
     }
     panic!("no drain in {ROUNDS} listings");
 }
 
-/// A second listing has every change since the first: keys removed, re-created, rewritten and added, and those of another
+/// A full scan has every change since the last: keys removed, re-created, rewritten and added, and those of another
 /// class.
 pub async fn a_large_class_is_listed_again_without_an_index<S: Store>(t: Fixture<S>) {
     let counting = Counting::new(t.store.clone());
     let b = bucket_through(&t, &counting, None).await;
     let all = seat_names(LARGE);
     let mut want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&b, &all).await).collect();
-    counting.take();
-    let first = seats(&b, &ReadConsistency::Leader).await.unwrap();
-    let calls = counting.take();
-    assert_eq!((calls.index, calls.drain, calls.standing), (1, 0, 0), "nobody knew how large it is: {calls:?}");
-    assert_eq!(revisions(&first), want);
     for round in 0..3 {
-        let leader = by_a_drain(&t, &b, || counting.take(), &ReadConsistency::Leader, &want).await;
-        assert_eq!(leader, Calls { drain: 1, standing: 1, ..Calls::default() });
-        let beside = ReadConsistency::Quorum(barrier(&b).await);
-        let quorum = by_a_drain(&t, &b, || counting.take(), &beside, &want).await;
-        assert_eq!(quorum, Calls { drain: 1, ..Calls::default() });
+        by_a_drain(&t, &ReadConsistency::Leader, &want).await;
+        by_a_drain(&t, &ReadConsistency::Quorum(barrier(&b).await), &want).await;
         let inside = barrier_at(&b, &all[7]).await;
         want.insert(inside.key.clone(), inside.revision);
-        by_a_drain(&t, &b, || counting.take(), &ReadConsistency::Quorum(inside), &want).await;
+        by_a_drain(&t, &ReadConsistency::Quorum(inside), &want).await;
 
         stored(&b, &format!("node:n{round}"), value("v"), Expect::Any).await;
         want.insert(key(&all[round]), stored(&b, &all[round], value("again"), Expect::Any).await);
@@ -109,11 +91,10 @@ pub async fn what_is_small_or_one_of_many_is_not_drained<S: Store>(t: Fixture<S>
     let nodes: Vec<String> = (0..129).map(|i| format!("node:n{i}")).collect();
     for (seats_of, new) in [(1_023, &all[..1_023]), (1_024, &[&all[1_023..], &nodes].concat())] {
         fill(&b, new).await;
+        let b = bucket_through(&t, &counting, None).await;
         for _ in 0..3 {
-            counting.take();
             assert_eq!(seats(&b, &ReadConsistency::Leader).await.unwrap().entries.len(), seats_of);
-            let calls = counting.take();
-            assert_eq!((calls.index, calls.drain, calls.standing), (1, 0, 0), "{seats_of}: {calls:?}");
+            assert_eq!(counting.take().drain, 0, "{seats_of}");
         }
     }
 }
@@ -156,7 +137,7 @@ pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>
             Err(unknown) => panic!("nothing is failing: {unknown}"),
         };
         let calls = counting.take();
-        drained += u64::from(calls.drain > 0 && calls.index + calls.copy == 0);
+        drained += u64::from(calls.drain > 0 && calls.index == 0);
         let want: Vec<Key> = all.iter().map(|name| key(name)).collect();
         assert!(listing.entries.iter().map(|(key, _)| key).eq(&want), "{round}: {} of {LARGE}", listing.entries.len());
         if certified != ReadConsistency::Leader {
@@ -172,25 +153,16 @@ pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>
 
 /// After any failed full scan, another kind of listing returns the complete answer.
 pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
-    let faulty = Faulty::new(counting.clone(), t.env.clone(), |_| Fault::None);
-    let b = bucket_through(&t, &faulty, None).await;
-    let all = seat_names(LARGE);
-    let want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&b, &all).await).collect();
+    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let (direct, all) = (bucket(&t, None).await, seat_names(LARGE));
+    let want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&direct, &all).await).collect();
     let drains = Arc::new(AtomicU64::new(0));
-    // A full scan is tried only if the last listing took at most a quarter of this time.
-    let within = Duration::from_secs(20);
-    let list = async |certified: &ReadConsistency| {
-        let listed = b.list(&class("seat").filter(), certified, b.env().now() + within).await;
-        assert_eq!(revisions(&listed.expect("there is time left")), want);
-    };
-    list(&ReadConsistency::Leader).await;
     let faults =
-        [Fault::Stale, Fault::Split(10), Fault::DropRequest, Fault::DropReply, Fault::Silent(0), Fault::Broken(0)];
+        [Fault::Replay, Fault::Split(10), Fault::DropRequest, Fault::DropReply, Fault::Silent(0), Fault::Broken(0)];
     for (n, fault) in faults.into_iter().enumerate() {
         let counted = drains.clone();
         faulty.choose(move |call| match call.verb {
-            Verb::Drain => {
+            Verb::Drain if call.about.is_empty() => {
                 counted.fetch_add(1, Ordering::SeqCst);
                 fault
             }
@@ -198,29 +170,50 @@ pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: F
         });
         let certified = match n % 2 {
             0 => ReadConsistency::Leader,
-            _ => ReadConsistency::Quorum(barrier(&b).await),
+            _ => ReadConsistency::Quorum(barrier(&direct).await),
         };
-        list(&certified).await;
+        let b = bucket_through(&t, &faulty, None).await;
+        let list = async || {
+            let listed = b.list(&class("seat").filter(), &certified, b.env().now() + Duration::from_secs(20)).await;
+            assert_eq!(revisions(&listed.expect("there is time left")), want, "{fault:?}");
+        };
+        list().await;
         assert_eq!(drains.swap(0, Ordering::SeqCst), 1, "{fault:?}");
-        for _ in 0..PAUSE {
-            list(&certified).await;
+        // Duplicate deliveries do not spoil a full scan.
+        if fault != Fault::Replay {
+            list().await;
+            assert_eq!(drains.load(Ordering::SeqCst), 0, "{fault:?}: for some time none is tried");
         }
-        assert_eq!(drains.load(Ordering::SeqCst), 0, "{fault:?}: for some time none is tried");
-        faulty.choose(|_| Fault::None);
-        // A successful full scan lets the next listing try one too.
-        by_a_drain(&t, &b, || counting.take(), &ReadConsistency::Leader, &want).await;
     }
-    // Duplicate deliveries do not spoil a full scan.
-    let counted = drains.clone();
-    faulty.choose(move |call| match call.verb {
-        Verb::Drain => {
-            counted.fetch_add(1, Ordering::SeqCst);
-            Fault::Replay
-        }
+}
+
+/// A handle knows the size of its bucket from opening it. A handle that was opened earlier learns it from the index.
+pub async fn first_listing_of_a_large_class_needs_no_index<S: Store>(t: Fixture<S>) {
+    let counting = Counting::new(t.store.clone());
+    let (early, all) = (bucket_through(&t, &counting, None).await, seat_names(LARGE));
+    let want = all.iter().map(|name| key(name)).zip(fill(&early, &all).await).collect();
+    let counted = Calls { copy: 1, drain: 1, ..Calls::default() };
+    costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, Calls { standing: 1, ..counted });
+    let quorum = ReadConsistency::Quorum(barrier(&early).await);
+    costs(&t, by_a_drain(&t, &quorum, &want).await, counted);
+    counting.take();
+    assert_eq!(revisions(&seats(&early, &quorum).await.unwrap()), want);
+    costs(&t, counting.take(), Calls { index: 1, ..counted });
+}
+
+/// A full scan that ends before the leader's last record needs no index.
+pub async fn write_during_a_full_scan_is_read_afterwards<S: Store>(t: Fixture<S>) {
+    let (direct, all) = (bucket(&t, None).await, seat_names(LARGE));
+    let want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&direct, &all).await).collect();
+    let counting = Counting::new(t.store.clone());
+    let faulty = Faulty::new(counting.clone(), t.env.clone(), |call| match call.verb {
+        // The scan ends before the newest record.
+        Verb::Drain if call.about.is_empty() => Fault::Stale,
         _ => Fault::None,
     });
-    list(&ReadConsistency::Leader).await;
-    assert_eq!(drains.load(Ordering::SeqCst), 1);
+    let b = bucket_through(&t, &faulty, None).await;
+    assert_eq!(revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()), want);
+    costs(&t, counting.take(), Calls { copy: 2, drain: 1, standing: 2, ..Calls::default() });
 }
 
 /// Handles to one bucket share what they know. Many concurrent listings are all complete.

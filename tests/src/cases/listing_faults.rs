@@ -37,7 +37,7 @@ async fn pair<S: Store>(t: &Fixture<S>, age: Option<Duration>) -> (Faulty<S>, Fa
     (faulty, through, bucket(t, age).await)
 }
 
-/// The default for other calls: only full scans fail, because they would bypass what these cases test.
+/// The default for other calls: only full scans and mirrors fail, because they would bypass what these cases test.
 fn otherwise(call: &Call<'_>) -> Fault {
     if call.verb == Verb::Drain { Fault::DropRequest } else { Fault::None }
 }
@@ -362,6 +362,7 @@ pub async fn a_member_behind_is_asked_again_and_never_believed<S: Store>(t: Fixt
     let all = seat_names(1_100);
     for n in [3, 1_100] {
         let (faulty, b, direct) = pair(&t, None).await;
+        faulty.choose(otherwise);
         fill(&direct, &all[..n]).await;
         let past = barrier(&direct).await;
         seats(&b, &ReadConsistency::Quorum(past.clone())).await.unwrap();

@@ -9,7 +9,7 @@ use coordproto::answer::{Cause, Landing, Unknown};
 use coordproto::key::{Filter, Key};
 use engine::lease::Renew;
 use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::listing::LIST_WITHIN;
 use engine::store::{Barrier, Bucket, Expect, Listing, Put, ReadConsistency, Store, Write};
 use engine::tasks;
@@ -133,7 +133,9 @@ pub async fn a_listing_under_rewrites_is_never_short_and_never_old<S: Store>(t: 
 /// Classes that fit one batch get, and classes that need several. The barrier is a record of the class, or outside it.
 pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
     let counting = Counting::new(t.store.clone());
-    let faulty = Faulty::new(counting.clone(), t.env.clone(), |_| Fault::None);
+    // Full scans and mirrors have their own cases.
+    let by_index = |call: &Call<'_>| if call.verb == Verb::Drain { Fault::DropRequest } else { Fault::None };
+    let faulty = Faulty::new(counting.clone(), t.env.clone(), by_index);
     let b = bucket_through(&t, &faulty, None).await;
     let all = seat_names(2_500);
     let mut revisions_of: Vec<u64> = Vec::new();
@@ -150,9 +152,7 @@ pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
             assert_eq!(revisions(&listing), want, "{n}");
             let calls = counting.take();
             assert_eq!((calls.pass, calls.read, calls.put), (0, 0, 0), "{n}: {calls:?}");
-            // A larger class takes several batch gets, or a full scan once its size is known.
-            let several = calls.drain > 0 || calls.copy > 1;
-            assert!(if one_answer { calls.drain == 0 && calls.index > 0 } else { several }, "{n}: {calls:?}");
+            assert!(calls.index > 0 && (one_answer || calls.copy > 1), "{n}: {calls:?}");
         }
         t.lists(want.clone(), || async { revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()) }).await;
         // No consumer can be created.
@@ -163,7 +163,7 @@ pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
         let read: Vec<Key> = listing.entries.iter().map(|(key, _)| key.clone()).collect();
         assert_eq!(read, want.iter().map(|(key, _)| key.clone()).collect::<Vec<_>>(), "{n}");
-        faulty.choose(|_| Fault::None);
+        faulty.choose(by_index);
     }
 }
 
@@ -307,6 +307,8 @@ pub async fn a_renewal_carries_a_listing_of_the_leases<S: Store>(t: Fixture<S>) 
     let node = held(&leases, &terms(&leases, "node:n1", "n1:1")).await;
     let seat = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let duty = held(&leases, &terms(&leases, "worker:a", "n1:1")).await;
+    // Before its first renewal, a seat's epoch needs a listing of its own.
+    assert_eq!(leases.renew(&seat).await.unwrap(), Renew::Extended);
     // The seat was claimed after the node's last renewal, so only the next renewal proves it.
     assert_eq!(leases.renew(&node).await.unwrap(), Renew::Extended);
     counting.take();

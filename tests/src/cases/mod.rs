@@ -1,5 +1,6 @@
 //! The cases, one file for each part of the contract.
 
+pub mod absences;
 pub mod brakes;
 pub mod budgets;
 pub mod changes;
@@ -21,10 +22,12 @@ pub mod journal;
 pub mod lease_claim;
 pub mod lease_faults;
 pub mod lease_renew;
+pub mod lease_two_writes;
 pub mod ledger;
 pub mod listing_faults;
 pub mod listings;
 pub mod mailboxes;
+pub mod mirrors;
 pub mod objects;
 pub mod opening;
 pub mod pauses;

@@ -308,7 +308,7 @@ pub async fn every_slot_that_keeps_markers_is_swept<S: Store>(t: Fixture<S>) {
     .await;
 }
 
-/// A listing asks the leader about every marker that its scan delivers. After a sweep it needs no such reads.
+/// A listing asks the leader about every marker. After a sweep it needs no such reads.
 pub async fn a_swept_bucket_is_listed_without_a_read<S: Store>(t: Fixture<S>) {
     let store = Counting::new(t.store.clone());
     let b = open(&t, &store, &LOCAL).await;
@@ -325,8 +325,7 @@ pub async fn a_swept_bucket_is_listed_without_a_read<S: Store>(t: Fixture<S>) {
         })
         .await;
     };
-    // A replicated bucket is listed without a scan, from replicas that are proved current.
-    listed(if b.replicas() > 1 { 0 } else { 10 }).await;
+    listed(10).await;
     sweep_away(&b, 10).await;
     listed(0).await;
 }

@@ -9,6 +9,7 @@ mod expiry;
 mod late_renewals;
 mod leaderless_stream;
 mod listings;
+mod mirrors;
 mod opening;
 mod outage;
 mod outage_defaults;

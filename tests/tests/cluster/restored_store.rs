@@ -22,7 +22,7 @@ use crate::{claimed, definite, renewed, with_own_brokers};
 const TTL: Duration = Duration::from_secs(600);
 
 /// Stops every member, changes its directory, and starts all again.
-async fn while_stopped(brokers: &Brokers, work: impl Fn(&Path)) {
+pub(crate) async fn while_stopped(brokers: &Brokers, work: impl Fn(&Path)) {
     for stopped in join_all(brokers.members().iter().map(|member| member.terminate())).await {
         stopped.expect("stopped");
     }
@@ -32,7 +32,7 @@ async fn while_stopped(brokers: &Brokers, work: impl Fn(&Path)) {
     brokers.start_the_rest().await;
 }
 
-fn run(command: &str, arguments: &[&Path]) {
+pub(crate) fn run(command: &str, arguments: &[&Path]) {
     assert!(Command::new(command).arg("-r").args(arguments).status().expect("it runs").success(), "{command}");
 }
 

@@ -1,5 +1,6 @@
 //! Costs of the record families: the common operations, and conflicts with another node.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -48,9 +49,9 @@ use engine::slots::status::Statuses;
 use engine::slots::table::{Change, Create};
 use engine::store::follow::WatchEvent;
 use engine::store::listing::LIST_WITHIN;
-use engine::store::nats::Nats;
+use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use jiff::{SignedDuration, Timestamp};
 use tests::{Brokers, class, resource};
 
@@ -96,13 +97,19 @@ async fn large(counted: &mut Counted, store: &Nats) {
     let filter = class("seat").filter();
     let barrier = bucket.barrier(bucket.deadline()).await.unwrap();
     let by = || bucket.env().now() + LIST_WITHIN;
-    for (operation, certified) in [
-        ("list 1,100 seats, by the leader, first", ReadConsistency::Leader),
-        ("list 1,100 seats, by the leader, again", ReadConsistency::Leader),
-        ("list 1,100 seats, proved by a barrier, again", ReadConsistency::Quorum(barrier)),
-    ] {
-        let listing = counted.of(operation, bucket.list(&filter, &certified, by())).await.unwrap();
-        assert_eq!(listing.entries.len(), LARGE);
+    let first = async |certified: &ReadConsistency, fresh: &RefCell<Vec<NatsBucket>>| {
+        let bucket = fresh.borrow_mut().pop().unwrap();
+        bucket.list(&filter, certified, by()).await
+    };
+    let (leader, quorum) = (ReadConsistency::Leader, ReadConsistency::Quorum(barrier));
+    let fresh = RefCell::new(try_join_all((0..5).map(|_| store.open(&spec))).await.unwrap());
+    let listing = counted.least("list 1,100 seats, by the leader, first", async || first(&leader, &fresh).await).await;
+    assert_eq!(listing.unwrap().entries.len(), LARGE);
+    for (operation, certified) in
+        [("list 1,100 seats, by the leader, again", leader), ("list 1,100 seats, proved by a barrier, again", quorum)]
+    {
+        let listing = counted.least(operation, async || bucket.list(&filter, &certified, by()).await).await;
+        assert_eq!(listing.unwrap().entries.len(), LARGE);
     }
 }
 

@@ -180,3 +180,19 @@ proptest! {
         let _ = Batch::of("KV_t").take(status, Some(&value), [(name.as_str(), value.as_str())]);
     }
 }
+
+#[test]
+fn tail_ends_with_its_rest_and_refuses_a_lost_record() {
+    let tail = |messages: &[Message]| {
+        let mut batch = Batch::tail_of("KV_t");
+        let last = messages.iter().map(|message| take(&mut batch, message)).collect::<Result<Vec<_>, _>>()?.pop();
+        assert_eq!(last, Some(Part::End(End::Whole { last_seq: None })));
+        Ok::<_, Cause>(batch.pending())
+    };
+    let end = (Some(204), Some("EOB"), vec![(PENDING, "3".to_owned()), (LAST, "9".to_owned())]);
+    let (first, second) = (record("a", 7, 4, 0), record("b", 9, 4, 7));
+    assert_eq!(tail(&[first.clone(), second.clone(), end.clone()]), Ok(3));
+    assert_eq!(tail(&[bare(404, "Message Not Found")]), Ok(0));
+    assert_eq!(tail(&[first, end.clone()]), Err(MISSING.into()));
+    assert_eq!(tail(&[second, end]), Err(MISSING.into()));
+}

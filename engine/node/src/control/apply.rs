@@ -274,9 +274,9 @@ impl Shared {
         worked.map_err(|_| refused(stage, vec![format!("not done within {} s", within.as_secs())], done))
     }
 
-    /// Reads the fleet's secrets.
+    /// Reads the fleet's secrets, by a quorum: a missing one would fail the revision, or let the environment replace it.
     async fn values(&self) -> Result<Values, Unknown> {
-        let secrets = on!(&self.deps.plane, store => store.secrets().list().await)?;
+        let secrets = on!(&self.deps.plane, store => store.secrets().list_by_quorum().await)?;
         let opened = secrets.into_iter().map(|row| {
             let secret = row.record;
             let opened = self.deps.keyring.open(&super::secrets::purpose(&secret.name), secret.sealed.bytes());

@@ -42,7 +42,7 @@ impl Control {
     /// The budgets of the company and of every seat that has a ceiling or spent tokens. `None` without a company.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn budgets(&self) -> Result<Option<Vec<BudgetView>>, engine::Error> {
         let deps = &self.0.deps;
         let Some(applied) = deps.runtime.current() else { return Ok(None) };

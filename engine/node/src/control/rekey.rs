@@ -103,7 +103,7 @@ impl Shared {
     async fn rekey_secrets(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let (env, plane, keyring) = (&self.deps.env, &self.deps.plane, &self.deps.keyring);
         let by = env.now() + STEP;
-        for row in on!(plane, store => store.secrets().list().await).map_err(Error::Unknown)? {
+        for row in on!(plane, store => store.secrets().list_by_quorum().await).map_err(Error::Unknown)? {
             let (secret, revision) = (row.record, row.revision);
             let what = format!("the secret {}", secret.name);
             let sealed = match keyring.reseal(&purpose(&secret.name), secret.sealed.bytes()) {

@@ -78,7 +78,7 @@ impl Control {
     /// The names of all secrets.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn secrets(&self) -> Result<Vec<SecretRow>, SecretError> {
         let secrets = on!(&self.0.deps.plane, store => store.secrets().list().await).map_err(Error::Unknown)?;
         let row = |secret: Secret| SecretRow {

@@ -238,7 +238,7 @@ impl Shared {
                     keys.entry(key.to_owned()).or_default().insert(what);
                 }
             };
-            for row in on!(plane, store => store.secrets().list().await)? {
+            for row in on!(plane, store => store.secrets().list_by_quorum().await)? {
                 note(row.record.sealed.bytes(), format!("the secret {}", row.record.name));
             }
             if let Some(target) = on!(plane, store => store.config().target().await)?

@@ -4,6 +4,7 @@ mod activation;
 mod apply;
 mod boot;
 mod confirm;
+mod cut_off;
 mod offline;
 mod placement;
 mod posture;

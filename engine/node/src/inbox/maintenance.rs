@@ -2,7 +2,7 @@
 //! seats that left the company.
 //!
 //! Only a node that has applied the current company knows which seats have left. Uses [`crate::control`] and the slots `channels`,
-//! `mailboxes` and `inbox`. Tests: `inbox/tests.rs`.
+//! `mailboxes` and `inbox`. Tests: `inbox/tests.rs` and `inbox/tests/retirement.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -78,7 +78,7 @@ async fn inboxes(control: &Control) -> Result<(), Error> {
         return Ok(());
     }
     let (roles, now) = (&applied.company.roles, env.wall());
-    let known = on!(plane, store => store.mailboxes().list().await)?;
+    let known = on!(plane, store => store.mailboxes().list_by_quorum().await)?;
     let noted: BTreeSet<&str> = known.iter().map(|row| &*row.record.handle).collect();
     let used = on!(plane, store => store.inbox().seats_known().await)?;
     for seat in used.iter().filter(|seat| !roles.contains_key(*seat) && !noted.contains(seat.as_str())) {
@@ -90,8 +90,9 @@ async fn inboxes(control: &Control) -> Result<(), Error> {
         if roles.contains_key(seat) {
             let _changed = on!(plane, store => store.mailboxes().delete(seat, revision).await)?;
         } else if record.retiring_since.is_some() {
-            // Two passes found the seat missing. It may have come back since this one began.
-            if !is_current(plane, &applied).await? {
+            // Two passes found the seat missing. It may have come back since, which a cut-off leader would not know.
+            let target = on!(plane, store => store.config().target_by_quorum().await)?;
+            if target.is_none_or(|target| target.epoch != applied.epoch) {
                 return Ok(());
             }
             let deleted = on!(plane, store => store.inbox().clear(seat).await)?;

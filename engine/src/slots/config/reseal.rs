@@ -16,7 +16,7 @@ impl<S: Store> Activations<S> {
     /// The keys of the active revision's body and of all copies.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn sealed_bodies(&self) -> Result<Vec<Key>, Unknown> {
         let during = |unknown: Unknown| unknown.during("list", self.bucket.name());
         let active = self.current().await.map_err(during)?;

@@ -8,10 +8,11 @@ use coordproto::listing::{Collected, Index};
 
 use super::{COPY_KEYS, COPY_SLOW, Proof, certify, copies, copy, current, get_chunk, within_deadline};
 use crate::env::Instant;
+use crate::store::mirror::{self, Request};
 use crate::store::{Bucket, Listing, ReadConsistency};
 
 /// Keys in one batched direct get.
-const KEYS: usize = 200;
+pub(in crate::store) const KEYS: usize = 200;
 
 /// Gives the same answer as a listing with [`ReadConsistency::Leader`].
 pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
@@ -20,7 +21,11 @@ pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) ->
         return bucket.list(filter, &ReadConsistency::Leader, by).await;
     }
     let listing = Box::pin(async {
+        if let Some(listing) = mirror::list(Request { bucket, filter, barrier: None, is_paced: true, by }).await {
+            return Ok(listing);
+        }
         let index = bucket.index(filter, by).await?;
+        bucket.notes().mirrors.learn(filter, index.len() as u64, index.stream());
         let collected = if index.len() > KEYS {
             get_paced(bucket, &index, by).await?
         } else {
@@ -93,6 +98,26 @@ mod tests {
     async fn listing_after_a_short_or_lost_reply_is_complete() {
         assert_eq!(listed(3, vec![Fault::Split(5)]).await.0, 6);
         assert_eq!(listed(3, vec![Fault::None, Fault::DropRequest]).await.0, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn repeated_listing_loads_the_mirror_in_small_requests_and_then_needs_one() {
+        let (b, delay) = (Scripted::with_replicas(3).await, Duration::from_millis(10));
+        for number in 0..KEYS * 6 {
+            let key = Key::parse(&format!("k{number}")).unwrap();
+            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
+        }
+        let listed = async || {
+            b.calls.lock().clear();
+            let began = b.raw.env().now();
+            let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
+            assert_eq!(listing.entries.len(), KEYS * 6);
+            (b.calls.lock().len(), b.raw.env().now().since(began))
+        };
+        listed().await;
+        b.befalls(Verb::Drain, [Fault::Delay(delay); 6]);
+        assert_eq!(listed().await, (1 + 6, delay * (6 + 5)), "a head, six tails and five pauses");
+        assert_eq!(listed().await, (1, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,0 +1,91 @@
+//! A mirror through a change of leader, a lost connection, and a store that went back to an older copy.
+
+use bytes::Bytes;
+use coordproto::key::Key;
+use engine::store::counting::Counting;
+use engine::store::nats::{Nats, NatsBucket};
+use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use futures_util::future::join_all;
+use tests::{Brokers, eventually, list, resource};
+
+use crate::restored_store::{run, while_stopped};
+use crate::{definite, on_shared_brokers, with_own_brokers};
+
+const KEYS: usize = 40;
+
+fn spec(replicas: u8) -> BucketSpec {
+    BucketSpec { name: "mirrored".into(), age: None, raise_age: false, replicas }
+}
+
+async fn fill(bucket: &NatsBucket, value: &'static str) {
+    let keys: Vec<Key> = (0..KEYS).map(|n| resource(&format!("seat:{n:02}")).key().clone()).collect();
+    for put in join_all(keys.iter().map(|key| bucket.put(key, Write::Value(value.into()), Expect::Any))).await {
+        assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+    }
+}
+
+/// A process that lists, with its own connection.
+struct Reader {
+    counting: Counting<Nats>,
+    bucket: Counting<NatsBucket>,
+}
+
+impl Reader {
+    /// Lists until its mirror answers.
+    async fn mirroring(brokers: &Brokers, spec: &BucketSpec, value: &str) -> Reader {
+        let counting = Counting::new(brokers.store().await);
+        let reader = Reader { bucket: counting.open(spec).await.expect("the bucket opens"), counting };
+        reader.until_at_rest(brokers, value).await;
+        reader
+    }
+
+    async fn until_at_rest(&self, brokers: &Brokers, value: &str) {
+        let is_at_rest = || async { (!self.reads_records(brokers, value).await).then_some(()) };
+        eventually(&brokers.env, "the mirror answers", is_at_rest).await;
+    }
+
+    /// Checks that every key has this value. Returns whether the listing read records from a broker.
+    async fn reads_records(&self, brokers: &Brokers, value: &str) -> bool {
+        self.counting.take();
+        let listing = definite(brokers, async || list(&self.bucket, "seat").await).await;
+        let values: Vec<Option<Bytes>> = listing.entries.into_iter().map(|(_, version)| version.value).collect();
+        assert_eq!(values, vec![Some(Bytes::from(value.to_owned())); KEYS]);
+        let calls = self.counting.take();
+        calls.copy + calls.pass > 0
+    }
+}
+
+#[test]
+fn mirror_after_a_change_of_leader_is_loaded_anew() {
+    on_shared_brokers(async |brokers| {
+        fill(&brokers.store().await.open(&spec(3)).await.expect("the bucket opens"), "v").await;
+        let reader = Reader::mirroring(brokers, &spec(3), "v").await;
+        let before = brokers.leader("KV_mirrored").await.name();
+        let other = brokers.members().iter().find(|member| member.name() != before).expect("three members");
+        brokers.lead("KV_mirrored", other).await;
+        // The former leader may answer for a moment.
+        let is_loaded = || async { reader.reads_records(brokers, "v").await.then_some(()) };
+        eventually(&brokers.env, "the mirror is loaded anew", is_loaded).await;
+        reader.until_at_rest(brokers, "v").await;
+    });
+}
+
+/// The restored stream reaches the same sequences and the same count with other values. Only the lost connection shows it.
+#[test]
+fn mirror_after_the_store_went_back_has_the_new_values() {
+    with_own_brokers(1, async |brokers| {
+        let writer = async || brokers.store().await.open(&spec(1)).await.expect("the bucket opens");
+        fill(&writer().await, "first").await;
+        while_stopped(brokers, |directory| run("cp", &[directory, &directory.with_extension("copy")])).await;
+        fill(&writer().await, "lost").await;
+        let reader = Reader::mirroring(brokers, &spec(1), "lost").await;
+        while_stopped(brokers, |directory| {
+            run("rm", &[directory]);
+            run("cp", &[&directory.with_extension("copy"), directory]);
+        })
+        .await;
+        fill(&writer().await, "kept").await;
+        assert!(reader.reads_records(brokers, "kept").await);
+        reader.until_at_rest(brokers, "kept").await;
+    });
+}

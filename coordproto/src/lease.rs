@@ -3,7 +3,7 @@
 //! The bucket's age ends a seat's or a presence lease, which is held while it is readable. Every other lease ends at its own
 //! deadline, on the broker's clock. A node's clock decides nothing about another node's lease.
 //!
-//! A claim is three writes: see "How a claim works" in `docs/internals/architecture.md`. Tests: in this file.
+//! A claim is two or three writes: see "How a claim works" in `docs/internals/architecture.md`. Tests: in this file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,15 @@ use crate::record::lease::LeaseRecord;
 use crate::slot::DUTY_TTL_MAX;
 
 /// The lease protocol that this build speaks.
-pub const PROTOCOL: u32 = 3;
+pub const PROTOCOL: u32 = 4;
+
+/// The lease protocol of release 0.1.0. It claims a seat in three writes, and reads an epoch only from the lease's record.
+pub const THREE_WRITES_PROTOCOL: u32 = 3;
+
+/// The oldest protocol beside which a build of `protocol` claims seats. A live lease of an older one closes the gate.
+pub fn oldest_beside(protocol: u32) -> u32 {
+    if protocol == THREE_WRITES_PROTOCOL + 1 { THREE_WRITES_PROTOCOL } else { protocol }
+}
 
 /// The class of the keys that record the protocols in use. No resource may use it.
 pub const PROTOCOL_CLASS: &str = "protocol";
@@ -140,6 +148,14 @@ impl LeaseRecord {
         self.owner.as_deref() == Some(owner) && self.epoch == Some(epoch)
     }
 
+    /// Whether only the counter can tell this record's epoch: a claim in two writes leaves it there until the first renewal.
+    pub fn awaits_epoch(&self) -> bool {
+        self.owner.is_some()
+            && self.epoch.is_none()
+            && self.protocol > THREE_WRITES_PROTOCOL
+            && self.resource.starts_with("seat:")
+    }
+
     /// The record that a release or a rollback leaves.
     #[must_use]
     pub fn released(self) -> LeaseRecord {
@@ -229,6 +245,25 @@ mod tests {
         ] {
             assert_eq!(step(found, live, "me"), want, "{found:?} live={live}");
         }
+    }
+
+    #[test]
+    fn only_a_held_seat_of_this_protocol_awaits_its_epoch() {
+        let won = record(Some("n"), None);
+        assert!(won.awaits_epoch());
+        for other in [
+            record(Some("n"), Some(1)),
+            record(None, None),
+            LeaseRecord { protocol: THREE_WRITES_PROTOCOL, ..won.clone() },
+            LeaseRecord { resource: "node:a".into(), ..won },
+        ] {
+            assert!(!other.awaits_epoch(), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn only_protocol_four_claims_beside_an_older_one() {
+        assert_eq!([2, 3, 4, 5].map(oldest_beside), [2, 3, 3, 5]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use crate::answer::Cause;
 /// A record of the `leases` or the `duties` bucket.
 ///
 /// It has three shapes: a claim under way (`owner` and `claim`, no `epoch` yet), a lease (`owner` and `epoch`), and a released
-/// record (no `owner`).
+/// record (no `owner`). A seat of the first shape is a lease if its counter has an epoch for it: [`EpochRecord::issued_to`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRecord {
     /// The resource's whole name.
@@ -20,7 +20,7 @@ pub struct LeaseRecord {
     /// The holder, `{node id}:{random}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
-    /// The fencing token; absent until the claim has committed it.
+    /// The fencing token; absent until the claim or the first renewal has written it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
     /// The claim that wrote this record. It tells a claim's late write from a later claim of the same owner.
@@ -57,7 +57,45 @@ pub struct EpochRecord<'a> {
     pub newer: Map<String, Value>,
 }
 
+/// The field of a counter that holds an [`Issued`]. Release 0.1.0 writes it back unchanged.
+const ISSUED: &str = "issued";
+
+/// The newest token that a claim in two writes took. A later claim in three writes raises the counter and keeps this.
+#[derive(Serialize, Deserialize)]
+struct Issued<'a> {
+    claim: &'a str,
+    /// The revision of the lease's record. A claim that starts again keeps its id, but not this.
+    revision: u64,
+    epoch: u64,
+}
+
+/// A released record that names the revision of its counter.
+#[derive(Serialize)]
+struct WithCounter<'a> {
+    #[serde(flatten)]
+    record: &'a LeaseRecord,
+    counter: u64,
+}
+
 impl LeaseRecord {
+    /// Writes a released record with the revision of its counter. At that revision the counter must have this record's epoch
+    /// and hint, and no field of a newer build. The next claim then need not read it.
+    pub fn encode_with_counter(&self, counter: u64) -> Bytes {
+        super::encode(&WithCounter { record: self, counter })
+    }
+
+    /// The revision that [`LeaseRecord::encode_with_counter`] wrote into a value.
+    ///
+    /// # Errors
+    /// A value that does not decode.
+    pub fn counter_in(value: &[u8]) -> Result<Option<u64>, Cause> {
+        #[derive(Deserialize)]
+        struct Named {
+            counter: Option<u64>,
+        }
+        decode(value).map(|named: Named| named.counter)
+    }
+
     /// Reads a record.
     ///
     /// # Errors
@@ -73,6 +111,24 @@ impl LeaseRecord {
 }
 
 impl<'a> EpochRecord<'a> {
+    /// Records that this epoch belongs to the claim that won the lease's record at `revision`. Returns whether the counter has
+    /// no other field of a newer build.
+    pub fn issue_to(&mut self, claim: &str, revision: u64) -> bool {
+        let issued = serde_json::to_value(Issued { claim, revision, epoch: self.epoch });
+        self.newer.insert(ISSUED.to_owned(), issued.expect("a string and two numbers always encode"));
+        self.newer.len() == 1
+    }
+
+    /// The epoch of the claim that won the lease's record at `revision`; `None` while that claim is under way.
+    ///
+    /// # Errors
+    /// A field that does not decode.
+    pub fn issued_to(&self, claim: &str, revision: u64) -> Result<Option<u64>, Cause> {
+        let Some(issued) = self.newer.get(ISSUED) else { return Ok(None) };
+        let issued = Issued::deserialize(issued).map_err(Cause::undecodable)?;
+        Ok((issued.claim == claim && issued.revision == revision).then_some(issued.epoch))
+    }
+
     /// Reads a record.
     ///
     /// # Errors
@@ -127,6 +183,32 @@ mod tests {
         let next = EpochRecord { epoch: 5, ..EpochRecord::decode(wire).unwrap() };
         let wire = r#"{"resource":"seat:a","epoch":5,"minted":{"by":"n9","n":18446744073709551615}}"#;
         assert_eq!(next.encode(), wire);
+    }
+
+    #[test]
+    fn issued_epoch_belongs_to_one_claim_and_revision_and_outlasts_a_bump() {
+        let mut counter = EpochRecord::decode(br#"{"resource":"seat:a","epoch":4}"#).unwrap();
+        assert_eq!(counter.issued_to("c1", 9), Ok(None));
+        assert!(counter.issue_to("c1", 9));
+        let wire = EpochRecord { epoch: 5, ..counter }.encode();
+        let bumped = EpochRecord::decode(&wire).unwrap();
+        let found = [("c1", 9), ("c2", 9), ("c1", 10)].map(|(claim, won)| bumped.issued_to(claim, won).unwrap());
+        assert_eq!(found, [Some(4), None, None]);
+        let mut other = EpochRecord::decode(br#"{"resource":"seat:a","epoch":4,"issued":7,"more":1}"#).unwrap();
+        assert!(matches!(other.issued_to("c1", 9), Err(Cause::Undecodable(_))));
+        assert!(!other.issue_to("c1", 9), "it has a field of a newer build");
+    }
+
+    #[test]
+    fn released_record_with_its_counter_reads_as_the_same_record() {
+        let record = LeaseRecord::decode(br#"{"resource":"seat:a","epoch":4,"ttl_ms":1,"protocol":4}"#).unwrap();
+        let wire = record.encode_with_counter(12);
+        assert_eq!(wire, r#"{"resource":"seat:a","epoch":4,"ttl_ms":1,"protocol":4,"counter":12}"#);
+        assert_eq!(
+            (LeaseRecord::counter_in(&wire), LeaseRecord::counter_in(&record.encode())),
+            (Ok(Some(12)), Ok(None))
+        );
+        assert_eq!(LeaseRecord::decode(&wire).unwrap(), record);
     }
 
     #[test]

@@ -6,8 +6,8 @@
 //!              gate | clock read counter
 //! ```
 //!
-//! A seat's claim checks the protocol gate, and a lease with its own deadline reads the broker's clock. A claim that fails or
-//! is dropped takes its writes back; see [`rollback`](super::rollback).
+//! A seat's claim checks the protocol gate, and usually takes [two writes](super::two_writes). A lease with its own deadline
+//! reads the broker's clock. A claim that fails or is dropped takes its writes back; see [`rollback`](super::rollback).
 //!
 //! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/lease_claim.rs`.
 
@@ -16,22 +16,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
-use coordproto::key::Resource;
-use coordproto::lease::{LeaseRequest, Step, ends_by_age, step};
-use coordproto::listing::{Index, Version};
-use coordproto::record::lease::{EpochRecord, LeaseRecord};
-use futures_util::future::{join, try_join};
+use coordproto::answer::{BadArgument, Error, Landing, Unknown};
+use coordproto::lease::{LeaseRequest, Step, THREE_WRITES_PROTOCOL, ends_by_age, step};
+use coordproto::listing::Version;
+use coordproto::record::lease::LeaseRecord;
+use futures_util::future::{join, try_join, try_join3};
 use jiff::Timestamp;
-use serde_json::Map;
 
+use super::guess::Guess;
 use super::held::{LastWrite, Sent};
 use super::rollback::Pending;
-use super::version_gate::OlderLease;
+use super::version_gate::{OlderLease, Passage};
 use super::{Found, Inner, Lease, Leases, ROUNDS, contended};
 use crate::env::Instant;
 use crate::safe_default::OrSafeDefault;
-use crate::store::modify::{Begin, Step as Change, change};
+use crate::store::modify::Begin;
 use crate::store::{Bucket, Expect, Last, Put, Store, Write, check_size};
 
 /// A claim replaces its owner's other claim when that has not changed for this long. A busy broker delays the other claim's
@@ -76,7 +75,7 @@ pub enum Refusal {
         /// Its epoch; `None` while its claim is under way.
         epoch: Option<u64>,
     },
-    /// A live lease was written by an older protocol.
+    /// A live lease was written by an older protocol, beside which this build claims no seat.
     #[error("{} is held at the older lease protocol {}", older.resource, older.protocol)]
     OlderProtocol {
         /// That lease.
@@ -103,15 +102,17 @@ impl<S: Store> Leases<S> {
             pending: Pending::new(inner, terms, record),
             inner,
             terms,
-            gate_passed: resource.class() != "seat",
+            passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
+            guess: Guess::Recorded,
             own_claim: None,
             found_own: false,
             landing: Landing::Settled,
         };
         let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
         for tries in 0.. {
-            if tries > 0 {
-                // The winner still has two writes to make, and an earlier read would show neither.
+            // A wrong guess is no sign of a rival.
+            if tries > 0 && attempt.guess.reads_record() {
+                // The winner still has writes to make, and an earlier read would not show them.
                 inner.back_off(tries).await;
             }
             match attempt.round(stands.take()).await {
@@ -135,18 +136,31 @@ impl<S: Store> Leases<S> {
     }
 }
 
-enum Round {
+pub(super) enum Round {
     Done(Claim),
     /// A conflict. The next round uses the version found, if it is known.
     Again(Option<Version>),
 }
 
-struct Attempt<'a, B: Bucket> {
-    inner: &'a Arc<Inner<B>>,
-    terms: &'a LeaseRequest,
+/// The revision of a stored record, or the version found instead.
+pub(super) type Wrote = Result<u64, Option<Version>>;
+
+/// What a round knows before it writes.
+pub(super) struct Seen {
+    pub(super) found: Option<Found>,
+    /// The counter, if this round has read it.
+    pub(super) counter: Option<Option<Last>>,
+}
+
+pub(super) struct Attempt<'a, B: Bucket> {
+    pub(super) inner: &'a Arc<Inner<B>>,
+    pub(super) terms: &'a LeaseRequest,
     /// This claim's record and its writes under way. The claim id tells them from all other writes.
-    pending: Pending<'a, B>,
-    gate_passed: bool,
+    pub(super) pending: Pending<'a, B>,
+    /// The gate's answer, once it is known.
+    passage: Option<Passage>,
+    /// What this round expected. Only the first round leaves out the record's read.
+    pub(super) guess: Guess,
     /// The revision of the same owner's other claim, and when it was first seen.
     own_claim: Option<(u64, Instant)>,
     /// Whether the last record found was the same owner's.
@@ -157,23 +171,35 @@ struct Attempt<'a, B: Bucket> {
 
 impl<B: Bucket> Attempt<'_, B> {
     async fn round(&mut self, stands: Option<Version>) -> Result<Round, Error> {
-        let (found, protocols) = self.look(stands).await?;
-        let record = found.as_ref().and_then(|f| f.record.as_ref());
-        let live = found.as_ref().is_some_and(|f| f.live);
-        let next = step(record, live, &self.terms.owner);
+        let (inner, resource) = (self.inner, &self.terms.resource);
+        let mut seen = self.look(stands).await?;
+        if let Some(found) = &mut seen.found {
+            if resource.class() == "seat" {
+                inner.guesses.learn(Guess::Recorded);
+            }
+            if inner.awaits_epoch(found) {
+                let counter = match seen.counter.take() {
+                    Some(counter) => counter,
+                    None => inner.counter(resource).await?,
+                };
+                found.take_epoch(resource, counter.as_ref().map(|last| &last.version))?;
+            }
+        }
+        let found = seen.found.as_ref();
+        let next = step(found.and_then(|f| f.record.as_ref()), found.is_some_and(|f| f.live), &self.terms.owner);
         self.found_own = matches!(next, Step::Extend { .. } | Step::ConcurrentOwnClaim);
         match next {
             Step::Refuse { by, epoch } => {
                 if let Some(epoch) = epoch {
-                    self.inner.tenures.saw(&self.terms.resource, epoch);
+                    inner.tenures.saw(resource, epoch);
                 }
                 return Ok(Round::Done(Claim::Refused(Refusal::Held { by: by.to_owned(), epoch })));
             }
             // The broker has not yet removed the expired record. Its holder has stopped, so a new tenure gets a new token.
-            Step::Extend { epoch } if self.inner.tenures.is_over(&self.terms.resource, epoch, &self.inner.env) => {}
-            Step::Extend { epoch } => return self.extend(found, epoch).await,
+            Step::Extend { epoch } if inner.tenures.is_over(resource, epoch, &inner.env) => {}
+            Step::Extend { epoch } => return self.extend(seen.found, epoch).await,
             Step::ConcurrentOwnClaim => {
-                let (revision, now) = (found.as_ref().map_or(0, |f| f.revision), self.inner.env.now());
+                let (revision, now) = (found.map_or(0, |f| f.revision), inner.env.now());
                 let since = self.own_claim.filter(|(seen, _)| *seen == revision).map_or(now, |(_, since)| since);
                 self.own_claim = Some((revision, since));
                 if now.since(since) < OWN_CLAIM_TIMEOUT {
@@ -182,30 +208,69 @@ impl<B: Bucket> Attempt<'_, B> {
             }
             Step::Win => {}
         }
-        if let Some(protocols) = protocols {
-            if let Some(older) = self.inner.older_than_mine(&protocols, false).await? {
-                return Ok(Round::Done(Claim::Refused(Refusal::OlderProtocol { older })));
-            }
-            self.gate_passed = true;
+        if let Some(Passage::Closed(older)) = &self.passage {
+            return Ok(Round::Done(Claim::Refused(Refusal::OlderProtocol { older: older.clone() })));
         }
-        self.begin(found).await
+        if let Some(found) = found.filter(|found| inner.awaits_epoch(found))
+            && !Box::pin(inner.keep_out(resource, found)).await?
+        {
+            return Ok(Round::Again(None));
+        }
+        if self.passage == Some(Passage::TwoWrites) {
+            self.in_two_writes(seen).await
+        } else {
+            self.in_three_writes(seen).await
+        }
     }
 
-    /// The current record and, until the gate is passed, the recorded protocols. A version from a conflict saves the read.
-    async fn look(&self, stands: Option<Version>) -> Result<(Option<Found>, Option<Index>), Unknown> {
-        let (resource, bucket) = (&self.terms.resource, self.inner.bucket(&self.terms.resource));
-        if self.gate_passed {
-            return Ok((
-                match stands {
-                    Some(version) => self.inner.judge(resource, Some(version), None).await?,
-                    None => self.inner.look(resource).await?,
-                },
-                None,
-            ));
+    /// The current record. A version from a conflict saves the read.
+    async fn look(&mut self, stands: Option<Version>) -> Result<Seen, Unknown> {
+        if self.passage.is_none() {
+            return self.look_beside_the_gate().await;
         }
-        let (version, names) = try_join(bucket.get(resource.key()), self.inner.protocols()).await?;
-        // The index came from another stream's leader, whose clock does not apply to this record.
-        Ok((self.inner.judge(resource, version, None).await?, Some(names)))
+        self.guess = Guess::Recorded;
+        let found = match stands {
+            Some(version) => self.inner.judge(&self.terms.resource, Some(version), None).await?,
+            None => self.inner.look(&self.terms.resource).await?,
+        };
+        Ok(Seen { found, counter: None })
+    }
+
+    /// Checks the gate, and reads what the guess leaves open.
+    async fn look_beside_the_gate(&mut self) -> Result<Seen, Unknown> {
+        let (inner, resource) = (self.inner, &self.terms.resource);
+        let mut passage = None;
+        // A seat that this process has seen has a counter, and probably a record.
+        if inner.gate.protocol > THREE_WRITES_PROTOCOL && inner.tenures.epoch(resource).is_none() {
+            if inner.guesses.is_awaited() {
+                // The first claim of a burst is one check ahead of the others, and finds the guess for them.
+                passage = Some(inner.passage().await?);
+            }
+            self.guess = inner.guesses.next();
+        }
+        let guess = self.guess;
+        let gate = async {
+            match passage {
+                Some(passage) => Ok(passage),
+                None => inner.passage().await,
+            }
+        };
+        let record = async { if guess.reads_record() { inner.leases.get(resource.key()).await } else { Ok(None) } };
+        let counter = async { if guess.reads_counter() { inner.counter(resource).await.map(Some) } else { Ok(None) } };
+        let (passage, version, counter) = try_join3(gate, record, counter).await?;
+        let may_guess = passage == Passage::TwoWrites;
+        self.passage = Some(passage);
+        let found = if may_guess || guess.reads_record() {
+            inner.judge(resource, version, None).await?
+        } else {
+            // A holder outranks a closed gate.
+            self.guess = Guess::Recorded;
+            inner.look(resource).await?
+        };
+        if !may_guess {
+            inner.guesses.learn(Guess::Recorded);
+        }
+        Ok(Seen { found, counter })
     }
 
     /// Writes the holder's own lease again. A lost reply needs no rollback, because the tenure continues. The exception is a
@@ -218,7 +283,7 @@ impl<B: Bucket> Attempt<'_, B> {
         }
         if terms.preferred.is_some() && terms.preferred != record.preferred {
             self.inner
-                .count(&terms.resource, Begin::Reading, terms.preferred.as_deref(), |counted| Some(counted.max(epoch)))
+                .count(&terms.resource, Begin::Reading, terms.preferred.as_deref(), |counted| Ok(counted.max(epoch)))
                 .await?;
         }
         let record = LeaseRecord {
@@ -232,33 +297,48 @@ impl<B: Bucket> Attempt<'_, B> {
         self.write_lease(record.encode(), revision, epoch).await
     }
 
-    async fn begin(&mut self, found: Option<Found>) -> Result<Round, Error> {
-        let (inner, terms) = (self.inner, self.terms);
+    /// Makes the record for a win over `found`. Returns the revision to write over, and the last tenure's epoch if it is known.
+    pub(super) fn prepare(&mut self, found: Option<Found>) -> (u64, Option<u64>) {
         let stands = found.as_ref().map_or(0, |f| f.revision);
         let before = found.and_then(|f| f.record);
-        // The last tenure's epoch, if the record has it.
         let last = before.as_ref().and_then(|r| r.epoch);
         let record = &mut self.pending.record;
         // An earlier round may have set these.
         (record.epoch, record.acquired_at) = (None, None);
-        record.preferred.clone_from(&terms.preferred);
-        if terms.meta.is_none() {
+        if self.terms.meta.is_none() {
             record.meta = before.and_then(|r| r.meta);
         }
-        let value = record.encode();
+        (stands, last)
+    }
+
+    /// Tells the rollback the result of a win, and returns it.
+    pub(super) fn won(&mut self, put: Result<Wrote, Error>) -> Result<Wrote, Error> {
+        match &put {
+            Ok(Ok(revision)) => self.pending.won(*revision),
+            // Data kept from the last tenure made the record too large. It was not sent.
+            Err(Error::BadArgument(_)) => self.pending.disarm(),
+            Ok(Err(_)) | Err(Error::Unknown(_)) => {}
+        }
+        put
+    }
+
+    async fn in_three_writes(&mut self, seen: Seen) -> Result<Round, Error> {
+        let (inner, terms) = (self.inner, self.terms);
+        let (stands, last) = self.prepare(seen.found);
+        self.pending.record.preferred.clone_from(&terms.preferred);
+        let value = self.pending.record.encode();
         self.pending.arm(last, stands);
-        let (won, counter) = join(self.put(value, stands), inner.counter(&terms.resource)).await;
-        let won = match won {
-            Ok(Ok(revision)) => revision,
-            Ok(Err(found)) => return Ok(Round::Again(found)),
-            Err(Error::BadArgument(error)) => {
-                // Data kept from the last tenure made the record too large. It was not sent.
-                self.pending.disarm();
-                return Err(error.into());
+        let counter = async {
+            match seen.counter {
+                Some(counter) => Ok(counter),
+                None => inner.counter(&terms.resource).await,
             }
-            Err(unknown) => return Err(unknown),
         };
-        self.pending.won(won);
+        let (won, counter) = join(self.put(value, stands), counter).await;
+        let won = match self.won(won)? {
+            Ok(won) => won,
+            Err(found) => return Ok(Round::Again(found)),
+        };
         let declared = async {
             if ends_by_age(terms.resource.class()) {
                 inner.declare_protocol().await?;
@@ -266,11 +346,25 @@ impl<B: Bucket> Attempt<'_, B> {
             Ok(())
         };
         let ((epoch, preferred), ()) = try_join(inner.mint(terms, counter?, last), declared).await?;
+        self.commit(won, epoch, preferred).await
+    }
+
+    /// Writes the epoch into the record that this claim has won.
+    pub(super) async fn commit(&mut self, won: u64, epoch: u64, preferred: Option<String>) -> Result<Round, Error> {
         let record = &mut self.pending.record;
-        (record.epoch, record.acquired_at) = (Some(epoch), Some(inner.env.wall()));
-        record.preferred = preferred;
+        record.acquired_at.get_or_insert_with(|| self.inner.env.wall());
+        (record.epoch, record.preferred) = (Some(epoch), preferred);
         let value = record.encode();
         self.write_lease(value, won, epoch).await
+    }
+
+    pub(super) fn written(&self, value: Bytes, revision: u64, sent: Sent) -> LastWrite {
+        let restarts = self.inner.bucket(&self.terms.resource).notes().restarts();
+        LastWrite { ttl: self.terms.ttl, restarts, revision, value, sent, next_sent: None, counter: 0 }
+    }
+
+    pub(super) fn held(&self, epoch: u64, write: LastWrite) -> Round {
+        Round::Done(Claim::Held(self.inner.tenures.hold(&self.terms.resource, &self.terms.owner, epoch, write)))
     }
 
     async fn write_lease(&mut self, value: Bytes, stands: u64, epoch: u64) -> Result<Round, Error> {
@@ -285,18 +379,14 @@ impl<B: Bucket> Attempt<'_, B> {
                 self.landing = Landing::InFlight;
                 Ok(Round::Again(None))
             }
-            Ok(revision) => {
-                let restarts = inner.bucket(&terms.resource).notes().restarts();
-                let write = LastWrite { ttl: terms.ttl, restarts, revision, value, sent, next_sent: None };
-                Ok(Round::Done(Claim::Held(inner.tenures.hold(&terms.resource, &terms.owner, epoch, write))))
-            }
+            Ok(revision) => Ok(self.held(epoch, self.written(value, revision, sent))),
             Err(found) => Ok(Round::Again(found)),
         }
     }
 
-    /// Writes this claim's record over revision `stands`. Returns its revision, or the version found instead. The claim id
-    /// makes the record unique, so a write that was refused and still stored is recognised.
-    async fn put(&self, value: Bytes, stands: u64) -> Result<Result<u64, Option<Version>>, Error> {
+    /// Writes this claim's record over revision `stands`. The claim id makes the record unique, so a write that was refused and
+    /// still stored is recognised.
+    pub(super) async fn put(&self, value: Bytes, stands: u64) -> Result<Wrote, Error> {
         let (bucket, key) = (self.inner.bucket(&self.terms.resource), self.terms.resource.key());
         Ok(match bucket.put(key, Write::Value(value.clone()), Expect::At(stands)).await? {
             Put::Stored(revision) => Ok(revision),
@@ -307,11 +397,6 @@ impl<B: Bucket> Attempt<'_, B> {
 }
 
 impl<B: Bucket> Inner<B> {
-    /// A resource's counter, from which the next epoch is issued.
-    pub(super) async fn counter(&self, resource: &Resource) -> Result<Option<Last>, Unknown> {
-        self.epochs.find(resource.key(), self.epochs.deadline()).await
-    }
-
     fn largest_record(&self, terms: &LeaseRequest) -> LeaseRecord {
         LeaseRecord {
             resource: terms.resource.name().to_owned(),
@@ -325,53 +410,6 @@ impl<B: Bucket> Inner<B> {
             acquired_at: Some(Timestamp::MAX),
         }
     }
-
-    /// Issues the next epoch of a resource, and returns it with the current placement hint. `last` is an epoch issued before. A
-    /// lower counter was lost or restored from an older copy, and must not issue a token twice.
-    async fn mint(
-        &self,
-        terms: &LeaseRequest,
-        counter: Option<Last>,
-        last: Option<u64>,
-    ) -> Result<(u64, Option<String>), Error> {
-        let given = last.max(self.tenures.epoch(&terms.resource)).unwrap_or_default();
-        self.count(&terms.resource, Begin::Found(counter), terms.preferred.as_deref(), |counted| {
-            if counted < given {
-                tracing::warn!(resource = %terms.resource, counted, given, "lease_counter_went_back");
-            }
-            counted.max(given).checked_add(1)
-        })
-        .await
-    }
-
-    /// Sets a resource's counter to the result of `next`, and stores a new placement hint if there is one. Returns both.
-    pub(super) async fn count(
-        &self,
-        resource: &Resource,
-        begin: Begin,
-        preferred: Option<&str>,
-        next: impl Fn(u64) -> Option<u64>,
-    ) -> Result<(u64, Option<String>), Error> {
-        let counted = change(&self.epochs, resource.key(), begin, None, |stands| {
-            let record = counter_of(resource, stands)?;
-            let epoch = next(record.epoch).ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))?;
-            let preferred = preferred.map(str::to_owned).or(record.preferred);
-            let record = EpochRecord { epoch, preferred, ..record };
-            Ok(Change::Put(Write::Value(record.encode()), (epoch, record.preferred)))
-        });
-        let (counted, _) = counted.await.map_err(|error| error.during("mint epoch", resource.name()))?;
-        Ok(counted)
-    }
-}
-
-/// A resource's current counter; 0 if it was never leased.
-pub(super) fn counter_of<'a>(resource: &'a Resource, stands: Option<&'a Version>) -> Result<EpochRecord<'a>, Cause> {
-    let Some(version) = stands else {
-        return Ok(EpochRecord { resource: resource.name().into(), epoch: 0, preferred: None, newer: Map::new() });
-    };
-    // A counter is never removed. A removal marker means that the number is lost which every new token must exceed.
-    let value = version.value.as_ref().ok_or_else(|| Cause::Undecodable("the counter was removed".into()))?;
-    EpochRecord::decode(value)
 }
 
 fn millis(terms: &LeaseRequest) -> u64 {
@@ -400,6 +438,8 @@ impl io::Write for Counted {
 
 #[cfg(test)]
 mod tests {
+    use coordproto::answer::Cause;
+    use coordproto::key::Resource;
     use coordproto::lease::PROTOCOL;
     use futures_util::future::join;
     use parking_lot::Mutex;

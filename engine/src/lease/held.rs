@@ -44,11 +44,13 @@ pub(super) struct LastWrite {
     /// How often the store had gone back to an older copy by then. Revisions compare only between two such events.
     pub(super) restarts: u64,
     pub(super) revision: u64,
-    /// The record. A renewal without changes sends the same bytes.
+    /// The record, always with its epoch. A renewal without changes sends these bytes.
     pub(super) value: Bytes,
     pub(super) sent: Sent,
     /// When the first write over it was sent, if that has no reply yet.
     pub(super) next_sent: Option<Sent>,
+    /// The counter's revision that a release names for the next claim, 0 for none.
+    pub(super) counter: u64,
 }
 
 /// When a write was sent, on both clocks.
@@ -242,6 +244,7 @@ mod tests {
             value: Bytes::new(),
             sent: Sent::now(env),
             next_sent: None,
+            counter: 0,
         }
     }
 

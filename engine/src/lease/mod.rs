@@ -9,41 +9,38 @@
 //! Requests of each operation: `docs/reference/costs.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
 mod claim;
+mod counter;
+mod guess;
 mod held;
 mod renew;
 mod rollback;
+mod two_writes;
 mod version_gate;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use coordproto::answer::{Cause, Error, Unknown};
+use bytes::Bytes;
+use coordproto::answer::{Cause, Unknown};
 use coordproto::key::{Class, Resource};
 use coordproto::lease::{Expiry, PROTOCOL, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::{EpochRecord, LeaseRecord};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use futures_util::future::{try_join, try_join3};
-use futures_util::stream::{self, StreamExt};
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::env::Env;
+use crate::env::{Env, Instant};
 use crate::store::listing::LIST_WITHIN;
-use crate::store::modify::{Begin, Step, change};
-use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, Write, back_off};
-use crate::tasks;
+use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
-use claim::counter_of;
 pub use claim::{Claim, Refusal};
 pub use coordproto::lease::LeaseRequest;
 pub use held::{Lease, LeaseState};
 pub use renew::{Release, Renew, Renewal};
-
-/// How many counters are raised at once after the store went back.
-const RAISED_AT_ONCE: usize = 64;
 
 /// The settings of a fleet's leases.
 #[derive(Clone, Debug)]
@@ -83,6 +80,7 @@ struct Inner<B> {
     /// The age in force of `leases`.
     lease_ttl: Duration,
     gate: version_gate::Gate,
+    guesses: guess::Guesses,
     tenures: held::Tenures,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
@@ -131,7 +129,8 @@ impl<S: Store> Leases<S> {
         let lease_ttl = Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let gate = version_gate::Gate::new(config.protocol);
         let raised = AtomicU64::new(epochs.notes().restarts());
-        let inner = Inner { env, leases, duties, epochs, lease_ttl, gate, tenures: held::Tenures::default(), raised };
+        let (guesses, tenures) = (guess::Guesses::default(), held::Tenures::default());
+        let inner = Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, raised };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
     }
@@ -147,7 +146,12 @@ impl<S: Store> Leases<S> {
     /// Unknown, also for a record that does not decode.
     pub async fn get(&self, resource: &Resource) -> Result<Option<LeaseView>, Unknown> {
         let inner = &self.inner;
-        let found = inner.look(resource).await.map_err(|u| u.during("get", resource.name()))?;
+        let told = |unknown: Unknown| unknown.during("get", resource.name());
+        let mut found = inner.look(resource).await.map_err(told)?;
+        if let Some(found) = found.as_mut().filter(|found| inner.awaits_epoch(found)) {
+            let counter = inner.epochs.get(resource.key()).await.map_err(told)?;
+            found.take_epoch(resource, counter.as_ref()).map_err(told)?;
+        }
         Ok(found.and_then(|found| if found.live { found.view(resource.clone(), inner.expiry(resource)) } else { None }))
     }
 
@@ -155,9 +159,11 @@ impl<S: Store> Leases<S> {
     /// bucket.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, class: &Class, certified: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
-        let views = self.inner.list(class, certified).await?;
+        let by = self.inner.env.now() + LIST_WITHIN;
+        let mut views = self.inner.list(class, certified, by).await?;
+        self.inner.take_epochs(class, &mut views, certified, by).await?;
         Ok(views.into_iter().filter_map(|found| found.found.view(found.resource, found.expiry)).collect())
     }
 
@@ -165,7 +171,7 @@ impl<S: Store> Leases<S> {
     /// than their bucket's age ago.
     ///
     /// # Errors
-    /// Unknown; never fewer names.
+    /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &Class) -> Result<BTreeSet<String>, Unknown> {
         let bucket = self.inner.bucket_of(class.as_str());
         let index = bucket.index(&class.filter(), bucket.deadline()).await;
@@ -184,7 +190,7 @@ impl<S: Store> Leases<S> {
     /// The live leases of a class that `owner` holds, certified by the leader.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn owned(&self, class: &Class, owner: &str) -> Result<Vec<LeaseView>, Unknown> {
         let mut views = self.list(class, &ReadConsistency::Leader).await?;
         views.retain(|view| view.owner == owner);
@@ -219,11 +225,13 @@ struct Found {
     written: Timestamp,
     /// `None` for a removal marker. It reads as absent, but has a revision to write over.
     record: Option<LeaseRecord>,
+    /// The bytes of a released record, which may name its counter.
+    value: Option<Bytes>,
     live: bool,
 }
 
 impl Found {
-    /// The lease that readers see, if the tenure is committed.
+    /// The lease that readers see, if the tenure has its epoch.
     fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
         let record = self.record?;
         let deadline = record.deadline(self.written, expiry);
@@ -280,7 +288,9 @@ impl<B: Bucket> Inner<B> {
         clock: Option<Timestamp>,
     ) -> Result<Option<Found>, Unknown> {
         let Some(Version { revision, written, value }) = version else { return Ok(None) };
-        let Some(value) = value else { return Ok(Some(Found { revision, written, record: None, live: false })) };
+        let Some(value) = value else {
+            return Ok(Some(Found { revision, written, record: None, value: None, live: false }));
+        };
         let record = LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
         let expiry = self.expiry(resource);
         let now = match clock {
@@ -290,12 +300,12 @@ impl<B: Bucket> Inner<B> {
             None => written,
         };
         let live = record.is_live(written, expiry, now);
-        Ok(Some(Found { revision, written, record: Some(record), live }))
+        let value = record.owner.is_none().then_some(value);
+        Ok(Some(Found { revision, written, record: Some(record), value, live }))
     }
 
     /// Every live record of a class in key order, claims under way included.
-    async fn list(&self, class: &Class, certified: &ReadConsistency) -> Result<Vec<Listed>, Unknown> {
-        let by = self.env.now() + LIST_WITHIN;
+    async fn list(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
         let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
         let mut live = Vec::with_capacity(listing.entries.len());
@@ -329,53 +339,6 @@ impl<B: Bucket> Inner<B> {
     /// Waits before round `round` of a contended loop: jittered, 1 ms doubling to 32 ms.
     async fn back_off(&self, round: u32) {
         back_off(&self.env, round.min(5), 0).await;
-    }
-}
-
-impl<B: Bucket> Inner<B> {
-    /// Raises the counters after the store went back to an older copy, so that no token is given twice. It runs in the
-    /// background, and uses the epochs that this process remembers.
-    fn raise_counters(self: &Arc<Self>) {
-        let restarts = self.epochs.notes().restarts();
-        if self.raised.swap(restarts, Ordering::AcqRel) == restarts {
-            return;
-        }
-        let inner = self.clone();
-        tasks::detach(async move {
-            let epochs = inner.tenures.epochs();
-            let (known, mut raised, mut failed) = (epochs.len(), 0, 0);
-            let raise = |(name, epoch): (Arc<str>, u64)| {
-                let inner = &inner;
-                async move { (inner.raise(&name, epoch).await, name) }
-            };
-            let mut raises = stream::iter(epochs.into_iter().map(raise)).buffer_unordered(RAISED_AT_ONCE);
-            while let Some((answer, name)) = raises.next().await {
-                match answer {
-                    Ok(was_lower) => raised += u64::from(was_lower),
-                    Err(error) => {
-                        failed += 1;
-                        tracing::debug!(%name, %error, "lease_counter_not_raised");
-                    }
-                }
-            }
-            if failed > 0 {
-                // The next heartbeat begins again.
-                let _newer = inner.raised.compare_exchange(restarts, 0, Ordering::AcqRel, Ordering::Acquire);
-            }
-            tracing::warn!(known, raised, failed, "lease_counters_raised");
-        });
-    }
-
-    async fn raise(&self, name: &str, epoch: u64) -> Result<bool, Error> {
-        let resource = Resource::parse(name)?;
-        let raised = change(&self.epochs, resource.key(), Begin::Reading, None, |stands| {
-            let record = counter_of(&resource, stands)?;
-            if record.epoch >= epoch {
-                return Ok(Step::Keep(false));
-            }
-            Ok(Step::Put(Write::Value(EpochRecord { epoch, ..record }.encode()), true))
-        });
-        raised.await.map(|(raised, _)| raised)
     }
 }
 

@@ -95,6 +95,7 @@ impl<S: Store> Leases<S> {
             tracing::debug!(%unknown, "lease_protocol_not_declared");
         }
         self.inner.raise_counters();
+        self.inner.retire_three_writes();
         answers
     }
 
@@ -198,7 +199,9 @@ impl<B: Bucket> Inner<B> {
                 return Ok(Left::Nothing);
             }
             let released = LeaseRecord::decode(&last.value).map_err(|cause| undecodable(lease, cause))?.released();
-            let (released, key) = (released.encode(), lease.resource().key());
+            let released =
+                if last.counter == 0 { released.encode() } else { released.encode_with_counter(last.counter) };
+            let key = lease.resource().key();
             let write = Write::Value(released.clone());
             match self.bucket(lease.resource()).put(key, write, Expect::At(last.revision)).await? {
                 Put::Stored(_) => return Ok(Left::Released),
@@ -256,7 +259,14 @@ fn claim_of(last: &LastWrite) -> Result<Option<String>, Error> {
 
 fn own(lease: &Lease, found: Option<Version>) -> Result<Option<Own>, Error> {
     let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(None) };
-    let record = LeaseRecord::decode(&value).map_err(|cause| undecodable(lease, cause))?;
+    let mut record = LeaseRecord::decode(&value).map_err(|cause| undecodable(lease, cause))?;
+    if record.awaits_epoch() {
+        // A claim in two writes left this record. The claim id shows whether it began this tenure.
+        let last = lease.last();
+        if !last.value.is_empty() && record.claim == claim_of(&last)? {
+            record.epoch = Some(lease.epoch());
+        }
+    }
     Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(Own { revision, value, record }))
 }
 

@@ -137,7 +137,7 @@ async fn an_interrupted_run_accounts_for_what_was_due_and_for_nothing_else() {
     let start = env.now();
     // Waves begin at 35, 39 and 43 s. A claimer that is held up at the first misses the others.
     let slow = |call: &Call<'_>| match call.verb {
-        Verb::Read if call.about.contains("contest") => Fault::Delay(S * 12),
+        Verb::Read | Verb::Put if call.about.contains("contest") => Fault::Delay(S * 12),
         _ => Fault::None,
     };
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), slow);
@@ -477,8 +477,8 @@ impl<B: Bucket> Bucket for Lying<B> {
             Lie::Free | Lie::FreeAndUncounted if self.lies_about(key) => None,
             _ => condition,
         };
-        // The two writes of the claim come first.
-        if self.lie == Lie::Forgotten && self.lies_about(key) && self.writes.fetch_add(1, Ordering::Relaxed) == 2 {
+        // The claim's write of the record comes first.
+        if self.lie == Lie::Forgotten && self.lies_about(key) && self.writes.fetch_add(1, Ordering::Relaxed) == 1 {
             self.below.purge(key, u64::MAX).await?;
         }
         self.below.send(key, write, condition, by).await

@@ -98,9 +98,9 @@ pub async fn an_unanswered_renewal_may_still_land<S: Store>(t: Fixture<S>) {
 
 /// A claim that loses the reply to one of its writes is unknown, and rolls back.
 pub async fn a_claim_without_an_answer_gives_the_resource_back<S: Store>(t: Fixture<S>) {
-    for kind in ["seat", "worker"] {
+    for (kind, made) in [("seat", 2), ("worker", 3)] {
         for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(Duration::from_millis(60))] {
-            for lost in 0..3 {
+            for lost in 0..made {
                 let name = format!("{kind}:{lost}-{fault:?}");
                 let mut writes = 0;
                 let (faulty, leases, direct) = pair(&t, move |call| {
@@ -206,8 +206,8 @@ pub async fn one_lost_reply_is_not_a_lost_lease<S: Store>(t: Fixture<S>) {
     let mut writes = 0;
     let (_faulty, leases, _) = pair(&t, move |call| {
         writes += usize::from(call.verb == Verb::Put);
-        // The claim makes three writes, and the fourth is the first renewal.
-        if call.verb == Verb::Put && writes == 4 { Fault::DropReply } else { Fault::None }
+        // The claim makes two writes, and the third is the first renewal.
+        if call.verb == Verb::Put && writes == 3 { Fault::DropReply } else { Fault::None }
     })
     .await;
     let lease = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::record::lease::EpochRecord;
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use engine::env::Env;
 use engine::lease::{Config, LeaseRequest, LeaseState, Leases, Refusal, Release, Renew};
@@ -190,8 +191,9 @@ pub async fn a_counter_never_starts_again<S: Store>(t: Fixture<S>) {
         let hinting = LeaseRequest { preferred: Some("n8".to_owned()), ..terms(&leases, name, "n3:1") };
         assert_eq!(held(&leases, &hinting).await.epoch(), 5, "{name}");
         let counter = epochs.get(resource(name).key()).await.unwrap().and_then(|version| version.value).unwrap();
-        let want = format!(r#"{{"resource":"{name}","epoch":5,"preferred":"n8","minted":{{"by":"n9"}}}}"#);
-        assert_eq!(counter, want);
+        let counter = EpochRecord::decode(&counter).unwrap();
+        assert_eq!((counter.epoch, counter.preferred.as_deref()), (5, Some("n8")));
+        assert_eq!(counter.newer["minted"], serde_json::json!({"by": "n9"}));
         let lease = held(&leases, &terms(&leases, name, "n3:1")).await;
         assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
         let end = format!(r#"{{"resource":"{name}","epoch":{}}}"#, u64::MAX);

@@ -1,4 +1,4 @@
-//! The protocol gate: no new seat is claimed while an older protocol is in use.
+//! The protocol gate: no new seat is claimed while a protocol below 3 is in use. `lease_two_writes.rs` has protocol 3.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::{Fixture, eventually, held, refused, resource, terms};
 
 /// A live seat or presence lease of an older protocol closes the gate for seats. Its release opens the gate.
 pub async fn an_older_lease_closes_the_gate<S: Store>(t: Fixture<S>) {
-    let (old, new) = (t.leases_at(3).await, t.leases_at(4).await);
+    let (old, new) = (t.leases_at(2).await, t.leases_at(4).await);
     for name in ["node:n1", "seat:a"] {
         let lease = held(&old, &terms(&old, name, "n1:1")).await;
         let refusal = refused(&new, &terms(&new, "seat:b", "n2:1")).await;
         let Refusal::OlderProtocol { older } = refusal else { panic!("{refusal:?}") };
-        assert_eq!((older.resource.name(), older.protocol), (name, 3));
+        assert_eq!((older.resource.name(), older.protocol), (name, 2));
         assert_eq!(new.older_protocol().await.unwrap(), Some(older), "asking tells the same");
         assert_eq!(new.get(&resource("seat:b")).await.unwrap(), None, "a gate refusal writes nothing");
         assert_eq!(old.release(&lease).await.unwrap(), Release::Released);
@@ -37,7 +37,7 @@ pub async fn an_older_lease_closes_the_gate<S: Store>(t: Fixture<S>) {
 
 /// Duties of an older protocol do not close the gate. Presence and duties do not wait for it.
 pub async fn the_gate_is_about_seats<S: Store>(t: Fixture<S>) {
-    let (old, new) = (t.leases_at(3).await, t.leases_at(4).await);
+    let (old, new) = (t.leases_at(2).await, t.leases_at(4).await);
     held(&old, &terms(&old, "worker:a", "n1:1")).await;
     held(&new, &terms(&new, "seat:a", "n2:1")).await;
     held(&old, &terms(&old, "node:n1", "n1:1")).await;
@@ -49,12 +49,23 @@ pub async fn the_gate_is_about_seats<S: Store>(t: Fixture<S>) {
 
 /// The gate does not apply to a held resource. A peer's refusal names the holder, and the holder's own claim succeeds.
 pub async fn a_holder_outranks_the_gate<S: Store>(t: Fixture<S>) {
-    let (old, new) = (t.leases_at(3).await, t.leases_at(4).await);
+    let (old, new) = (t.leases_at(2).await, t.leases_at(4).await);
     held(&new, &terms(&new, "seat:a", "n2:1")).await;
     held(&old, &terms(&old, "node:n1", "n1:1")).await;
     let refusal = refused(&new, &terms(&new, "seat:a", "n3:1")).await;
     assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(1) });
     assert_eq!(held(&new, &terms(&new, "seat:a", "n2:1")).await.epoch(), 1);
+}
+
+/// Between two indexes the gate probes one key. A build of a protocol that is too old writes that key too.
+pub async fn gate_closes_at_once_for_an_older_build_that_comes_later<S: Store>(t: Fixture<S>) {
+    let new = t.leases().await;
+    held(&new, &terms(&new, "seat:a", "n2:1")).await;
+    let old = t.leases_at(2).await;
+    held(&old, &terms(&old, "seat:b", "n1:1")).await;
+    let refusal = refused(&new, &terms(&new, "seat:b", "n2:1")).await;
+    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(1) }, "a guess does not hide the holder");
+    assert!(matches!(refused(&new, &terms(&new, "seat:c", "n2:1")).await, Refusal::OlderProtocol { .. }));
 }
 
 /// The gate sees every older lease written before the check, a different one each time.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
+use coordproto::lease::THREE_WRITES_PROTOCOL;
 use coordproto::slot::LEASES;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Release, Renew};
+use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Release, Renew};
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, ReadConsistency, Store};
 use tests::{Brokers, class, eventually, held, resource, terms};
@@ -25,6 +26,7 @@ pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats
     counted.family("Leases");
     claims(counted, &leases).await;
     lapsed(counted, brokers, store).await;
+    Box::pin(guesses(counted, brokers, store)).await.expect("nothing is failing");
     tenures(counted, &leases).await.expect("nothing is failing");
     let spec = BucketSpec::of(&LEASES, "costs", Duration::from_secs(45), 3);
     let bucket = store.open(&spec).await.expect("the bucket opens");
@@ -34,17 +36,46 @@ pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats
 const KINDS: [(&str, &str); 3] = [("seat", "seat:a"), ("presence", "node:a"), ("duty", "worker:a")];
 
 async fn claims(counted: &mut Counted, leases: &Leases<Nats>) {
+    let first = terms(leases, "seat:first", "n1:1");
+    let first = counted.held("claim a seat, the first of a process".to_owned(), leases, &first).await;
+    assert_eq!(leases.release(&first).await, Ok(Release::Released));
     for (kind, name) in KINDS {
-        let ask = terms(leases, name, "n1:1");
-        counted.held(format!("claim a {kind}, fresh"), leases, &ask).await;
-        let lease = counted.held(format!("claim a {kind}, the holder again"), leases, &ask).await;
-        let peer = terms(leases, name, "n2:1");
+        let (ask, peer) = (terms(leases, name, "n1:1"), terms(leases, name, "n2:1"));
+        let lease = counted.held(format!("claim a {kind}, fresh"), leases, &ask).await;
+        assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
         let refused = counted.of(format!("claim a {kind}, a peer holds it"), leases.claim(&peer)).await;
         assert!(matches!(refused.expect("a definite answer"), Claim::Refused(_)));
         let released = counted.of(format!("release a {kind}"), leases.release(&lease)).await;
         assert_eq!(released.expect("a definite answer"), Release::Released);
-        counted.held(format!("claim a {kind}, released"), leases, &peer).await;
+        let lease = counted.held(format!("claim a {kind}, released"), leases, &peer).await;
+        assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
+        counted.held(format!("claim a {kind}, the holder again"), leases, &peer).await;
     }
+}
+
+/// Seats before their first renewal, seats of another process, and a seat beside release 0.1.0.
+async fn guesses(counted: &mut Counted, brokers: &Brokers, store: &Nats) -> Result<(), Unknown> {
+    let config = brokers.config("guesses", Duration::from_secs(45));
+    let (peer, leases) = (brokers.leases(store, &config).await, brokers.leases(store, &config).await);
+    for n in 0..100 {
+        held(&peer, &terms(&peer, &format!("seat:s{n}"), "n2:1")).await;
+    }
+    let list = async || leases.list(&class("seat"), &ReadConsistency::Leader).await;
+    assert_eq!(counted.least("list 100 seats, before their first renewal", list).await?.len(), 100);
+    assert!(counted.of("get a seat, before its first renewal", leases.get(&resource("seat:s0"))).await?.is_some());
+    let spec = BucketSpec::of(&LEASES, &config.prefix, config.lease_ttl, config.replicas);
+    let bucket = store.open(&spec).await.expect("the bucket opens");
+    held(&leases, &terms(&leases, "seat:fresh", "n1:1")).await;
+    for (operation, name) in [("lapsed, after a wrong guess", "seat:s1"), ("lapsed, as the one before", "seat:s2")] {
+        bucket.purge(resource(name).key(), u64::MAX - 1).await?;
+        counted.held(format!("claim a seat, {operation}"), &leases, &terms(&leases, name, "n1:1")).await;
+    }
+    let _old = brokers.leases(store, &Config { protocol: THREE_WRITES_PROTOCOL, ..config }).await;
+    held(&leases, &terms(&leases, "seat:finds-the-key", "n1:1")).await;
+    counted
+        .held("claim a seat, beside release 0.1.0".to_owned(), &leases, &terms(&leases, "seat:beside", "n1:1"))
+        .await;
+    Ok(())
 }
 
 /// A lease whose holder is gone. The claimer is a normal node that sends heartbeats.

@@ -96,7 +96,9 @@ fn every_operation_costs_exactly_what_the_table_says() {
         println!("| {operation} | {requests} | {rounds} |");
     }
     for (operation, requests, rounds) in found.iter().filter(|(operation, ..)| operation.starts_with("Leases: claim")) {
-        assert!(*requests <= CLAIM_MOST.0 && *rounds <= CLAIM_MOST.1, "{operation}: {requests} in {rounds}");
+        // After a wrong guess the same requests go one after another.
+        let most = if operation.ends_with("wrong guess") { CLAIM_MOST.0 } else { CLAIM_MOST.1 };
+        assert!(*requests <= CLAIM_MOST.0 && *rounds <= most, "{operation}: {requests} in {rounds}");
     }
     let mut want = table();
     want.sort_unstable();

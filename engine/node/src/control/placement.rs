@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use coordproto::lease::oldest_beside;
 use coordproto::placement::{Fleet, Node, obstacle};
 use engine::lease::LeaseView;
 use serde::{Deserialize, Serialize};
@@ -70,12 +71,12 @@ impl Control {
                 tokio::try_join!(store.list("node"), store.holder(&lease), Box::pin(records))?;
             (present, holder, pause, brake, waiting)
         });
-        // A node claims no seat while an older lease protocol is in use.
+        // A node claims no seat while a lease protocol is in use that closes its gate.
         let oldest = present.iter().min_by_key(|lease| lease.protocol);
         let eligibility = |lease: &LeaseView| {
             let (id, node) = (bare(lease), Node::read(lease.meta.as_ref()));
             let obstacle = obstacle(&role.placement, &id, &node).map(|obstacle| obstacle.to_string());
-            let blocked = oldest.filter(|oldest| oldest.protocol < lease.protocol);
+            let blocked = oldest.filter(|oldest| oldest.protocol < oldest_beside(lease.protocol));
             let obstacle = obstacle.or_else(|| Some(format!("it waits for the upgrade of {}", bare(blocked?))));
             let may_hold = obstacle.is_none();
             Eligibility { node: id, may_hold, why: obstacle.unwrap_or_else(|| "its placement allows it".to_owned()) }

@@ -137,18 +137,19 @@ impl<'a> Fleet<'a> {
         let mut held: HashMap<&str, usize> = own.held.iter().enumerate().map(|(at, seat)| (*seat, at)).collect();
         for group in &self.groups {
             let (mut mine, mut free) = (Vec::new(), Vec::new());
-            for seat in &group.seats {
+            for (index, seat) in group.seats.iter().enumerate() {
                 match held.remove(seat) {
-                    Some(at) => mine.push((at, *seat)),
-                    None if own.free.contains(*seat) => free.push(*seat),
+                    Some(at) => mine.push((at, index)),
+                    None if own.free.contains(*seat) => free.push(index),
                     None => {}
                 }
             }
             mine.sort_unstable();
-            let mut mine: Vec<String> = mine.into_iter().map(|(_, seat)| seat.to_owned()).collect();
+            let name = |index: usize| group.seats[index].to_owned();
+            let names = |held: &[(usize, usize)]| held.iter().map(|(_, index)| name(*index)).collect::<Vec<_>>();
             let Some(place) = group.eligible.iter().position(|id| *id == own.node) else {
                 if !self.must_keep(group, own.node) {
-                    plan.leave.append(&mut mine);
+                    plan.leave.extend(names(&mine));
                 }
                 continue;
             };
@@ -156,16 +157,22 @@ impl<'a> Fleet<'a> {
             let share = seats / nodes + usize::from(place < seats % nodes);
             if mine.len() > share {
                 let earlier = std::mem::take(&mut plan.surplus);
-                plan.surplus = mine.drain(share..).rev().chain(earlier).collect();
+                plan.surplus = names(&mine[share..]).into_iter().rev().chain(earlier).collect();
                 continue;
             }
             let room = share - mine.len();
             plan.room += room;
-            // Nodes begin at different places, so that they do not race for one seat.
-            let begin = free.len() * place / nodes;
+            // Nodes begin at different places, so that they do not race for one seat. In a new fleet each fills a section of
+            // the group. The sections stay apart even if a node lists the seats after others have begun.
+            let first = seats / nodes * place + place.min(seats % nodes);
+            let section = first..first + share;
+            let [from, to] = [section.start, section.end].map(|bound| free.partition_point(|index| *index < bound));
+            let fills_section = to - from == room && mine.iter().all(|(_, index)| section.contains(index));
+            let begin = if fills_section { from } else { free.len() * place / nodes };
             free.rotate_left(begin);
-            free.sort_by_key(|seat| !own.hinted.contains(*seat));
-            plan.claim.extend(free.into_iter().take(room).map(str::to_owned));
+            let (hinted, others): (Vec<usize>, Vec<usize>) =
+                free.into_iter().partition(|index| own.hinted.contains(group.seats[*index]));
+            plan.claim.extend(hinted.into_iter().chain(others).take(room).map(name));
         }
         // The company no longer has these.
         plan.leave.extend(held.into_keys().map(str::to_owned));

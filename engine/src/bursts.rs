@@ -16,6 +16,9 @@ pub const TICK: Duration = Duration::from_millis(100);
 /// After this time without a caller, the next one goes at once. It would be alone in its burst.
 const QUIET: Duration = Duration::from_secs(1);
 
+/// The time between two bursts of periodic requests.
+const PERIODIC_TICK: Duration = Duration::from_secs(1);
+
 /// The bursts of one connection. Clones share them.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -65,15 +68,32 @@ impl Bursts {
         };
         shared.env.sleep_until(leaves).await;
     }
+
+    /// Shortens the wait of a periodic request by less than a second, so that it ends at a whole second of the clock.
+    ///
+    /// The periodic requests of a fleet then wake the brokers once a second. A wait of a second or less stays as it is.
+    pub fn align(&self, wait: Duration) -> Duration {
+        match &self.0 {
+            Some(shared) if wait > PERIODIC_TICK => {
+                let ends = shared.clock(shared.env.now()) + wait.as_nanos();
+                wait - Duration::from_nanos((ends % PERIODIC_TICK.as_nanos()) as u64)
+            }
+            Some(_) | None => wait,
+        }
+    }
 }
 
 impl Shared {
-    fn tick_after(&self, now: Instant) -> Instant {
-        let clock = match self.origin {
+    /// The time on the clock of the ticks, in nanoseconds.
+    fn clock(&self, now: Instant) -> u128 {
+        match self.origin {
             Some(origin) => now.since(origin).as_nanos(),
             None => self.env.wall().as_nanosecond().unsigned_abs(),
-        };
-        now + (TICK - Duration::from_nanos((clock % TICK.as_nanos()) as u64))
+        }
+    }
+
+    fn tick_after(&self, now: Instant) -> Instant {
+        now + (TICK - Duration::from_nanos((self.clock(now) % TICK.as_nanos()) as u64))
     }
 }
 
@@ -95,6 +115,16 @@ mod tests {
             env.now().since(began).as_millis()
         }));
         assert_eq!(left.await, [5, 100, 100, 100, 200, 200, 1_135, 1_200]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn aligned_wait_ends_at_a_whole_second_and_is_never_longer() {
+        let env = Env::seeded(1);
+        let bursts = Bursts::from_now(env.clone());
+        env.sleep(MS * 300).await;
+        let aligned = [800, 1_000, 1_001, 4_699, 4_700, 5_000].map(|wait| bursts.align(MS * wait).as_millis());
+        assert_eq!(aligned, [800, 1_000, 700, 3_700, 4_700, 4_700]);
+        assert_eq!(Bursts::none().align(MS * 5_300), MS * 5_300);
     }
 
     #[tokio::test(start_paused = true)]

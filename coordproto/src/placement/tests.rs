@@ -194,6 +194,20 @@ fn seats_are_claimed_where_they_were_and_apart_from_other_nodes() {
 }
 
 #[test]
+fn nodes_that_list_at_different_times_claim_different_seats() {
+    let seats: BTreeMap<String, Placement> = (0..10).map(|at| (format!("s{at}"), Placement::default())).collect();
+    let nodes = BTreeMap::from([0, 1, 2].map(|number| (id(number), node(number))));
+    let world = World { seats, nodes, ..World::default() };
+    let claims = |node, taken: &[&str]| {
+        let free = world.free().into_iter().filter(|seat| !taken.contains(&seat.as_str())).collect();
+        world.fleet().plan(Own { node, held: &[], free: &free, hinted: &BTreeSet::new() }).claim
+    };
+    assert_eq!(claims("n0", &[]), ["s0", "s1", "s2", "s3"]);
+    assert_eq!(claims("n1", &["s0", "s1", "s2"]), ["s4", "s5", "s6"]);
+    assert_eq!(claims("n2", &["s0", "s1", "s2", "s3", "s4", "s5"]), ["s7", "s8", "s9"]);
+}
+
+#[test]
 fn obstacle_names_the_rule_that_decided() {
     let pinned = Placement { node: Some("n7".to_owned()), labels: BTreeMap::new() };
     let (zoned, any) = (labelled("zone", "c"), Placement::default());

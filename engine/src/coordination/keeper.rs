@@ -1,6 +1,6 @@
 //! Renews the leases of a process until each is released or lost.
 //!
-//! Uses [`crate::lease`]. Tests: `tests/src/cases/coordination.rs`.
+//! Uses [`crate::lease`]. Tests: in this file, and `tests/src/cases/coordination.rs`.
 //!
 //! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in one burst. Every
 //! process starts its bursts at a random time, so that a fleet spreads them over the interval.
@@ -93,6 +93,8 @@ struct Shared<S: Store> {
 struct Kept {
     last_id: u64,
     leases: HashMap<u64, Entry>,
+    /// When the task checks the leases next. `None` before its first check.
+    checks_at: Option<Instant>,
 }
 
 impl Kept {
@@ -150,8 +152,12 @@ impl<S: Store> Keeper<S> {
         let due = self.shared.beat_after(handle.confirmed(), ttl);
         let entry = Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, lost };
         kept.leases.insert(id, entry);
+        // A check reads every lease, so a burst of claims must not start one each.
+        let is_sooner = kept.checks_at.is_some_and(|at| due < at);
         drop(kept);
-        self.shared.sooner.notify_one();
+        if is_sooner {
+            self.shared.sooner.notify_one();
+        }
         Lease { keeper: self.clone(), id, handle, is_lost, released: false, reserved: None }
     }
 
@@ -184,7 +190,8 @@ impl<S: Store> Shared<S> {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
         let mut due = Vec::new();
-        for (id, entry) in &mut self.kept.lock().leases {
+        let mut kept = self.kept.lock();
+        for (id, entry) in &mut kept.leases {
             if entry.under_way {
                 continue;
             }
@@ -204,6 +211,8 @@ impl<S: Store> Shared<S> {
                 next = next.min(entry.due);
             }
         }
+        kept.checks_at = Some(next);
+        drop(kept);
         // The presence goes last, so that a node that shows as alive has sent the renewals of its seats.
         due.sort_by_cached_key(|due| (due.lease.resource().class() == "node", due.id));
         (due, next)
@@ -383,4 +392,34 @@ pub async fn release_all<S: Store>(leases: impl IntoIterator<Item = Lease<S>>) {
         }
     }))
     .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::key::Resource;
+
+    use super::*;
+    use crate::lease::{Claim, Config, LeaseRequest};
+    use crate::store::memory::Memory;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_lease_starts_a_check_only_if_it_is_due_before_the_next() {
+        let env = Env::seeded(1);
+        let leases = Leases::open(env.clone(), &Memory::new(env.clone()), &Config::default()).await.unwrap();
+        let keeper = Keeper::start(env.clone(), leases.clone(), env.now(), None);
+        let keep = async |name: &str, ttl: Duration| {
+            let claim = leases.claim(&LeaseRequest::new(Resource::parse(name).unwrap(), "n1:a", ttl)).await.unwrap();
+            let Claim::Held(handle) = claim else { panic!("it is free") };
+            let lease = keeper.keep(handle, ttl);
+            env.sleep(CLOCK_CHECK / 100).await;
+            (lease, keeper.shared.kept.lock().checks_at.unwrap())
+        };
+        let (_first, planned) = keep("seat:a", leases.lease_ttl()).await;
+        let (_second, same) = keep("seat:b", leases.lease_ttl()).await;
+        assert_eq!(same, planned);
+        let (short, sooner) = keep("lock:c", CLOCK_CHECK / 2).await;
+        assert!(sooner < planned);
+        env.sleep(CLOCK_CHECK).await;
+        assert!(short.is_held());
+    }
 }

@@ -366,7 +366,7 @@ impl<S: Store> Coordination<S> {
     /// Every lease of a class, for example `worker`. The list is complete.
     ///
     /// # Errors
-    /// An invalid class, or unknown. Never a shorter list.
+    /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, class: &str) -> Result<Vec<LeaseView>, Error> {
         Ok(self.0.leases.list(&Class::parse(class)?, &ReadConsistency::Leader).await?)
     }
@@ -375,7 +375,7 @@ impl<S: Store> Coordination<S> {
     /// [listing](Coordination::list) is worth its cost.
     ///
     /// # Errors
-    /// An invalid class, or unknown. Never fewer names.
+    /// An invalid class, or unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &str) -> Result<BTreeSet<String>, Error> {
         Ok(self.0.leases.names(&Class::parse(class)?).await?)
     }

@@ -9,11 +9,15 @@
 //! Uses [`table`](super::table). Tests: `tests/src/cases/pauses.rs`.
 
 use coordproto::answer::{Error, Unknown};
+use coordproto::key::Key;
 use coordproto::record::seat_pause::SeatPause;
 
 use super::table::{Change, Table};
 use crate::safe_default::SafeDefault;
-use crate::store::Store;
+use crate::store::{Bucket, Expect, Store, Write};
+
+/// A key in the class of the pauses that no handle produces.
+const ALIGNS: &str = "seat_pause.watches.align";
 
 /// The paused seats of a fleet.
 pub type SeatPauses<S> = Table<S, SeatPause>;
@@ -42,7 +46,18 @@ impl<S: Store> SeatPauses<S> {
     /// # Errors
     /// An invalid handle, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn dispatch(&self, handle: &str) -> Result<Dispatch, Error> {
-        Ok(if self.get(handle).await?.is_some() { Dispatch::Defer } else { Dispatch::Deliver })
+        Ok(if self.get_rare(handle).await?.is_some() { Dispatch::Defer } else { Dispatch::Deliver })
+    }
+
+    /// Makes the heartbeats of all watches of the pauses fall together, so that they wake the brokers once a second.
+    ///
+    /// A delivery restarts a watch's heartbeat timer. So this writes a removal marker that names no seat. Every watch reports it.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn align_watches(&self) -> Result<(), Error> {
+        let written = self.bucket.put(&Key::parse(ALIGNS)?, Write::Removal, Expect::Any).await;
+        written.map(drop).map_err(|error| error.during("align watches", ALIGNS))
     }
 
     /// Lifts the pause of this revision only. A revision of 0 never matches.

@@ -33,7 +33,7 @@ impl Shared {
         }
     }
 
-    /// Reads what the posture needs, within its share of the interval. A converged node reads the pointer only.
+    /// Reads what the posture needs, within its share of the interval. A converged node probes the pointer only.
     pub(super) async fn read_plane(&self) {
         let (env, plane, timing) = (&self.deps.env, &self.deps.plane, self.options.timing);
         let by = env.now() + timing.read_within();
@@ -57,8 +57,14 @@ impl Shared {
                 Ok(Err(_)) | Err(_) => Event::ReportsUnknown,
             });
         }
-        let target = env.within(by, async { on!(plane, store => store.config().target().await) }).await;
-        match target {
+        let known = self.target.borrow().clone().filter(|_| !self.is_behind());
+        let target = async {
+            match &known {
+                Some(known) => on!(plane, store => store.config().target_after(known).await),
+                None => on!(plane, store => store.config().target().await),
+            }
+        };
+        match env.within(by, Box::pin(target)).await {
             Ok(Ok(target)) => {
                 if self.see(target.as_ref()) {
                     self.wake.notify_one();

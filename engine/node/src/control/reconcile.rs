@@ -71,10 +71,13 @@ impl Shared {
         }
     }
 
-    /// The wait before the next poll. Its jitter keeps nodes apart that started together.
+    /// The wait before the next poll. Its jitter spreads nodes that started together over the fleet's common ticks.
     pub(super) fn interval(&self) -> Duration {
         let random = u32::try_from(self.deps.env.below(1 << 32)).expect("it is below 2^32");
-        self.options.timing.jittered(random)
+        let (timing, bursts) = (self.options.timing, self.deps.plane.bursts());
+        let aligned = bursts.align(timing.jittered(random));
+        // The tick may lie before the shortest interval.
+        if aligned < timing.jittered(0) { bursts.align(timing.interval) } else { aligned }
     }
 
     /// Waits until `next`, a nudge, or a turn that needs a poll. The interval after a nudge is a full one again.

@@ -53,7 +53,7 @@ impl Duty {
                 Ok(Acquire::Refused(_)) => {}
                 Err(error) => tracing::warn!(duty, %error, "duty_unknown"),
             }
-            env.sleep(*ttl / 2 + env.jitter(*ttl / 2)).await;
+            env.sleep(store.bursts().align(*ttl / 2 + env.jitter(*ttl / 2))).await;
         }
     }
 }

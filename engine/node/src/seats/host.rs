@@ -3,7 +3,7 @@
 //! One loop owns the state and never waits for the store itself, so it always reacts. Uses [`coordproto::placement`].
 //! Tests: `seats/tests.rs`.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use super::claims::Claims;
 use super::pauses::Pauses;
+use super::sweep::Settling;
 use super::watchdog::Beat;
 use super::work::{Ended, Message, Messages};
 use super::{Block, End, Seat};
@@ -103,8 +105,9 @@ pub struct Host<S: Store> {
     pub(super) fleet: Coordination<S>,
     pub(super) handle: Handle,
     posture: Posture,
-    /// The seats that this node holds or claims, the oldest claim first.
-    pub(super) seats: Vec<Held>,
+    /// The seats that this node holds, by handle.
+    pub(super) seats: BTreeMap<String, Held>,
+    pub(super) claims: Claims,
     /// The last known live nodes. `None` before the first answer.
     pub(super) nodes: Option<BTreeMap<String, Node>>,
     /// The names of their presence leases.
@@ -115,14 +118,12 @@ pub struct Host<S: Store> {
     pub(super) heard: HashMap<String, (Node, Instant)>,
     /// When this node gives up seats above its share. A node that has just joined claims none yet.
     pub(super) give_at: Instant,
-    /// Since when this node is in the fleet's list. It claims no seat before the others have seen it there.
-    pub(super) present_since: Option<Instant>,
+    /// When this node may claim seats. `None` while it is missing from the fleet's list.
+    pub(super) settling: Option<Settling>,
     /// Seats without a holder, as far as this node knows.
     pub(super) free: BTreeSet<String>,
-    /// When the free seats are claimed that other nodes gave up.
+    /// When the seats are claimed that nodes gave up just now.
     pub(super) claim_at: Option<Instant>,
-    /// The free seats that are claimed next.
-    pub(super) queue: VecDeque<String>,
     /// Seats that this node lost, and until when it leaves them to others.
     pub(super) resting: HashMap<String, Instant>,
     /// Seats that this node held last, also before its start.
@@ -130,7 +131,12 @@ pub struct Host<S: Store> {
     pub(super) pauses: Pauses,
     /// Everything that runs in the background.
     pub(super) work: FuturesUnordered<BoxFuture<'static, Event<S>>>,
+    pub(super) tick_at: Instant,
+    /// When the next sweep begins, and the next regular one. An event may ask for a sweep in between.
     pub(super) sweep_at: Instant,
+    pub(super) regular_sweep_at: Instant,
+    /// When this node may align the fleet's watches of the pauses again.
+    pub(super) align_at: Instant,
     /// When the seats are listed although the nodes' counts say that none is free.
     pub(super) list_at: Instant,
     /// When the last listing of the seats began, and when the next one may begin.
@@ -145,19 +151,11 @@ pub struct Host<S: Store> {
     sending: usize,
 }
 
-/// A seat that this node holds or claims.
+/// A seat that this node holds.
 pub(super) struct Held {
-    pub(super) handle: String,
-    /// `None` while its claim is under way.
-    pub(super) seat: Option<(Seat, Lease)>,
-}
-
-impl Held {
-    /// Whether it ends, whether it has no turn, and its handle.
-    pub(super) fn order(&self) -> (bool, bool, &str) {
-        let state = self.seat.as_ref().map(|(seat, _)| seat.state()).unwrap_or_default();
-        (state.end.is_some(), !state.has_turn, &self.handle)
-    }
+    /// The number of its claim. A later claim has a higher one.
+    pub(super) number: u64,
+    pub(super) seat: (Seat, Lease),
 }
 
 /// The end of background work.
@@ -169,6 +167,7 @@ pub(super) enum Event<S: Store> {
     Ended(String, Ended),
     /// A message was sent.
     Sent,
+    Aligned(Result<(), Error>),
 }
 
 impl<S: Store> Host<S> {
@@ -181,21 +180,24 @@ impl<S: Store> Host<S> {
             fleet,
             handle,
             posture: Posture::default(),
-            seats: Vec::new(),
+            seats: BTreeMap::new(),
+            claims: Claims::default(),
             nodes: None,
             names: BTreeSet::new(),
             nodes_at: now,
             heard: HashMap::new(),
             give_at: now,
-            present_since: None,
+            settling: None,
             free: BTreeSet::new(),
             claim_at: None,
-            queue: VecDeque::new(),
             resting: HashMap::new(),
             hinted: BTreeSet::new(),
             pauses: Pauses::default(),
             work: FuturesUnordered::new(),
+            tick_at: now,
             sweep_at: now,
+            regular_sweep_at: now,
+            align_at: now,
             list_at: now,
             listed_at: now,
             may_list_at: now,
@@ -235,30 +237,28 @@ impl<S: Store> Host<S> {
         self.posture = posture.borrow_and_update().posture;
         let mut pauses = self.fleet.pauses().watch();
         let mut messages = Messages::new(self.fleet.broadcast().clone());
-        let mut tick_at = env.now();
+        self.spread_sweeps();
         while !self.is_over() {
             self.publish();
+            let wake_at = self.wake_at();
             tokio::select! {
                 Some(event) = self.work.next() => self.react(event),
-                () = env.sleep_until(self.claim_at.map_or(tick_at, |at| at.min(tick_at))) => {
+                () = env.sleep_until(wake_at) => {
                     if self.claim_at.is_some_and(|at| at <= env.now()) {
                         self.claim_at = None;
                         self.claim();
                     }
-                    if tick_at <= env.now() {
-                        tick_at = env.now() + TICK;
+                    if self.tick_at <= env.now() {
+                        self.tick_at = env.now() + TICK;
                         self.tick();
                     }
+                    self.sweep();
                 }
                 () = changed(&mut posture) => {
                     let posture = posture.borrow_and_update().posture;
                     self.follow_posture(posture);
                 }
-                () = changed(&mut company) => {
-                    self.give_up(0);
-                    self.sweep_at = env.now();
-                    self.tick();
-                }
+                () = changed(&mut company) => self.plan_anew(),
                 event = pauses.next() => self.follow_pauses(event),
                 (message, question) = messages.next() => {
                     if let Some(answer) = self.hear(message) {
@@ -268,13 +268,18 @@ impl<S: Store> Host<S> {
                 () = is_set(&mut drain), if self.drained_by.is_none() => self.drain(),
             }
         }
-        if !self.seats.is_empty() {
-            let seats: Vec<&str> = self.seats.iter().map(|held| &*held.handle).collect();
+        if self.seats_and_claims() > 0 {
+            let seats: Vec<&str> = self.handles();
             tracing::error!(?seats, "seats_not_ended");
             // Their work may still run, so their leases must outlive it. They end after their TTL.
             std::mem::forget(self.work);
         }
         self.deps.beat.end();
+    }
+
+    fn wake_at(&self) -> Instant {
+        let sweep_at = self.may_sweep().then_some(self.sweep_at);
+        [self.claim_at, sweep_at].into_iter().flatten().fold(self.tick_at, Instant::min)
     }
 
     fn react(&mut self, event: Event<S>) {
@@ -285,6 +290,8 @@ impl<S: Store> Host<S> {
             Event::Claimed(handle, answer) => self.claimed(handle, answer),
             Event::Ended(handle, ended) => self.ended(handle, ended),
             Event::Sent => self.sending -= 1,
+            Event::Aligned(Ok(())) => {}
+            Event::Aligned(Err(error)) => tracing::debug!(%error, "watches_not_aligned"),
         }
     }
 
@@ -298,9 +305,17 @@ impl<S: Store> Host<S> {
         }
         if self.is_draining() && env.now().since(self.drain_logged_at) >= DRAIN_LOGGED_EVERY {
             let turns = self.held().filter(|(seat, _)| seat.state().has_turn).count();
-            tracing::info!(seats = self.seats.len(), turns, "seats_still_draining");
+            tracing::info!(seats = self.seats_and_claims(), turns, "seats_still_draining");
             self.drain_logged_at = self.deps.env.now();
         }
+    }
+
+    /// Follows a change of the company or the posture.
+    fn plan_anew(&mut self) {
+        self.claims.forget_plan();
+        self.give_up(0);
+        self.sweep_at = self.deps.env.now();
+        self.tick();
         self.sweep();
     }
 
@@ -312,9 +327,7 @@ impl<S: Store> Host<S> {
         self.publish();
         let admits = self.admits_work();
         self.held().for_each(|(seat, _)| seat.block(Block::Posture, !admits));
-        self.give_up(0);
-        self.sweep_at = self.deps.env.now();
-        self.tick();
+        self.plan_anew();
     }
 
     fn drain(&mut self) {
@@ -322,8 +335,8 @@ impl<S: Store> Host<S> {
         self.drain_logged_at = self.deps.env.now();
         self.drained_by = Some(self.drain_logged_at + within);
         self.publish();
-        self.queue.clear();
-        tracing::info!(seats = self.seats.len(), "seats_draining");
+        self.claims.forget_plan();
+        tracing::info!(seats = self.seats_and_claims(), "seats_draining");
         self.held().for_each(|(seat, _)| seat.end(End::Voluntary));
     }
 
@@ -332,13 +345,30 @@ impl<S: Store> Host<S> {
     }
 
     fn is_over(&self) -> bool {
-        let has_ended = self.seats.is_empty() && self.sending == 0;
+        let has_ended = self.seats_and_claims() == 0 && self.sending == 0;
         self.drained_by.is_some_and(|by| has_ended || self.deps.env.now() >= by)
     }
 
     /// The seats that this node holds, without those whose claims are under way.
     pub(super) fn held(&self) -> impl Iterator<Item = &(Seat, Lease)> {
-        self.seats.iter().filter_map(|held| held.seat.as_ref())
+        self.seats.values().map(|held| &held.seat)
+    }
+
+    /// How many seats this node holds or claims.
+    pub(super) fn seats_and_claims(&self) -> usize {
+        self.seats.len() + self.claims.under_way.len()
+    }
+
+    /// The seats that this node holds or claims. It gives up the last ones first: those that end already, then the newest idle ones.
+    pub(super) fn handles(&self) -> Vec<&str> {
+        let held = self.seats.iter().map(|(handle, held)| {
+            let state = held.seat.0.state();
+            (state.end.is_some(), !state.has_turn, held.number, handle.as_str())
+        });
+        let claimed = self.claims.under_way.iter().map(|(handle, number)| (false, true, *number, handle.as_str()));
+        let mut all: Vec<_> = held.chain(claimed).collect();
+        all.sort_unstable();
+        all.into_iter().map(|(.., handle)| handle).collect()
     }
 
     pub(super) fn admits_work(&self) -> bool {
@@ -350,7 +380,7 @@ impl<S: Store> Host<S> {
     }
 
     fn publish(&mut self) {
-        let status = Status { seats: self.held().count(), withdrawn: self.is_withdrawn(), posture: self.posture };
+        let status = Status { seats: self.seats.len(), withdrawn: self.is_withdrawn(), posture: self.posture };
         let mut was_withdrawn = status.withdrawn;
         self.handle.status.send_if_modified(|known| {
             was_withdrawn = known.withdrawn;

@@ -1,4 +1,4 @@
-//! The sweep of a seat host: which seats it claims, and which it gives up.
+//! The sweep of a seat host: which nodes are live, which seats are free, and which it gives up.
 //!
 //! A sweep reads the names of the live nodes, in one request. It lists the nodes only if a name is new or gone, and the seats only
 //! if this node lacks some of its share, and one may be free. An unknown answer changes nothing. Uses
@@ -7,17 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
-use coordproto::placement::{Fleet, Node, Own, Plan, obstacle};
-use engine::lease::{LeaseView, Refusal};
+use coordproto::placement::{Fleet, Node, Own, Plan, SEATS};
+use engine::Error;
+use engine::env::Instant;
+use engine::lease::LeaseView;
 use engine::store::Store;
-use engine::{Acquire, Error, Lease, Request, tasks};
 
-use super::host::{Event, Held, Host, seat_of};
-use super::work::{Confirmation, Ended, Message, work};
-use super::{Block, End, Seat};
+use super::End;
+use super::host::{Event, Host, seat_of};
+use super::work::{Confirmation, Message};
 
 /// The longest time between two sweeps.
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// How often a node lists the nodes although their names are the same, and the seats although the nodes' counts say that none is
 /// free. A message may be lost.
@@ -31,25 +32,50 @@ const LISTING_WAIT_MAX: Duration = Duration::from_secs(10);
 /// shares at once.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// How many claims are under way at once.
-const CLAIMS_MAX: usize = 8;
+/// While more nodes keep joining, it waits this long after each, and in all at most `SETTLE_MAX`.
+const SETTLE_AFTER_JOIN: Duration = Duration::from_secs(1);
+const SETTLE_MAX: Duration = Duration::from_secs(4);
+
+/// From how many nodes on the heartbeats of their watches cost more than the write that aligns them, and how often it is made.
+const ALIGN_FROM: usize = 8;
+const ALIGN_EVERY: Duration = Duration::from_secs(14);
 
 /// How many seats above its share a node gives up in one sweep. Their turns end first.
 const GIVE_BACKS: usize = 50;
 
 /// How long a node collects the seats that others give up, for each node of the fleet. It then chooses among many, and few nodes
 /// want the same one.
-const COLLECT: Duration = Duration::from_millis(10);
+pub(super) const COLLECT: Duration = Duration::from_millis(10);
 const COLLECT_MAX: Duration = Duration::from_millis(500);
 
+/// The wait of a node that has entered the fleet's list.
+#[derive(Clone, Copy)]
+pub(super) struct Settling {
+    since: Instant,
+    ends: Instant,
+}
+
 impl<S: Store> Host<S> {
+    /// Chooses the second of this node's regular sweeps. After a node has died, the others must not all list the seats at once.
+    pub(super) fn spread_sweeps(&mut self) {
+        let env = &self.deps.env;
+        self.regular_sweep_at = env.now() + self.fleet.bursts().align(SWEEP_EVERY - env.jitter(SWEEP_EVERY));
+    }
+
+    pub(super) fn may_sweep(&self) -> bool {
+        !self.is_sweeping && !self.is_draining()
+    }
+
     /// Starts a sweep if it is time.
     pub(super) fn sweep(&mut self) {
         let now = self.deps.env.now();
-        if now < self.sweep_at || self.is_sweeping || self.is_draining() {
+        if now < self.sweep_at || !self.may_sweep() {
             return;
         }
-        self.sweep_at = now + (SWEEP_EVERY - self.deps.env.jitter(SWEEP_EVERY * 2 / 5));
+        if now >= self.regular_sweep_at {
+            self.regular_sweep_at = now + self.fleet.bursts().align(SWEEP_EVERY);
+        }
+        self.sweep_at = self.regular_sweep_at;
         self.resting.retain(|_, until| now < *until);
         self.heard.retain(|_, (_, until)| now < *until);
         self.is_sweeping = true;
@@ -65,7 +91,8 @@ impl<S: Store> Host<S> {
         };
         let now = self.deps.env.now();
         let is_present = names.contains(&format!("node:{}", self.fleet.node()));
-        self.present_since = is_present.then(|| self.present_since.unwrap_or(now));
+        self.settling =
+            is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + SETTLE }));
         if names == self.names && now < self.nodes_at {
             return self.balance();
         }
@@ -92,6 +119,7 @@ impl<S: Store> Host<S> {
         let now = self.deps.env.now();
         if nodes.iter().any(|(id, node)| self.joins(id, node)) {
             self.give_at = now + SETTLE;
+            self.claims.forget_plan();
         }
         // A new node may say something else a moment later, and its message may have come before this node listened.
         let next = if names == self.names { LIST_EVERY } else { SWEEP_EVERY };
@@ -106,23 +134,24 @@ impl<S: Store> Host<S> {
     /// Gives up seats above this node's share, or looks for free ones.
     fn balance(&mut self) {
         let now = self.deps.env.now();
-        if now >= self.give_at {
-            self.give_up(GIVE_BACKS);
-        } else {
-            self.give_up(0);
+        let may_give = now >= self.give_at;
+        let room = self.give_up(if may_give { GIVE_BACKS } else { 0 });
+        if !may_give {
             self.sweep_at = self.sweep_at.min(self.give_at);
         }
         if !self.has_settled() {
-            self.sweep_at = self.sweep_at.min(self.present_since.map_or(now, |since| since + SETTLE));
+            let ends = self.settling.map(|settling| settling.ends);
+            self.sweep_at = self.sweep_at.min(ends.unwrap_or(self.tick_at));
+            // A node that started a moment earlier was listed as withdrawn. The shares need its current presence.
+            self.nodes_at = self.nodes_at.min(ends.unwrap_or(self.nodes_at));
             return;
         }
+        self.align_watches();
         // First it claims what the last listing found. In a large fleet, a listing costs more than many claims.
-        if self.claims_under_way() > 0 || now < self.may_list_at {
+        if room == 0 || !self.claims.under_way.is_empty() || now < self.may_list_at || self.is_draining() {
             return;
         }
-        let is_due = now >= self.list_at;
-        let lists = self.with_fleet(|fleet, own| fleet.plan(own).room > 0 && (is_due || fleet.may_have_free()));
-        if lists == Some(true) && !self.is_draining() {
+        if now >= self.list_at || self.with_fleet(|fleet, _| fleet.may_have_free()) == Some(true) {
             (self.listed_at, self.list_at) = (now, now + LIST_EVERY);
             self.is_sweeping = true;
             // Seats that are released from now on are added.
@@ -132,14 +161,27 @@ impl<S: Store> Host<S> {
         }
     }
 
+    /// In a large fleet, the first node that takes seats aligns the heartbeats of all watches of the pauses.
+    fn align_watches(&mut self) {
+        let (now, Some(nodes)) = (self.deps.env.now(), &self.nodes) else { return };
+        let first = nodes.iter().find(|(_, node)| node.roles.contains(SEATS) && !node.withdrawn);
+        if now < self.align_at || nodes.len() < ALIGN_FROM || first.is_none_or(|(id, _)| id != self.fleet.node()) {
+            return;
+        }
+        self.align_at = now + ALIGN_EVERY;
+        let fleet = self.fleet.clone();
+        self.work
+            .push(Box::pin(async move { Event::Aligned(fleet.pauses().align_watches().await.map_err(Error::from)) }));
+    }
+
     /// Whether another node takes seats from now on. One that restarts quickly stays in the list, and only withdraws meanwhile.
     fn joins(&self, id: &str, node: &Node) -> bool {
         let is_withdrawn = |nodes: &BTreeMap<String, Node>| nodes.get(id).is_none_or(|known| known.withdrawn);
         id != self.fleet.node() && !node.withdrawn && self.nodes.as_ref().is_none_or(is_withdrawn)
     }
 
-    fn has_settled(&self) -> bool {
-        self.present_since.is_some_and(|since| self.deps.env.now().since(since) >= SETTLE)
+    pub(super) fn has_settled(&self) -> bool {
+        self.settling.is_some_and(|settling| self.deps.env.now() >= settling.ends)
     }
 
     pub(super) fn found_seats(&mut self, seats: Result<Vec<LeaseView>, Error>) {
@@ -160,27 +202,25 @@ impl<S: Store> Host<S> {
 
     /// What this node says about itself.
     pub(super) fn own_node(&self) -> Node {
-        Node { withdrawn: self.is_withdrawn(), seats: Some(self.seats.len()), ..self.options.about.clone() }
+        Node { withdrawn: self.is_withdrawn(), seats: Some(self.seats_and_claims()), ..self.options.about.clone() }
     }
 
     /// Calls `decide` with the fleet as this node knows it. `None` while the company or the nodes are unknown.
-    fn with_fleet<T>(&self, decide: impl FnOnce(&Fleet<'_>, Own<'_>) -> T) -> Option<T> {
+    pub(super) fn with_fleet<T>(&self, decide: impl FnOnce(&Fleet<'_>, Own<'_>) -> T) -> Option<T> {
         let (applied, mut nodes) = (self.deps.runtime.current()?, self.nodes.clone()?);
         // This node counts also while its presence is missing.
         let id = self.fleet.node();
         nodes.insert(id.to_owned(), self.own_node());
         let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
-        let mut held: Vec<(bool, bool, &str)> = self.seats.iter().map(Held::order).collect();
-        // The last ones go first: those that go already, and then those without a turn.
-        held.sort_by_key(|(ends, is_idle, _)| (*ends, *is_idle));
-        let held: Vec<&str> = held.into_iter().map(|(.., handle)| handle).collect();
+        let held = self.handles();
         let own = Own { node: id, held: &held, free: &self.free, hinted: &self.hinted };
         Some(decide(&Fleet::new(roles, &nodes), own))
     }
 
-    /// Ends the seats that this node may not hold, and some above its share.
-    pub(super) fn give_up(&mut self, surplus: usize) {
-        let Some(Plan { leave, surplus: above, .. }) = self.with_fleet(|fleet, own| fleet.plan(own)) else { return };
+    /// Ends the seats that this node may not hold, and some above its share. Returns how many more it may claim.
+    pub(super) fn give_up(&mut self, surplus: usize) -> usize {
+        let plan = self.with_fleet(|fleet, own| fleet.plan(own));
+        let Some(Plan { room, leave, surplus: above, .. }) = plan else { return 0 };
         // A node that cannot apply the company stops its turns: they follow the old one.
         let end = if self.admits_work() { End::Voluntary } else { End::Fenced };
         let ends = leave.into_iter().map(|seat| (seat, end));
@@ -189,126 +229,12 @@ impl<S: Store> Host<S> {
             self.hinted.remove(seat);
         }
         let ends: BTreeMap<String, End> = ends.chain(above.into_iter().map(|seat| (seat, End::Moved))).collect();
-        for (seat, _) in self.held() {
-            if let Some(end) = ends.get(seat.handle()) {
-                seat.end(*end);
+        for (handle, end) in ends {
+            if let Some(held) = self.seats.get(&handle) {
+                held.seat.0.end(end);
             }
         }
-    }
-
-    /// Claims the free seats of this node's share.
-    pub(super) fn claim(&mut self) {
-        if self.is_draining() || !self.has_settled() || self.free.is_empty() {
-            return;
-        }
-        let free = std::mem::take(&mut self.free);
-        self.free = free.into_iter().filter(|seat| !self.leaves_to_others(seat)).collect();
-        if let Some(plan) = self.with_fleet(|fleet, own| fleet.plan(own)) {
-            self.queue = plan.claim.into();
-            self.claim_next();
-        }
-    }
-
-    /// Whether this node lost the seat a short time ago, and another one may take it.
-    fn leaves_to_others(&self, seat: &str) -> bool {
-        if !self.resting.contains_key(seat) {
-            return false;
-        }
-        let (Some(applied), Some(nodes)) = (self.deps.runtime.current(), &self.nodes) else { return true };
-        let Some(role) = applied.company.roles.get(seat) else { return true };
-        nodes.iter().any(|(id, node)| *id != self.fleet.node() && obstacle(&role.placement, id, node).is_none())
-    }
-
-    fn claims_under_way(&self) -> usize {
-        self.seats.iter().filter(|held| held.seat.is_none()).count()
-    }
-
-    fn claim_next(&mut self) {
-        for _ in self.claims_under_way()..CLAIMS_MAX {
-            let Some(handle) = self.queue.pop_front() else { return };
-            self.free.remove(&handle);
-            self.seats.push(Held { handle: handle.clone(), seat: None });
-            let fleet = self.fleet.clone();
-            let (ttl, preferred) = (fleet.lease_ttl(), Some(fleet.node().to_owned()));
-            let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
-            self.work.push(Box::pin(async move { Event::Claimed(handle, fleet.acquire_as(request).await) }));
-        }
-    }
-
-    pub(super) fn claimed(&mut self, handle: String, answer: Result<Acquire<S>, Error>) {
-        match answer {
-            Ok(Acquire::Held(lease)) => self.start(handle, lease),
-            Ok(Acquire::Refused(refusal)) => {
-                self.seats.retain(|held| held.handle != handle);
-                if let Refusal::OlderProtocol { .. } = &refusal {
-                    tracing::warn!(%refusal, "seat_claims_blocked_by_older_protocol");
-                    self.end_pass();
-                }
-            }
-            Err(error) => {
-                self.seats.retain(|held| held.handle != handle);
-                tracing::warn!(seat = handle, %error, "seat_claim_unknown");
-                self.end_pass();
-            }
-        }
-        self.claim_next();
-        if self.claims_under_way() == 0 {
-            // Other nodes may have been first, and there may be more.
-            self.claim();
-        }
-    }
-
-    /// Leaves the other free seats to the next sweep.
-    fn end_pass(&mut self) {
-        self.queue.clear();
-        self.free.clear();
-    }
-
-    fn start(&mut self, handle: String, lease: Lease<S>) {
-        let paused = self.pauses.holds(&handle).then_some(Block::Paused);
-        let posture = (!self.admits_work()).then_some(Block::Posture);
-        let seat = Seat::new(&*handle, lease.token(), paused.into_iter().chain(posture));
-        if self.is_draining() {
-            seat.end(End::Voluntary);
-        }
-        tracing::info!(seat = handle, token = seat.token(), "seat_claimed");
-        self.hinted.insert(handle.clone());
-        if let Some(held) = self.seats.iter_mut().find(|held| held.handle == handle) {
-            held.seat = Some((seat.clone(), lease.handle().clone()));
-        }
-        let work =
-            work(self.fleet.clone(), self.deps.env.clone(), self.options.clone(), self.handle.status(), lease, seat);
-        let work = tasks::spawn(work);
-        self.work.push(Box::pin(async move { Event::Ended(handle, work.join().await) }));
-    }
-
-    pub(super) fn ended(&mut self, handle: String, ended: Ended) {
-        self.seats.retain(|held| held.handle != handle);
-        match ended {
-            // A seat whose turn was stopped for a pause comes back to this node.
-            Ended::Released => {
-                self.free.insert(handle);
-                self.claim();
-            }
-            Ended::Expired => {
-                tracing::warn!(seat = handle, "seat_lease_lost");
-                // A node that reached the store meanwhile has found the seat in one of its sweeps. After an outage none did.
-                self.rest(handle, 2 * SWEEP_EVERY);
-            }
-            Ended::Lost => {
-                tracing::warn!(seat = handle, "seat_lease_lost");
-                self.rest(handle, self.fleet.lease_ttl());
-            }
-            Ended::ByItself => {
-                tracing::error!(seat = handle, "seat_worker_ended");
-                self.rest(handle, self.fleet.lease_ttl());
-            }
-        }
-    }
-
-    /// Leaves a seat to other nodes for a while.
-    fn rest(&mut self, handle: String, wait: Duration) {
-        self.resting.insert(handle, self.deps.env.now() + wait);
+        room
     }
 
     /// Takes note of a message, and returns the answer to a question.
@@ -335,7 +261,7 @@ impl<S: Store> Host<S> {
                 None
             }
             Message::Paused { seat, turn_stopped } => {
-                let (held, _) = self.held().find(|(held, _)| held.handle() == seat)?;
+                let (held, _) = &self.seats.get(&seat)?.seat;
                 let confirmation = Confirmation { node: self.fleet.node().to_owned(), has_turn: held.state().has_turn };
                 self.pauses.follow_one(&seat, turn_stopped).then_some(confirmation)
             }
@@ -347,11 +273,15 @@ impl<S: Store> Host<S> {
         let now = self.deps.env.now();
         if self.joins(&id, &node) {
             self.give_at = now + SETTLE;
+            self.claims.forget_plan();
+            if let Some(Settling { since, ends }) = self.settling.as_mut().filter(|settling| now < settling.ends) {
+                *ends = (now + SETTLE_AFTER_JOIN).clamp(*ends, *since + SETTLE_MAX);
+            }
         }
         self.heard.insert(id.clone(), (node.clone(), now + SWEEP_EVERY));
         if let Some(nodes) = &mut self.nodes {
             nodes.insert(id, node);
         }
-        self.sweep_at = now;
+        self.sweep_at = self.sweep_at.min(self.tick_at);
     }
 }

@@ -1,6 +1,7 @@
 //! Several hosts on one store in memory, on a clock that runs only while they wait.
 
 mod brokers;
+mod bursts;
 mod rest;
 
 use std::collections::BTreeMap;
@@ -75,6 +76,10 @@ struct Running {
 fn decision(posture: Posture) -> Decision {
     let serves = Inputs { pointer: Pointer::Epoch(1), applied: Some(1), ..Inputs::default() };
     Decision { posture, ..decide(&serves, Duration::ZERO) }
+}
+
+fn options(node: &str) -> coordination::Options {
+    coordination::Options { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL }
 }
 
 /// Gives every node a company with this many seats.
@@ -158,6 +163,12 @@ impl Fleet {
         fleet
     }
 
+    /// A fleet whose store has ticks, counted from now.
+    fn with_bursts(seats: usize) -> Fleet {
+        let fleet = Fleet::new(seats);
+        Fleet { memory: fleet.memory.clone().with_bursts(), ..fleet }
+    }
+
     fn apply(&self, seats: usize) {
         apply(&self.runtime, seats);
     }
@@ -166,9 +177,7 @@ impl Fleet {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
         let counted = Counting::new(self.memory.clone());
         let store = Faulty::new(counted.clone(), env.clone(), |_| Fault::None);
-        let options =
-            coordination::Options { node: Some(name.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL };
-        let fleet: Coordination<Buckets<Cut>> = Coordination::open(env.clone(), &store, options).await.unwrap();
+        let fleet: Coordination<Buckets<Cut>> = Coordination::open(env.clone(), &store, options(name)).await.unwrap();
         let running = start(&env, &fleet, &self.runtime, &self.work);
         Node { counted, store, plane: Plane::Counted(fleet), running }
     }

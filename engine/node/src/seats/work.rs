@@ -67,8 +67,13 @@ pub(super) async fn work<S: Store>(
     // Clones of the seat may be left.
     seat.end(End::Fenced);
     let name = seat.handle().to_owned();
+    let release = async {
+        // Seats that end together are released in one burst.
+        fleet.bursts().next().await;
+        Box::pin(lease.release()).await
+    };
     // It outlasts the election of a leader. A lease that is not released ends after its TTL.
-    match env.within(env.now() + fleet.lease_ttl() / 3, lease.release()).await {
+    match env.within(env.now() + fleet.lease_ttl() / 3, release).await {
         Ok(Ok(_)) => {
             tracing::info!(seat = name, "seat_released");
             let withdrawn = status.borrow().withdrawn;

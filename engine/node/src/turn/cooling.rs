@@ -58,7 +58,7 @@ impl Cooling {
                     tracing::info!(provider, hint, seconds, "credential_cooled_by_peer");
                 }
             }
-            self.env.sleep(PULL_EVERY).await;
+            self.env.sleep(self.plane.bursts().align(PULL_EVERY)).await;
         }
     }
 

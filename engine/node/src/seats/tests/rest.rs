@@ -3,6 +3,7 @@
 use engine::store::counting::Calls;
 use tempfile::TempDir;
 
+use super::bursts::record;
 use super::*;
 use crate::control::{self, Control};
 use crate::inbox::{Inboxes, ingress, maintenance, schedule};
@@ -62,5 +63,29 @@ async fn node_at_rest_asks_at_most_sixty_requests_a_minute_beside_its_renewals()
         let renewals = 51 * 4 * minutes;
         let each_minute = (requests(calls) - renewals) / minutes;
         assert!((20..=60).contains(&each_minute), "{name}: {each_minute} a minute; {calls:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_at_rest_asks_at_whole_seconds_and_sweeps_as_often() {
+    let (fleet, dir) = (Fleet::with_bursts(4), tempfile::tempdir().unwrap());
+    let began = fleet.env.now();
+    fleet.env.sleep(Duration::from_millis(337)).await;
+    // The first node takes the duties, and the second keeps asking for them.
+    let n1 = fleet.start("n1").await;
+    let _first = start_rest(&fleet, &n1, &dir, "n1").await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    let n2 = fleet.start("n2").await;
+    let _second = start_rest(&fleet, &n2, &dir, "n2").await;
+    fleet.env.sleep(Duration::from_secs(120)).await;
+    // Renewals keep their own times.
+    let reads = record(&fleet, &n2, Duration::ZERO, |call| call.verb != Verb::Put);
+    fleet.env.sleep(Duration::from_secs(600)).await;
+    let reads = reads.lock();
+    for bucket in ["leases", "duties", "config", "cooldowns"] {
+        let times: Vec<Duration> =
+            reads.iter().filter(|read| read.bucket.ends_with(bucket)).map(|read| read.at.since(began)).collect();
+        assert!(times.len() >= 39 && times.iter().all(|at| at.subsec_millis() == 0), "{bucket}: {times:?}");
+        assert!(bucket != "leases" || times.windows(2).all(|pair| pair[1] - pair[0] <= SWEEP), "{times:?}");
     }
 }

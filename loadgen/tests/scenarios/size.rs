@@ -23,7 +23,9 @@ fn size_with_seats_prints_the_answer_and_exits_with_its_status() {
 #[cfg(feature = "rollout")]
 #[test]
 fn size_by_default_has_real_nodes_work_the_messages() {
-    let ended = Running::scenario("size", "--seats 60 --turns 1/10s --heartbeat 2s --brokers 1").end();
+    // A step that misses its level on a busy machine is measured four times.
+    let args = "--seats 60 --turns 1/10s --heartbeat 2s --brokers 1 --slo renew.p50<1s";
+    let ended = Running::scenario("size", args).end();
     let report = ended.report();
     valid(&report);
     no_anomaly(&report);

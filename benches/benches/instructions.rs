@@ -92,14 +92,7 @@ fn gate() -> Result<(), Vec<String>> {
         println!("{name:40} {count:>12} {change:>10}");
     }
     let new = counted.iter().filter(|(name, _)| baseline.of(name).is_none()).map(|(name, _)| (*name).to_owned());
-    let run = Run {
-        gate: "instructions",
-        all: ALL.len(),
-        ran: ALL.len(),
-        wrong: judge(&counted, &baseline),
-        new: new.collect(),
-        ..Run::default()
-    };
+    let run = Run { gate: "instructions", all: ALL.len(), wrong: judge(&counted, &baseline), new: new.collect() };
     let end = run.settle(&baseline.elsewhere(&here))?;
     println!("{end}; off by {PERCENT} % passes");
     Ok(())

@@ -100,11 +100,11 @@ impl Baseline {
         if baseline.rows.is_empty() { Err("a table without rows".to_owned()) } else { Ok(baseline) }
     }
 
-    /// Reports the `chosen` benchmarks that are in the table and did not run. A removed benchmark would otherwise go
-    /// unnoticed. New benchmarks are not reported.
-    pub fn missing<'a>(&self, ran: impl Iterator<Item = &'a str>, chosen: impl Fn(&str) -> bool) -> Vec<Wrong> {
+    /// Reports the benchmarks that are in the table and did not run. A removed benchmark would otherwise go unnoticed. New
+    /// benchmarks are not reported.
+    pub fn missing<'a>(&self, ran: impl Iterator<Item = &'a str>) -> Vec<Wrong> {
         let ran: Vec<&str> = ran.collect();
-        let gone = self.rows.iter().map(|(name, _)| name).filter(|name| chosen(name) && !ran.contains(&name.as_str()));
+        let gone = self.rows.iter().map(|(name, _)| name).filter(|name| !ran.contains(&name.as_str()));
         gone.map(|name| Wrong::Broken(format!("{name}: in the baseline, and missing from this run"))).collect()
     }
 
@@ -121,7 +121,7 @@ impl Baseline {
             let _ = writeln!(text, "@ {fact} | {value}");
         }
         for (name, numbers) in &self.rows {
-            let cells: String = numbers.iter().map(|number| format!(" | {number:>9.0$}", decimals(*number))).collect();
+            let cells: String = numbers.iter().map(|number| format!(" | {number:>9}")).collect();
             let _ = writeln!(text, "{name:width$}{cells}");
         }
         text
@@ -135,17 +135,6 @@ impl Baseline {
             None => Some(format!("{fact}: {value} here, nothing in the baseline")),
         };
         here.iter().filter_map(|fact| told(fact, &self.made_on)).collect()
-    }
-}
-
-/// Enough decimals to show a thousandth of the number.
-fn decimals(number: f64) -> usize {
-    if number.fract() == 0.0 {
-        0
-    } else if number < 0.1 {
-        6
-    } else {
-        4
     }
 }
 
@@ -190,13 +179,12 @@ mod tests {
     #[test]
     fn what_went_missing_is_broken_and_what_is_new_is_not() {
         let baseline = Baseline::parse(TEXT, 1).unwrap();
-        let missing = |ran: &[&str], chosen: &str| baseline.missing(ran.iter().copied(), |name| name.contains(chosen));
+        let missing = |ran: &[&str]| baseline.missing(ran.iter().copied());
         let gone = [Wrong::Broken("key: in the baseline, and missing from this run".to_owned())];
-        assert_eq!(missing(&["leader read", "key"], ""), []);
-        assert_eq!(missing(&["leader read"], ""), gone);
-        assert_eq!(missing(&["leader read"], "leader"), [], "key was not asked for");
-        assert_eq!(missing(&["leader read", "key", "new"], ""), []);
-        assert_eq!(missing(&["leader read", "new"], ""), gone, "one that is new stands in for none that is gone");
+        assert_eq!(missing(&["leader read", "key"]), []);
+        assert_eq!(missing(&["leader read"]), gone);
+        assert_eq!(missing(&["leader read", "key", "new"]), []);
+        assert_eq!(missing(&["leader read", "new"]), gone, "one that is new stands in for none that is gone");
     }
 
     #[test]

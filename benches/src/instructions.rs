@@ -74,7 +74,7 @@ fn summary(line: &str) -> Result<(usize, u64), String> {
 
 /// Compares counts with the baseline. A missing path is an error. A new path is one only if its count is 0.
 pub fn judge(counted: &[(&str, u64)], baseline: &Baseline) -> Vec<Wrong> {
-    let mut wrong = baseline.missing(counted.iter().map(|(name, _)| *name), |_| true);
+    let mut wrong = baseline.missing(counted.iter().map(|(name, _)| *name));
     for &(name, count) in counted {
         let Some(&[was]) = baseline.of(name) else {
             if count == 0 {

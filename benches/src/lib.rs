@@ -1,8 +1,8 @@
-//! Benchmarks, and the gates that compare them with checked-in baselines.
+//! Benchmarks, and the gates that fail when the code gets more expensive.
 //!
-//! - [`paths`] lists everything that is measured without a broker, for criterion and both gates.
-//! - [`baseline`] reads and writes the checked-in tables. [`judge`] compares timings, and [`instructions`] compares counts.
-//!   [`verdict`] decides whether the gate fails.
+//! - [`paths`] lists everything that is measured without a broker, for criterion and the instruction gate.
+//! - [`baseline`] reads and writes the checked-in tables. [`instructions`] compares counts, and [`verdict`] decides on them.
+//! - [`timed`] compares operations on real brokers with those of a base commit.
 //! - [`plant`] adds a regression on purpose, to test the gates.
 //! - This file has test data with the size and shape of a real fleet.
 //!
@@ -10,15 +10,9 @@
 
 pub mod baseline;
 pub mod instructions;
-pub mod judge;
-mod leaders;
-pub mod noise;
-pub mod operations;
 pub mod paths;
 pub mod plant;
-pub mod rounds;
-pub mod sampled;
-pub mod sampling;
+pub mod timed;
 pub mod verdict;
 pub mod work;
 

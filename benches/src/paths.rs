@@ -1,6 +1,6 @@
 //! The pure paths: everything that a node computes regularly, without a broker.
 //!
-//! The instruction gate, the timed gate and criterion use this one list. A path has no randomness, no clock and no hash
+//! The instruction gate and criterion use this one list. A path has no randomness, no clock and no hash
 //! map, so that its number of instructions is constant.
 //!
 //! Inputs to parse are copied to the heap. The linker may put a literal at any address, and a search costs up to 6 % more when
@@ -274,20 +274,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::baseline::Table;
     use crate::instructions::INSTRUCTIONS;
-    use crate::judge::TIMINGS;
-    use crate::operations::stands;
 
     #[test]
-    fn the_tables_have_a_row_of_every_path_and_operation_and_no_other() {
-        let paths: Vec<String> = ALL.iter().map(|path| path.name.to_owned()).collect();
-        let all: Vec<String> = paths.iter().cloned().chain(stands().map(|(_, _, name)| name)).collect();
-        let rows = |table: &Table| -> Vec<String> {
-            table.read().expect("a table").rows.into_iter().map(|(name, _)| name).collect()
-        };
-        assert_eq!(rows(&INSTRUCTIONS), paths);
-        assert_eq!(rows(&TIMINGS), all);
+    fn instruction_table_has_exactly_the_paths() {
+        let rows: Vec<String> = INSTRUCTIONS.read().expect("a table").rows.into_iter().map(|(name, _)| name).collect();
+        assert_eq!(rows, ALL.iter().map(|path| path.name).collect::<Vec<_>>());
     }
 
     #[test]

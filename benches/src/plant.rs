@@ -1,13 +1,13 @@
 //! Adds a regression on purpose, to test the gates. `CREWLET_PLANT` names a path or an operation.
 //!
-//! Every tenth run of that path is done twice, or that operation sends one more request. No baseline is written meanwhile.
+//! Every tenth run of that path is done twice, or every run of that operation. No table is written meanwhile.
 //! `benches/prove` runs a gate with and without the regression.
 //!
 //! Tests: in this file.
 
 use crate::baseline::is_written;
-use crate::operations::stands;
 use crate::paths::ALL;
+use crate::timed::rows::ROWS;
 use crate::work::EACH;
 
 /// The environment variable with the name.
@@ -29,7 +29,7 @@ pub fn planted() -> Result<Option<String>, String> {
 fn checked(name: String) -> Result<String, String> {
     match ALL.iter().find(|path| path.name == name) {
         Some(path) if path.counted < EACH => Err(format!("{PLANT}: {name} is done too seldom to be planted in")),
-        None if stands().all(|(_, _, known)| known != name) => Err(format!("{PLANT}: nothing is called {name:?}")),
+        None if ROWS.iter().all(|row| row.name != name) => Err(format!("{PLANT}: nothing is called {name:?}")),
         _ => Ok(name),
     }
 }

@@ -13,7 +13,7 @@ pub trait Work {
     fn run(&mut self);
 }
 
-/// A path through the code that criterion and both gates measure.
+/// A path through the code that criterion and the instruction gate measure.
 #[derive(Clone, Copy)]
 pub struct Path {
     /// The name in every table.

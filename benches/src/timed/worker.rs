@@ -1,0 +1,272 @@
+//! Runs the operations that the gate names on standard input, and replies with their time on standard output.
+//!
+//! The gate also compiles this file alone against the base commit. So it uses only the API of release 0.1.0, and nothing of
+//! this crate. Tests: in this file.
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::api::requests::Storage;
+use coordproto::key::{Class, Resource};
+use coordproto::lease::LeaseRequest;
+use coordproto::slot::{LEASES, Retention};
+use coordproto::window::{Windows, Zone};
+use engine::broker::{Access, Tls};
+use engine::env::Env;
+use engine::jetstream::{Jetstream, Options};
+use engine::lease::{Claim, Config, Lease, Leases, Release, Renew};
+use engine::slots::budgets::{Budgets, Caps};
+use engine::store::nats::{Nats, NatsBucket};
+use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::{slots, tasks};
+use futures_util::future::try_join_all;
+use jiff::Timestamp;
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// Longer than any run, so no lease needs a renewal.
+const TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+const OWNER: &str = "n007:9f86d081884c7d65";
+
+/// How many claims fill a fleet at once.
+const CLAIMS_AT_ONCE: usize = 500;
+
+/// How many seats change between two listings of `list-again`.
+const CHANGED: usize = 10;
+
+/// Serves the gate until standard input ends. The first line is `URL PREFIX REPLICAS`.
+///
+/// Every other line is `STEP OPERATION SEATS TIMES`. The step `prepare` does the work that the gate must not measure, and `run`
+/// does the rest. `SEATS` selects the fleet with that many held seats.
+///
+/// # Errors
+/// An invalid line, or an operation that fails or has a wrong result.
+pub fn main() -> Outcome {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(Box::pin(async {
+        let mut worker = Worker::connect(&next_line().await?).await?;
+        loop {
+            let line = next_line().await?;
+            if line.is_empty() {
+                return Ok(());
+            }
+            println!("{}", worker.obey(&line).await?.as_nanos());
+        }
+    }))
+}
+
+/// Reads outside the runtime, so that the connection stays served.
+async fn next_line() -> std::io::Result<String> {
+    tasks::blocking(|| std::io::stdin().lines().next().unwrap_or_else(|| Ok(String::new()))).await
+}
+
+struct Worker {
+    site: Site,
+    store: Nats,
+    fleets: HashMap<usize, Fleet>,
+}
+
+/// Where a worker keeps its buckets.
+#[derive(Clone)]
+struct Site {
+    env: Env,
+    access: Access,
+    config: Config,
+}
+
+/// Buckets of their own, with a number of held seats.
+struct Fleet {
+    site: Site,
+    leases: Leases<Nats>,
+    held: Vec<Lease>,
+    /// How many seats were ever claimed.
+    claimed: usize,
+    bucket: NatsBucket,
+    record: Resource,
+    revision: u64,
+    budgets: Option<(Budgets<Nats>, Windows)>,
+    /// Connections that have never listed.
+    readers: Vec<Leases<Nats>>,
+}
+
+impl Site {
+    async fn connect(&self) -> Outcome<Nats> {
+        let (options, named) = (self.access.connect_options().await?, Options::named("bench"));
+        let jetstream = Box::pin(Jetstream::connect(self.env.clone(), self.access.urls(), options, named)).await?;
+        Ok(Nats::new(jetstream, Storage::File))
+    }
+
+    async fn leases(&self, store: &Nats) -> Outcome<Leases<Nats>> {
+        Ok(Box::pin(Leases::open(self.env.clone(), store, &self.config)).await?)
+    }
+}
+
+impl Worker {
+    async fn connect(line: &str) -> Outcome<Worker> {
+        let [url, prefix, replicas] = words(line)?;
+        let config = Config { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()?, ..Config::default() };
+        let site = Site { env: Env::system(), access: Access::external(url, None, Tls::default())?, config };
+        Ok(Worker { store: site.connect().await?, site, fleets: HashMap::new() })
+    }
+
+    async fn obey(&mut self, line: &str) -> Outcome<Duration> {
+        let [step, operation, seats, times] = words(line)?;
+        let (seats, times): (usize, usize) = (seats.parse()?, times.parse()?);
+        if !self.fleets.contains_key(&seats) {
+            self.fleets.insert(seats, Box::pin(Fleet::open(self.site.clone(), &self.store, seats)).await?);
+        }
+        let fleet = self.fleets.get_mut(&seats).ok_or("the fleet is not open")?;
+        let began = self.site.env.now();
+        match step {
+            "prepare" => Box::pin(fleet.prepare(&self.store, operation, times)).await?,
+            "run" => {
+                for turn in 0..times {
+                    Box::pin(fleet.run(operation, turn)).await?;
+                }
+            }
+            _ => return Err(format!("unknown step {step:?}").into()),
+        }
+        Ok(self.site.env.now().since(began))
+    }
+}
+
+impl Fleet {
+    async fn open(mut site: Site, store: &Nats, seats: usize) -> Outcome<Fleet> {
+        site.config.prefix += &seats.to_string();
+        let leases = site.leases(store).await?;
+        let bucket = store.open(&BucketSpec::of(&LEASES, &site.config.prefix, TTL, site.config.replicas)).await?;
+        let (record, held, readers) = (Resource::parse("other:record")?, Vec::new(), Vec::new());
+        let mut fleet = Fleet { site, leases, held, claimed: 0, bucket, record, revision: 0, budgets: None, readers };
+        while fleet.held.len() < seats {
+            let more = fleet.claim_fresh(CLAIMS_AT_ONCE.min(seats - fleet.held.len())).await?;
+            fleet.held.extend(more);
+        }
+        Ok(fleet)
+    }
+
+    async fn prepare(&mut self, store: &Nats, operation: &str, times: usize) -> Outcome {
+        match operation {
+            "list-first" => {
+                self.readers.clear();
+                for _ in 0..times {
+                    self.readers.push(self.site.leases(&self.site.connect().await?).await?);
+                }
+            }
+            "list-again" => {
+                self.held.rotate_left(CHANGED);
+                self.renew_all(&self.held[..CHANGED]).await?;
+            }
+            "charge" if self.budgets.is_none() => {
+                let (prefix, replicas) = (self.site.config.prefix.clone(), self.site.config.replicas);
+                let settings = slots::Settings { prefix, replicas, retention: Retention::default() };
+                let windows = Windows::at(instant()?, &Zone::parse("timezone", "Europe/Berlin")?)?;
+                self.budgets = Some((Budgets::open(store, &settings).await?, windows));
+            }
+            "get" => self.put().await?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self, operation: &str, turn: usize) -> Outcome {
+        match operation {
+            "claim-release" => {
+                let lease = self.claim("seat:free").await?;
+                same(self.leases.release(&lease).await?, Release::Released)
+            }
+            "claim-fresh" => self.claim_fresh(1).await.map(drop),
+            "claim-fresh-100" => self.claim_fresh(100).await.map(drop),
+            "renew" => same(self.leases.renew(&self.held[0]).await?, Renew::Extended),
+            "renew-all" => self.renew_all(&self.held).await,
+            "list" | "list-again" => self.list(&self.leases, &ReadConsistency::Leader).await,
+            "list-first" => self.list(self.readers.get(turn).ok_or("not prepared")?, &ReadConsistency::Leader).await,
+            "list-quorum" => {
+                same(self.leases.renew(&self.held[0]).await?, Renew::Extended)?;
+                self.list(&self.leases, &ReadConsistency::Quorum(self.leases.barrier(&self.held[0]))).await
+            }
+            "charge" => {
+                let (budgets, windows) = self.budgets.as_ref().ok_or("not prepared")?;
+                // Without caps, every answer is an admission.
+                let _admitted = budgets.charge("alpha", 1_234, windows, &Caps::default(), instant()?).await?;
+                Ok(())
+            }
+            "put" => self.put().await,
+            "get" => same(self.bucket.get(self.record.key()).await?.map(|found| found.revision), Some(self.revision)),
+            _ => Err(format!("unknown operation {operation:?}").into()),
+        }
+    }
+
+    async fn claim(&self, seat: &str) -> Outcome<Lease> {
+        match self.leases.claim(&LeaseRequest::new(Resource::parse(seat)?, OWNER, TTL)).await? {
+            Claim::Held(lease) => Ok(lease),
+            other => Err(format!("{seat} was not granted: {other:?}").into()),
+        }
+    }
+
+    async fn claim_fresh(&mut self, count: usize) -> Outcome<Vec<Lease>> {
+        let seats: Vec<String> = (self.claimed..self.claimed + count).map(|n| format!("seat:s{n:05}")).collect();
+        self.claimed += count;
+        try_join_all(seats.iter().map(|seat| self.claim(seat))).await
+    }
+
+    async fn renew_all(&self, held: &[Lease]) -> Outcome {
+        self.leases.renew_all(held).await.into_iter().try_for_each(|renewal| same(renewal.answer?, Renew::Extended))
+    }
+
+    async fn list(&self, reader: &Leases<Nats>, certified: &ReadConsistency) -> Outcome {
+        same(reader.list(&Class::seat(), certified).await?.len(), self.held.len())
+    }
+
+    async fn put(&mut self) -> Outcome {
+        let value = Write::Value(Bytes::from_static(b"a value"));
+        match self.bucket.put(self.record.key(), value, Expect::At(self.revision)).await? {
+            Put::Stored(revision) => self.revision = revision,
+            // A member can refuse a write that the leader stores. This process is the only writer.
+            Put::Conflict(Some(version)) if version.revision > self.revision => self.revision = version.revision,
+            other => return Err(format!("not stored: {other:?}").into()),
+        }
+        Ok(())
+    }
+}
+
+/// The instant of every charge.
+fn instant() -> Outcome<Timestamp> {
+    Ok(Timestamp::from_second(1_767_323_045)?)
+}
+
+fn words<const N: usize>(line: &str) -> Outcome<[&str; N]> {
+    line.split(' ').collect::<Vec<_>>().try_into().map_err(|_| format!("expected a line of {N} words").into())
+}
+
+fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Outcome {
+    if found == expected { Ok(()) } else { Err(format!("found {found:?}, expected {expected:?}").into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    mod brokers {
+        use engine::broker::{Cluster, Settings};
+
+        use super::super::*;
+        use crate::timed::rows::ROWS;
+
+        #[tokio::test]
+        async fn worker_runs_every_row_and_fails_on_a_wrong_listing() {
+            let cluster = Cluster::start(Settings::new(1), Env::seeded(1)).await.unwrap();
+            let mut worker = Worker::connect(&format!("{} test 1", cluster.access().exposed())).await.unwrap();
+            for row in ROWS {
+                for step in ["prepare", "run"] {
+                    let line = format!("{step} {} {} 2", row.operation, row.seats.min(200));
+                    worker.obey(&line).await.unwrap_or_else(|error| panic!("{line}: {error}"));
+                }
+            }
+            assert_eq!(worker.fleets[&0].claimed, 202, "each fresh claim takes a new seat");
+
+            worker.obey("run claim-fresh 100 1").await.unwrap();
+            assert_eq!(worker.obey("run list 100 1").await.unwrap_err().to_string(), "found 101, expected 100");
+            assert!(worker.obey("run nothing 100 1").await.is_err());
+        }
+    }
+}

@@ -137,7 +137,7 @@ async fn an_interrupted_run_accounts_for_what_was_due_and_for_nothing_else() {
     let start = env.now();
     // Waves begin at 35, 39 and 43 s. A claimer that is held up at the first misses the others.
     let slow = |call: &Call<'_>| match call.verb {
-        Verb::Read | Verb::Put if call.about.contains("contest") => Fault::Delay(S * 12),
+        Verb::Put if call.bucket.ends_with("leases") && call.about.contains("contest") => Fault::Delay(S * 12),
         _ => Fault::None,
     };
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), slow);

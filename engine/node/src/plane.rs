@@ -68,7 +68,7 @@ impl Plane {
     /// The ids of the nodes whose presence is current.
     ///
     /// # Errors
-    /// Unknown; never a shorter list.
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn live_nodes(&self) -> Result<Vec<String>, Error> {
         Ok(self.presence().await?.into_keys().collect())
     }

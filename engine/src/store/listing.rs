@@ -131,24 +131,34 @@ async fn within_deadline<B: Bucket, T>(
 pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrier, Unknown> {
     let env = bucket.env();
     let told = |cause| Unknown::settled("barrier", bucket.name(), cause);
-    loop {
-        let (key, sent) = (Key::barrier(), env.now());
-        let put = bucket.put(&key, Write::Value(Bytes::new()), Expect::Any);
-        let doubt = match env.within(by.min(sent + BARRIER_WITHIN), put).await {
-            Ok(Ok(Put::Stored(revision))) => return Ok(Barrier { bucket: bucket.name().into(), key, revision, sent }),
-            Ok(Ok(Put::Conflict(_))) => unreachable!("it has no condition"),
-            Ok(Err(Error::Unknown(unknown))) => unknown.cause,
-            // The headers alone exceed the broker's limit, so a retry cannot help.
-            Ok(Err(Error::BadArgument(error))) => return Err(told(Cause::TooLarge(error.to_string().into()))),
-            Err(_) => Cause::Timeout,
-        };
-        // A repeated or late barrier is harmless, so retry it like a read.
-        let wait = CATCH_UP * 10 + env.jitter(CATCH_UP * 10);
-        if env.now() + wait >= by {
-            return Err(told(doubt));
+    let write = || async {
+        let sent = env.now();
+        (sent, bucket.put(&Key::barrier(), Write::Value(Bytes::new()), Expect::Any).await)
+    };
+    // A repeated or late barrier is harmless, so it is sent again like a read. On a slow store an earlier one still counts.
+    let (mut writes, mut again, mut doubt) = (FuturesUnordered::new(), env.now(), Cause::Timeout);
+    while env.now() < by {
+        if env.now() >= again {
+            writes.push(write());
+            again = env.now() + BARRIER_WITHIN;
         }
-        env.sleep(wait).await;
+        match env.within(again.min(by), writes.next()).await {
+            Ok(Some((sent, Ok(Put::Stored(revision))))) => {
+                return Ok(Barrier { bucket: bucket.name().into(), key: Key::barrier(), revision, sent });
+            }
+            Ok(Some((_, Ok(Put::Conflict(_))))) => unreachable!("it has no condition"),
+            Ok(Some((_, Err(Error::Unknown(unknown))))) => {
+                (doubt, again) = (unknown.cause, again.min(env.now() + CATCH_UP * 10 + env.jitter(CATCH_UP * 10)));
+            }
+            // The headers alone exceed the broker's limit, so a retry cannot help.
+            Ok(Some((_, Err(Error::BadArgument(error))))) => {
+                return Err(told(Cause::TooLarge(error.to_string().into())));
+            }
+            Ok(None) => env.sleep_until(again.min(by)).await,
+            Err(_) => doubt = Cause::Timeout,
+        }
     }
+    Err(told(doubt))
 }
 
 /// The name of a listing or a watch in its errors.
@@ -529,6 +539,14 @@ mod tests {
     use super::super::faulty::{Fault, Verb};
     use super::super::scripted::Scripted;
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn barrier_on_a_slow_store_counts_its_first_write() {
+        let b = Scripted::new().await;
+        b.befalls(Verb::Put, [Fault::Delay(BARRIER_WITHIN * 3); 12]);
+        let began = b.faulty.env().now();
+        assert_eq!(barrier(&b.faulty, b.faulty.deadline()).await.unwrap().sent, began);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn listing_rereads_a_marker_from_a_scan_and_from_a_batched_direct_get() {

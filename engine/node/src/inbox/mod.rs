@@ -117,7 +117,7 @@ impl Inboxes {
     pub async fn run(&self) {
         let Shared { env, plane, seats, .. } = &*self.0;
         loop {
-            env.sleep(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0)).await;
+            env.sleep(plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0))).await;
             let held: Vec<(String, Arc<Wake>)> = {
                 let mut seats = seats.lock();
                 seats.retain(|_, wake| wake.strong_count() > 0);

@@ -19,6 +19,9 @@ const QUIET: Duration = Duration::from_secs(1);
 /// The time between two bursts of periodic requests.
 const PERIODIC_TICK: Duration = Duration::from_secs(1);
 
+/// A process with this many callers within a second is busy.
+const BUSY_FROM: u32 = 8;
+
 /// The bursts of one connection. Clones share them.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -35,6 +38,19 @@ struct Shared {
 struct State {
     asked: Option<Instant>,
     leaves: Option<Instant>,
+    /// When the current count of callers began, and that count.
+    callers: Option<(Instant, u32)>,
+    busy_until: Option<Instant>,
+}
+
+impl State {
+    fn count(&mut self, now: Instant) {
+        let (since, callers) = self.callers.filter(|(since, _)| now.since(*since) < QUIET).unwrap_or((now, 0));
+        self.callers = Some((since, callers + 1));
+        if callers + 1 >= BUSY_FROM {
+            self.busy_until = Some(now + QUIET);
+        }
+    }
 }
 
 impl Bursts {
@@ -59,6 +75,7 @@ impl Bursts {
         let now = shared.env.now();
         let leaves = {
             let mut state = shared.state.lock();
+            state.count(now);
             if state.asked.replace(now).is_none_or(|asked| now.since(asked) >= QUIET) {
                 return;
             }
@@ -67,6 +84,26 @@ impl Bursts {
             *state.leaves.insert(leaves)
         };
         shared.env.sleep_until(leaves).await;
+    }
+
+    /// As [`Bursts::next`], for a request that may wait longer. In a busy process it waits for the next whole second.
+    pub async fn next_second(&self) {
+        let Some(shared) = self.0.as_ref().filter(|_| self.is_busy()) else { return self.next().await };
+        let now = shared.env.now();
+        {
+            let mut state = shared.state.lock();
+            state.count(now);
+            state.asked = Some(now);
+        }
+        let into = Duration::from_nanos((shared.clock(now) % PERIODIC_TICK.as_nanos()) as u64);
+        shared.env.sleep_until(now + (PERIODIC_TICK - into)).await;
+    }
+
+    /// Whether many callers have asked for a burst lately.
+    pub fn is_busy(&self) -> bool {
+        let is_busy =
+            |shared: &Arc<Shared>| shared.state.lock().busy_until.is_some_and(|until| shared.env.now() < until);
+        self.0.as_ref().is_some_and(is_busy)
     }
 
     /// Shortens the wait of a periodic request by less than a second, so that it ends at a whole second of the clock.
@@ -125,6 +162,19 @@ mod tests {
         let aligned = [800, 1_000, 1_001, 4_699, 4_700, 5_000].map(|wait| bursts.align(MS * wait).as_millis());
         assert_eq!(aligned, [800, 1_000, 700, 3_700, 4_700, 4_700]);
         assert_eq!(Bursts::none().align(MS * 5_300), MS * 5_300);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn next_second_waits_for_a_whole_second_only_in_a_busy_process() {
+        let env = Env::seeded(1);
+        let (bursts, began) = (Bursts::from_now(env.clone()), env.now());
+        join_all((1..BUSY_FROM).map(|_| bursts.next_second())).await;
+        assert_eq!((env.now().since(began), bursts.is_busy()), (TICK, false));
+        bursts.next().await;
+        bursts.next_second().await;
+        assert_eq!((env.now().since(began), bursts.is_busy()), (PERIODIC_TICK, true));
+        env.sleep(QUIET).await;
+        assert!(!bursts.is_busy());
     }
 
     #[tokio::test(start_paused = true)]

@@ -186,6 +186,7 @@ contract! {
         watch_answers_when_the_holders_change
         broadcast_reaches_every_node_that_listens
         lease_after_a_leap_of_the_clock_is_renewed_at_once
+        seat_gets_its_token_into_its_record_long_before_its_first_heartbeat
     }
     lease_faults {
         a_store_that_cannot_be_asked_is_unknown_in_every_verb

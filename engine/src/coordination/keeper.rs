@@ -145,11 +145,17 @@ impl<S: Store> Keeper<S> {
 
     /// Renews this lease from now on.
     pub fn keep(&self, handle: Handle, ttl: Duration) -> Lease<S> {
+        self.keep_from(handle, ttl, None)
+    }
+
+    /// As [`Keeper::keep`]. The first renewal is at `first` at the latest.
+    pub(super) fn keep_from(&self, handle: Handle, ttl: Duration, first: Option<Instant>) -> Lease<S> {
         let (lost, is_lost) = watch::channel(false);
         let mut kept = self.shared.kept.lock();
         kept.last_id += 1;
         let id = kept.last_id;
-        let due = self.shared.beat_after(handle.confirmed(), ttl);
+        let beat = self.shared.beat_after(handle.confirmed(), ttl);
+        let due = first.map_or(beat, |first| first.min(beat));
         let entry = Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, lost };
         kept.leases.insert(id, entry);
         // A check reads every lease, so a burst of claims must not start one each.

@@ -324,7 +324,9 @@ impl<S: Store> Coordination<S> {
         };
         Ok(match Box::pin(self.0.leases.claim(&terms)).await? {
             Claim::Held(lease) => {
-                let mut lease = self.0.keeper.keep(lease, ttl);
+                let is_seat = lease.resource().class() == "seat";
+                let first = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SHOWN_WITHIN));
+                let mut lease = self.0.keeper.keep_from(lease, ttl, first);
                 lease.reserved = Some(reserved);
                 Acquire::Held(lease)
             }
@@ -458,6 +460,9 @@ impl Request {
         Request { name: name.into(), ttl: Duration::from_secs(30), preferred: None, status: None }
     }
 }
+
+/// How soon a seat's fencing token is written into its record. Until then readers need its counter, and 0.1.0 misses it.
+const SHOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// The longest pause between two requests for a lease that another node holds.
 const ACQUIRE_AGAIN: Duration = Duration::from_millis(500);

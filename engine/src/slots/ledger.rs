@@ -73,7 +73,8 @@ impl<S: Store> Ledger<S> {
         let by = self.bucket.deadline();
         let reads = stream::iter(keys).map(async |(name, key): (String, Key)| {
             let told = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
-            let Some(value) = self.bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value) else {
+            let Some(value) = self.bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value)
+            else {
                 return Ok(None);
             };
             let record = LedgerRecord::decode(&value);

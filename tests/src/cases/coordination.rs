@@ -159,3 +159,16 @@ pub async fn lease_after_a_leap_of_the_clock_is_renewed_at_once<S: Store>(t: Fix
     eventually(&t.env, "the lease is renewed", || async { lease.is_held().then_some(()) }).await;
     assert!(t.env.now() < until, "long before the next regular renewal");
 }
+
+/// Release 0.1.0 reads a seat's fencing token from its record only.
+pub async fn seat_gets_its_token_into_its_record_long_before_its_first_heartbeat<S: Store>(t: Fixture<S>) {
+    let (prefix, replicas, lease_ttl) = (t.prefix.clone(), t.replicas, Duration::from_secs(3600));
+    let options = Options { node: Some("n1".to_owned()), prefix, replicas, lease_ttl };
+    let node = Coordination::open(t.env.clone(), &t.store, options).await.expect("the buckets open");
+    let Ok(Acquire::Held(lease)) = node.acquire("seat:a", lease_ttl).await else { panic!("it is free") };
+    let (claimed, by) = (lease.handle().confirmed(), t.env.now() + Duration::from_secs(60));
+    while lease.handle().confirmed() == claimed {
+        assert!(t.env.now() < by, "it is not renewed");
+        t.env.sleep(Duration::from_millis(50)).await;
+    }
+}

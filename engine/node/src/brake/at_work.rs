@@ -120,9 +120,14 @@ async fn write(env: Env, plane: Plane, state: Arc<State>) {
             () = state.later.notified() => {
                 tokio::select! {
                     () = state.urgent.notified() => {}
-                    () = env.sleep(LINGER) => {}
+                    () = linger(&env, &plane) => {}
                 }
             }
         }
     }
+}
+
+/// On a busy node, the next turns begin with the burst of the next second.
+async fn linger(env: &Env, plane: &Plane) {
+    if plane.bursts().is_busy() { plane.bursts().next_second().await } else { env.sleep(LINGER).await }
 }

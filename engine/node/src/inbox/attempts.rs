@@ -8,10 +8,11 @@ use coordproto::answer::Error;
 use coordproto::record::delivery::FailedTurns;
 use coordproto::record::journal::Turn;
 use coordproto::record::outcome::Outcome;
+use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::slots::table::Row;
 
-use super::Retry;
+use super::{Retry, Shared};
 use crate::plane::{Plane, on};
 use crate::turn::{Mark, Stop};
 
@@ -90,12 +91,13 @@ impl Attempts {
         Ok(())
     }
 
-    /// As [`Attempts::begin`], beside a running attempt. It gives up when the attempt is over.
-    pub(super) async fn begin_beside(&mut self, env: &Env, plane: &Plane, seat: &str, first: &str, mark: Mark<'_>) {
-        let mut retry = Retry::default();
+    /// As [`Attempts::begin`], when the mark is due. It tries again until the attempt is over.
+    pub(super) async fn begin_beside(&mut self, shared: &Shared, seat: &str, first: &str, mark: Mark<'_>) {
+        let (Shared { env, plane, waits, .. }, mut retry) = (shared, Retry::default());
         while mark.is_due().await {
             let Err(error) = self.begin(env, plane, seat, first).await else { return };
             tracing::warn!(seat, %error, "turn_not_recorded");
+            waits.set(seat, Reason::Store, &error.to_string());
             tokio::select! {
                 () = retry.wait(env) => {}
                 () = mark.until_over() => {}

@@ -8,6 +8,7 @@ mod agent;
 mod attempts;
 mod duty;
 mod fate;
+mod finish;
 mod first_look;
 pub mod ingress;
 pub(crate) mod intake;

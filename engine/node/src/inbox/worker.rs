@@ -5,22 +5,22 @@
 use coordproto::answer::Error;
 use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::journal::{Head, Turn};
-use coordproto::record::outcome::{End, Outcome};
+use coordproto::record::outcome::End;
 use coordproto::wait::Reason;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
 use engine::slots::table::Row;
-use engine::tasks;
 use futures_util::future::{join, try_join_all};
-use tokio::sync::{SemaphorePermit, oneshot};
+use tokio::sync::SemaphorePermit;
 
+use super::Shared;
 use super::agent::Agent;
 use super::attempts::Attempts;
+use super::finish::{Removals, remove};
 use super::rest::{Next, Rest, ended};
 use super::wake::{Heard, Wake};
-use super::{Retry, Shared};
-use crate::plane::{Plane, on};
+use crate::plane::on;
 use crate::seats::Seat;
 use crate::turn::{Journal, Pace, Spent, Stop};
 
@@ -36,6 +36,7 @@ pub(super) struct Worker<'a> {
     backlog: Backlog,
     /// Set while the loop waits for an announcement.
     emptied: Option<Emptied>,
+    removals: Removals,
     pub(super) attempts: Attempts,
 }
 
@@ -48,7 +49,8 @@ struct Emptied {
 
 impl<'a> Worker<'a> {
     pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Worker<'a> {
-        Worker { shared, seat, wake, backlog: Backlog::default(), emptied: None, attempts: Attempts::default() }
+        let (backlog, removals, attempts) = Default::default();
+        Worker { shared, seat, wake, backlog, emptied: None, removals, attempts }
     }
 
     /// Runs turns until the seat ends.
@@ -74,6 +76,7 @@ impl<'a> Worker<'a> {
             waits.run(seat.handle(), Vec::new());
             rest.until(stepped.unwrap_or_else(|stop| self.wait_after(stop))).await;
         }
+        self.removals.flush().await;
     }
 
     /// Reads the inbox, and runs one turn if something waits.
@@ -143,7 +146,7 @@ impl<'a> Worker<'a> {
             ended
         };
         let ended = if is_first {
-            join(self.attempts.begin_beside(env, plane, seat, &id, pace.mark()), attempt).await.1
+            join(self.attempts.begin_beside(self.shared, seat, &id, pace.mark()), attempt).await.1
         } else {
             self.attempts.begin(env, plane, seat, &id).await?;
             attempt.await
@@ -154,14 +157,18 @@ impl<'a> Worker<'a> {
         match ended {
             Ok(mut outcome) => {
                 self.attempts.end(&mut outcome);
-                self.finish(rows_of(seat, deliveries, revisions), outcome).await;
+                let rows = rows_of(seat, deliveries, revisions);
+                self.forget(&rows);
+                // A journal is closed only after its deliveries have left.
+                let later = pace.is_in_burst() && journal.turn().is_none();
+                self.removals.finish(env, plane, rows, outcome, later).await;
                 waits.clear(seat);
                 journal.close(count).await?;
                 Ok(self.next(is_last.then_some(Emptied { through, losses })))
             }
             Err(stop) => {
                 if is_first && matches!(stop, Stop::Failed { .. } | Stop::Refused(_)) {
-                    self.attempts.begin(env, plane, seat, &id).await?;
+                    self.attempts.begin_beside(self.shared, seat, &id, Pace::at_once().mark()).await;
                 }
                 // Deliveries that share a journal stay together: their tools ran for all of them.
                 let separable = if journal.turn().is_some() { 1 } else { deliveries.len() };
@@ -185,6 +192,7 @@ impl<'a> Worker<'a> {
         {
             return Ok((front, true));
         }
+        self.removals.flush().await;
         let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
         Ok((front?, false))
     }
@@ -279,38 +287,9 @@ impl<'a> Worker<'a> {
         journal.park().await
     }
 
-    /// Stores the outcome, then removes the deliveries. It goes on if the node loses the seat: they must not run again.
-    async fn finish(&mut self, rows: Vec<Row<Waiting>>, outcome: Outcome) {
-        self.forget(&rows);
-        let (env, plane, seat) = (self.shared.env.clone(), self.shared.plane.clone(), self.seat.handle().to_owned());
-        let (stored, until_stored) = oneshot::channel::<()>();
-        tasks::detach(async move {
-            let mut retry = Retry::default();
-            while let Err(error) = conclude(&plane, &rows, &outcome).await {
-                tracing::warn!(seat, %error, "turn_not_recorded");
-                retry.wait(&env).await;
-            }
-            drop(stored);
-        });
-        let _ended = until_stored.await;
-    }
-
     fn forget(&mut self, rows: &[Row<Waiting>]) {
         rows.iter().for_each(|row| self.backlog.forget(&row.record.delivery.id));
     }
-}
-
-async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
-    let record = rows.iter().map(|Row { record, .. }| async move {
-        on!(plane, store => store.ledger().conclude(&record.seat, &record.delivery.id, outcome).await)
-    });
-    try_join_all(record).await?;
-    remove(plane, rows).await
-}
-
-async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
-    let remove = rows.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) });
-    try_join_all(remove).await.map(drop)
 }
 
 fn rows_of(seat: &str, deliveries: Vec<Delivery>, revisions: Vec<u64>) -> Vec<Row<Waiting>> {

@@ -1,6 +1,9 @@
 //! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: `turn/tests`.
 
+use std::collections::HashSet;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::company::Company;
@@ -11,9 +14,33 @@ use engine::env::Env;
 use engine::slots::budgets::{Caps, FailsClosed, Round};
 use engine::tasks;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use super::{Stop, waits};
 use crate::plane::{Plane, on};
+
+/// A charge that takes longer is a sign of an outage.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// The seats whose last request about a budget has no answer. `None` before the node's first answer.
+#[derive(Default)]
+pub(super) struct Doubts(Mutex<Option<HashSet<String>>>);
+
+impl Doubts {
+    fn is_empty(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(HashSet::is_empty)
+    }
+
+    fn note(&self, seat: &str, has_answer: bool) {
+        let mut seats = self.0.lock();
+        let seats = seats.get_or_insert_default();
+        if has_answer {
+            seats.remove(seat);
+        } else {
+            seats.insert(seat.to_owned());
+        }
+    }
+}
 
 /// The budgets of a seat and its company.
 pub(super) struct Budget<'a> {
@@ -22,8 +49,7 @@ pub(super) struct Budget<'a> {
     pub(super) company: &'a Company,
     pub(super) seat: &'a str,
     pub(super) caps: Caps,
-    /// Whether the node's last request about a budget had an answer.
-    pub(super) answers: &'a AtomicBool,
+    pub(super) doubts: &'a Doubts,
     /// Whether this attempt's last charge left room under every ceiling.
     pub(super) left_room: AtomicBool,
 }
@@ -39,12 +65,12 @@ impl Budget<'_> {
     pub(super) async fn has_room(&self) -> Result<(), Stop> {
         // Without a ceiling, the read only shows that the next charge can be counted.
         let has_room = self.caps == Caps::default() || self.left_room.load(Ordering::Relaxed);
-        if has_room && self.answers.load(Ordering::Relaxed) {
+        if has_room && self.doubts.is_empty() {
             return Ok(());
         }
         let (windows, now) = self.windows()?;
         let refused = on!(self.plane, store => store.budgets().refuse(self.seat, &windows, &self.caps, now).await);
-        self.answers.store(!matches!(refused, Err(Error::Unknown(_))), Ordering::Relaxed);
+        self.doubts.note(self.seat, !matches!(refused, Err(Error::Unknown(_))));
         match refused? {
             Some(refused) => Err(Stop::NoBudget(Box::new(refused))),
             None => Ok(()),
@@ -54,13 +80,21 @@ impl Budget<'_> {
     /// Counts the tokens of a round. Stops the turn if they were above a ceiling.
     pub(super) async fn charge(&self, tokens: u64) -> Result<(), Stop> {
         let (windows, now) = self.windows()?;
-        let charge =
-            on!(self.plane, store => store.budgets().charge(self.seat, tokens, &windows, &self.caps, now).await);
+        let mut charge = pin!(async {
+            on!(self.plane, store => store.budgets().charge(self.seat, tokens, &windows, &self.caps, now).await)
+        });
+        let charge = match self.env.within(self.env.now() + SLOW, &mut charge).await {
+            Ok(charge) => charge,
+            Err(_) => {
+                self.doubts.note(self.seat, false);
+                charge.await
+            }
+        };
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
         let left_room = matches!(&round, Round::GoesOn(counters)
             if has_room(&counters.org, &self.caps.org) && has_room(&counters.seat, &self.caps.seat));
         self.left_room.store(left_room, Ordering::Relaxed);
-        self.answers.store(!matches!(round, Round::Outage(_)), Ordering::Relaxed);
+        self.doubts.note(self.seat, !matches!(round, Round::Outage(_)));
         match round {
             Round::GoesOn(_) => Ok(()),
             Round::OutOfBudget(refused) => Err(Stop::NoBudget(Box::new(refused))),

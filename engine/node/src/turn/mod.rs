@@ -19,7 +19,6 @@ mod toolbox;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use coordproto::answer::Error;
 use coordproto::record::delivery::Delivery;
@@ -140,8 +139,7 @@ struct Shared {
     providers: Client,
     refusals: Refusals,
     histories: Histories,
-    /// Whether the last request of this node about a budget had an answer.
-    budgets_answer: AtomicBool,
+    budget_doubts: budget::Doubts,
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
     _pull: Task<()>,
@@ -163,8 +161,8 @@ impl Turns {
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
         let waits = Waits::new(options.env.clone());
-        let (refusals, histories, budgets_answer) = Default::default();
-        Turns(Arc::new(Shared { options, providers, refusals, histories, budgets_answer, waits, _pull: pull }))
+        let (refusals, histories, budget_doubts) = Default::default();
+        Turns(Arc::new(Shared { options, providers, refusals, histories, budget_doubts, waits, _pull: pull }))
     }
 
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.

@@ -23,7 +23,7 @@ struct State {
     /// Whether the turn waits for them.
     is_urgent: bool,
     is_over: bool,
-    has_waited: bool,
+    is_in_burst: bool,
 }
 
 /// A mark that is not stored yet. Drop it when it is.
@@ -54,9 +54,9 @@ impl<'a> Pace<'a> {
         self.state.borrow().is_urgent
     }
 
-    /// Whether the attempt has left with a burst. Its remaining writes then keep up with the others.
-    pub(super) fn is_in_burst(&self) -> bool {
-        self.state.borrow().has_waited
+    /// Whether the attempt has left with the burst of a busy node. Its remaining writes then keep up with the others.
+    pub(crate) fn is_in_burst(&self) -> bool {
+        self.state.borrow().is_in_burst
     }
 
     pub(crate) fn mark(&self) -> Mark<'_> {
@@ -71,12 +71,12 @@ impl<'a> Pace<'a> {
         drop(self.state.subscribe().wait_for(|state| state.marks == 0).await);
     }
 
-    /// The model has given its last answer. Lets another seat run, and waits for the next burst.
-    pub(super) async fn until_burst(&self) {
+    /// The model has given its last answer. Waits for the next burst. With `makes_room`, another seat may run meanwhile.
+    pub(super) async fn until_burst(&self, makes_room: bool) {
         if self.ends_in_burst {
-            drop(self.permit.lock().take());
+            drop(self.permit.lock().take_if(|_| makes_room));
             self.bursts.next().await;
-            self.state.send_modify(|state| state.has_waited = true);
+            self.state.send_modify(|state| state.is_in_burst = self.bursts.is_busy());
         }
     }
 
@@ -88,13 +88,13 @@ impl<'a> Pace<'a> {
 }
 
 impl Mark<'_> {
-    /// Waits for the next burst, or until the turn waits. Returns `false` if the attempt ended first.
+    /// Waits for a burst, or until the turn waits. Returns `false` if the attempt ended first.
     pub(crate) async fn is_due(&self) -> bool {
         let mut state = self.state.subscribe();
         tokio::select! {
             biased;
             _ = state.wait_for(|state| state.is_urgent || state.is_over) => {}
-            () = self.bursts.next() => {}
+            () = self.bursts.next_second() => {}
         }
         !self.state.borrow().is_over
     }
@@ -146,9 +146,12 @@ mod tests {
     async fn last_answer_frees_its_permit_and_waits_for_the_burst_unless_more_deliveries_wait() {
         let (env, permits) = (Env::seeded(1), Semaphore::new(1));
         let (bursts, began) = (busy(&env).await, env.now());
-        Pace::new(bursts.clone(), None, true, false).until_burst().await;
+        Pace::new(bursts.clone(), None, true, false).until_burst(true).await;
         let pace = Pace::new(bursts, Some(permits.acquire().await.unwrap()), true, true);
         let next_seat = async { (permits.acquire().await.unwrap(), env.now()).1 };
-        assert_eq!((join(pace.until_burst(), next_seat).await.1, env.now()), (began, began + TICK));
+        assert_eq!((join(pace.until_burst(true), next_seat).await.1, env.now()), (began, began + TICK));
+        let pace = Pace::new(Bursts::none(), Some(permits.acquire().await.unwrap()), true, true);
+        pace.until_burst(false).await;
+        assert_eq!(permits.available_permits(), 0, "under a company's ceiling, the charge comes first");
     }
 }

@@ -8,6 +8,7 @@ use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{Exchange, History, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
+use coordproto::tally::Ceilings;
 use coordproto::wait::Reason;
 use engine::slots::budgets::Caps;
 use engine::slots::table::Row;
@@ -39,7 +40,7 @@ pub(super) async fn run(
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
     let caps = Caps { org: company.budget, seat: role.budget };
     let budget =
-        Budget { env, plane, company, seat: handle, caps, answers: &shared.budgets_answer, left_room: false.into() };
+        Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room: false.into() };
     let past = shared.histories.take(env, plane, seat).await?;
     let tools = Toolbox::of(&shared.options.servers, applied, handle).await;
     if !matches!(journal::next(journal.entries()), Next::End(..)) {
@@ -81,7 +82,8 @@ pub(super) async fn run(
                 if !has_calls {
                     // The node may lose the seat while it waits.
                     let mut uncharged = Unanswered { budget: &budget, tokens };
-                    pace.until_burst().await;
+                    // The next seat's check of the company's ceiling must see this charge.
+                    pace.until_burst(company.budget == Ceilings::default()).await;
                     uncharged.tokens = 0;
                 }
                 // The charge comes first, so that a round in the journal is never charged again.

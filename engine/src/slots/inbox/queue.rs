@@ -9,7 +9,8 @@ use std::time::Duration;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
-use coordproto::record::delivery::{DeadLetter, Waiting};
+use coordproto::record::delivery::{DeadLetter, FailedTurns, Waiting};
+use coordproto::record::keyed::Keyed;
 
 use super::{Inbox, Letter};
 use crate::env::Instant;
@@ -90,7 +91,7 @@ impl<S: Store> Inbox<S> {
     /// All deliveries of a seat after the revision `after`, in one request to any replica. `announced` is the revision of one.
     ///
     /// A delivery is never rewritten, so a replica that has the announced one has all earlier ones. Returns `None` if the
-    /// replica lacks it, or if they exceed `limit` or `bytes`. Use [`Inbox::front`] then.
+    /// replica lacks it, if they exceed `limit` or `bytes`, or if a turn has begun with one of them. Use [`Inbox::front`] then.
     ///
     /// # Errors
     /// As [`Inbox::front`].
@@ -103,10 +104,18 @@ impl<S: Store> Inbox<S> {
     ) -> Result<Option<Front>, Error> {
         let filter = Waiting::of(seat)?;
         let told = |unknown: Unknown| unknown.during("waiting", filter.as_str());
-        let copy = self.bucket.copy(&[filter.as_str()], self.bucket.deadline()).await.map_err(told)?;
+        let failed = FailedTurns::key_of(seat)?;
+        let copy = self.bucket.copy(&[filter.as_str(), failed.as_str()], self.bucket.deadline()).await.map_err(told)?;
         let Copy::Whole(copy) = copy else { return Ok(None) };
         let live = copy.entries.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?)));
-        let mut found: Vec<(Key, Row)> = live.filter(|(_, row)| row.revision > after).collect();
+        let (counted, mut found): (Vec<(Key, Row)>, Vec<_>) = live.partition(|(key, _)| *key == failed);
+        found.retain(|(_, row)| row.revision > after);
+        if let Some((key, row)) = counted.first() {
+            let Ok(FailedTurns { first, .. }) = FailedTurns::decode(key, &row.record) else { return Ok(None) };
+            if found.iter().any(|(key, _)| id_of(key).is_some_and(|id| id == first)) {
+                return Ok(None);
+            }
+        }
         let fits = found.len() <= limit && found.iter().map(|(_, row)| row.record.len()).sum::<usize>() <= bytes;
         if !fits || !found.iter().any(|(_, row)| row.revision == announced) {
             return Ok(None);

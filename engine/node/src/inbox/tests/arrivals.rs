@@ -69,3 +69,37 @@ async fn seats_that_start_together_share_one_look_and_miss_no_delivery() {
     fleet.env.sleep(TICK * 2).await;
     assert_eq!(*fleet.turns.lock(), [["before"], ["s0"], ["s199"]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn announced_delivery_that_another_holder_has_begun_is_no_first_attempt() {
+    let (fleet, _working) = resting().await;
+    on!(&fleet.plane, store => {
+        store.inbox().send("ada", &delivery("a")).await.unwrap();
+        store.inbox().begin(&store.inbox().failed_turns("ada").await.unwrap(), "a", 7).await.unwrap();
+    });
+    fleet.send(&["b"]).await;
+    fleet.until("both are worked", async || fleet.is_empty().await).await;
+    assert_eq!(*fleet.turns.lock(), [["a"], ["b"]], "a delivery with a failure runs alone");
+}
+
+#[tokio::test(start_paused = true)]
+async fn removal_on_a_busy_node_waits_for_the_second_unless_the_holder_needs_it() {
+    let env = Env::seeded(3);
+    let store = Faulty::new(Memory::new(env.clone()).with_bursts(), env.clone(), |_| Fault::None);
+    let (plane, mut removals) = (node(&env, &store, "n1").await, finish::Removals::default());
+    let waiting = async || on!(&plane, store => store.inbox().waiting("ada", 9).await).unwrap();
+    for is_needed in [false, true] {
+        join_all((0..9).map(|_| plane.bursts().next())).await;
+        assert_eq!(send(&plane, "ada", &delivery(&is_needed.to_string())).await, Ok(true));
+        let (began, outcome) = (env.now(), Outcome::new(crate::inbox::End::Done, env.wall()));
+        removals.finish(&env, &plane, waiting().await, outcome, true).await;
+        env.sleep(TICK).await;
+        assert_eq!(waiting().await.len(), 1);
+        if is_needed {
+            removals.flush().await
+        } else {
+            env.sleep(Duration::from_secs(1)).await
+        }
+        assert_eq!((waiting().await.len(), env.now() == began + TICK), (0, is_needed));
+    }
+}

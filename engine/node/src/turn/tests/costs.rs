@@ -114,6 +114,8 @@ async fn turn_without_ceilings_asks_no_provider_after_a_lost_charge_until_the_bu
     assert_eq!(node.says(&seat("ada"), "one").await, done("done"));
     fleet.store.choose(|call| if call.bucket.ends_with("budgets") { Fault::TooLarge } else { Fault::None });
     assert_eq!(node.says(&seat("ada"), "two").await, done("done"), "a last answer counts without its charge");
+    fleet.store.choose(|_| Fault::None);
+    assert_eq!(node.says(&seat("bob"), "another seat's answer settles nothing").await, done("done"));
     let requests = fleet.record_requests();
     assert_eq!(node.says(&seat("ada"), "three").await, done("done"));
     let first = requests.lock().iter().find(|(_, bucket, _)| bucket.ends_with("budgets")).map(|(verb, ..)| *verb);

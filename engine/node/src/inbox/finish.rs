@@ -1,0 +1,94 @@
+//! The end of a turn's deliveries: the outcome is stored, and then they leave the inbox.
+//!
+//! Both go on if the node loses the seat, because the deliveries must not run again. Tests: `inbox/tests.rs` and
+//! `inbox/tests/arrivals.rs`.
+
+use coordproto::answer::Error;
+use coordproto::record::delivery::Waiting;
+use coordproto::record::outcome::Outcome;
+use engine::env::Env;
+use engine::slots::table::Row;
+use engine::tasks;
+use futures_util::future::try_join_all;
+use tokio::sync::oneshot;
+
+use crate::plane::{Plane, on};
+use crate::retry::Retry;
+
+/// The removals of one seat that wait for a burst.
+#[derive(Default)]
+pub(super) struct Removals(Vec<Removal>);
+
+struct Removal {
+    /// Dropping it sends the removal at once.
+    _hold: oneshot::Sender<()>,
+    /// Closed when the deliveries are removed.
+    removed: oneshot::Receiver<()>,
+}
+
+impl Removals {
+    /// Stores the outcome, and starts the removal. With `later`, that waits for a burst, and this does not wait for it.
+    pub(super) async fn finish(
+        &mut self,
+        env: &Env,
+        plane: &Plane,
+        rows: Vec<Row<Waiting>>,
+        outcome: Outcome,
+        later: bool,
+    ) {
+        let (env, plane) = (env.clone(), plane.clone());
+        let (stores, stored) = oneshot::channel::<()>();
+        let ((_hold, held), (removes, removed)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
+        tasks::detach(async move {
+            until_answered(&env, &rows, || conclude(&plane, &rows, &outcome)).await;
+            drop((stores, outcome));
+            if later {
+                tokio::select! {
+                    _ = held => {}
+                    () = plane.bursts().next_second() => {}
+                }
+            }
+            until_answered(&env, &rows, || remove(&plane, &rows)).await;
+            drop(removes);
+        });
+        self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+        self.0.push(Removal { _hold, removed });
+        let _ended = stored.await;
+        if !later {
+            self.flush().await;
+        }
+    }
+
+    /// Sends the removals now, and waits for them.
+    pub(super) async fn flush(&mut self) {
+        let pending: Vec<_> = std::mem::take(&mut self.0).into_iter().map(|removal| removal.removed).collect();
+        for removed in pending {
+            let _ended = removed.await;
+        }
+    }
+}
+
+async fn until_answered<F: Future<Output = Result<(), Error>>>(
+    env: &Env,
+    rows: &[Row<Waiting>],
+    write: impl Fn() -> F,
+) {
+    let mut retry = Retry::default();
+    while let Err(error) = write().await {
+        tracing::warn!(seat = rows.first().map(|row| &*row.record.seat), %error, "turn_not_recorded");
+        retry.wait(env).await;
+    }
+}
+
+async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
+    let record = rows.iter().map(|Row { record, .. }| async move {
+        on!(plane, store => store.ledger().conclude(&record.seat, &record.delivery.id, outcome).await)
+    });
+    try_join_all(record).await.map(drop)
+}
+
+/// Removes deliveries that have an outcome.
+pub(super) async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
+    let remove = rows.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) });
+    try_join_all(remove).await.map(drop)
+}

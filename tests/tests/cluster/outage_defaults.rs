@@ -214,7 +214,8 @@ impl Fleet {
             (
                 &slot::DUTIES,
                 Box::pin(async {
-                    let (state, claimed) = join(self.renewal(&self.duty), self.is_claimed("worker:new")).await;
+                    let (state, claimed) =
+                        Box::pin(join(self.renewal(&self.duty), self.is_claimed("worker:new"))).await;
                     assert!(!claimed && state == LeaseState::Valid { until: self.duty.good_until() }, "{state:?}");
                     Way::Holds
                 }),

@@ -73,11 +73,11 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             let leases = Leases::open(env.clone(), &faulty, &config).await.expect("the buckets open");
             let epochs = BucketSpec::of(&EPOCHS, "restored", TTL, config.replicas);
             let epochs = store.open(&epochs).await.expect("the bucket opens");
-            let kept = claim(brokers, &leases, "seat:kept", "n1:1").await;
+            let kept = Box::pin(claim(brokers, &leases, "seat:kept", "n1:1")).await;
             while_stopped(brokers, |directory| run("cp", &[directory, &copy(directory)])).await;
 
-            let later = handed_on(brokers, &leases, "seat:later").await;
-            let unseen = handed_on(brokers, &leases, "seat:unseen").await;
+            let later = Box::pin(handed_on(brokers, &leases, "seat:later")).await;
+            let unseen = Box::pin(handed_on(brokers, &leases, "seat:unseen")).await;
             assert_eq!(renewed(brokers, &leases, kept.clone()).await.0, Renew::Extended);
             while_stopped(brokers, |directory| {
                 run("rm", &[directory]);
@@ -96,7 +96,7 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             let listed = definite(brokers, async || leases.list(&class("seat"), &ReadConsistency::Leader).await).await;
             took("listed");
             assert_eq!(listed.iter().map(|view| view.resource.name()).collect::<Vec<_>>(), ["seat:kept"]);
-            let next = claim(brokers, &leases, "seat:later", "n5:1").await;
+            let next = Box::pin(claim(brokers, &leases, "seat:later", "n5:1")).await;
             took("claimed");
             assert!(next.epoch() > later.epoch(), "{} after {}", next.epoch(), later.epoch());
 
@@ -104,14 +104,14 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             counter_is_raised(brokers, &leases, &epochs, &unseen).await;
             took("counters raised");
             let other = brokers.leases(&brokers.store().await, &config).await;
-            let next = claim(brokers, &other, "seat:unseen", "n6:1").await;
+            let next = Box::pin(claim(brokers, &other, "seat:unseen", "n6:1")).await;
             assert!(next.epoch() > unseen.epoch(), "{} after {}", next.epoch(), unseen.epoch());
 
             assert_eq!(renewed(brokers, &leases, later.clone()).await.0, Renew::Lost, "its record was not in the copy");
             took("lost");
             assert_eq!(renewed(brokers, &leases, kept.clone()).await.0, Renew::Extended, "its record was in the copy");
             took("renewed");
-            let again = claim(brokers, &leases, "seat:kept", "n1:1").await;
+            let again = Box::pin(claim(brokers, &leases, "seat:kept", "n1:1")).await;
             assert!(again.confirmed() >= began, "claimed again, it has a new deadline");
         });
     }

@@ -491,6 +491,8 @@ fn no_case_is_skipped_on_any_arm() {
         ("listings", include_str!("../src/cases/listings.rs")),
         ("listing_faults", include_str!("../src/cases/listing_faults.rs")),
         ("drains", include_str!("../src/cases/drains.rs")),
+        ("mirrors", include_str!("../src/cases/mirrors.rs")),
+        ("absences", include_str!("../src/cases/absences.rs")),
         ("lease_claim", include_str!("../src/cases/lease_claim.rs")),
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
         ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),

@@ -92,7 +92,7 @@ pub(crate) struct CompanyArgs {
     faults: bool,
     /// The program to start as the nodes, such as the crewlet or loadgen of another release; defaults to this program.
     #[arg(long, value_name = "PATH", value_parser = node::other_program)]
-    // The build is no setting: two runs that differ in it are comparable.
+    // Left out of the settings, so that two runs of different builds are comparable.
     #[serde(skip)]
     crewlet: Option<PathBuf>,
     #[command(flatten)]

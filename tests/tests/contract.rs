@@ -90,9 +90,9 @@ contract! {
         what_is_small_or_one_of_many_is_not_drained
         a_large_class_under_rewrites_is_never_short
         a_drain_that_proves_nothing_is_followed_by_what_does
-        many_list_a_large_class_at_once
         first_listing_of_a_large_class_needs_no_index
         write_during_a_full_scan_is_read_afterwards
+        many_list_a_large_class_at_once
     }
     mirrors {
         repeated_listing_reads_only_the_changes

@@ -155,6 +155,10 @@ async fn count(env: &Env, store: Watched<Nats>, jetstream: Jetstream, config: Co
     }
     // Runs first, because later listings of this class also read the markers of released seats.
     many(&mut found, gauge, &leases).await;
+    // A reply subject counts the requests before it. These give that count three digits for all later rows.
+    for seat in &others {
+        bucket.get(seat.key()).await.expect("nothing is failing");
+    }
     Box::pin(tenures(&mut found, gauge, &leases)).await;
     records(&mut found, gauge, &bucket).await;
     let settings = Settings { prefix: config.prefix, replicas: config.replicas, retention: Default::default() };

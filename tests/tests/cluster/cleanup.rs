@@ -151,10 +151,12 @@ fn drains_that_are_cut_short_leave_nothing_behind() {
         assert_eq!(definite(brokers, async || seats(&bucket, &ReadConsistency::Leader).await).await, LARGE);
         let baseline = settled(brokers, &[&store]).await;
         // Every listing that finishes in time lowers this estimate.
-        let mut one = shortest(env.clone(), &bucket, &ReadConsistency::Leader, LARGE).await;
+        let mut one = Duration::from_secs(1);
         let pulls = || store.jetstream().stats().of(Kind::ConsumerNext);
         let (before, mut cut) = (pulls(), 0);
         for _ in 0..CANCELLED * BEGUN_FOR_ONE {
+            // A handle that has listed before would use its mirror.
+            let bucket = opened(&store).await;
             let began = env.now();
             match env.within(began + env.jitter(one), seats(&bucket, &ReadConsistency::Leader)).await {
                 Err(Elapsed) => cut += 1,

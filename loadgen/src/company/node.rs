@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -52,7 +53,9 @@ pub(super) fn program() -> io::Result<PathBuf> {
 /// Parses the path of a program, as a clap value parser.
 pub(super) fn other_program(input: &str) -> Result<PathBuf, String> {
     let path = fs::canonicalize(input).map_err(|error| error.to_string())?;
-    if path.is_file() { Ok(path) } else { Err("the path of a program is expected".to_owned()) }
+    let found = fs::metadata(&path).map_err(|error| error.to_string())?;
+    let is_program = found.is_file() && found.permissions().mode() & 0o111 != 0;
+    if is_program { Ok(path) } else { Err("the path of an executable file is expected".to_owned()) }
 }
 
 /// A free port for the API of a node. It is below the system's range for outgoing connections, so it stays free between two

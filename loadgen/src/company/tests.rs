@@ -136,3 +136,11 @@ fn seat_is_dark_from_the_end_of_its_holder_to_the_next_epoch() {
     assert_eq!(see(50, "n3:a", 3, None), (1, [2, 48]));
     assert_eq!(see(99, "n3:a", 3, None), (1, [2, 48]), "one epoch has no gap");
 }
+
+#[test]
+fn other_program_that_is_not_executable_is_refused() {
+    let text = tempfile::NamedTempFile::new().unwrap();
+    let refused = super::node::other_program(text.path().to_str().unwrap());
+    assert_eq!(refused, Err("the path of an executable file is expected".to_owned()));
+    super::node::other_program(std::env::current_exe().unwrap().to_str().unwrap()).unwrap();
+}

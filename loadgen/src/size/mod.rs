@@ -85,7 +85,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
 
 const EXAMPLES: &str = "\
-The search takes about ten minutes and needs an idle machine.
+The search needs an idle machine.
 
 Examples:
   loadgen size

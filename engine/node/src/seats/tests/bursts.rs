@@ -91,7 +91,7 @@ async fn node_that_missed_the_message_of_an_earlier_one_takes_only_its_share() {
     let fleet = Fleet::new(100);
     let n1 = fleet.start("n1").await;
     fleet.env.sleep(100 * MS).await;
-    // Its presence still says that it is withdrawn when the second node lists it.
+    // The second node still lists this one as withdrawn.
     n1.running.posture.send_replace(decision(Posture::Shed));
     fleet.env.sleep(100 * MS).await;
     n1.running.posture.send_replace(decision(Posture::Serve));

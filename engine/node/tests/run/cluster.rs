@@ -94,6 +94,9 @@ async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed()
     }
     n3.until("its attempts are spent", Duration::from_secs(90), |health| health["posture"] == "stuck").await;
     assert_eq!(n3.ready().await, (503, "stuck".to_owned()));
+    // A node shows a posture before it logs it.
+    n3.until("it logs its posture", Duration::from_secs(30), |_| postures(&n3, before).contains(&"stuck".to_owned()))
+        .await;
     let went = postures(&n3, before);
     let mut rest = went.iter();
     assert!(["wait", "shed", "stuck"].iter().all(|posture| rest.any(|went| went == posture)), "{went:?}");

@@ -6,15 +6,18 @@
 //! renew a seat | 1 | 1 | 330 | 98 | 8
 //! ```
 //!
-//! Requests and round trips must match exactly. Bytes and allocations may differ by 1 %, rounded down, so counts below 100
-//! must match too. Large replies vary: the text of an instant has no fixed length, and the system splits the data
-//! differently.
+//! Requests and round trips must match exactly. Bytes and allocations may differ by 1 %, rounded down. Large replies vary: the
+//! text of an instant has no fixed length, and the system splits the data differently. Bytes may always differ by three for
+//! each request, because the numbers in a reply subject depend on the order of earlier replies.
 
 /// The counts of an operation, in the order of the table's columns.
 pub const COLUMNS: [&str; 5] = ["requests", "rounds", "bytes out", "bytes in", "allocations"];
 
 /// How many of the columns must match exactly.
 const TO_THE_UNIT: usize = 2;
+
+/// How much the length of a reply subject varies.
+const REPLY_DIGITS: u64 = 3;
 
 /// The cost of one operation, in the order of [`COLUMNS`].
 pub type Counts = [u64; COLUMNS.len()];
@@ -74,7 +77,8 @@ pub fn differences(found: &[Row], table: &[Row]) -> Vec<String> {
         };
         for (at, column) in COLUMNS.into_iter().enumerate() {
             let (count, want) = (counts[at], wanted[at]);
-            let slack = if at < TO_THE_UNIT { 0 } else { want / 100 };
+            let digits = if column.starts_with("bytes") { wanted[0] * REPLY_DIGITS } else { 0 };
+            let slack = if at < TO_THE_UNIT { 0 } else { digits.max(want / 100) };
             if count.abs_diff(want) > slack {
                 differences.push(format!("{operation}: {column}: {count}, and the table says {want}"));
             }
@@ -126,10 +130,10 @@ mod tests {
     }
 
     #[test]
-    fn bytes_and_allocations_have_a_hundredth() {
+    fn bytes_and_allocations_have_a_hundredth_and_bytes_the_digits_of_a_reply_subject() {
         let table = [row("get", [1, 1, 150, 400, 12])];
-        assert_eq!(differences(&[row("get", [1, 1, 151, 396, 12])], &table), Vec::<String>::new());
-        assert_eq!(differences(&[row("get", [1, 1, 152, 395, 13])], &table).len(), 3);
+        assert_eq!(differences(&[row("get", [1, 1, 153, 396, 12])], &table), Vec::<String>::new());
+        assert_eq!(differences(&[row("get", [1, 1, 154, 395, 13])], &table).len(), 3);
     }
 
     #[test]

@@ -23,6 +23,9 @@ use tokio::task::block_in_place;
 /// How long to wait for a condition before the test fails.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// How long a check of the protocol gate also serves later claims.
+pub const GATE_CLEAR_FOR: Duration = Duration::from_millis(250);
+
 /// The environment of one case.
 pub struct Fixture<S> {
     /// The clock and the randomness.

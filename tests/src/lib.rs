@@ -15,7 +15,9 @@ mod rows;
 mod watched;
 
 pub use brokers::Brokers;
-pub use fixture::{Fixture, answers_at_once, class, eventually, held, list, refused, resource, terms, watch};
+pub use fixture::{
+    Fixture, GATE_CLEAR_FOR, answers_at_once, class, eventually, held, list, refused, resource, terms, watch,
+};
 pub(crate) use fixture::{before_it_goes_on, behind_once};
 pub use links::Links;
 pub use watched::Watched;

@@ -144,6 +144,7 @@ contract! {
         seat_has_its_epoch_in_the_counter_until_its_next_write
         claim_guesses_what_the_last_one_found
         concurrent_claims_share_a_later_check_of_the_gate
+        check_of_the_gate_serves_the_claims_of_the_next_moment
         deadline_counts_from_the_win_and_not_from_the_bump
         bump_after_the_records_end_grants_nothing
         epoch_of_another_claim_is_not_shown
@@ -187,6 +188,7 @@ contract! {
         broadcast_reaches_every_node_that_listens
         lease_after_a_leap_of_the_clock_is_renewed_at_once
         seat_gets_its_token_into_its_record_long_before_its_first_heartbeat
+        recent_names_repeat_the_last_read_of_their_class_for_a_time
     }
     lease_faults {
         a_store_that_cannot_be_asked_is_unknown_in_every_verb

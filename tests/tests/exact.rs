@@ -339,7 +339,7 @@ async fn a_request_too_many_is_caught_and_its_operation_named() {
     let told = |what: &str| {
         assert!(differences.iter().any(|line| line == what), "{what}: not in\n  {}", differences.join("\n  "));
     };
-    told("claim a seat, fresh: requests: 5, and the table says 3");
+    told("claim a seat, fresh: requests: 4, and the table says 2");
     told("renew a seat: requests: 2, and the table says 1");
     told("renew a seat: rounds: 2, and the table says 1");
     told("renew 100 seats in a burst: requests: 200, and the table says 100");

@@ -26,6 +26,9 @@ const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::fro
 /// How often a node reads the names of the others, on average. It lists them when a name is new or gone.
 const LOOK_EVERY: Duration = Duration::from_secs(15);
 
+/// How old those names may be. The sweep of a node that takes seats reads them more often.
+const NAMES_WITHIN: Duration = Duration::from_secs(6);
+
 /// The field of a node's presence that says when its process started.
 pub const STARTED_AT: &str = "started_at";
 
@@ -138,7 +141,7 @@ impl Changes {
         let mut listed = BTreeSet::new();
         loop {
             env.sleep(plane.bursts().align(LOOK_EVERY / 2 + env.jitter(LOOK_EVERY))).await;
-            let names = match on!(plane, store => store.names("node").await) {
+            let names = match on!(plane, store => store.recent_names("node", NAMES_WITHIN).await) {
                 Ok(names) => names,
                 Err(error) => {
                     tracing::debug!(%error, "nodes_not_listed");
@@ -156,7 +159,7 @@ impl Changes {
                     continue;
                 }
             };
-            listed = names;
+            listed = leases.iter().map(|lease| lease.resource.name().to_owned()).collect();
             for (lost, at) in members.see(&process, &leases) {
                 let why = "its lease ended".to_owned();
                 noted.lock().push(Change { at, kind: Kind::NodeLost, names: vec![lost], more: 0, why });

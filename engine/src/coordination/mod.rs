@@ -17,6 +17,7 @@ use coordproto::lease::LeaseRequest;
 use coordproto::slot::Retention;
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 pub use self::connect::{Connect, connect, connect_to, embedded};
@@ -141,10 +142,18 @@ struct Inner<S: Store> {
     bursts: Bursts,
     leases: Leases<S>,
     keeper: Keeper<S>,
+    named: Mutex<Option<Named>>,
     slots: Slots<S>,
     store: S,
     /// Stops when the last handle is dropped.
     embedded: Option<Cluster>,
+}
+
+/// The last result of [`Coordination::names`].
+struct Named {
+    class: String,
+    asked: Instant,
+    names: BTreeSet<String>,
 }
 
 /// The settings of a [`Coordination`].
@@ -267,6 +276,7 @@ impl<S: Store> Coordination<Buckets<S>> {
             bursts: store.bursts(),
             leases,
             keeper,
+            named: Mutex::default(),
             slots,
             store,
             embedded,
@@ -379,7 +389,23 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &str) -> Result<BTreeSet<String>, Error> {
-        Ok(self.0.leases.names(&Class::parse(class)?).await?)
+        let asked = self.0.env.now();
+        let names = self.0.leases.names(&Class::parse(class)?).await?;
+        *self.0.named.lock() = Some(Named { class: class.to_owned(), asked, names: names.clone() });
+        Ok(names)
+    }
+
+    /// As [`Coordination::names`]. If the last such call was for this class and began `within` this time, its result serves.
+    ///
+    /// # Errors
+    /// As [`Coordination::names`].
+    pub async fn recent_names(&self, class: &str, within: Duration) -> Result<BTreeSet<String>, Error> {
+        let is_recent = |named: &&Named| named.class == class && self.0.env.now().since(named.asked) < within;
+        let recent = self.0.named.lock().as_ref().filter(is_recent).map(|named| named.names.clone());
+        match recent {
+            Some(names) => Ok(names),
+            None => self.names(class).await,
+        }
     }
 
     /// The leases of a class, held or not, whose [`Request::preferred`] is this node.

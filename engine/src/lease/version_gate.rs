@@ -7,6 +7,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
@@ -21,6 +22,10 @@ use crate::env::Instant;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 use crate::tasks;
+
+/// How long a check that found no older protocol also serves later claims. A handle of an older protocol waits as long
+/// after it has recorded that protocol.
+const CLEAR_FOR: Duration = Duration::from_millis(250);
 
 /// A live lease of an older protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,14 +60,22 @@ pub(super) struct Gate {
     cached_blocker: Mutex<Option<OlderLease>>,
     /// The key of [`THREE_WRITES_PROTOCOL`].
     three_writes: Key,
-    /// When the last index was requested, if it named no older protocol.
-    clear: Mutex<Option<Instant>>,
+    /// Set while the last index named no older protocol.
+    clear: Mutex<Option<Clear>>,
     /// When to try to retire `three_writes`, while that key is known to exist.
     retire_at: Mutex<Option<Instant>>,
     /// How many checks have begun.
     checks: AtomicU64,
     /// The last check, with its number. The claim that makes a check holds the lock.
     checked: tokio::sync::Mutex<Option<(u64, Result<Passage, Unknown>)>>,
+}
+
+/// When the requests were sent that found no older protocol.
+#[derive(Clone, Copy)]
+struct Clear {
+    indexed: Instant,
+    /// The last index or probe.
+    checked: Instant,
 }
 
 impl Gate {
@@ -107,8 +120,11 @@ fn recorded(names: &Index) -> impl Iterator<Item = u32> {
 }
 
 impl<B: Bucket> Inner<B> {
-    /// The gate's answer, from a check that began after this call. Concurrent calls share one check.
+    /// The gate's answer, from a check that began after this call or [shortly before](CLEAR_FOR). Concurrent calls share one check.
     pub(super) async fn passage(self: &Arc<Self>) -> Result<Passage, Unknown> {
+        if self.gate.clear.lock().is_some_and(|clear| self.env.now().since(clear.checked) < CLEAR_FOR) {
+            return Ok(Passage::TwoWrites);
+        }
         let before = self.gate.checks.load(Ordering::SeqCst);
         let mut checked = self.gate.checked.lock().await;
         if let Some((number, passage)) = &*checked
@@ -123,10 +139,13 @@ impl<B: Bucket> Inner<B> {
     }
 
     async fn check(self: &Arc<Self>) -> Result<Passage, Unknown> {
-        let (gate, oldest) = (&self.gate, oldest_beside(self.gate.protocol));
+        let (gate, oldest, asked) = (&self.gate, oldest_beside(self.gate.protocol), self.env.now());
         // Every older build that came since the last index has written the probed key.
-        let is_clear = gate.clear.lock().is_some_and(|at| self.env.now().since(at) < self.lease_ttl / 2);
+        let is_clear = gate.clear.lock().is_some_and(|clear| asked.since(clear.indexed) < self.lease_ttl / 2);
         if is_clear && self.epochs.revision(&gate.three_writes, self.epochs.deadline()).await? == 0 {
+            if let Some(clear) = &mut *gate.clear.lock() {
+                clear.checked = asked;
+            }
             return Ok(Passage::TwoWrites);
         }
         // Boxed, because most claims end above.
@@ -184,7 +203,7 @@ impl<B: Bucket> Inner<B> {
         }
         if oldest_beside(self.gate.protocol) < self.gate.protocol {
             let is_clear = recorded(&names).all(|protocol| protocol >= self.gate.protocol);
-            *self.gate.clear.lock() = is_clear.then_some(asked);
+            *self.gate.clear.lock() = is_clear.then_some(Clear { indexed: asked, checked: asked });
             let first_try = self.gate.since.get().map(|since| *since + self.lease_ttl.saturating_mul(2));
             let is_recorded = recorded(&names).any(|protocol| protocol == THREE_WRITES_PROTOCOL);
             let mut retire_at = self.gate.retire_at.lock();
@@ -204,6 +223,9 @@ impl<B: Bucket> Inner<B> {
         if self.gate.protocol < THREE_WRITES_PROTOCOL {
             // Between two indexes, the gate probes only this key.
             self.declare(&self.gate.three_writes).await?;
+        }
+        if self.gate.protocol <= THREE_WRITES_PROTOCOL {
+            self.env.sleep(CLEAR_FOR).await;
         }
         let mut declared = self.gate.declared.lock();
         *declared = (*declared).max(Some(now));

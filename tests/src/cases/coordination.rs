@@ -172,3 +172,17 @@ pub async fn seat_gets_its_token_into_its_record_long_before_its_first_heartbeat
         t.env.sleep(Duration::from_millis(50)).await;
     }
 }
+
+/// Two loops of a node share one read of the names.
+pub async fn recent_names_repeat_the_last_read_of_their_class_for_a_time<S: Store>(t: Fixture<S>) {
+    let (prefix, replicas, hour) = (t.prefix.clone(), t.replicas, Duration::from_secs(3600));
+    let options = Options { node: Some("n1".to_owned()), prefix, replicas, lease_ttl: hour };
+    let node = Coordination::open(t.env.clone(), &t.store, options).await.expect("the buckets open");
+    let recent = async |class: &str, within: Duration| node.recent_names(class, within).await.unwrap().len();
+    assert!(node.names("seat").await.unwrap().is_empty());
+    let Ok(Acquire::Held(_lease)) = node.acquire("seat:a", hour).await else { panic!("it is free") };
+    assert_eq!(
+        [recent("seat", hour).await, recent("seat", Duration::ZERO).await, recent("node", hour).await],
+        [0, 1, 0]
+    );
+}

@@ -15,7 +15,7 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
 use crate::bench::{arrived, bucket, stored};
-use crate::{Fixture, before_it_goes_on, class, eventually, held, refused, resource, terms};
+use crate::{Fixture, GATE_CLEAR_FOR, before_it_goes_on, class, eventually, held, refused, resource, terms};
 
 const SEAT: &str = "seat:a";
 
@@ -101,6 +101,7 @@ pub async fn claim_guesses_what_the_last_one_found<S: Store>(t: Fixture<S>) {
         ("seat:fresh4", Some(1), 5),
         ("seat:fresh5", Some(1), 3),
     ] {
+        t.env.sleep(GATE_CLEAR_FOR).await;
         counting.take();
         let lease = match leases.claim(&terms(&leases, name, "n1:1")).await.unwrap() {
             Claim::Held(lease) => Some(lease),
@@ -116,10 +117,11 @@ pub async fn claim_guesses_what_the_last_one_found<S: Store>(t: Fixture<S>) {
     assert_eq!((peer.get(&resource("seat:held")).await.unwrap(), counter(&t, "seat:held").await), (before, 1));
 }
 
-/// Claims that start together share a check of the gate, but never one that began before they did.
+/// Claims that start together share a check of the gate. They do not take the answer of one that is under way.
 pub async fn concurrent_claims_share_a_later_check_of_the_gate<S: Store>(t: Fixture<S>) {
     let (faulty, leases) = with_faults(&t, t.config()).await;
     held(&leases, &terms(&leases, SEAT, "n1:1")).await;
+    t.env.sleep(GATE_CLEAR_FOR).await;
     let checks = Arc::new(Mutex::new(0));
     let counted = checks.clone();
     faulty.choose(move |call| {
@@ -130,6 +132,28 @@ pub async fn concurrent_claims_share_a_later_check_of_the_gate<S: Store>(t: Fixt
     let asks: Vec<_> = (0..25).map(|n| terms(&leases, &format!("seat:s{n}"), "n1:1")).collect();
     assert!(join_all(asks.iter().map(|ask| held(&leases, ask))).await.iter().all(|lease| lease.epoch() == 1));
     assert_eq!(*checks.lock(), 2, "one for the first claim, and one for all that came during it");
+}
+
+/// Claims in a row share a check for a moment. Release 0.1.0 does not wait for that moment, and is seen after it.
+pub async fn check_of_the_gate_serves_the_claims_of_the_next_moment<S: Store>(t: Fixture<S>) {
+    let counting = Counting::new(t.store.clone());
+    let leases = t.leases_on(&counting, t.config()).await;
+    let claim = async |name: &str| {
+        counting.take();
+        held(&leases, &terms(&leases, name, "n1:1")).await;
+        counting.take().total()
+    };
+    claim(SEAT).await;
+    let mut requests = Vec::new();
+    for seat in 0..6 {
+        t.env.sleep(GATE_CLEAR_FOR * 2 / 5).await;
+        requests.push(claim(&format!("seat:s{seat}")).await);
+    }
+    assert!(!t.leaps || requests == [2, 2, 3, 2, 2, 3], "{requests:?}");
+    stored(&bucket(&t, &EPOCHS).await, resource("protocol:3").key(), b"{}".to_vec()).await;
+    t.env.sleep(GATE_CLEAR_FOR).await;
+    claim("seat:b").await;
+    assert_eq!(record(&t, "seat:b").await.unwrap().epoch, Some(1), "it took three writes");
 }
 
 /// The record ends a TTL after the win, so the holder's bound must not count from the bump.
@@ -152,8 +176,10 @@ pub async fn bump_after_the_records_end_grants_nothing<S: Store>(t: Fixture<S>) 
     let ttl = Duration::from_millis(300);
     let (faulty, slow) = with_faults(&t, t.config()).await;
     let (stalled, peer) = with_faults(&t, t.config()).await;
-    faulty.choose(at_the_bump(move || Fault::Delay(ttl * 3)));
-    stalled.choose(at_the_bump(move || Fault::Delay(ttl * 3)));
+    // On a real clock, the peer needs time to spare for its win.
+    let stall = if t.leaps { ttl * 3 } else { Duration::from_secs(4) };
+    faulty.choose(at_the_bump(move || Fault::Delay(stall)));
+    stalled.choose(at_the_bump(move || Fault::Delay(stall)));
     let later = async {
         eventually(&t.env, "the slow claim wins", || record(&t, SEAT)).await;
         t.env.sleep(ttl).await;

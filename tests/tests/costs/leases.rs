@@ -5,20 +5,27 @@ use std::time::Duration;
 use coordproto::answer::Unknown;
 use coordproto::lease::THREE_WRITES_PROTOCOL;
 use coordproto::slot::LEASES;
+use engine::env::Env;
 use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Release, Renew};
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, ReadConsistency, Store};
-use tests::{Brokers, class, eventually, held, resource, terms};
+use tests::{Brokers, GATE_CLEAR_FOR, class, eventually, held, resource, terms};
 
 use crate::Counted;
 
 impl Counted {
     async fn held(&mut self, operation: String, leases: &Leases<Nats>, terms: &LeaseRequest) -> Lease {
+        until_the_gate_is_due().await;
         match self.of(operation, leases.claim(terms)).await.expect("a definite answer") {
             Claim::Held(lease) => lease,
             Claim::Refused(refusal) => panic!("{}: {refusal}", terms.resource),
         }
     }
+}
+
+/// The rows are those of a claim that checks the gate itself.
+async fn until_the_gate_is_due() {
+    Env::system().sleep(GATE_CLEAR_FOR).await;
 }
 
 pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats) {
@@ -43,6 +50,7 @@ async fn claims(counted: &mut Counted, leases: &Leases<Nats>) {
         let (ask, peer) = (terms(leases, name, "n1:1"), terms(leases, name, "n2:1"));
         let lease = counted.held(format!("claim a {kind}, fresh"), leases, &ask).await;
         assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
+        until_the_gate_is_due().await;
         let refused = counted.of(format!("claim a {kind}, a peer holds it"), leases.claim(&peer)).await;
         assert!(matches!(refused.expect("a definite answer"), Claim::Refused(_)));
         let released = counted.of(format!("release a {kind}"), leases.release(&lease)).await;

@@ -62,7 +62,8 @@ impl Key {
     /// Text that encoding does not produce, with the position of the first wrong byte.
     pub fn parse(raw: &str) -> Result<Key, BadArgument> {
         let mut offset = 0;
-        for segment in raw.split('.') {
+        for segment in raw.as_bytes().split(|byte| *byte == b'.') {
+            let segment = &raw[offset..offset + segment.len()];
             if !is_plain(segment) {
                 undone(segment)
                     .map_err(|(at, rule)| BadArgument::new("key", raw, format!("{rule} at byte {}", offset + at)))?;

@@ -178,12 +178,13 @@ pub fn coordinates(reply: &str) -> Result<Coordinates, Garbage> {
     const BAD: Garbage = Garbage("a delivery without its coordinates");
     let tail = reply.strip_prefix("$JS.ACK.").ok_or(BAD)?;
     // The short form has 7 tokens after the prefix; the long one 9 and more.
-    let names = match tail.split('.').count() {
+    let names = match tail.bytes().filter(|byte| *byte == b'.').count() + 1 {
         7 => 2,
         9.. => 4,
         _ => return Err(BAD),
     };
-    let mut tokens = tail.split('.').skip(names).map(|token| decimal(token.as_bytes()));
+    // By bytes: `str::split` calls `memchr` and `memcmp` for each of these short tokens.
+    let mut tokens = tail.as_bytes().split(|byte| *byte == b'.').skip(names).map(decimal);
     let mut next = || tokens.next().flatten().ok_or(BAD);
     let (delivered, stream_seq, consumer_seq) = (next()?, next()?, next()?);
     let time = Timestamp::from_nanosecond(i128::from(next()?)).map_err(|_| BAD)?;

@@ -27,6 +27,9 @@ const PAUSE: u32 = 16;
 /// The most listings that skip it.
 const PAUSE_MOST: u32 = 256;
 
+/// A pause also ends after this time for each of its listings. A process that lists rarely would stay slow for hours.
+const PAUSE_TIME: Duration = Duration::from_secs(1);
+
 /// How many filters a bucket remembers. A bucket has a few classes; further filters never use a full scan.
 const FILTERS_MOST: usize = 64;
 
@@ -47,6 +50,8 @@ pub struct FullScanPolicy(Mutex<HashMap<Box<str>, Pause>>);
 struct Pause {
     /// How many listings still skip the full scan.
     left: u32,
+    /// When they stop skipping it. `None` before the first failure.
+    until: Option<Instant>,
     /// How many listings skip it after the next failure.
     next: u32,
     /// How long the last listing took.
@@ -55,15 +60,15 @@ struct Pause {
 
 impl FullScanPolicy {
     /// Whether this listing of `filter`, with the time `within` left, should try a full scan.
-    pub(super) fn is_due(&self, filter: &Filter, within: Duration) -> bool {
-        match self.0.lock().get_mut(filter.as_str()) {
-            Some(Pause { left: 0, took, .. }) => *took * PART <= within / PART,
-            Some(pause) => {
-                pause.left -= 1;
-                false
-            }
-            None => false,
+    pub(super) fn is_due(&self, filter: &Filter, now: Instant, within: Duration) -> bool {
+        let mut filters = self.0.lock();
+        let Some(pause) = filters.get_mut(filter.as_str()) else { return false };
+        if pause.left > 0 && pause.until.is_some_and(|until| now < until) {
+            pause.left -= 1;
+            return false;
         }
+        pause.left = 0;
+        pause.took * PART <= within / PART
     }
 
     /// Records a listing: `filter` selected `keys` keys in a bucket of `records` records, in the time `took`.
@@ -74,7 +79,7 @@ impl FullScanPolicy {
         } else if let Some(pause) = filters.get_mut(filter.as_str()) {
             pause.took = took;
         } else if filters.len() < FILTERS_MOST {
-            filters.insert(filter.as_str().into(), Pause { left: 0, next: PAUSE, took });
+            filters.insert(filter.as_str().into(), Pause { left: 0, until: None, next: PAUSE, took });
         }
     }
 
@@ -83,10 +88,11 @@ impl FullScanPolicy {
         self.learn(filter, keys, records, KEY_TIME * keys.min(KEYS_MAX) as u32);
     }
 
-    pub(super) fn failed(&self, filter: &Filter) {
+    pub(super) fn failed(&self, filter: &Filter, now: Instant) {
         // Of several concurrent failures, only the first counts.
         if let Some(pause) = self.0.lock().get_mut(filter.as_str()).filter(|pause| pause.left == 0) {
-            *pause = Pause { left: pause.next, next: (pause.next * 2).min(PAUSE_MOST), ..*pause };
+            let until = Some(now + PAUSE_TIME * pause.next);
+            *pause = Pause { left: pause.next, until, next: (pause.next * 2).min(PAUSE_MOST), ..*pause };
         }
     }
 
@@ -141,7 +147,7 @@ pub(super) async fn list<B: Bucket>(
 ) -> Option<Listing> {
     let env = bucket.env();
     let within = by.since(env.now());
-    if !bucket.notes().drains.is_due(filter, within) {
+    if !bucket.notes().drains.is_due(filter, env.now(), within) {
         return None;
     }
     let until = env.now() + within / PART;
@@ -150,7 +156,7 @@ pub(super) async fn list<B: Bucket>(
         Ok(listing) => Some(listing),
         Err(unknown) => {
             tracing::debug!(bucket = bucket.name(), %filter, %unknown, "listing_full_scan_refused");
-            bucket.notes().drains.failed(filter);
+            bucket.notes().drains.failed(filter, env.now());
             None
         }
     }
@@ -204,37 +210,41 @@ mod tests {
     use coordproto::key::Class;
 
     use super::*;
+    use crate::env::Env;
 
-    #[test]
-    fn a_class_is_drained_from_when_it_is_large_and_not_for_some_time_after_a_failure() {
-        let (drains, filter) = (FullScanPolicy::default(), Class::seat().filter());
+    #[tokio::test]
+    async fn a_class_is_drained_from_when_it_is_large_and_not_for_some_time_after_a_failure() {
+        let (drains, filter, now) = (FullScanPolicy::default(), Class::seat().filter(), Env::seeded(1).now());
         let learn = |records| drains.learn(&filter, 5_000, records, Duration::from_secs(1));
-        let is_due = || drains.is_due(&filter, Duration::from_secs(4));
+        let is_due = || drains.is_due(&filter, now, Duration::from_secs(4));
         assert!(!is_due(), "nothing is known");
         learn(5_001);
         assert!(is_due() && is_due());
-        assert!(!drains.is_due(&filter, Duration::from_millis(3_999)), "there is no time for two");
+        assert!(!drains.is_due(&filter, now, Duration::from_millis(3_999)), "there is no time for two");
         let paused = || {
-            drains.failed(&filter);
+            drains.failed(&filter, now);
             learn(5_001);
             (0..1_000).take_while(|_| !is_due()).count()
         };
         assert_eq!([paused(), paused(), paused()], [16, 32, 64]);
         assert_eq!([paused(), paused(), paused()], [128, 256, 256]);
         drains.worked(&filter, 5_000, 5_001, Duration::from_secs(1));
-        drains.failed(&filter);
-        drains.failed(&filter);
+        drains.failed(&filter, now);
+        drains.failed(&filter, now);
         assert_eq!((0..1_000).take_while(|_| !is_due()).count(), 16, "two at once are one");
+        drains.failed(&filter, now);
+        let is_due_after = |seconds| drains.is_due(&filter, now + PAUSE_TIME * seconds, Duration::from_secs(4));
+        assert_eq!([31, 32].map(is_due_after), [false, true], "rare listings wait for the time");
         learn(50_000);
         assert!(!is_due(), "a small part of its bucket");
     }
 
-    #[test]
-    fn what_is_remembered_is_bounded() {
-        let drains = FullScanPolicy::default();
+    #[tokio::test]
+    async fn what_is_remembered_is_bounded() {
+        let (drains, now) = (FullScanPolicy::default(), Env::seeded(1).now());
         let filters: Vec<Filter> =
             (0..=FILTERS_MOST).map(|i| Class::parse(&format!("c{i}")).expect("a class").filter()).collect();
         filters.iter().for_each(|filter| drains.learn(filter, 5_000, 5_000, Duration::ZERO));
-        assert_eq!(filters.iter().filter(|filter| drains.is_due(filter, Duration::ZERO)).count(), FILTERS_MOST);
+        assert_eq!(filters.iter().filter(|filter| drains.is_due(filter, now, Duration::ZERO)).count(), FILTERS_MOST);
     }
 }

@@ -108,8 +108,8 @@ async fn from_kept<B: Bucket>(request: &Request<'_, B>) -> Result<Option<(Listin
     let (mut mirror, mut head) = (Mirror::default(), Some(head));
     let drains = &bucket.notes().drains;
     // The policy expects the whole deadline, of which `by` is a half.
-    if !is_kept && !request.is_paced && drains.is_due(filter, by.since(env.now()) * 2) {
-        let scan = bucket.drain(by).await.inspect_err(|_| drains.failed(filter))?;
+    if !is_kept && !request.is_paced && drains.is_due(filter, env.now(), by.since(env.now()) * 2) {
+        let scan = bucket.drain(by).await.inspect_err(|_| drains.failed(filter, env.now()))?;
         mirror.take(&scan.entries);
         head = None;
     }

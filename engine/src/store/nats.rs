@@ -3,6 +3,7 @@
 //! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and a copy is a batched direct get. Tests:
 //! `tests/tests/contract.rs`.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use coordproto::api::info::ReplicaState;
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version, is_whole};
-use futures_util::future::join;
+use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
 
@@ -29,6 +30,7 @@ use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
+use crate::tasks;
 
 /// How long opening a bucket may take. A new cluster must first elect leaders.
 const OPEN_WITHIN: Duration = Duration::from_secs(30);
@@ -402,14 +404,21 @@ impl Bucket for NatsBucket {
             Some(entry) => entries.push(entry),
             None => others += 1,
         };
-        let drained = self.jetstream.drain(&self.stream, &self.subject(">"), by, take).await?;
+        // With a bare wildcard, the server matches no subjects.
+        let drained = self.jetstream.drain(&self.stream, ">", by, take).await?;
         let last = drained.last();
-        let ended = drained.end(by.min(self.env().now() + END_WITHIN));
-        let (after, ended) = join(self.standing(by), ended).await;
-        if let Err(unknown) = ended {
+        let ended = drained.end(self.env().now() + END_WITHIN).unwrap_or_else(|unknown| {
             // The delivered records stay valid, and the broker removes the consumer by itself.
             tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");
-        }
+        });
+        let after = match select(Box::pin(ended), pin!(self.standing(by))).await {
+            Either::Left(((), after)) => after.await,
+            Either::Right((after, ended)) => {
+                // A deletion needs a quorum, and the result does not depend on it.
+                tasks::detach(ended);
+                after
+            }
+        };
         Ok(FullScan { entries, others, last, after: after? })
     }
 

@@ -89,14 +89,14 @@ fn check_current(control: &Control, applied: &Applied) -> Result<(), ApiError> {
 fn check(
     control: &Control,
     has: impl Fn(&coordproto::company::Company) -> bool,
-    error: &'static str,
+    missing: impl FnOnce() -> ApiError,
 ) -> Result<Arc<Applied>, ApiError> {
     match control.deps().runtime.current() {
         None => Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured")),
         Some(applied) if has(&applied.company) => Ok(applied),
         Some(applied) => {
             check_current(control, &applied)?;
-            Err(ApiError::new(StatusCode::NOT_FOUND, error))
+            Err(missing())
         }
     }
 }
@@ -118,7 +118,7 @@ pub(super) async fn message(
     if api.is_draining() {
         return Err(draining());
     }
-    check(&control, |company| company.roles.contains_key(&handle), "no_such_seat")?;
+    check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let is_json = headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
     let message = match is_json {
         true => serde_json::from_str(&body)
@@ -149,7 +149,8 @@ pub(super) async fn webhook(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let applied = check(&control, |company| company.integrations.contains_key(&integration), "no_such_integration")?;
+    let missing = || ApiError::new(StatusCode::NOT_FOUND, "no_such_integration");
+    let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
     let request = Request { integration: &integration, headers: &headers, body: &body };
     Ok(match intake::webhook(&control.deps().env, &control.deps().plane, &applied, request).await {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),

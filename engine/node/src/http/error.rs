@@ -60,6 +60,10 @@ impl ApiError {
         }
     }
 
+    pub(super) fn no_such_seat(handle: &str) -> ApiError {
+        ApiError::new(StatusCode::NOT_FOUND, "no_such_seat").detail(format!("the company has no seat {handle:?}"))
+    }
+
     /// Adds a text for people.
     #[must_use]
     pub fn detail(self, detail: impl Into<Box<str>>) -> ApiError {

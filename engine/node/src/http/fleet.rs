@@ -64,9 +64,7 @@ pub(super) async fn placement(
     if let Some(wait) = seat.as_mut().and_then(|seat| seat.work.as_mut()?.wait.as_mut()) {
         reader.redact(wait);
     }
-    seat.map(Json).ok_or_else(|| {
-        ApiError::new(StatusCode::NOT_FOUND, "no_such_seat").detail(format!("the company has no seat {handle:?}"))
-    })
+    seat.map(Json).ok_or_else(|| ApiError::no_such_seat(&handle))
 }
 
 fn no_such_node() -> ApiError {

@@ -147,10 +147,7 @@ fn refused(error: Error) -> ApiError {
 /// Explains an empty result by a misspelled handle. The records of a removed seat stay readable.
 fn check_seat(control: &Control, seat: &str) -> Result<(), ApiError> {
     match control.deps().runtime.current() {
-        Some(applied) if !applied.company.roles.contains_key(seat) => {
-            Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_seat")
-                .detail(format!("the company has no seat {seat:?}")))
-        }
+        Some(applied) if !applied.company.roles.contains_key(seat) => Err(ApiError::no_such_seat(seat)),
         _ => Ok(()),
     }
 }

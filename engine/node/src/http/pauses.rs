@@ -94,10 +94,7 @@ pub(super) async fn retry(
 /// A pause of a misspelled handle would look like one that works.
 fn check(control: &Control, handle: &str) -> Result<(), ApiError> {
     match control.deps().runtime.current() {
-        Some(applied) if !applied.company.roles.contains_key(handle) => {
-            Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_seat")
-                .detail(format!("the company has no seat {handle:?}")))
-        }
+        Some(applied) if !applied.company.roles.contains_key(handle) => Err(ApiError::no_such_seat(handle)),
         _ => Ok(()),
     }
 }

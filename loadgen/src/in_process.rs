@@ -83,9 +83,9 @@ async fn node(run: &Run, settings: Settings, started: mpsc::Sender<Control>, mut
     }
 }
 
-/// Makes a document the company of the fleet.
-pub(crate) async fn activate(control: &Control, document: Value) -> Result<(), Unavailable> {
-    let change = Change {
+/// The change that makes a document the company of the fleet.
+pub(crate) fn change(document: Value) -> Change {
+    Change {
         document,
         summary: "the company of a load".to_owned(),
         author: Author { name: "loadgen".to_owned(), kind: AuthorKind::Operator },
@@ -94,6 +94,10 @@ pub(crate) async fn activate(control: &Control, document: Value) -> Result<(), U
         confirm_within: None,
         again: false,
         known: false,
-    };
-    Box::pin(control.activate(change)).await.map(drop).map_err(|error| Unavailable::Client(error.to_string()))
+    }
+}
+
+/// Makes a document the company of the fleet.
+pub(crate) async fn activate(control: &Control, document: Value) -> Result<(), Unavailable> {
+    Box::pin(control.activate(change(document))).await.map(drop).map_err(|error| Unavailable::Client(error.to_string()))
 }

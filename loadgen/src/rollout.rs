@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use crewlet::control::stage::{Part, Stage, Step};
-use crewlet::control::{self, ActivateError, Author, AuthorKind, Change, Control, Dependencies, Expect};
+use crewlet::control::{self, ActivateError, Control, Dependencies};
 use crewlet::local::Local;
 use crewlet::runtime::{Applied, Runtime};
 use crewlet::seal::Keyring;
@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::duration::{self, count};
+use crate::in_process;
 use crate::recorder::Outcome;
 use crate::run::Run;
 use crate::scenario::Scenario;
@@ -130,16 +131,7 @@ impl Rollout {
     /// Activates a revision through one of the nodes, and measures every node until it has applied it.
     async fn activate(&self, nodes: &[Node], number: usize, due: Instant) -> Vec<Task<()>> {
         let (recorder, env, control) = (&self.run.recorder, &self.run.env, &nodes[number % nodes.len()].control);
-        let change = Change {
-            document: json!({"name": format!("revision {number}"), "roles": {"ada": {}, "bob": {}}}),
-            summary: "a load".to_owned(),
-            author: Author { name: "loadgen".to_owned(), kind: AuthorKind::Operator },
-            source: "api",
-            expect: Expect::Any,
-            confirm_within: None,
-            again: false,
-            known: false,
-        };
+        let change = in_process::change(json!({"name": format!("revision {number}"), "roles": {"ada": {}, "bob": {}}}));
         let started = recorder.op("activate").arrival(due).start(env.now());
         let (activated, cost) = Meter::measure(Box::pin(control.activate(change))).await;
         let outcome = match &activated {

@@ -126,6 +126,8 @@ impl Scenario for Alternatives {
     fn remarks(report: &Report) -> Vec<String> {
         let ratios = report.params.get("ratios").and_then(|ratios| Deserialize::deserialize(ratios).ok());
         let mut lines: Vec<String> = ratios.iter().flat_map(ratios::remarks).collect();
+        let figures = report.params.get("figures").and_then(|figures| Deserialize::deserialize(figures).ok());
+        lines.extend(figures.iter().flat_map(ratios::without_rival));
         let sync = report.environment.store.sync_interval.as_deref();
         let against = report.params.get("against").and_then(Value::as_array);
         let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));

@@ -63,6 +63,14 @@ pub(super) fn remarks(ratios: &BTreeMap<String, OfOperation>) -> impl Iterator<I
     })
 }
 
+/// A line for each operation that only the engine did.
+pub(super) fn without_rival(figures: &Figures) -> impl Iterator<Item = String> {
+    let designs = |operation: &str| figures.keys().filter(|turn| turn.split('/').next() == Some(operation)).count();
+    let alone =
+        figures.keys().filter_map(|turn| turn.strip_suffix("/engine")).filter(move |operation| designs(operation) == 1);
+    alone.map(|operation| format!("{operation}: no ratio, because no other design of this run does it"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -76,6 +84,7 @@ mod tests {
                 ("claim/kv", vec![None, Some(60.0)]),
                 ("list/engine", vec![Some(5.0)]),
                 ("list/kv", vec![Some(0.0)]),
+                ("list_first/engine", vec![Some(5.0)]),
                 ("renew/kv", vec![Some(1.0)]),
             ]
             .map(|(turn, figures)| (turn.to_owned(), figures)),
@@ -84,6 +93,8 @@ mod tests {
         let lines: Vec<String> = remarks(&ratios).collect();
         let line = "claim: rate, engine divided by etcd 0.50 (0.25 to 1.00), kv 0.33 (0.50 to 0.50)";
         assert_eq!(lines, [line], "a ratio needs two figures above zero");
+        let alone = "list_first: no ratio, because no other design of this run does it";
+        assert_eq!(without_rival(&figures).collect::<Vec<_>>(), [alone]);
         let text = serde_json::to_string(&ratios).unwrap();
         assert_eq!(serde_json::from_str::<BTreeMap<String, OfOperation>>(&text).unwrap(), ratios);
     }

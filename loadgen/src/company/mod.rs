@@ -26,7 +26,7 @@ use coordproto::window::{Windows, Zone};
 use engine::Coordination;
 use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -211,6 +211,9 @@ impl Company {
         let started = env.now();
         let is_up = tokio::select! {
             owners = self.settled(fleet, PATIENCE * 2) => owners.is_some(),
+            (why, ..) = select_all(nodes.iter_mut().map(|node| Box::pin(node.failure()))) => {
+                return Err(Unavailable::Client(why));
+            }
             () = self.run.over() => return Ok(()),
         };
         if !is_up {

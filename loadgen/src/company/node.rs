@@ -134,6 +134,15 @@ impl Node {
         Ok(kill_process(pid.ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
     }
 
+    /// Waits until the process ends by itself, and describes that with the last line of its log.
+    pub(super) async fn failure(&mut self) -> String {
+        let Some(child) = &mut self.child else { return format!("{} does not run", self.name) };
+        let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
+        let last = log.lines().next_back().unwrap_or("its log is empty");
+        format!("{} ended at its start ({status}): {last}", self.name)
+    }
+
     /// Waits until the process has ended, and returns its exit status. `None` if it had to be killed.
     pub(super) async fn ended(&mut self, env: &Env) -> Option<i32> {
         let mut child = self.child.take()?;

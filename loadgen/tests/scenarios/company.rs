@@ -41,6 +41,18 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
 }
 
 #[test]
+fn company_whose_node_ends_at_its_start_reports_the_status_and_the_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("program");
+    std::fs::write(&program, "#!/bin/sh\necho 'no such flag' >&2\nexit 2\n").unwrap();
+    std::fs::set_permissions(&program, Permissions::from_mode(0o755)).unwrap();
+    let args = format!("--nodes 2 --seats 2 --brokers 1 --crewlet {}", program.display());
+    let ended = Running::scenario("company", &args).end();
+    assert_ne!(ended.code, Some(0));
+    assert!(ended.stderr.contains("ended at its start (exit status: 2): no such flag"), "{}", ended.stderr);
+}
+
+#[test]
 fn company_with_crewlet_starts_that_program_as_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let [program, crewlet, started] = ["program", "crewlet", "started"].map(|name| dir.path().join(name));

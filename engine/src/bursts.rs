@@ -13,6 +13,9 @@ use crate::env::{Env, Instant};
 /// The time between two bursts. A shorter one saves little.
 pub const TICK: Duration = Duration::from_millis(100);
 
+/// The time between the writes of a caller that needs several in a row.
+const STEP: Duration = Duration::from_millis(20);
+
 /// After this time without a caller, the next one goes at once. It would be alone in its burst.
 const QUIET: Duration = Duration::from_secs(1);
 
@@ -80,7 +83,7 @@ impl Bursts {
                 return;
             }
             // One instant for all callers, so that one turn of the timer wakes them.
-            let leaves = state.leaves.filter(|leaves| *leaves > now).unwrap_or_else(|| shared.tick_after(now));
+            let leaves = state.leaves.filter(|leaves| *leaves > now).unwrap_or_else(|| shared.tick_after(now, TICK));
             *state.leaves.insert(leaves)
         };
         shared.env.sleep_until(leaves).await;
@@ -95,8 +98,14 @@ impl Bursts {
             state.count(now);
             state.asked = Some(now);
         }
-        let into = Duration::from_nanos((shared.clock(now) % PERIODIC_TICK.as_nanos()) as u64);
-        shared.env.sleep_until(now + (PERIODIC_TICK - into)).await;
+        shared.env.sleep_until(shared.tick_after(now, PERIODIC_TICK)).await;
+    }
+
+    /// Waits at most 20 ms, for a write that follows one of a burst. The replies to that burst have scattered its callers.
+    pub async fn next_step(&self) {
+        if let Some(shared) = &self.0 {
+            shared.env.sleep_until(shared.tick_after(shared.env.now(), STEP)).await;
+        }
     }
 
     /// Whether many callers have asked for a burst lately.
@@ -129,8 +138,8 @@ impl Shared {
         }
     }
 
-    fn tick_after(&self, now: Instant) -> Instant {
-        now + (TICK - Duration::from_nanos((self.clock(now) % TICK.as_nanos()) as u64))
+    fn tick_after(&self, now: Instant, tick: Duration) -> Instant {
+        now + (tick - Duration::from_nanos((self.clock(now) % tick.as_nanos()) as u64))
     }
 }
 
@@ -152,6 +161,18 @@ mod tests {
             env.now().since(began).as_millis()
         }));
         assert_eq!(left.await, [5, 100, 100, 100, 200, 200, 1_135, 1_200]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn callers_that_replies_have_scattered_leave_together_at_the_next_step() {
+        let env = Env::seeded(1);
+        let (bursts, began) = (Bursts::from_now(env.clone()), env.now());
+        let left = join_all([3, 19, 21].map(async |at| {
+            env.sleep(MS * at).await;
+            bursts.next_step().await;
+            env.now().since(began).as_millis()
+        }));
+        assert_eq!(left.await, [20, 20, 40]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -191,7 +212,7 @@ mod tests {
         let (bursts, tick) = (Bursts::on_wall_clock(env.clone()), TICK.as_nanos().cast_signed());
         let shared = bursts.0.as_ref().unwrap();
         let (before, now) = (env.wall().as_nanosecond(), env.now());
-        let wait = shared.tick_after(now).since(now).as_nanos().cast_signed();
+        let wait = shared.tick_after(now, TICK).since(now).as_nanos().cast_signed();
         let after = env.wall().as_nanosecond();
         assert!((1..=tick).contains(&wait) && (after + wait) / tick > (before + wait - 1) / tick);
     }

@@ -89,7 +89,8 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`].
     pub async fn store(&self, seat: &str, delivery: &Delivery) -> Result<Option<Announcement>, Error> {
-        self.add("send", &Waiting { seat: seat.to_owned(), delivery: delivery.clone() }, DEAD_LETTER_BYTES).await
+        let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
+        Ok(self.add("send", &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
     }
 
     /// The oldest deliveries of a seat, at most `limit`, in the order in which the broker stored them.

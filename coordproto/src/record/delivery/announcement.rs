@@ -11,12 +11,21 @@ pub struct Announcement {
     pub revision: u64,
     /// The size of its record.
     pub bytes: u64,
+    /// Its id. The holder can then ask the ledger while it reads the delivery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
 impl Announcement {
     /// The announcement of a record.
     pub fn new(revision: u64, bytes: usize) -> Announcement {
-        Announcement { revision, bytes: bytes as u64 }
+        Announcement { revision, bytes: bytes as u64, id: None }
+    }
+
+    /// The same, with the delivery's id.
+    #[must_use]
+    pub fn of(self, id: &str) -> Announcement {
+        Announcement { id: Some(id.to_owned()), ..self }
     }
 
     /// Reads a message. `None` for an empty one, as release 0.1.0 sends it, and for any other form.
@@ -38,6 +47,7 @@ mod tests {
     fn announcement_keeps_its_wire_shape_and_other_messages_name_no_delivery() {
         let announcement = Announcement::new(7, 120);
         assert_eq!(announcement.encode(), r#"{"revision":7,"bytes":120}"#);
+        assert_eq!(announcement.clone().of("a").encode(), r#"{"revision":7,"bytes":120,"id":"a"}"#);
         assert_eq!(Announcement::decode(br#"{"revision":7,"bytes":120,"newer":1}"#), Some(announcement));
         assert_eq!([&b""[..], b"{}", b"7"].map(Announcement::decode), [None, None, None]);
     }

@@ -27,7 +27,7 @@ struct Removal {
 }
 
 impl Removals {
-    /// Stores the outcome, and starts the removal. With `later`, that waits for a burst, and this does not wait for it.
+    /// Stores the outcome, and starts the removal. With `later`, both wait for a burst, and this waits for the outcome only.
     pub(super) async fn finish(
         &mut self,
         env: &Env,
@@ -40,6 +40,9 @@ impl Removals {
         let (stores, stored) = oneshot::channel::<()>();
         let ((_hold, held), (removes, removed)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         tasks::detach(async move {
+            if later {
+                plane.bursts().next_step().await;
+            }
             until_answered(&env, &rows, || conclude(&plane, &rows, &outcome)).await;
             drop((stores, outcome));
             if later {

@@ -5,6 +5,7 @@
 //! deliveries are records: decision 26 in `docs/decisions`. Tests: `inbox/tests.rs`.
 
 mod agent;
+mod announced;
 mod attempts;
 mod duty;
 mod fate;

@@ -22,8 +22,8 @@ pub(super) struct Wake {
 pub(super) enum Heard {
     #[default]
     Nothing,
-    /// Each announced a delivery: the lowest and the highest revision, and the bytes of all.
-    Deliveries { first: u64, last: u64, bytes: u64 },
+    /// Each announced a delivery: the lowest and the highest revision, the bytes of all, and the id of an only one.
+    Deliveries { first: u64, last: u64, bytes: u64, only: Option<String> },
     /// One said only that something has changed.
     Change,
 }
@@ -35,12 +35,13 @@ impl Wake {
         *heard = match (&*heard, announcement) {
             (Heard::Change, _) | (_, None) => Heard::Change,
             (Heard::Nothing, Some(new)) => {
-                Heard::Deliveries { first: new.revision, last: new.revision, bytes: new.bytes }
+                Heard::Deliveries { first: new.revision, last: new.revision, bytes: new.bytes, only: new.id }
             }
-            (&Heard::Deliveries { first, last, bytes }, Some(new)) => Heard::Deliveries {
+            (&Heard::Deliveries { first, last, bytes, .. }, Some(new)) => Heard::Deliveries {
                 first: first.min(new.revision),
                 last: last.max(new.revision),
                 bytes: bytes.saturating_add(new.bytes),
+                only: None,
             },
         };
         self.notify.notify_one();

@@ -5,28 +5,25 @@
 use coordproto::answer::Error;
 use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::journal::{Head, Turn};
-use coordproto::record::outcome::End;
+use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
 use engine::slots::table::Row;
-use futures_util::future::{join, try_join_all};
+use futures_util::future::{FutureExt, join, try_join_all};
 use tokio::sync::SemaphorePermit;
 
 use super::Shared;
 use super::agent::Agent;
+use super::announced::{self, BYTES_MAX, DELIVERIES_MAX, Read};
 use super::attempts::Attempts;
 use super::finish::{Removals, remove};
 use super::rest::{Next, Rest, ended};
-use super::wake::{Heard, Wake};
+use super::wake::Wake;
 use crate::plane::on;
 use crate::seats::Seat;
 use crate::turn::{Journal, Pace, Spent, Stop};
-
-/// The most deliveries of one turn, and the most bytes of their records. One delivery may have more.
-const DELIVERIES_MAX: usize = 32;
-const BYTES_MAX: usize = 256 << 10;
 
 /// The loop of one held seat.
 pub(super) struct Worker<'a> {
@@ -90,8 +87,9 @@ impl<'a> Worker<'a> {
 
         // 1. Read the oldest deliveries, and remove those that have an outcome.
         let losses = plane.broadcast().losses();
-        let (Front { letters, is_all, through, .. }, is_first) = self.read(losses).await?;
-        let mut letters = self.without_worked(letters).await?;
+        let Read { front: Front { letters, is_all, through, .. }, is_first, worked, is_unpaused } =
+            self.read(losses).await?;
+        let mut letters = self.without_worked(letters, worked).await?;
 
         // 2. Go on from a journal, or choose the deliveries of a new turn.
         if let Some(turn) = journal.turn().cloned() {
@@ -129,29 +127,16 @@ impl<'a> Worker<'a> {
         }
 
         // 4. Wait for the current company. Run the turn, and count it as failed in case it ends this process.
+        let is_current = journal.turn().is_none() && self.shared.runtime.confirmed().now_or_never().is_some();
         tokio::select! {
             () = self.shared.runtime.confirmed() => journal.is_held()?,
             () = ended(self.seat) => return Ok(Next::Read),
         }
-        let (pace, mut spent) = (Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last), Spent::default());
-        let held = self.seat;
-        let attempt = async {
-            waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
-            let ended = match held.state().is_open() {
-                true => agent.attempt(held, &deliveries, journal, &mut spent, &pace).await,
-                false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
-            };
-            // Another seat may run while this one records its turn.
-            pace.end();
-            ended
-        };
-        let ended = if is_first {
-            join(self.attempts.begin_beside(self.shared, seat, &id, pace.mark()), attempt).await.1
-        } else {
-            self.attempts.begin(env, plane, seat, &id).await?;
-            attempt.await
-        };
-        self.attempts.waste(&id, spent.estimated);
+        let pace = Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last);
+        if is_unpaused && is_current {
+            pace.saw_no_pause();
+        }
+        let ended = self.counted_attempt(agent, &deliveries, journal, &pace).await?;
 
         // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
         match ended {
@@ -178,23 +163,47 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// The oldest deliveries, and whether all arrived since this holder emptied the inbox. No attempt has had those.
-    async fn read(&mut self, losses: u64) -> Result<(Front, bool), Error> {
-        let (plane, seat) = (&self.shared.plane, self.seat.handle());
-        if let (Some(emptied), Heard::Deliveries { first, last, bytes }) = (self.emptied.take(), self.wake.take())
-            // An earlier revision may be new, if the store went back to an older copy.
-            && first > emptied.through
-            && emptied.losses == losses
-            && bytes <= BYTES_MAX as u64
-            && let revisions = (emptied.through, last)
-            && let Some(front) =
-                on!(plane, store => store.inbox().arrivals(seat, revisions, DELIVERIES_MAX, BYTES_MAX).await)?
+    /// One attempt, counted as failed before it or beside it. The error says that it was not counted, and did not run.
+    async fn counted_attempt(
+        &mut self,
+        agent: &impl Agent,
+        deliveries: &[Delivery],
+        journal: &mut Journal<'_>,
+        pace: &Pace<'_>,
+    ) -> Result<Result<Outcome, Stop>, Error> {
+        let (Shared { env, plane, waits, .. }, held) = (self.shared, self.seat);
+        let (seat, id, mut spent) = (held.handle(), &deliveries[0].id, Spent::default());
+        let attempt = async {
+            waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
+            let ended = match held.state().is_open() {
+                true => agent.attempt(held, deliveries, journal, &mut spent, pace).await,
+                false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
+            };
+            // Another seat may run while this one records its turn.
+            pace.end();
+            ended
+        };
+        let ended = if pace.is_urgent() {
+            self.attempts.begin(env, plane, seat, id).await?;
+            attempt.await
+        } else {
+            join(self.attempts.begin_beside(self.shared, seat, id, pace.mark()), attempt).await.1
+        };
+        self.attempts.waste(id, spent.estimated);
+        Ok(ended)
+    }
+
+    /// The oldest deliveries.
+    async fn read(&mut self, losses: u64) -> Result<Read, Error> {
+        let (plane, seat, heard) = (&self.shared.plane, self.seat.handle(), self.wake.take());
+        if let Some(emptied) = self.emptied.take().filter(|emptied| emptied.losses == losses)
+            && let Some(read) = announced::read(self.shared, seat, emptied.through, heard).await?
         {
-            return Ok((front, true));
+            return Ok(read);
         }
         self.removals.flush().await;
         let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
-        Ok((front?, false))
+        Ok(Read { front: front?, is_first: false, worked: None, is_unpaused: false })
     }
 
     fn next(&mut self, emptied: Option<Emptied>) -> Next {
@@ -238,11 +247,18 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Removes the deliveries that the ledger knows, and returns the others.
-    async fn without_worked(&mut self, letters: Vec<Letter<Waiting>>) -> Result<Vec<Letter<Waiting>>, Error> {
+    /// Removes the deliveries that the ledger knows, and returns the others. `worked` is its answer, if it was asked.
+    async fn without_worked(
+        &mut self,
+        letters: Vec<Letter<Waiting>>,
+        worked: Option<Worked>,
+    ) -> Result<Vec<Letter<Waiting>>, Error> {
         let (plane, seat) = (&self.shared.plane, self.seat.handle());
         let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
-        let worked: Worked = on!(plane, store => store.ledger().worked(seat, &ids).await).or_safe_default()?;
+        let worked = match worked {
+            Some(worked) => worked,
+            None => on!(plane, store => store.ledger().worked(seat, &ids).await).or_safe_default()?,
+        };
         let (worked, open): (Vec<_>, Vec<_>) =
             letters.into_iter().partition(|letter| worked.contains(&letter.row.record.delivery.id));
         let worked: Vec<Row<Waiting>> = worked.into_iter().map(|letter| letter.row).collect();
@@ -257,7 +273,7 @@ impl<'a> Worker<'a> {
         let read =
             turn.deliveries.iter().map(|id| async move { on!(plane, store => store.inbox().delivery(seat, id).await) });
         let letters = try_join_all(read).await?.into_iter().flatten().collect();
-        self.without_worked(letters).await
+        self.without_worked(letters, None).await
     }
 
     /// Reopens the journal of a replayed dead letter, with the other deliveries of its turn.

@@ -1,6 +1,6 @@
-//! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: `turn/tests`.
+//! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: in this file, and `turn/tests`.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use coordproto::company::Company;
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::wait::Reason;
 use coordproto::window::{Period, Windows};
-use engine::env::Env;
+use engine::env::{Env, Instant};
 use engine::slots::budgets::{Caps, FailsClosed, Round};
 use engine::tasks;
 use jiff::Timestamp;
@@ -22,22 +22,25 @@ use crate::plane::{Plane, on};
 /// A charge that takes longer is a sign of an outage.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// The seats whose last request about a budget has no answer. `None` before the node's first answer.
+/// A seat that waits for its budget asks again much sooner. So after this time, the seat has left the node or is idle.
+const DOUBTED_FOR: Duration = Duration::from_secs(600);
+
+/// The seats whose last request about a budget has no answer, and when that was seen. `None` before the node's first answer.
 #[derive(Default)]
-pub(super) struct Doubts(Mutex<Option<HashSet<String>>>);
+pub(super) struct Doubts(Mutex<Option<HashMap<String, Instant>>>);
 
 impl Doubts {
     fn is_empty(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(HashSet::is_empty)
+        self.0.lock().as_ref().is_some_and(HashMap::is_empty)
     }
 
-    fn note(&self, seat: &str, has_answer: bool) {
+    fn note(&self, seat: &str, has_answer: bool, now: Instant) {
         let mut seats = self.0.lock();
         let seats = seats.get_or_insert_default();
         if has_answer {
-            seats.remove(seat);
+            seats.retain(|doubted, since| doubted != seat && now.since(*since) < DOUBTED_FOR);
         } else {
-            seats.insert(seat.to_owned());
+            seats.insert(seat.to_owned(), now);
         }
     }
 }
@@ -70,7 +73,7 @@ impl Budget<'_> {
         }
         let (windows, now) = self.windows()?;
         let refused = on!(self.plane, store => store.budgets().refuse(self.seat, &windows, &self.caps, now).await);
-        self.doubts.note(self.seat, !matches!(refused, Err(Error::Unknown(_))));
+        self.doubts.note(self.seat, !matches!(refused, Err(Error::Unknown(_))), self.env.now());
         match refused? {
             Some(refused) => Err(Stop::NoBudget(Box::new(refused))),
             None => Ok(()),
@@ -86,7 +89,7 @@ impl Budget<'_> {
         let charge = match self.env.within(self.env.now() + SLOW, &mut charge).await {
             Ok(charge) => charge,
             Err(_) => {
-                self.doubts.note(self.seat, false);
+                self.doubts.note(self.seat, false, self.env.now());
                 charge.await
             }
         };
@@ -94,7 +97,7 @@ impl Budget<'_> {
         let left_room = matches!(&round, Round::GoesOn(counters)
             if has_room(&counters.org, &self.caps.org) && has_room(&counters.seat, &self.caps.seat));
         self.left_room.store(left_room, Ordering::Relaxed);
-        self.doubts.note(self.seat, !matches!(round, Round::Outage(_)));
+        self.doubts.note(self.seat, !matches!(round, Round::Outage(_)), self.env.now());
         match round {
             Round::GoesOn(_) => Ok(()),
             Round::OutOfBudget(refused) => Err(Stop::NoBudget(Box::new(refused))),
@@ -135,5 +138,21 @@ impl Drop for Unanswered<'_> {
                 tracing::warn!(seat, tokens, error, "lost_answer_not_charged");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn doubt_of_a_seat_that_asks_no_more_ends_with_a_much_later_answer_to_another() {
+        let (doubts, now) = (Doubts::default(), Env::seeded(1).now());
+        doubts.note("gone", false, now);
+        let is_empty_after = |time: Duration| {
+            doubts.note("ada", true, now + time);
+            doubts.is_empty()
+        };
+        assert_eq!([DOUBTED_FOR / 2, DOUBTED_FOR].map(is_empty_after), [false, true]);
     }
 }

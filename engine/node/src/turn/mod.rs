@@ -29,7 +29,9 @@ use engine::safe_default::OrSafeDefault;
 use engine::slots::budgets::Refused;
 use engine::slots::pauses::Dispatch;
 use engine::tasks::{self, Task};
+use futures_util::FutureExt;
 use serde_json::json;
+use tokio::sync::Semaphore;
 
 use self::client::Client;
 use self::cooling::Cooling;
@@ -43,6 +45,9 @@ use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
 use crate::waits::Waits;
+
+/// How many events may wait for the database after their turns. A slow disk then slows the turns.
+const LATE_EVENTS_MAX: usize = 1024;
 
 /// How a turn ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,6 +145,7 @@ struct Shared {
     refusals: Refusals,
     histories: Histories,
     budget_doubts: budget::Doubts,
+    late_events: Arc<Semaphore>,
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
     _pull: Task<()>,
@@ -162,7 +168,17 @@ impl Turns {
         let providers = Client::new(options.env.clone(), cooling);
         let waits = Waits::new(options.env.clone());
         let (refusals, histories, budget_doubts) = Default::default();
-        Turns(Arc::new(Shared { options, providers, refusals, histories, budget_doubts, waits, _pull: pull }))
+        let late_events = Arc::new(Semaphore::new(LATE_EVENTS_MAX));
+        Turns(Arc::new(Shared {
+            options,
+            providers,
+            refusals,
+            histories,
+            budget_doubts,
+            late_events,
+            waits,
+            _pull: pull,
+        }))
     }
 
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
@@ -219,7 +235,10 @@ impl Turns {
                 }
             };
             // The database stores one event after another, which would scatter a burst.
-            if pace.is_in_burst() { tasks::detach(record) } else { record.await }
+            match self.0.late_events.clone().try_acquire_owned() {
+                Ok(place) if pace.is_in_burst() => tasks::detach(record.map(move |()| drop(place))),
+                Ok(_) | Err(_) => record.await,
+            }
         }
         ended
     }
@@ -235,11 +254,13 @@ impl Shared {
         pace: &Pace<'_>,
     ) -> Result<Outcome, Stop> {
         // A pause counts as soon as it is stored, also if this node has not heard of it yet.
-        let paused = on!(&self.options.plane, store => store.pauses().dispatch(seat.handle()).await);
-        match paused.or_safe_default() {
-            Ok(Dispatch::Deliver) => {}
-            Ok(Dispatch::Defer) => return Err(waits(Reason::Seat, "the seat is paused")),
-            Err(error) => return Err(waits(Reason::Store, error)),
+        if !pace.is_unpaused() {
+            let paused = on!(&self.options.plane, store => store.pauses().dispatch(seat.handle()).await);
+            match paused.or_safe_default() {
+                Ok(Dispatch::Deliver) => {}
+                Ok(Dispatch::Defer) => return Err(waits(Reason::Seat, "the seat is paused")),
+                Err(error) => return Err(waits(Reason::Store, error)),
+            }
         }
         let _running = seat.begin_turn().ok_or_else(|| waits(Reason::Seat, "the seat starts no turn now"))?;
         let applied = self.options.runtime.current().ok_or_else(|| waits(Reason::Seat, "no company is applied"))?;

@@ -24,6 +24,8 @@ struct State {
     is_urgent: bool,
     is_over: bool,
     is_in_burst: bool,
+    /// Whether a read has found no pause of the seat, and the attempt has not waited since.
+    is_unpaused: bool,
 }
 
 /// A mark that is not stored yet. Drop it when it is.
@@ -59,6 +61,16 @@ impl<'a> Pace<'a> {
         self.state.borrow().is_in_burst
     }
 
+    /// The seat had no pause when its deliveries were read, a moment ago.
+    pub(crate) fn saw_no_pause(&self) {
+        self.state.send_modify(|state| state.is_unpaused = true);
+    }
+
+    /// Whether the turn may start without a read of the seat's pause.
+    pub(super) fn is_unpaused(&self) -> bool {
+        self.state.borrow().is_unpaused
+    }
+
     pub(crate) fn mark(&self) -> Mark<'_> {
         self.state.send_modify(|state| state.marks += 1);
         Mark { bursts: &self.bursts, state: &self.state }
@@ -66,7 +78,7 @@ impl<'a> Pace<'a> {
 
     /// Sends the marks now, and waits until they are stored. Call it before anything with an effect.
     pub(crate) async fn until_marked(&self) {
-        self.state.send_modify(|state| state.is_urgent = true);
+        self.state.send_modify(|state| (state.is_urgent, state.is_unpaused) = (true, false));
         // The sender is this value's own.
         drop(self.state.subscribe().wait_for(|state| state.marks == 0).await);
     }
@@ -77,6 +89,13 @@ impl<'a> Pace<'a> {
             drop(self.permit.lock().take_if(|_| makes_room));
             self.bursts.next().await;
             self.state.send_modify(|state| state.is_in_burst = self.bursts.is_busy());
+        }
+    }
+
+    /// In a burst, waits until the other turns are ready for their next write too.
+    pub(super) async fn until_step(&self) {
+        if self.is_in_burst() {
+            self.bursts.next_step().await;
         }
     }
 

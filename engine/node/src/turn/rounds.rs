@@ -113,6 +113,7 @@ pub(super) async fn run(
             _ => unreachable!("this build knows every step"),
         }
     };
+    pace.until_step().await;
     remember(shared, seat, past, deliveries, &outcome).await?;
     Ok(outcome)
 }

@@ -56,7 +56,11 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`]. Unknown also when the inbox may be full, and cannot be measured.
     pub async fn offer(&self, seat: &str, delivery: &Delivery) -> Result<Offered, Error> {
-        self.admit("send", None, &Waiting { seat: seat.to_owned(), delivery: delivery.clone() }, 0).await
+        let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
+        Ok(match self.admit("send", None, &waiting, 0).await? {
+            Offered::Stored(new) => Offered::Stored(new.map(|new| new.of(&delivery.id))),
+            refused => refused,
+        })
     }
 
     /// Stores a webhook until it is verified, unless too much waits. Its delivery will have `delivery_bytes`.

@@ -35,6 +35,44 @@ async fn announced_delivery_needs_no_index_and_comes_after_one_whose_announcemen
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_delivery_is_read_beside_the_ledger_and_the_pause_unless_another_came_unannounced() {
+    const SLOW: Duration = Duration::from_millis(10);
+    let (fleet, _working) = resting().await;
+    let (env, reads) = (fleet.env.clone(), Arc::new(Mutex::new(Vec::new())));
+    let noted = reads.clone();
+    fleet.store.choose(move |call| {
+        if !matches!(call.verb, Verb::Copy | Verb::Read) || call.about.starts_with("failed.") {
+            return Fault::None;
+        }
+        noted.lock().push((env.now(), call.bucket.to_owned()));
+        Fault::Delay(SLOW)
+    });
+    let began = fleet.env.now();
+    fleet.send(&["a"]).await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    assert_eq!(*reads.lock(), ["t_inbox", "t_ledger", "t_positions"].map(|bucket| (began, bucket.to_owned())));
+
+    on!(&fleet.plane, store => store.inbox().send("ada", &delivery("a")).await).unwrap();
+    fleet.send(&["b"]).await;
+    fleet.until("both have left", async || fleet.is_empty().await).await;
+    fleet.send(&["b"]).await;
+    fleet.until("the repeat has left", async || fleet.is_empty().await).await;
+    assert_eq!(*fleet.turns.lock(), [["a"], ["b"]], "a repeated id starts no turn");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ledger_is_asked_again_after_a_slow_read_of_the_delivery() {
+    let (fleet, _working) = resting().await;
+    let _slow = count(&fleet, Verb::Copy, Fault::Delay(Duration::from_secs(2)));
+    fleet.send(&["a"]).await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    let dropped = Outcome::new(crate::inbox::End::Dropped, fleet.env.wall());
+    on!(&fleet.plane, store => store.ledger().conclude("ada", "a", &dropped).await).unwrap();
+    fleet.until("it has left", async || fleet.is_empty().await).await;
+    assert!(fleet.turns.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn announced_delivery_that_a_replica_lacks_is_read_through_the_leader() {
     let (fleet, _working) = resting().await;
     // Each stale copy repeats the first one, which has the worked delivery and lacks the next.
@@ -91,8 +129,9 @@ async fn removal_on_a_busy_node_waits_for_the_second_unless_the_holder_needs_it(
     for is_needed in [false, true] {
         join_all((0..9).map(|_| plane.bursts().next())).await;
         assert_eq!(send(&plane, "ada", &delivery(&is_needed.to_string())).await, Ok(true));
-        let (began, outcome) = (env.now(), Outcome::new(crate::inbox::End::Done, env.wall()));
+        let outcome = Outcome::new(crate::inbox::End::Done, env.wall());
         removals.finish(&env, &plane, waiting().await, outcome, true).await;
+        let began = env.now();
         env.sleep(TICK).await;
         assert_eq!(waiting().await.len(), 1);
         if is_needed {

@@ -71,6 +71,17 @@ async fn whole_turn_costs_what_the_table_says() {
 }
 
 #[tokio::test]
+async fn announced_delivery_starts_no_turn_after_a_pause_that_the_node_has_not_heard_of() {
+    let (fleet, provider) = (Fleet::new(), model().await);
+    let (holder, plane) = (fleet.holder(1, &company(&provider.url)).await, fleet.plane("sender").await);
+    turn(&fleet, &plane, "first", "wait").await;
+    super::outages::pause_ada(&plane).await;
+    fleet.send(&["second"]).await;
+    fleet.until("the seat waits", || holder.waits.of("ada").is_some()).await;
+    assert_eq!(provider.requests().len(), 1);
+}
+
+#[tokio::test]
 async fn first_attempt_asks_the_provider_beside_its_marks_and_calls_a_tool_after_them() {
     let (fleet, provider) = (Fleet::with_bursts(), model().await);
     let (_holder, plane) = (fleet.holder(1, &fleet.with_mail(&provider.url)).await, fleet.plane("sender").await);

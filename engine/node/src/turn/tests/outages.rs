@@ -145,12 +145,7 @@ async fn fenced_turn_stops_at_once_and_writes_only_what_it_spent() {
     }
 }
 
-/// The pause is stored, and no message of it has reached the node.
-#[tokio::test]
-async fn paused_seat_starts_no_turn_before_its_node_hears_of_the_pause() {
-    let provider = Provider::start(|_| Reply::Says("yes".to_owned())).await;
-    let fleet = Fleet::new();
-    let node = fleet.node("n1", &company(&provider.url)).await;
+pub(super) async fn pause_ada(plane: &Plane) {
     let pause = coordproto::record::seat_pause::SeatPause {
         handle: "ada".to_owned(),
         by: "grace".to_owned(),
@@ -158,7 +153,16 @@ async fn paused_seat_starts_no_turn_before_its_node_hears_of_the_pause() {
         at: jiff::Timestamp::UNIX_EPOCH,
         turn_stopped: false,
     };
-    on!(&node.plane, store => store.pauses().create(&pause).await.map(drop)).unwrap();
+    on!(plane, store => store.pauses().create(&pause).await.map(drop)).unwrap();
+}
+
+/// The pause is stored, and no message of it has reached the node.
+#[tokio::test]
+async fn paused_seat_starts_no_turn_before_its_node_hears_of_the_pause() {
+    let provider = Provider::start(|_| Reply::Says("yes".to_owned())).await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    pause_ada(&node.plane).await;
     let paused = Ended::Deferred { why: "the seat is paused".to_owned() };
     assert_eq!(node.says(&seat("ada"), "work").await, paused);
     assert_eq!(node.says(&seat("bob"), "work").await, done("yes"));

@@ -1,0 +1,59 @@
+//! Reads the deliveries that were announced since a holder emptied its inbox, without the inbox's index.
+//!
+//! A turn also needs the ledger and the seat's pause. For an only delivery, all three requests leave together and wake the
+//! brokers once. Tests: `inbox/tests/arrivals.rs`.
+
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use engine::safe_default::OrSafeDefault;
+use engine::slots::inbox::Front;
+use engine::slots::ledger::Worked;
+use engine::slots::pauses::Dispatch;
+use futures_util::future::{OptionFuture, join};
+
+use super::Shared;
+use super::wake::Heard;
+use crate::plane::on;
+
+/// The most deliveries of one turn, and the most bytes of their records. One delivery may have more.
+pub(super) const DELIVERIES_MAX: usize = 32;
+pub(super) const BYTES_MAX: usize = 256 << 10;
+
+/// If the three requests take longer, the ledger and the pause are asked again. An operator may have acted meanwhile.
+const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
+
+/// The oldest deliveries of a seat, and what is known about them.
+pub(super) struct Read {
+    pub(super) front: Front,
+    /// Whether all arrived since this holder emptied the inbox. No attempt has had those.
+    pub(super) is_first: bool,
+    /// The ledger's answer about all of them, if it was asked.
+    pub(super) worked: Option<Worked>,
+    /// Whether the seat had no pause after all of them were stored. False if that is not known.
+    pub(super) is_unpaused: bool,
+}
+
+/// The deliveries after the revision `emptied`. `None` if the holder must read the index.
+pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard) -> Result<Option<Read>, Error> {
+    let Heard::Deliveries { first, last, bytes, only } = heard else { return Ok(None) };
+    // An earlier revision may be new, if the store went back to an older copy.
+    if first <= emptied || bytes > BYTES_MAX as u64 {
+        return Ok(None);
+    }
+    let (plane, asked) = (&shared.plane, shared.env.now());
+    let front =
+        async { on!(plane, store => store.inbox().arrivals(seat, (emptied, last), DELIVERIES_MAX, BYTES_MAX).await) };
+    let beside = OptionFuture::from(only.as_deref().map(|id| async move {
+        on!(plane, store => join(store.ledger().worked(seat, &[id]), store.pauses().dispatch(seat)).await)
+    }));
+    let (front, beside) = join(front, beside).await;
+    let Some(front) = front? else { return Ok(None) };
+    // A delivery without its announcement may be later than those answers.
+    let is_only = matches!(&*front.letters, [letter] if Some(&letter.row.record.delivery.id) == only.as_ref());
+    let (worked, is_unpaused) = match beside.filter(|_| is_only && shared.env.now().since(asked) < ANSWERED_WITHIN) {
+        Some((worked, pause)) => (Some(worked.or_safe_default()?), matches!(pause, Ok(Dispatch::Deliver))),
+        None => (None, false),
+    };
+    Ok(Some(Read { front, is_first: true, worked, is_unpaused }))
+}

@@ -154,7 +154,9 @@ impl<'a> Fleet<'a> {
                 continue;
             };
             let (seats, nodes) = (group.seats.len(), group.eligible.len());
-            let share = seats / nodes + usize::from(place < seats % nodes);
+            let share_of = |seats: usize| seats / nodes + usize::from(place < seats % nodes);
+            let first_of = |seats: usize| seats / nodes * place + place.min(seats % nodes);
+            let share = share_of(seats);
             if mine.len() > share {
                 let earlier = std::mem::take(&mut plan.surplus);
                 plan.surplus = names(&mine[share..]).into_iter().rev().chain(earlier).collect();
@@ -164,11 +166,19 @@ impl<'a> Fleet<'a> {
             plan.room += room;
             // Nodes begin at different places, so that they do not race for one seat. In a new fleet each fills a section of
             // the group. The sections stay apart even if a node lists the seats after others have begun.
-            let first = seats / nodes * place + place.min(seats % nodes);
+            let first = first_of(seats);
             let section = first..first + share;
             let [from, to] = [section.start, section.end].map(|bound| free.partition_point(|index| *index < bound));
             let fills_section = to - from == room && mine.iter().all(|(_, index)| section.contains(index));
-            let begin = if fills_section { from } else { free.len() * place / nodes };
+            let taken = seats - free.len();
+            let begin = if fills_section {
+                from
+            } else if mine.len() == share_of(taken) {
+                // The taken seats seem to be spread evenly, so the nodes before this one have room for exactly this many.
+                first - first_of(taken)
+            } else {
+                free.len() * place / nodes
+            };
             free.rotate_left(begin);
             let (hinted, others): (Vec<usize>, Vec<usize>) =
                 free.into_iter().partition(|index| own.hinted.contains(group.seats[*index]));

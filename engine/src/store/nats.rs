@@ -404,7 +404,7 @@ impl Bucket for NatsBucket {
             Some(entry) => entries.push(entry),
             None => others += 1,
         };
-        // With a bare wildcard, the server matches no subjects.
+        // With a bare wildcard, the server skips the matching of subjects.
         let drained = self.jetstream.drain(&self.stream, ">", by, take).await?;
         let last = drained.last();
         let ended = drained.end(self.env().now() + END_WITHIN).unwrap_or_else(|unknown| {

@@ -25,7 +25,7 @@ use super::sweep::Settling;
 use super::watchdog::Beat;
 use super::work::{Ended, Message, Messages};
 use super::{Block, End, Seat};
-use crate::runtime::Runtime;
+use crate::runtime::{Applied, Runtime};
 
 /// How often the host checks the age of its leases, and says that it is alive.
 const TICK: Duration = Duration::from_secs(1);
@@ -235,6 +235,7 @@ impl<S: Store> Host<S> {
         }
         let (mut company, mut posture) = (self.deps.runtime.watch(), self.deps.posture.clone());
         self.posture = posture.borrow_and_update().posture;
+        let mut known = company.borrow().clone();
         let mut pauses = self.fleet.pauses().watch();
         let mut messages = Messages::new(self.fleet.broadcast().clone());
         self.spread_sweeps();
@@ -258,7 +259,10 @@ impl<S: Store> Host<S> {
                     let posture = posture.borrow_and_update().posture;
                     self.follow_posture(posture);
                 }
-                () = changed(&mut company) => self.plan_anew(),
+                () = changed(&mut company) => {
+                    let next = company.borrow_and_update().clone();
+                    self.follow_company(std::mem::replace(&mut known, next).as_deref());
+                }
                 event = pauses.next() => self.follow_pauses(event),
                 (message, question) = messages.next() => {
                     if let Some(answer) = self.hear(message) {
@@ -307,6 +311,19 @@ impl<S: Store> Host<S> {
             let turns = self.held().filter(|(seat, _)| seat.state().has_turn).count();
             tracing::info!(seats = self.seats_and_claims(), turns, "seats_still_draining");
             self.drain_logged_at = self.deps.env.now();
+        }
+    }
+
+    /// Claims seats that the company has gained, without a listing. All nodes divide the same seats, whenever they apply it.
+    fn follow_company(&mut self, before: Option<&Applied>) {
+        self.plan_anew();
+        let (Some(before), Some(applied)) = (before, self.deps.runtime.current()) else { return };
+        let added = applied.company.roles.keys().filter(|seat| !before.company.roles.contains_key(*seat));
+        let added: BTreeSet<String> = added.cloned().collect();
+        if !added.is_empty() {
+            // Other seats would shift this node's part. A listing finds them again.
+            self.free = added;
+            self.claim();
         }
     }
 

@@ -103,6 +103,24 @@ async fn node_that_missed_the_message_of_an_earlier_one_takes_only_its_share() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn added_seats_are_claimed_without_a_listing_and_without_a_race() {
+    let fleet = Fleet::new(103);
+    let nodes = start_many(&fleet, 7).await;
+    let begun = || fleet.work.begun.load(Ordering::Relaxed);
+    fleet.until("the first seats are held", SWEEP, || begun() == 103).await;
+    fleet.env.sleep(SWEEP).await;
+    let asks = |call: &Call<'_>| match call.verb {
+        Verb::Put => call.bucket.ends_with("_epochs") && call.about.starts_with("seat."),
+        _ => call.bucket.ends_with("_leases") && call.about.starts_with("seat."),
+    };
+    let asked: Vec<_> = nodes.iter().map(|node| record(&fleet, node, 10 * MS, asks)).collect();
+    fleet.apply(250);
+    fleet.until("all seats are held", SWEEP, || begun() == 250).await;
+    let asked: usize = asked.iter().map(|asked| asked.lock().len()).sum();
+    assert_eq!(asked, 250 - 103, "one bump for each seat, and no read");
+}
+
+#[tokio::test(start_paused = true)]
 async fn nodes_that_keep_joining_take_their_shares_at_once() {
     let fleet = Fleet::new(100);
     let mut nodes = Vec::new();

@@ -24,7 +24,9 @@ pub(super) struct Marker<S: Store = Buckets<Nats>> {
     seats: usize,
     /// When its last successful request was sent.
     confirmed: Instant,
-    /// When its next renewal is due. `None` before the first one.
+    /// Whether it was renewed. The first renewal stores its token soon after the claim, outside the node's rhythm.
+    is_renewed: bool,
+    /// When its next renewal is due. `None` before the second one.
     due: Option<Instant>,
     /// The renewals of the seats, from then until the answer.
     pending: Vec<Started>,
@@ -32,7 +34,14 @@ pub(super) struct Marker<S: Store = Buckets<Nats>> {
 
 impl<S: Store> Marker<S> {
     pub(super) fn new(lease: Lease<S>, seats: usize) -> Marker<S> {
-        Marker { confirmed: lease.handle().confirmed(), lease, seats, due: None, pending: Vec::new() }
+        Marker {
+            confirmed: lease.handle().confirmed(),
+            lease,
+            seats,
+            is_renewed: false,
+            due: None,
+            pending: Vec::new(),
+        }
     }
 
     /// Records what happened since the last call. Returns whether the node still holds the marker.
@@ -47,7 +56,7 @@ impl<S: Store> Marker<S> {
             while due < confirmed + heartbeat / 4 {
                 due = due + heartbeat;
             }
-            (self.confirmed, self.due) = (confirmed, Some(due));
+            (self.confirmed, self.due, self.is_renewed) = (confirmed, self.is_renewed.then_some(due), true);
         } else if !self.lease.is_held() {
             self.finish(Outcome::Unknown, now);
             // The report counts ended leases as refusals.
@@ -111,6 +120,27 @@ mod tests {
         assert!(matches!(measured.counts.of(Outcome::Ok), 50 | 60), "{:?}", measured.counts);
         let longest = measured.latency(&[Outcome::Ok]).corrected.max().unwrap();
         assert!((delay..delay + READ_EVERY * 3).contains(&longest), "{longest:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn early_first_renewal_makes_no_later_one_look_late() {
+        let (env, heartbeat) = (Env::seeded(1), Duration::from_secs(15));
+        let options = Options { node: None, prefix: "t".to_owned(), replicas: 1, lease_ttl: heartbeat * 3 };
+        let node = Box::pin(Coordination::open(env.clone(), &Memory::new(env.clone()), options)).await.unwrap();
+        let run = crate::run::tests::run(&env, &["renew"], heartbeat);
+        run.recorder.measure_from(env.now());
+        // Each marker is claimed in another second of the node's rhythm.
+        let timings = (0..15).map(async |second| {
+            env.sleep(Duration::from_secs(second)).await;
+            let acquired = node.acquire(&format!("seat:m{second}"), heartbeat * 3).await.unwrap();
+            let Acquire::Held(lease) = acquired else { panic!("refused") };
+            let timing = time(run.clone(), heartbeat, vec![Marker::new(lease, 1)]);
+            let _ended = env.within(env.now() + Duration::from_secs(22), timing).await;
+        });
+        futures_util::future::join_all(timings).await;
+        let measured = run.recorder.snapshot().remove(0).measured;
+        assert!(measured.counts.of(Outcome::Ok) >= 30, "{:?}", measured.counts);
+        assert!(measured.latency(&[Outcome::Ok]).corrected.max().unwrap() <= READ_EVERY * 3);
     }
 
     #[tokio::test(start_paused = true)]

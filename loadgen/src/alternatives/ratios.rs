@@ -63,12 +63,15 @@ pub(super) fn remarks(ratios: &BTreeMap<String, OfOperation>) -> impl Iterator<I
     })
 }
 
-/// A line for each operation that only the engine did.
+/// A line for each operation in which only the engine has a result.
 pub(super) fn without_rival(figures: &Figures) -> impl Iterator<Item = String> {
-    let designs = |operation: &str| figures.keys().filter(|turn| turn.split('/').next() == Some(operation)).count();
+    let designs = |operation: &str| {
+        let of_operation = figures.iter().filter(|(turn, _)| turn.split('/').next() == Some(operation));
+        of_operation.filter(|(turn, rounds)| turn.ends_with("/engine") || rounds.iter().any(Option::is_some)).count()
+    };
     let alone =
         figures.keys().filter_map(|turn| turn.strip_suffix("/engine")).filter(move |operation| designs(operation) == 1);
-    alone.map(|operation| format!("{operation}: no ratio, because no other design of this run does it"))
+    alone.map(|operation| format!("{operation}: no ratio, because no design of --against has a result for it"))
 }
 
 #[cfg(test)]
@@ -85,6 +88,7 @@ mod tests {
                 ("list/engine", vec![Some(5.0)]),
                 ("list/kv", vec![Some(0.0)]),
                 ("list_first/engine", vec![Some(5.0)]),
+                ("list_first/baseline", vec![None]),
                 ("renew/kv", vec![Some(1.0)]),
             ]
             .map(|(turn, figures)| (turn.to_owned(), figures)),
@@ -93,7 +97,7 @@ mod tests {
         let lines: Vec<String> = remarks(&ratios).collect();
         let line = "claim: rate, engine divided by etcd 0.50 (0.25 to 1.00), kv 0.33 (0.50 to 0.50)";
         assert_eq!(lines, [line], "a ratio needs two figures above zero");
-        let alone = "list_first: no ratio, because no other design of this run does it";
+        let alone = "list_first: no ratio, because no design of --against has a result for it";
         assert_eq!(without_rival(&figures).collect::<Vec<_>>(), [alone]);
         let text = serde_json::to_string(&ratios).unwrap();
         assert_eq!(serde_json::from_str::<BTreeMap<String, OfOperation>>(&text).unwrap(), ratios);

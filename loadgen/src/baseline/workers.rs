@@ -130,7 +130,7 @@ impl Worker {
         while self.env.now() < self.until {
             let began = self.env.now();
             let name = format!("s{:016x}", self.env.random());
-            let deliver = format!("_SCAN.{name}");
+            let deliver = format!("_INBOX.{name}");
             // The broker delivers only to a subscription of exactly this subject.
             client.queue(format_args!("SUB {deliver} 2\r\n"));
             let config = ConsumerConfig::pass(name.clone(), deliver.clone(), &filter, INACTIVE_THRESHOLD);

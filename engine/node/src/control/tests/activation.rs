@@ -276,7 +276,12 @@ async fn activation_after_a_restored_store_reaches_every_node() {
     let second = nodes[1].apply("two").await;
     assert!(second.epoch < first.epoch + 1000);
     let progress = nodes[1].control.rollout(&second.revision, second.epoch).await.unwrap().progress;
-    assert_eq!(progress, crate::control::Progress::Running);
+    // The nodes' databases answer on other threads, so both nodes may have applied it already.
+    let is_applied = nodes.iter().all(|node| node.serves().as_deref() == Some("two"));
+    assert!(
+        progress == crate::control::Progress::Running || is_applied && progress == crate::control::Progress::Converged,
+        "{progress:?}"
+    );
     fleet.converged(&[&nodes[0], &nodes[1]], second.epoch).await;
     assert!(nodes.iter().all(|node| node.posture() == Posture::Serve));
 }

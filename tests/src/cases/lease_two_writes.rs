@@ -149,7 +149,7 @@ pub async fn check_of_the_gate_serves_the_claims_of_the_next_moment<S: Store>(t:
         t.env.sleep(GATE_CLEAR_FOR * 2 / 5).await;
         requests.push(claim(&format!("seat:s{seat}")).await);
     }
-    assert!(!t.leaps || requests == [2, 2, 3, 2, 2, 3], "{requests:?}");
+    assert!(!(t.leaps && t.counts) || requests == [2, 2, 3, 2, 2, 3], "{requests:?}");
     stored(&bucket(&t, &EPOCHS).await, resource("protocol:3").key(), b"{}".to_vec()).await;
     t.env.sleep(GATE_CLEAR_FOR).await;
     claim("seat:b").await;

@@ -16,6 +16,7 @@
 //! - [`chat`]: what a provider answered, and whose fault its failure is.
 //! - [`wait`]: why the deliveries of a seat wait.
 //! - [`node_file`]: the file that describes one node to itself.
+//! - [`fault`]: the faults that a node knows of.
 //! - [`placement`]: which node holds which seat.
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
 //! - [`batch`]: counts the charges of several processes in one write, each once.
@@ -27,6 +28,7 @@ pub mod attempt;
 pub mod batch;
 pub mod chat;
 pub mod company;
+pub mod fault;
 pub mod key;
 pub mod lease;
 pub mod listing;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use coordproto::company::{Problem, Problems, Template};
 use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
 use engine::broker::{Access, ClusterSettings, NodeSettings, RouteTls, Secret, Tls};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::control::document::{self, Format};
@@ -42,6 +43,13 @@ pub struct Settings {
     pub api: Option<Api>,
     /// The log's filter.
     pub log: Option<String>,
+}
+
+/// The settings that [`Settings`] has no field for. A field there would break programs that build one.
+#[derive(Default)]
+pub(crate) struct Additions {
+    /// The keys of the node file that release 0.1.0 did not have.
+    keys: Vec<String>,
 }
 
 /// Where a node finds the fleet's records.
@@ -91,6 +99,13 @@ pub struct ConfigError {
     pub mistakes: Vec<String>,
 }
 
+impl ConfigError {
+    fn of(file: Option<&Path>, mistakes: Vec<String>) -> ConfigError {
+        let file = file.map_or_else(|| "without a node file".to_owned(), |file| file.display().to_string());
+        ConfigError { file, mistakes }
+    }
+}
+
 fn lines(mistakes: &[String]) -> String {
     match mistakes {
         [only] => format!(" {only}"),
@@ -101,18 +116,27 @@ fn lines(mistakes: &[String]) -> String {
 /// Reads a node file, or takes the defaults.
 ///
 /// # Errors
-/// All mistakes, each with its key. Never a secret.
+/// All mistakes, each with its key. Never a secret. A key that [`Settings`] has no field for is a mistake here.
 pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    let name = file.map_or_else(|| "without a node file".to_owned(), |file| file.display().to_string());
-    let failed = |mistakes| ConfigError { file: name.clone(), mistakes };
+    let (settings, Additions { keys, .. }) = load_all(file, environment)?;
+    let mistakes: Vec<_> = keys.iter().map(|key| format!("{key}: only `crewlet run` supports this key")).collect();
+    if mistakes.is_empty() { Ok(settings) } else { Err(ConfigError::of(file, mistakes)) }
+}
+
+/// As [`load`], with every key.
+pub(crate) fn load_all(
+    file: Option<&Path>,
+    environment: &dyn Fn(&str) -> Option<String>,
+) -> Result<(Settings, Additions), ConfigError> {
+    let failed = |mistakes| ConfigError::of(file, mistakes);
     let several = |problems: Problems| failed(problems.all().iter().map(ToString::to_string).collect());
     let value = file.map_or_else(|| Ok(Map::new().into()), read).map_err(|mistake| failed(vec![mistake]))?;
     let written = NodeFile::read(&value).map_err(several)?;
     let base = file.and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
-    let mut resolver = Resolver { environment, base, problems: Vec::new() };
+    let mut resolver = Resolver { environment, base, value, additions: Additions::default(), problems: Vec::new() };
     let settings = resolver.settings(written);
     match Problems::some(resolver.problems) {
-        None => Ok(settings),
+        None => Ok((settings, resolver.additions)),
         Some(problems) => Err(several(problems)),
     }
 }
@@ -147,6 +171,9 @@ fn toml(text: &[u8]) -> Result<Value, String> {
 struct Resolver<'a> {
     environment: &'a dyn Fn(&str) -> Option<String>,
     base: PathBuf,
+    /// The whole file, for the keys that [`NodeFile`] has no field for.
+    value: Value,
+    additions: Additions,
     problems: Vec<Problem>,
 }
 
@@ -258,6 +285,15 @@ impl Resolver<'_> {
         let tokens = Tokens::new(tokens.iter().map(|(id, token)| (&**id, &**token)));
         let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
         Api { host, port, tokens, anonymous_read, own_token }
+    }
+
+    /// The value of a key that [`NodeFile`] has no field for, such as `api.tls` or `api.auth.tokens[0].scopes`.
+    fn added<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
+        let pointer = format!("/{}", key.replace(['.', '['], "/").replace(']', ""));
+        let read = T::deserialize(self.value.pointer(&pointer).filter(|value| !value.is_null())?);
+        self.additions.keys.push(key.to_owned());
+        // The decoder's text could quote a secret.
+        read.map_err(|_| self.refuse(key, "this build cannot read it")).ok()
     }
 
     /// A secret that stands in the node file, or in a file of its own.

@@ -27,6 +27,7 @@ pub mod changes;
 pub mod cli;
 pub mod config;
 pub mod control;
+mod faults;
 mod group;
 pub mod http;
 pub mod inbox;

@@ -31,7 +31,7 @@ use tokio::sync::{oneshot, watch};
 use self::presence::{About, stay_present};
 use crate::activity::Activity;
 use crate::changes::{Changes, STARTED_AT};
-use crate::config::{self, Broker, Settings};
+use crate::config::{self, Additions, Broker, Settings};
 use crate::control::stage::Part;
 use crate::control::{self, BROKERS, COMPANY_VERSION, Control, Dependencies, Seed};
 use crate::http::{self, Api, SeatHost, metrics, server};
@@ -108,6 +108,17 @@ pub async fn run(
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
+    run_with(env, (settings, Additions::default()), seed, started, stop).await
+}
+
+/// As [`run`], with every key of the node file.
+pub(crate) async fn run_with(
+    env: Env,
+    (settings, additions): (Settings, Additions),
+    seed: Option<Seed>,
+    started: impl FnOnce(&Control),
+    stop: impl Future<Output = Duration>,
+) -> Result<(), RunError> {
     tell(&[extend_timeout(BOOT_WITHIN)]);
     let tokens = settings.api.as_ref().map(|api| (api.tokens.clone(), api.anonymous_read));
     let (tokens, anonymous_read) = tokens.unwrap_or_default();
@@ -125,7 +136,7 @@ pub async fn run(
         }
         None => None,
     };
-    let worked = Box::pin(work(&env, settings, seed, &api, started, pin!(stop))).await;
+    let worked = Box::pin(work(&env, (settings, additions), seed, &api, started, pin!(stop))).await;
     drop(end);
     if let Some(serving) = serving {
         serving.join().await;
@@ -142,7 +153,7 @@ async fn listen(config::Api { host, port, .. }: &config::Api) -> Result<TcpListe
 
 async fn work(
     env: &Env,
-    settings: Settings,
+    (settings, additions): (Settings, Additions),
     seed: Option<Seed>,
     api: &Api,
     started: impl FnOnce(&Control),

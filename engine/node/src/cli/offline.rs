@@ -25,7 +25,8 @@ pub(crate) struct Stopped {
 
 impl Stopped {
     async fn open(&self) -> CommandResult<(Offline, PathBuf)> {
-        let settings = crate::config::load(self.node_file.as_deref(), &|name| std::env::var(name).ok());
+        let loaded = crate::config::load_all(self.node_file.as_deref(), &|name| std::env::var(name).ok());
+        let settings = loaded.map(|(settings, _)| settings);
         let settings = settings.map_err(|error| usage(&error.to_string()))?;
         let (env, path) = (Env::system(), settings.store);
         let local = Local::open(&path, env.clone()).await.map_err(|error| {

@@ -71,8 +71,8 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         Ok(seed) => seed,
         Err(error) => return usage(&error),
     };
-    let mut settings = match config::load(args.file.as_deref(), &|name| std::env::var(name).ok()) {
-        Ok(settings) => settings,
+    let (mut settings, additions) = match config::load_all(args.file.as_deref(), &|name| std::env::var(name).ok()) {
+        Ok(loaded) => loaded,
         Err(error) => return usage(&error),
     };
     if !args.roles.is_empty() {
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let (stop, stopped) = oneshot::channel();
     // The sender lives as long as the node runs.
     let stopped = async { stopped.await.unwrap_or_default() };
-    let mut running = Box::pin(run::run(Env::system(), settings, seed, started, stopped));
+    let mut running = Box::pin(run::run_with(Env::system(), (settings, additions), seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
         signal = interrupts.next() => {

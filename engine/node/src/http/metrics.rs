@@ -30,6 +30,7 @@ pub fn install() -> Option<Render> {
         metrics::describe_gauge!("crewlet_config_epoch", "The epoch that this node serves.");
         metrics::describe_gauge!("crewlet_config_target_epoch", "The epoch of the fleet's current revision.");
         metrics::describe_gauge!("crewlet_posture", "1 for the posture that this node has, and 0 for the others.");
+        metrics::describe_gauge!("crewlet_faults", "Faults that this node knows of, by their kind.");
         metrics::describe_counter!("crewlet_turns_total", "Turns of this node, by their outcome.");
         metrics::describe_counter!("crewlet_turn_tokens_total", "Tokens that this node's turns have spent.");
         metrics::describe_histogram!("crewlet_turn_seconds", "The length of a turn that called a provider.");

@@ -45,6 +45,7 @@ use self::metrics::Render;
 use crate::activity::Activity;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
+use crate::faults::Faults;
 use crate::seats;
 use crate::seats::watchdog::Beat;
 use crate::waits::Waits;
@@ -96,6 +97,7 @@ struct Inner {
     seats: Mutex<Option<SeatHost>>,
     /// Why its seats wait. `None` on a node without seats.
     waits: Mutex<Option<Waits>>,
+    faults: Faults,
     metrics: Option<Render>,
 }
 
@@ -116,6 +118,7 @@ impl Api {
         let Options { node, tokens, anonymous_read, ingress } = options;
         let started_at = env.wall();
         Api(Arc::new(Inner {
+            faults: Faults::new(env.clone()),
             env,
             node,
             tokens,
@@ -156,6 +159,11 @@ impl Api {
     /// Shows in `/health` why the node's seats wait.
     pub(crate) fn watch_waits(&self, waits: Waits) {
         *self.0.waits.lock() = Some(waits);
+    }
+
+    /// The faults that `/health` names.
+    pub(crate) fn faults(&self) -> &Faults {
+        &self.0.faults
     }
 
     /// Where the node says whether it is in the fleet's list of nodes.

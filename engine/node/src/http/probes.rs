@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use coordproto::fault::Fault;
 use coordproto::posture::Posture;
 use coordproto::posture::gate::{Idle, Probe};
 use coordproto::record::delivery::Full;
@@ -56,6 +57,9 @@ pub(super) struct Health {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<Object>, required = false)]
     inbox_full: Vec<Full>,
+    /// The faults that the node knows of, each with `kind`, `subject`, `detail` and `since`.
+    #[schema(value_type = Vec<Object>)]
+    faults: Vec<Fault>,
     /// What the node waits for before it can work.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting_for: Option<String>,
@@ -136,6 +140,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
         seats: seats.as_ref().map(|seats| seats.host.status().borrow().seats),
         stall_lag_seconds: seats.as_ref().and_then(|seats| seats.beat.age()).map(|age| age.as_secs_f64()),
         unproven_seconds: seats.map(|seats| seats.activity.longest_end().as_secs_f64()),
+        faults: api.faults().all(),
         waiting_for: api.0.waiting_for.lock().clone(),
         broker_fault: api.broker_fault(),
         store_fault: control.and_then(|control| control.deps().local.fault()).map(|fault| fault.to_string()),

@@ -1,43 +1,7 @@
 //! Three nodes whose brokers form one cluster.
 
-use std::collections::BTreeMap;
-
+use super::support::{Fleet, ROUTED};
 use super::*;
-
-const TOKEN: &str = "the token of an operator";
-/// How long three brokers may take to form their cluster on a busy machine.
-const ROUTED: Duration = Duration::from_secs(120);
-
-struct Member {
-    home: PathBuf,
-    port: u16,
-}
-
-impl Member {
-    fn start(&self, variables: &[(&str, &str)]) -> Node {
-        let file = self.home.join("node.yaml");
-        Node::start(&self.home, &[file.to_str().unwrap()], self.port, Some(TOKEN), variables)
-    }
-}
-
-fn members(env: &Env, dir: &Path) -> Vec<Member> {
-    let names = ["n1", "n2", "n3"];
-    let peers: BTreeMap<_, _> = names.map(|name| (name, format!("127.0.0.1:{}", free_port(env)))).into();
-    let member = |name: &str| {
-        let (home, port) = (dir.join(name), free_port(env));
-        let file = serde_json::json!({
-            "node": {"id": name},
-            "stream": {"store_dir": "broker", "cluster": {"name": "fleet", "peers": peers, "secret": "a secret of the fleet"}},
-            "store": {"path": "node.db"},
-            "api": {"port": port, "auth": {"tokens": [{"id": "ada", "token": TOKEN}]}},
-        });
-        fs::create_dir_all(&home).unwrap();
-        // JSON is a part of YAML.
-        fs::write(home.join("node.yaml"), file.to_string()).unwrap();
-        Member { home, port }
-    };
-    names.map(member).into()
-}
 
 fn company(name: &str, key: &str) -> String {
     format!("name: {name}\nproviders: {{main: {{base_url: 'http://127.0.0.1:1', model: m, api_keys: ['{key}']}}}}\n")
@@ -64,14 +28,14 @@ fn postures(node: &Node, from: usize) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed() {
-    let (env, dir) = (Env::system(), tempfile::tempdir().unwrap());
-    let members = members(&env, dir.path());
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = Fleet::new(dir.path(), 3);
     let key = [("LLM_KEY", "hush")];
-    let n1 = members[0].start(&key);
+    let n1 = fleet.start(0, &key);
     let waits = |health: &Value| health["waiting_for"].as_str().is_some_and(|what| what.contains("the fleet's broker"));
     n1.until("it waits for the others", ROUTED, waits).await;
     assert_eq!(n1.ready().await, (503, "unconfigured".to_owned()));
-    let (mut n2, mut n3) = (members[1].start(&key), members[2].start(&[]));
+    let (mut n2, mut n3) = (fleet.start(1, &key), fleet.start(2, &[]));
     for node in [&n1, &n2, &n3] {
         node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
     }
@@ -115,7 +79,7 @@ async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed()
     for node in [&n1, &n3] {
         node.serves(&epoch).await;
     }
-    let n2 = members[1].start(&key);
+    let n2 = fleet.start(1, &key);
     n2.serves(&epoch).await;
     for (node, before) in [&n1, &n3].into_iter().zip(before) {
         let went = postures(node, before);

@@ -1,0 +1,115 @@
+//! The faults that a node knows of: in its broker, its links, its disk and its fleet.
+//!
+//! `/health` and `crewlet fleet` show these values. Tests: in this file.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// One fault that lasts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Fault {
+    /// What is wrong.
+    pub kind: Kind,
+    /// The member, bucket, file or key that it concerns. Empty if it concerns the whole node.
+    pub subject: String,
+    /// The cause, and what an operator can do.
+    pub detail: String,
+    /// When the node first saw it.
+    pub since: Timestamp,
+}
+
+impl Fault {
+    /// A fault that a node has seen since `since`.
+    pub fn new(kind: Kind, subject: impl Into<String>, detail: impl Into<String>, since: Timestamp) -> Fault {
+        Fault { kind, subject: subject.into(), detail: detail.into(), since }
+    }
+}
+
+/// What is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// The node's broker does not run, or the node has no connection to it.
+    BrokerDown,
+    /// The broker's disk refuses writes.
+    Disk,
+    /// The broker found a damaged file.
+    StoreDamaged,
+    /// No majority of the members accepts writes.
+    NoQuorum,
+    /// A member does not answer.
+    MemberUnreachable,
+    /// Two brokers that run have no link.
+    RouteMissing,
+    /// A replica lacks records.
+    ReplicaBehind,
+    /// A node has stopped reporting.
+    NodeSilent,
+    /// The node's own database does not work.
+    Database,
+    /// The node files and the brokers list different members.
+    MembersDiffer,
+    /// A restore has begun and has not ended.
+    RestoreUnfinished,
+    /// A record is sealed with a key that the node lacks.
+    KeyMissing,
+    /// The node drops log lines, because their reader is too slow.
+    LogDropped,
+    /// A kind of a newer release.
+    #[serde(other)]
+    Other,
+}
+
+impl Kind {
+    /// Every kind that this release raises.
+    pub const ALL: &[Kind] = &[
+        Kind::BrokerDown,
+        Kind::Disk,
+        Kind::StoreDamaged,
+        Kind::NoQuorum,
+        Kind::MemberUnreachable,
+        Kind::RouteMissing,
+        Kind::ReplicaBehind,
+        Kind::NodeSilent,
+        Kind::Database,
+        Kind::MembersDiffer,
+        Kind::RestoreUnfinished,
+        Kind::KeyMissing,
+        Kind::LogDropped,
+    ];
+
+    /// Its name in `/health`, in the metric and in the log.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Kind::BrokerDown => "broker_down",
+            Kind::Disk => "disk",
+            Kind::StoreDamaged => "store_damaged",
+            Kind::NoQuorum => "no_quorum",
+            Kind::MemberUnreachable => "member_unreachable",
+            Kind::RouteMissing => "route_missing",
+            Kind::ReplicaBehind => "replica_behind",
+            Kind::NodeSilent => "node_silent",
+            Kind::Database => "database",
+            Kind::MembersDiffer => "members_differ",
+            Kind::RestoreUnfinished => "restore_unfinished",
+            Kind::KeyMissing => "key_missing",
+            Kind::LogDropped => "log_dropped",
+            Kind::Other => "other",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kind_in_json_is_its_name() {
+        for kind in Kind::ALL {
+            assert_eq!(serde_json::to_value(kind).unwrap(), kind.name());
+        }
+        assert_eq!(serde_json::from_str::<Kind>("\"of_a_newer_release\"").unwrap(), Kind::Other);
+    }
+}

@@ -1,0 +1,108 @@
+//! The faults that this node knows of: the one source for `/health`, `crewlet fleet`, the metric and the log.
+//!
+//! Uses [`coordproto::fault`]. Tests: in this file.
+
+use coordproto::fault::{Fault, Kind};
+use engine::env::Env;
+use tokio::sync::watch;
+
+/// The node's faults, sorted by kind and subject. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Faults {
+    env: Env,
+    all: watch::Sender<Vec<Fault>>,
+}
+
+impl Faults {
+    pub(crate) fn new(env: Env) -> Faults {
+        for kind in Kind::ALL {
+            export(kind, 0);
+        }
+        Faults { env, all: watch::Sender::default() }
+    }
+
+    /// Names a fault. One that is already named keeps its beginning, and gets the new detail.
+    pub(crate) fn raise(&self, kind: Kind, subject: impl Into<String>, detail: impl Into<String>) {
+        let subject = subject.into();
+        self.replace(&kind, |own| own == subject, vec![(subject.clone(), detail.into())]);
+    }
+
+    /// Ends a fault, if it is named.
+    pub(crate) fn clear(&self, kind: Kind, subject: &str) {
+        self.replace(&kind, |own| own == subject, Vec::new());
+    }
+
+    /// Replaces all faults of a kind. Each is a subject and its detail.
+    pub(crate) fn set(&self, kind: Kind, faults: impl IntoIterator<Item = (String, String)>) {
+        self.replace(&kind, |_| true, faults.into_iter().collect());
+    }
+
+    pub(crate) fn all(&self) -> Vec<Fault> {
+        self.all.borrow().clone()
+    }
+
+    /// Wakes its reader when a fault begins or ends. A new detail alone does not wake it.
+    pub(crate) fn watch(&self) -> watch::Receiver<Vec<Fault>> {
+        self.all.subscribe()
+    }
+
+    /// Replaces the faults of a kind whose subject is `selected`.
+    fn replace(&self, kind: &Kind, selected: impl Fn(&str) -> bool, current: Vec<(String, String)>) {
+        self.all.send_if_modified(|all| {
+            let is_over = |fault: &mut Fault| {
+                fault.kind == *kind
+                    && selected(&fault.subject)
+                    && !current.iter().any(|(subject, _)| *subject == fault.subject)
+            };
+            let mut changed = false;
+            for fault in all.extract_if(.., is_over) {
+                tracing::info!(kind = kind.name(), subject = fault.subject, "fault_cleared");
+                changed = true;
+            }
+            for (subject, detail) in current {
+                match all.binary_search_by(|fault| (&fault.kind, &fault.subject).cmp(&(kind, &subject))) {
+                    Ok(known) => all[known].detail = detail,
+                    Err(place) => {
+                        tracing::error!(kind = kind.name(), subject, detail, "fault_raised");
+                        all.insert(place, Fault::new(kind.clone(), subject, detail, self.env.wall()));
+                        changed = true;
+                    }
+                }
+            }
+            if changed {
+                export(kind, all.iter().filter(|fault| fault.kind == *kind).count());
+            }
+            changed
+        });
+    }
+}
+
+fn export(kind: &Kind, count: usize) {
+    metrics::gauge!("crewlet_faults", "kind" => kind.name()).set(u32::try_from(count).unwrap_or(u32::MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn fault_raised_again_keeps_its_beginning() {
+        let env = Env::seeded(1);
+        let faults = Faults::new(env.clone());
+        faults.raise(Kind::RouteMissing, "n2", "first");
+        faults.raise(Kind::Disk, "", "full");
+        let (since, mut changes) = (faults.all()[1].since, faults.watch());
+        env.sleep(Duration::from_secs(5)).await;
+
+        faults.raise(Kind::RouteMissing, "n2", "second");
+        assert_eq!(faults.all()[1], Fault::new(Kind::RouteMissing, "n2", "second", since));
+        assert!(!changes.has_changed().unwrap());
+
+        faults.set(Kind::RouteMissing, [("n3".to_owned(), "third".to_owned())]);
+        faults.clear(Kind::Disk, "");
+        assert!(changes.has_changed().unwrap());
+        assert_eq!(*changes.borrow_and_update(), [Fault::new(Kind::RouteMissing, "n3", "third", env.wall())]);
+    }
+}

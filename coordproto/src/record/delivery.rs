@@ -116,6 +116,7 @@ macro_rules! queued {
     ($record:ident, $class:literal, $queue:ident, $($id:ident).+) => {
         impl Keyed for $record {
             const SLOT: &'static Slot = &INBOX;
+            const IS_SEALED: bool = true;
 
             type Name<'a> = (&'a str, &'a str);
 

@@ -62,6 +62,7 @@ impl History {
 
 impl Keyed for History {
     const SLOT: &'static Slot = &HISTORIES;
+    const IS_SEALED: bool = true;
 
     type Name<'a> = &'a str;
 

@@ -13,6 +13,9 @@ pub trait Keyed: Serialize + DeserializeOwned {
     /// The slot whose bucket has the table.
     const SLOT: &'static Slot;
 
+    /// Whether the record holds the text of a conversation. A table then seals it, if its bucket has a sealer.
+    const IS_SEALED: bool = false;
+
     /// The name of a record, usually `&str`.
     type Name<'a>: Copy + Ord;
 

@@ -19,6 +19,7 @@ pub mod integration;
 pub mod journal;
 pub mod kept;
 pub mod keyed;
+pub mod keys;
 pub mod lease;
 pub mod ledger;
 pub mod mailbox;

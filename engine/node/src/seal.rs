@@ -1,25 +1,31 @@
-//! Seals documents and secrets with the node's keys (XChaCha20-Poly1305).
+//! Seals documents, secrets and conversations with the node's keys (XChaCha20-Poly1305).
 //!
-//! An envelope is a zero byte, the format, the key's id, a nonce and the ciphertext. Large text is compressed first, so that a
-//! document of 4 MiB fits into a record. Without keys, text stays as it is: text never starts with a zero byte.
+//! Large documents are compressed first, so that 4 MiB fit into a record. Without keys, text stays as it is: text never starts with
+//! a zero byte, and an envelope does. `keeper` gives a keyring the keys that the node file does not list.
 //!
-//! Uses `chacha20poly1305`. Tests: in this file.
+//! Uses `envelope`. Tests: in this file, and `engine/node/tests/sealed.rs`.
 
-use std::collections::BTreeMap;
+mod envelope;
+pub(crate) mod fleet;
+pub(crate) mod keeper;
+pub(crate) mod source;
+mod stopped;
+mod wraps;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use chacha20poly1305::aead::{AeadInOut, KeyInit};
-use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
+use parking_lot::RwLock;
 use secrecy::{ExposeSecret, SecretString};
+use tokio::sync::{Notify, watch};
 use zeroize::Zeroizing;
 
-/// The first byte of an envelope.
-const ENVELOPE: u8 = 0;
-/// The formats: two bits.
-const COMPRESSED: u8 = 1;
-const SEALED: u8 = 2;
+use self::envelope::{COMPRESSED, ENVELOPE};
+use self::source::Source;
 
 /// Shorter text is not compressed.
 const COMPRESS_FROM: usize = 4096;
@@ -29,14 +35,49 @@ const OPENED_MAX: usize = 16 << 20;
 const LEVEL: u8 = 6;
 
 const KEY: usize = 32;
-const NONCE: usize = 24;
-const TAG: usize = 16;
 
-/// The keys of a node, and the one that seals. Clones share nothing that changes.
+/// The bytes of a key.
+type Material = Zeroizing<[u8; KEY]>;
+
+/// The keys of a node, and the one that seals. Clones share the keys that the node learns from its fleet.
 #[derive(Clone, Default)]
-pub struct Keyring {
-    keys: BTreeMap<String, XChaCha20Poly1305>,
-    active: Option<String>,
+pub struct Keyring(Arc<Shared>);
+
+/// The locks would take `UnwindSafe` from the keyring. No change of the state can panic halfway.
+#[derive(Default)]
+struct Shared {
+    /// The keys of `secrets.keys`, and `secrets.active_key_id`.
+    listed: BTreeMap<String, Material>,
+    listed_active: Option<String>,
+    source: Source,
+    state: AssertUnwindSafe<RwLock<State>>,
+    /// Wakes the keeper.
+    look: AssertUnwindSafe<Notify>,
+    /// Signals each learnt key.
+    learnt: AssertUnwindSafe<watch::Sender<()>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The keys that are not listed.
+    learnt: BTreeMap<String, Material>,
+    /// The id of the key in the node's key file.
+    own: Option<String>,
+    mode: Mode,
+    /// The keys that conversations lacked since the keeper's last look.
+    missed: BTreeSet<String>,
+}
+
+/// What the fleet's record of keys means for this node's writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Mode {
+    /// There is no record. As in release 0.1.0, only a listed key seals, and only documents and secrets.
+    #[default]
+    Old,
+    /// This key seals everything.
+    Seals(&'static str),
+    /// The node has no key that the fleet uses. It stores nothing in plain text.
+    Blocked,
 }
 
 /// A key as the node file has it.
@@ -82,6 +123,9 @@ pub enum SealError {
     /// The system has no random numbers.
     #[error("the system's random source failed: {0}")]
     Random(String),
+    /// The fleet seals its records, and this node has no key that the fleet uses.
+    #[error("this node lacks the fleet's key; `crewlet fleet` names it")]
+    NoKey,
 }
 
 impl Keyring {
@@ -92,15 +136,14 @@ impl Keyring {
     pub fn new(keys: &[Key], active: Option<&str>) -> Result<Keyring, KeyError> {
         let wrong = |field: &str, rule: String| KeyError { field: field.to_owned(), rule };
         let mut ring = BTreeMap::new();
-        for (index, Key { id, material }) in keys.iter().enumerate() {
-            if id.is_empty() || id.len() > 64 {
+        for (index, Key { id, material: text }) in keys.iter().enumerate() {
+            if !is_id(id) {
                 return Err(wrong(&format!("keys[{index}].id"), "an id has 1 to 64 bytes".to_owned()));
             }
-            let decoded = base64_simd::STANDARD.decode_to_vec(material.expose_secret().trim()).map(Zeroizing::new);
-            let cipher = decoded.ok().and_then(|bytes| XChaCha20Poly1305::new_from_slice(&bytes).ok());
             let rule = || format!("{KEY} bytes in base64, as `crewlet secrets keygen` prints them");
-            let cipher = cipher.ok_or_else(|| wrong(&format!("keys[{index}].material"), rule()))?;
-            if ring.insert(id.clone(), cipher).is_some() {
+            let bytes =
+                material(text.expose_secret()).ok_or_else(|| wrong(&format!("keys[{index}].material"), rule()))?;
+            if ring.insert(id.clone(), bytes).is_some() {
                 return Err(wrong(&format!("keys[{index}].id"), format!("two keys have the id {id:?}")));
             }
         }
@@ -111,55 +154,53 @@ impl Keyring {
             (None, [only]) => Some(only.id.clone()),
             (None, _) => return Err(wrong("active_key_id", "with several keys, name the one that seals".to_owned())),
         };
-        Ok(Keyring { keys: ring, active })
+        Ok(Keyring::of(ring, active, Source::default()))
+    }
+
+    fn of(listed: BTreeMap<String, Material>, listed_active: Option<String>, source: Source) -> Keyring {
+        Keyring(Arc::new(Shared { listed, listed_active, source, ..Shared::default() }))
     }
 
     /// The ids of all keys, sorted.
     pub fn key_ids(&self) -> Vec<String> {
-        self.keys.keys().cloned().collect()
+        self.all().into_keys().collect()
     }
 
     /// The id of the key that seals. `None` without keys.
     pub fn active(&self) -> Option<&str> {
-        self.active.as_deref()
+        match self.0.state.read().mode {
+            Mode::Seals(id) => Some(id),
+            Mode::Old | Mode::Blocked => self.0.listed_active.as_deref(),
+        }
+    }
+
+    /// The key that seals once every live node has it.
+    pub(crate) fn wanted(&self) -> Option<&str> {
+        self.0.listed_active.as_deref().or_else(|| self.active())
     }
 
     /// Seals text for one purpose, for example `config` or `secret:JIRA_TOKEN`. Only [`Keyring::open`] with the same purpose
     /// opens it, so a record cannot pass for another. Without keys, the text is at most compressed.
     ///
     /// # Errors
-    /// When the system has no random numbers.
+    /// When the system has no random numbers, or the node lacks the key of a fleet that has one.
     pub fn seal(&self, purpose: &str, plain: &[u8]) -> Result<Bytes, SealError> {
         let shorter = (plain.len() >= COMPRESS_FROM).then(|| Zeroizing::new(compress_to_vec_zlib(plain, LEVEL)));
         let shorter = shorter.filter(|shorter| shorter.len() < plain.len());
         let format = if shorter.is_some() { COMPRESSED } else { 0 };
         let payload = shorter.as_ref().map_or(plain, |shorter| &shorter[..]);
-        let Some((id, cipher)) = self.active.as_ref().and_then(|id| self.keys.get_key_value(id)) else {
-            return Ok(if format == 0 && plain.first() != Some(&ENVELOPE) {
-                Bytes::copy_from_slice(plain)
-            } else {
-                [&[ENVELOPE, format], payload].concat().into()
-            });
-        };
-        let mut nonce = [0; NONCE];
-        getrandom::fill(&mut nonce).map_err(|error| SealError::Random(error.to_string()))?;
-        let header = header(format | SEALED, id);
-        // The whole length at once: a buffer that grows would leave plain text behind.
-        let mut sealed = Vec::with_capacity(header.len() + NONCE + payload.len() + TAG);
-        sealed.extend_from_slice(&header);
-        sealed.extend_from_slice(&nonce);
-        let start = sealed.len();
-        sealed.extend_from_slice(payload);
-        let tag = cipher
-            .encrypt_inout_detached(&XNonce::from(nonce), &bound(&header, purpose), (&mut sealed[start..]).into())
-            .expect("the cipher takes 256 GiB");
-        sealed.extend_from_slice(&tag);
-        Ok(sealed.into())
+        match self.active().and_then(|id| Some((id, self.material(id)?))) {
+            Some((id, material)) => envelope::seal((id, &material), format, purpose, payload),
+            None if self.0.state.read().mode != Mode::Old => Err(SealError::NoKey),
+            None if format == 0 && plain.first() != Some(&ENVELOPE) => Ok(Bytes::copy_from_slice(plain)),
+            None => Ok([&[ENVELOPE, format], payload].concat().into()),
+        }
     }
 
     /// The same keys, of which this one seals. `None` without that key.
     pub fn sealing_with(&self, id: &str) -> Option<Keyring> {
-        self.keys.contains_key(id).then(|| Keyring { active: Some(id.to_owned()), ..self.clone() })
+        let keys = self.all();
+        keys.contains_key(id).then(|| Keyring::of(keys, Some(id.to_owned()), Source::default()))
     }
 
     /// Seals the text of an envelope with the key that seals now. `None` if that key sealed it.
@@ -178,15 +219,10 @@ impl Keyring {
     /// # Errors
     /// A missing key, or an envelope that was changed.
     pub fn open(&self, purpose: &str, sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let (format, rest) = match sealed {
-            [ENVELOPE, format, rest @ ..] => (format, rest),
-            [ENVELOPE] => return Err(SealError::Format),
+        let (format, payload) = match sealed {
+            [ENVELOPE, format @ (0 | COMPRESSED), rest @ ..] => (*format, Zeroizing::new(rest.to_vec())),
+            [ENVELOPE, ..] => envelope::open(purpose, sealed, |id| self.material(id).ok_or_else(|| self.lacks(id)))?,
             plain => return Ok(Zeroizing::new(plain.to_vec())),
-        };
-        let payload = match format & !COMPRESSED {
-            0 => Zeroizing::new(rest.to_vec()),
-            SEALED => self.decrypt(purpose, *format, rest)?,
-            _ => return Err(SealError::Format),
         };
         if format & COMPRESSED == 0 {
             return Ok(payload);
@@ -194,43 +230,52 @@ impl Keyring {
         decompress_to_vec_zlib_with_limit(&payload, OPENED_MAX).map(Zeroizing::new).map_err(|_| SealError::Format)
     }
 
-    fn decrypt(&self, purpose: &str, format: u8, rest: &[u8]) -> Result<Zeroizing<Vec<u8>>, SealError> {
-        let (id, rest) = key_id(rest).ok_or(SealError::Format)?;
-        let (nonce, rest) = rest.split_first_chunk::<NONCE>().ok_or(SealError::Format)?;
-        let (text, tag) = rest.split_last_chunk::<TAG>().ok_or(SealError::Format)?;
-        let missing = || SealError::MissingKey { id: id.to_owned(), known: self.key_ids().join(", ") };
-        let cipher = self.keys.get(id).ok_or_else(missing)?;
-        let mut text = Zeroizing::new(text.to_vec());
-        let bound = bound(&header(format, id), purpose);
-        cipher
-            .decrypt_inout_detached(&XNonce::from(*nonce), &bound, (&mut text[..]).into(), &Tag::from(*tag))
-            .map_err(|_| SealError::NotAuthentic { id: id.to_owned() })?;
-        Ok(text)
+    /// Makes the node read the fleet's record of keys soon.
+    pub(crate) fn look_again(&self) {
+        self.0.look.notify_one();
+    }
+
+    /// Signals each key that the node learns.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.0.learnt.subscribe()
+    }
+
+    fn material(&self, id: &str) -> Option<Material> {
+        self.0.listed.get(id).cloned().or_else(|| self.0.state.read().learnt.get(id).cloned())
+    }
+
+    fn all(&self) -> BTreeMap<String, Material> {
+        let mut all = self.0.state.read().learnt.clone();
+        all.extend(self.0.listed.clone());
+        all
+    }
+
+    /// Adds a key. One that has this id stays.
+    fn add(&self, id: String, material: Material) {
+        if self.material(&id).is_none() {
+            self.0.state.write().learnt.entry(id).or_insert(material);
+            self.0.learnt.send_replace(());
+        }
+    }
+
+    fn lacks(&self, id: &str) -> SealError {
+        SealError::MissingKey { id: id.to_owned(), known: self.key_ids().join(", ") }
     }
 }
 
 /// The id of the key that sealed an envelope. `None` if no key did.
 pub fn sealed_with(sealed: &[u8]) -> Option<&str> {
-    match sealed {
-        [ENVELOPE, format, rest @ ..] if format & SEALED != 0 => key_id(rest).map(|(id, _)| id),
-        _ => None,
-    }
+    envelope::sealed_with(sealed)
 }
 
-fn header(format: u8, id: &str) -> Vec<u8> {
-    let length = u8::try_from(id.len()).expect("an id has at most 64 bytes");
-    [&[ENVELOPE, format, length], id.as_bytes()].concat()
+fn is_id(id: &str) -> bool {
+    (1..=64).contains(&id.len())
 }
 
-/// What the tag covers beside the text.
-fn bound(header: &[u8], purpose: &str) -> Vec<u8> {
-    [header, purpose.as_bytes()].concat()
-}
-
-fn key_id(rest: &[u8]) -> Option<(&str, &[u8])> {
-    let (length, rest) = rest.split_first()?;
-    let (id, rest) = rest.split_at_checked(usize::from(*length))?;
-    Some((std::str::from_utf8(id).ok()?, rest))
+/// The bytes of a key in base64.
+fn material(text: &str) -> Option<Material> {
+    let bytes = Zeroizing::new(base64_simd::STANDARD.decode_to_vec(text.trim()).ok()?);
+    bytes[..].try_into().ok().map(Material::new)
 }
 
 /// A new key with a random id.

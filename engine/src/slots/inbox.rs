@@ -33,12 +33,12 @@ use crate::slots::Settings;
 use crate::store::create::create;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, KeyScan, OpenError, Store, Values, check_size};
+use crate::store::{Bucket, KeyScan, OpenError, Store, Values, check_size, sealing};
 
 /// The longest error in a dead letter, in bytes.
 const ERROR_BYTES_MAX: usize = 2000;
 
-/// What a dead letter has more than its delivery, in bytes. A delivery without this room could never leave the inbox.
+/// What a sealed dead letter has more than its plain delivery, in bytes. A delivery without this room could never leave the inbox.
 const DEAD_LETTER_BYTES: usize = 16 << 10;
 
 /// The most purges at the same time. Each needs a quorum.
@@ -281,6 +281,7 @@ impl<S: Store> Inbox<S> {
 
     /// Returns the announcement of the record if it is new.
     async fn create(&self, op: &'static str, key: &Key, value: Bytes) -> Result<Option<Announcement>, Error> {
+        let value = sealing::seal(&self.bucket, key, value)?;
         let bytes = value.len();
         Ok(match create(&self.bucket, key, value).await.map_err(|error| error.during(op, key.as_str()))? {
             Create::Created(revision) => Some(Announcement::new(revision, bytes)),
@@ -312,7 +313,8 @@ impl<S: Store> Inbox<S> {
         found.sort_unstable_by_key(|(_, version)| version.revision);
         let read = |(key, version): (Key, Version)| {
             let row = Row::live(Some(version))?;
-            let record = R::decode(&key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause));
+            let record = sealing::open(&self.bucket, &key, &row.record).and_then(|value| R::decode(&key, &value));
+            let record = record.map_err(|cause| Unknown::settled(op, key.as_str(), cause));
             Some(record.map(|record| Row { record, revision: row.revision }))
         };
         found.into_iter().filter_map(read).collect()

@@ -6,6 +6,8 @@
 //! When the result is unknown, the node does the work. Work done twice is limited and visible. Work that waits for the store
 //! is neither. A stale leader that misses a new record has the same effect.
 //!
+//! A sealed outcome begins with its end and its time in plain text, so a missing key never makes a trigger run twice.
+//!
 //! Uses [`crate::store`]. Tests: `tests/src/cases/ledger.rs`.
 
 use std::borrow::Cow;
@@ -25,7 +27,7 @@ use crate::slots::Settings;
 use crate::store::create::create;
 use crate::store::outcome::{Change, Create, Row};
 use crate::store::replace::replace;
-use crate::store::{Bucket, OpenError, Store, Write};
+use crate::store::{Bucket, OpenError, Store, Write, sealing};
 
 /// The most reads of one call at the same time.
 const READS_AT_ONCE: usize = 64;
@@ -77,7 +79,7 @@ impl<S: Store> Ledger<S> {
             else {
                 return Ok(None);
             };
-            let record = LedgerRecord::decode(&value);
+            let record = LedgerRecord::decode(sealing::split(&value).0);
             let record = record.map_err(|cause| told(Unknown::settled("worked", key.as_str(), cause)))?;
             Ok(Some((name, record)))
         });
@@ -104,7 +106,9 @@ impl<S: Store> Ledger<S> {
     pub async fn outcome(&self, seat: &str, id: &str) -> Result<Option<Outcome>, Error> {
         let key = ledger::key(seat, id)?;
         let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("outcome", key.as_str()))?;
-        Ok(Row::live(found).map(|row| decode(&key, &row.record)).transpose()?)
+        let Some(row) = Row::live(found) else { return Ok(None) };
+        let value = sealing::open(&self.bucket, &key, &row.record);
+        Ok(Some(decode(&key, &value.map_err(|cause| Unknown::settled("outcome", key.as_str(), cause))?)?))
     }
 
     /// Records that a delivery was worked, with its outcome. Returns whether it is stored.
@@ -114,26 +118,29 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown.
     pub async fn conclude(&self, seat: &str, id: &str, outcome: &Outcome) -> Result<bool, Error> {
-        let (key, value) = (ledger::key(seat, id)?, self.fitting(outcome));
+        let key = ledger::key(seat, id)?;
+        let value = self.fitting(&key, outcome)?;
         let created = create(&self.bucket, &key, value.clone()).await;
         let Create::Exists(row) = created.map_err(|error| error.during("record", key.as_str()))? else {
             return Ok(true);
         };
-        let is_dropped = matches!(decode(&key, &row.record), Ok(Outcome { end: End::Dropped, .. }));
+        let is_dropped = matches!(decode(&key, sealing::split(&row.record).0), Ok(Outcome { end: End::Dropped, .. }));
         if !is_dropped || outcome.end == End::Dropped {
             return Ok(false);
         }
         Ok(matches!(replace(&self.bucket, &key, Write::Value(value), row.revision).await?, Change::Applied(_)))
     }
 
-    /// Encodes an outcome. A broker with a low `max_payload` gets a shorter one.
-    fn fitting(&self, outcome: &Outcome) -> Bytes {
+    /// Encodes and seals an outcome. A broker with a low `max_payload` gets a shorter one.
+    fn fitting(&self, key: &Key, outcome: &Outcome) -> Result<Bytes, Unknown> {
+        let plain_part = || LedgerRecord { detail: outcome.end.name().to_owned(), at: outcome.at }.encode();
         let mut outcome = Cow::Borrowed(outcome);
         loop {
             let value = serde_json::to_vec(&outcome).expect("it has a JSON form");
+            let value = sealing::seal_behind(&self.bucket, key, plain_part, value.into())?;
             let reply = outcome.reply.as_ref().map_or(0, String::len);
             if value.len() <= self.bucket.value_bytes_max() || reply + outcome.calls.len() == 0 {
-                return value.into();
+                return Ok(value);
             }
             let shorter = outcome.to_mut();
             if reply > 0 {

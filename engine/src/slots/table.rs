@@ -21,7 +21,7 @@ use crate::store::modify::{Begin, Step, modify};
 pub use crate::store::outcome::{Change, Create, Row};
 use crate::store::remove::{delete_current, delete_if, mark_removed, overwrite, remove, set};
 use crate::store::replace::replace;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write};
+use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, sealing};
 
 /// The records of one kind. Clones share the bucket.
 pub struct Table<S: Store, R> {
@@ -72,7 +72,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     pub async fn get(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
         let key = R::key_of(name)?;
         let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
-        Ok(Row::live(version).map(|row| read("get", &key, row)).transpose()?)
+        Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
     }
 
     /// As [`Table::get`], for a name that usually has no record.
@@ -80,7 +80,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
         let key = R::key_of(name)?;
         let version = self.bucket.read_rare(&key, self.bucket.deadline()).await;
         let version = version.map_err(|unknown| unknown.during("get", key.as_str()))?;
-        Ok(Row::live(version).map(|row| read("get", &key, row)).transpose()?)
+        Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
     }
 
     /// Every record, by name. A record that changed during the listing may show its earlier state.
@@ -115,9 +115,9 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// An invalid or too large record, before anything is sent. Unknown, also when the existing record cannot be read.
     pub async fn create(&self, record: &R) -> Result<Create<R>, Error> {
         let key = valid(record)?;
-        let created = create(&self.bucket, &key, record.encode()).await;
+        let created = create(&self.bucket, &key, self.encode(&key, record)?).await;
         let created = created.map_err(|error| error.during("create", key.as_str()))?;
-        Ok(created.decoded(|row| read("create", &key, row))?)
+        Ok(created.decoded(|row| self.read("create", &key, row))?)
     }
 
     /// Stores a record over any other of its name. A write that is applied late never undoes a newer one.
@@ -126,7 +126,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// An invalid or too large record, before anything is sent. Unknown.
     pub async fn put(&self, record: &R) -> Result<(), Error> {
         let key = valid(record)?;
-        let stored = set(&self.bucket, &key, record.encode()).await;
+        let stored = set(&self.bucket, &key, self.encode(&key, record)?).await;
         stored.map(drop).map_err(|error| error.during("put", key.as_str()))
     }
 
@@ -136,9 +136,9 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// As [`Table::create`].
     pub async fn update(&self, record: &R, revision: u64) -> Result<Change<R>, Error> {
         let key = valid(record)?;
-        let changed = replace(&self.bucket, &key, Write::Value(record.encode()), revision).await;
+        let changed = replace(&self.bucket, &key, Write::Value(self.encode(&key, record)?), revision).await;
         let changed = changed.map_err(|error| error.during("update", key.as_str()))?;
-        Ok(changed.decoded(|row| read("update", &key, row))?)
+        Ok(changed.decoded(|row| self.read("update", &key, row))?)
     }
 
     /// As [`Table::update`], but a revision of 0 creates the record.
@@ -163,7 +163,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
         let key = R::key_of(name)?;
         let deleted = remove(&self.bucket, &key, revision).await;
         let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
-        Ok(deleted.decoded(|row| read("delete", &key, row))?)
+        Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
     }
 
     /// Deletes the current record of a name, also an unreadable one. Returns whether this call deleted one.
@@ -187,9 +187,9 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// Deletes the current record if it `matches`. Otherwise returns it as [`Change::Conflict`].
     pub(super) async fn delete_if(&self, name: R::Name<'_>, matches: impl Fn(&R) -> bool) -> Result<Change<R>, Error> {
         let key = R::key_of(name)?;
-        let deleted = delete_if(&self.bucket, &key, |value| Ok(matches(&R::decode(&key, value)?))).await;
+        let deleted = delete_if(&self.bucket, &key, |value| Ok(matches(&self.decode(&key, value)?))).await;
         let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
-        Ok(deleted.decoded(|row| read("delete", &key, row))?)
+        Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
     }
 
     /// As [`Table::delete`], in one request. The removal marker stays until the sweep.
@@ -202,13 +202,13 @@ impl<S: Store, R: Keyed> Table<S, R> {
         let key = R::key_of(name)?;
         let removed = mark_removed(&self.bucket, &key, revision).await;
         let removed = removed.map_err(|unknown| unknown.during(op, key.as_str()))?;
-        Ok(removed.decoded(|row| read(op, &key, row))?)
+        Ok(removed.decoded(|row| self.read(op, &key, row))?)
     }
 
     /// Writes a record without a condition, in one request. Only for a record with one writer.
     pub(super) async fn overwrite(&self, record: &R) -> Result<(), Error> {
         let key = valid(record)?;
-        let written = overwrite(&self.bucket, &key, record.encode()).await;
+        let written = overwrite(&self.bucket, &key, self.encode(&key, record)?).await;
         written.map(drop).map_err(|error| error.during("put", key.as_str()))
     }
 
@@ -222,8 +222,10 @@ impl<S: Store, R: Keyed> Table<S, R> {
     ) -> Result<T, Error> {
         let key = R::key_of(name)?;
         let decide = |value: Option<&Bytes>| {
-            Ok(match decide(value.map(|value| R::decode(&key, value)).transpose()?) {
-                Step::Put(record, answer) => Step::Put(Write::Value(record.encode()), answer),
+            Ok(match decide(value.map(|value| self.decode(&key, value)).transpose()?) {
+                Step::Put(record, answer) => {
+                    Step::Put(Write::Value(self.encode(&key, &record).map_err(|unknown| unknown.cause)?), answer)
+                }
                 Step::Keep(answer) => Step::Keep(answer),
             })
         };
@@ -242,11 +244,24 @@ impl<S: Store, R: Keyed> Table<S, R> {
         let entries = listing.entries.into_iter().filter(|(key, _)| R::is_key(key));
         let entries = entries.filter_map(|(key, version)| {
             let (written, row) = (version.written, Row::live(Some(version))?);
-            let record = R::decode(&key, &row.record);
+            let record = self.decode(&key, &row.record);
             let row = record.map(|record| Row { record, revision: row.revision });
             Some(Entry { key, written, row })
         });
         Ok((entries.collect(), listing.clock))
+    }
+
+    fn encode(&self, key: &Key, record: &R) -> Result<Bytes, Unknown> {
+        if R::IS_SEALED { sealing::seal(&self.bucket, key, record.encode()) } else { Ok(record.encode()) }
+    }
+
+    fn decode(&self, key: &Key, value: &Bytes) -> Result<R, Cause> {
+        if R::IS_SEALED { R::decode(key, &sealing::open(&self.bucket, key, value)?) } else { R::decode(key, value) }
+    }
+
+    fn read(&self, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
+        let record = self.decode(key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause))?;
+        Ok(Row { record, revision: row.revision })
     }
 }
 
@@ -254,9 +269,4 @@ impl<S: Store, R: Keyed> Table<S, R> {
 fn valid<R: Keyed>(record: &R) -> Result<Key, Error> {
     record.check()?;
     Ok(record.key()?)
-}
-
-fn read<R: Keyed>(op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
-    let record = R::decode(key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause))?;
-    Ok(Row { record, revision: row.revision })
 }

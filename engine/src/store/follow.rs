@@ -138,7 +138,11 @@ impl<B: Bucket, T> Watcher<B, T> {
 
     fn decode(&self, key: &Key, version: &Version) -> Result<Option<T>, Unknown> {
         let Some(value) = &version.value else { return Ok(None) };
-        let record = (self.decode)(key, version.revision, value);
+        let record = match super::sealing::is_installed(&self.bucket) {
+            true => super::sealing::open(&self.bucket, key, value)
+                .and_then(|value| (self.decode)(key, version.revision, &value)),
+            false => (self.decode)(key, version.revision, value),
+        };
         let about = || format!("{} {key}", self.bucket.name());
         record.map(Some).map_err(|cause| Unknown::settled("watch", about(), cause))
     }

@@ -5,11 +5,13 @@
 //! - How often the store went back to an older copy, which makes all earlier revisions worthless.
 //! - Its own conditional writes without a reply, see [`coordproto::attempt`].
 //! - Which listings use a full scan, and the bucket's mirror.
+//! - What seals its values.
 //!
 //! Tests: in this file.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::FullScanPolicy;
 use super::mirror::Mirrors;
+use super::sealing::Sealing;
 use crate::env::{Env, Instant};
 
 /// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
@@ -37,6 +40,7 @@ const WRITER_BITS: u32 = 40;
 pub struct Notes {
     pub(super) drains: FullScanPolicy,
     pub(super) mirrors: Mirrors,
+    pub(super) sealing: OnceLock<Sealing>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
     /// By the key's hash.
@@ -71,6 +75,7 @@ impl Notes {
         Notes {
             drains: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
+            sealing: OnceLock::new(),
             records: AtomicU64::new(0),
             revisions: Mutex::default(),
             newest: AtomicU64::new(0),
@@ -126,7 +131,7 @@ impl Notes {
     }
 
     /// The newest revision recorded for any key, 0 for none.
-    pub(super) fn newest(&self) -> u64 {
+    pub(crate) fn newest(&self) -> u64 {
         self.newest.load(Ordering::Acquire)
     }
 

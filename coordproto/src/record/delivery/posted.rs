@@ -76,6 +76,7 @@ impl Posted {
 
 impl Keyed for Posted {
     const SLOT: &'static Slot = &INBOX;
+    const IS_SEALED: bool = true;
 
     type Name<'a> = (&'a str, &'a str);
 

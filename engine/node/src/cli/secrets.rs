@@ -15,6 +15,7 @@ use super::exit::Exit;
 use super::offline::Stopped;
 use super::output::{Output, cell, or_dash, print, table, tell, time};
 use crate::control::Rekeyed;
+use crate::control::lost_key::Forgotten;
 use crate::http::secrets::Rows;
 
 #[derive(Subcommand)]
@@ -40,10 +41,17 @@ pub(crate) enum Command {
     },
     /// Lists the secrets, without their values
     List,
-    /// Seals all secrets, configurations and stored revisions with the active key
+    /// Seals all secrets, configurations, histories and stored revisions with the active key
     ///
     /// Every live node needs the key in its file. You can interrupt the command, and run it again.
     Rekey,
+    /// Gives up a key that is lost for good, and deletes the messages and histories that it sealed
+    ///
+    /// It refuses a key that a live node has. Set the secrets and apply the company again afterwards.
+    ForgetKey {
+        /// The key, as the fault `key_missing` names it
+        id: String,
+    },
 }
 
 /// Runs the command.
@@ -74,6 +82,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         }
         Command::List => print(output, &client.get("/secrets", &[]).await?, describe),
         Command::Rekey => return rekey(&client, output).await,
+        Command::ForgetKey { id } => forget_key(&client, output, &id).await?,
     }
     Ok(Exit::Done)
 }
@@ -111,6 +120,23 @@ async fn rekey(client: &Client, output: Output) -> CommandResult<Exit> {
     }
     tell!("Keep the older keys in the node files, and run `crewlet secrets rekey` again.");
     Ok(Exit::Unknown)
+}
+
+/// Repeats the node's steps until the key is out of the fleet's record.
+async fn forget_key(client: &Client, output: Output, id: &str) -> CommandResult<()> {
+    let (path, mut deleted) = (format!("/keys/{}", segment(id)), 0);
+    let done = loop {
+        let step: Forgotten = client.ask(Method::DELETE, &path, Request::default()).await?.read;
+        deleted += step.deleted;
+        if !step.more {
+            break Forgotten { deleted, ..step };
+        }
+    };
+    print(output, &done.into(), |done| format!("{} is given up, and {deleted} records are deleted\n", done.key_id));
+    tell!(
+        "Set the secrets that `crewlet secrets list` shows with this key again. Then apply the company with --allow-removal."
+    );
+    Ok(())
 }
 
 fn describe(answer: &Rows) -> String {

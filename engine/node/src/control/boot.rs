@@ -119,7 +119,12 @@ impl Shared {
             expect_absent: target.is_none(),
             ..Proposal::new(&*own.revision, fetch::origin(&stored))
         };
-        match self.publish(&proposal, stored.body, own.activated_at, &stored.summary, &stored.author).await {
+        // A command may have sealed it with a key that other nodes lack. A body that does not open here may open there.
+        let body = match self.deps.keyring.reseal(document::PURPOSE, &stored.body) {
+            Ok(Some(body)) => body,
+            Ok(None) | Err(_) => stored.body,
+        };
+        match self.publish(&proposal, body, own.activated_at, &stored.summary, &stored.author).await {
             Ok(activated) => {
                 tracing::info!(revision = activated.revision, epoch = activated.epoch, "local_revision_published");
             }
@@ -205,6 +210,7 @@ impl Shared {
         let (plane, keyring) = (&self.deps.plane, &self.deps.keyring);
         // The fleet may have another key by now. A value that does not open stays here, and the fleet keeps its own.
         let value = keyring.open(&purpose(&name), &sealed)?;
+        keyring.active().ok_or(SecretError::NoKeyring)?;
         let sealed = Sealed::new(keyring.seal(&purpose(&name), &value)?)?;
         let secret = Secret { name, sealed, by: author, at: updated_at };
         let mut fleet = on!(plane, store => store.secrets().get(&secret.name).await)?;

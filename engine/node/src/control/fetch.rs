@@ -11,6 +11,7 @@ use super::apply::{Failed, is_about_the_record};
 use super::document::Content;
 use crate::local::{LocalError, Revision};
 use crate::plane::on;
+use crate::seal::{fleet, sealed_with};
 
 impl Shared {
     /// The body of the current revision, and its content.
@@ -39,6 +40,15 @@ impl Shared {
             }
             Err(unknown) => return Err(Failed::Undecided(unknown)),
         };
+        if sealed_with(&body).is_some_and(|key| !keyring.key_ids().iter().any(|own| own == key)) {
+            // The fleet may have added the key a moment ago.
+            let learnt = on!(&self.deps.plane, store => Box::pin(fleet::refresh(store.keys(), keyring)).await);
+            if let Err(coordproto::answer::Error::Unknown(unknown)) = learnt
+                && !is_about_the_record(&unknown.cause)
+            {
+                return Err(Failed::Undecided(unknown));
+            }
+        }
         let content = Content::open(keyring, &body)
             .map_err(|error| Failed::early(&format!("open revision {id}"), vec![error.to_string()]))?;
         // A full disk must not keep a node on an old company. The next poll adopts the revision.

@@ -1,8 +1,9 @@
 //! Seals everything that the fleet stores with the active key, so that operators can remove the keys before it.
 //!
 //! A call works for some seconds. It skips what has the key already, and replaces a record only if nobody changed it since, so
-//! it can end at any time and begin again. Each node seals its own history. Uses the fleet's slots and [`crate::local`].
-//! Tests: `control/tests/rekey.rs`.
+//! it can end at any time and begin again. Each node seals its own history. The earlier keys stay in the store, wrapped under
+//! the active one, for the records that are never rewritten. Uses the fleet's slots and [`crate::local`].
+//! Tests: `control/tests/rekey.rs`, `engine/node/tests/sealed.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::secrets::purpose;
 use super::{Control, SecretError, Shared, Verdict, document, trial};
 use crate::local::LocalError;
 use crate::plane::on;
-use crate::seal::{Keyring, sealed_with};
+use crate::seal::{Keyring, fleet, sealed_with};
 
 /// The field of a node's presence that names the keys it can open.
 pub const KEY_IDS: &str = "key_ids";
@@ -69,13 +70,13 @@ struct Answer {
 }
 
 impl Control {
-    /// Seals secrets, configurations and every node's history with this node's active key, for some seconds.
+    /// Seals secrets, configurations, the seats' histories and every node's revisions with this node's active key, for some seconds.
     ///
     /// # Errors
     /// [`SecretError::KeyMissing`] while a live node may not have the key. Nothing was written then.
     pub async fn rekey(&self) -> Result<Rekeyed, SecretError> {
         let shared = &self.0;
-        let key = shared.deps.keyring.active().ok_or(SecretError::NoKeyring)?.to_owned();
+        let key = shared.deps.keyring.wanted().ok_or(SecretError::NoKeyring)?.to_owned();
         let present = shared.deps.plane.presence().await?;
         let nodes: BTreeMap<String, Verdict> =
             present.iter().filter_map(|(node, about)| Some((node.clone(), lacks(about, &key)?))).collect();
@@ -83,6 +84,7 @@ impl Control {
             return Err(SecretError::KeyMissing { key, nodes });
         }
         let mut done = Rekeyed { key_id: key, ..Rekeyed::default() };
+        Box::pin(shared.rekey_conversations(&mut done)).await?;
         shared.rekey_secrets(&mut done).await?;
         shared.rekey_configurations(&mut done).await?;
         shared.ask_to_rekey(present.into_keys().collect(), &mut done).await?;
@@ -100,6 +102,25 @@ fn lacks(about: &Value, key: &str) -> Option<Verdict> {
 }
 
 impl Shared {
+    /// Wraps the earlier keys under the active one, and seals the seats' histories with it.
+    async fn rekey_conversations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
+        let (env, plane, keyring, key) = (&self.deps.env, &self.deps.plane, &self.deps.keyring, done.key_id.clone());
+        let Some(missing) = on!(plane, store => fleet::retire(store.keys(), keyring, &key).await)? else {
+            return Ok(());
+        };
+        for id in missing {
+            done.left(format!("the conversations that {id:?} sealed"), "this node lacks that key");
+        }
+        let (is_stale, until) =
+            (|envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key), env.now() + STEP);
+        let revised = on!(plane, store => store.conversations().reseal_histories(is_stale, until).await)?;
+        (done.sealed, done.more) = (done.sealed + revised.changed, revised.more);
+        if let Some(first) = revised.unopened.first() {
+            done.left(format!("{} histories of seats", revised.unopened.len()), first);
+        }
+        Ok(())
+    }
+
     async fn rekey_secrets(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let (env, plane, keyring) = (&self.deps.env, &self.deps.plane, &self.deps.keyring);
         let by = env.now() + STEP;
@@ -193,7 +214,9 @@ impl Shared {
                 }
                 None => rekeyed.left(format!("the history of {node}"), format!("the node has no key {key:?}")),
             }
-            if self.deps.keyring.active() != Some(&key) {
+            // The record of keys has just changed.
+            self.deps.keyring.look_again();
+            if self.deps.keyring.wanted() != Some(&key) {
                 let why = "the node seals with another key: set `secrets.active_key_id` in its file, and restart it";
                 rekeyed.left(format!("what {node} will write"), why);
             }

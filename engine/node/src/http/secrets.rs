@@ -13,6 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Plane;
 use super::auth::Operator;
 use super::error::ApiError;
+use crate::control::lost_key::{self, ForgetError, Forgotten};
 use crate::control::{Author, AuthorKind, Rekeyed, SecretError};
 
 impl From<SecretError> for ApiError {
@@ -22,7 +23,7 @@ impl From<SecretError> for ApiError {
         let new = |status, code| ApiError::new(status, code).detail(text.clone());
         match error {
             SecretError::NoKeyring => new(StatusCode::SERVICE_UNAVAILABLE, "no_keyring")
-                .hint("`crewlet secrets keygen` prints a key for `secrets.keys` in the node file"),
+                .hint("`crewlet secrets keygen` prints a key for `secrets.keys` in the node file; the node's log says why it has none"),
             SecretError::KeyMissing { nodes, .. } => {
                 let node = |(node, verdict)| serde_json::json!({"node": node, "verdict": verdict});
                 new(StatusCode::CONFLICT, "key_missing")
@@ -121,4 +122,24 @@ pub(super) async fn delete(
 ))]
 pub(super) async fn rekey(_operator: Operator, Plane(control): Plane) -> Result<Json<Rekeyed>, ApiError> {
     Ok(Json(control.rekey().await?))
+}
+
+/// Gives up a key that no live node has, and deletes the messages and histories that it sealed. Repeat it while the answer says `more`.
+#[utoipa::path(delete, path = "/keys/{id}", params(("id" = String, Path)), responses(
+    (status = 200, body = Object), (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 503, body = ApiError)
+))]
+pub(super) async fn forget_key(
+    Operator(by): Operator,
+    Plane(control): Plane,
+    Path(id): Path<String>,
+) -> Result<Json<Forgotten>, ApiError> {
+    let deps = control.deps();
+    let forgotten = Box::pin(lost_key::forget_key(&deps.env, &deps.plane, &deps.keyring, &id)).await;
+    let forgotten = forgotten.map_err(|error| match error {
+        ForgetError::Held(_) => ApiError::new(StatusCode::CONFLICT, "key_not_lost").detail(error.to_string()),
+        ForgetError::Unused => ApiError::new(StatusCode::NOT_FOUND, "no_such_key").detail(error.to_string()),
+        ForgetError::Other(error) => error.into(),
+    })?;
+    tracing::warn!(key = id, by, deleted = forgotten.deleted, "key_forgotten");
+    Ok(Json(forgotten))
 }

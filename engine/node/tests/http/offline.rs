@@ -13,6 +13,8 @@ async fn document_for_a_stopped_node_is_stored_for_its_start() {
     let run = async |args: &[&str], input: &str| -> Ended {
         run_with(args, &[("CREWLET_API", NO_NODE), ("XDG_DATA_HOME", data), ("USER", "grace")], input).await
     };
+    // The node of `crewlet run` has run before.
+    Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let apply = ["config", "apply", "-"];
     let (exit, output, messages) = run(&apply, "name: one\nroles: {ada: {}}\n").await;
     assert!(exit == 0 && output.contains("node.db") && messages.contains("crewlet run"), "{exit} {output}{messages}");
@@ -33,13 +35,21 @@ async fn document_for_a_stopped_node_is_stored_for_its_start() {
 }
 
 #[tokio::test]
-async fn secret_for_a_stopped_node_needs_the_key_of_its_file() {
+async fn secret_for_a_stopped_node_is_sealed_with_its_own_key_or_that_of_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
     let run = async |args: &[&str]| run_with(args, &[("CREWLET_API", NO_NODE), ("XDG_DATA_HOME", data)], "hush").await;
+    Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let (exit, _, messages) = run(&["secrets", "set", "KEY"]).await;
-    assert!(exit == 3 && messages.contains("crewlet secrets keygen"), "{exit} {messages}");
+    assert!(exit == 0 && messages.contains("node.db.key"), "{exit} {messages}");
+    std::fs::remove_file(dir.path().join("crewlet/node.db.key")).unwrap();
+    let (exit, _, messages) = run(&["secrets", "set", "OTHER"]).await;
+    assert!(exit != 0 && messages.contains("put back"), "a lost key is not replaced: {exit} {messages}");
     let file = dir.path().join("node.toml");
+    std::fs::write(&file, "stream = {type = \"nats\", urls = [\"nats://127.0.0.1:1\"]}\nstore.path = \"own.db\"\n")
+        .unwrap();
+    let (exit, _, messages) = run(&["secrets", "set", "KEY", "--node-file", file.to_str().unwrap()]).await;
+    assert!(exit == 3 && messages.contains("crewlet secrets keygen"), "{exit} {messages}");
     let key = run_with(&["secrets", "keygen"], &[], "").await.1;
     std::fs::write(&file, format!("{key}[store]\npath = \"own.db\"\n")).unwrap();
     let (exit, _, messages) = run(&["secrets", "set", "KEY", "--node-file", file.to_str().unwrap()]).await;

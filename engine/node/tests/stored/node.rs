@@ -52,7 +52,7 @@ pub(crate) fn copy_database(home: &Path) {
     std::fs::write(home.join("node.db"), std::fs::read(path("format-2/node.db")).unwrap()).unwrap();
 }
 
-fn keyring() -> Keyring {
+pub(crate) fn keyring() -> Keyring {
     let environment = |name: &str| (name == "NATS_URL").then(|| "nats://127.0.0.1".to_owned());
     crewlet::config::load(Some(&path("format-2/node.toml")), &environment).unwrap().keyring
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::node::{BUCKETS, CURRENT, EPOCH, FIRST, UNDONE, copy_database, document};
+use crate::node::{BUCKETS, CURRENT, EPOCH, FIRST, UNDONE, copy_database, document, keyring};
 use crate::provider::{Provider, Reply};
 use crate::sample::{Sample, path};
 
@@ -104,6 +104,8 @@ async fn format_2_node_starts_and_continues_its_work() {
     // The resume finds the stored pause. The turn then has the waiting message, the history and the sealed key.
     assert_eq!(node.ask(Method::POST, "/seats/ada/resume", None).await, (204, Value::Null));
     let fleet = engine::connect_to(sample.access()).await.unwrap();
+    // The node begins to seal its histories at some time during this test.
+    keyring().unseal(&fleet).await.unwrap();
     let history = async || fleet.histories().get("ada").await.unwrap().unwrap().record;
     node.until("the turn ends", async || history().await.exchanges.len() == 3).await;
     assert!(history().await.token > 1, "the fencing token is higher than the stored one");

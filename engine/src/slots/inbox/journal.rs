@@ -2,13 +2,15 @@
 //!
 //! Uses [`coordproto::record::journal`]. Tests: `tests/src/cases/journal.rs`.
 
+use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::key::Key;
 use coordproto::record::journal::{Entry, Head, entries_of, entry_key};
 
 use super::Inbox;
 use crate::slots::table::{Change, Create, Row, Table};
 use crate::store::create::create;
-use crate::store::{Bucket, Store};
+use crate::store::{Bucket, Store, sealing};
 
 impl<S: Store> Inbox<S> {
     /// The head of a seat's journal, with revision 0 if the seat never called a tool.
@@ -41,7 +43,7 @@ impl<S: Store> Inbox<S> {
             let key = entry_key(seat, turn, entries.len())?;
             let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("entries", key.as_str()))?;
             let Some(row) = Row::live(found) else { return Ok(entries) };
-            entries.push(decode(key.as_str(), &row.record)?);
+            entries.push(decode(&self.bucket, &key, &row.record)?);
         }
     }
 
@@ -57,10 +59,10 @@ impl<S: Store> Inbox<S> {
         entry: &Entry,
     ) -> Result<Option<Entry>, Error> {
         let key = entry_key(seat, turn, position)?;
-        let value = serde_json::to_vec(entry).expect("it has a JSON form");
-        match create(&self.bucket, &key, value.into()).await.map_err(|error| error.during("add entry", key.as_str()))? {
+        let value = sealing::seal(&self.bucket, &key, serde_json::to_vec(entry).expect("it has a JSON form").into())?;
+        match create(&self.bucket, &key, value).await.map_err(|error| error.during("add entry", key.as_str()))? {
             Create::Created(_) => Ok(None),
-            Create::Exists(row) => Ok(Some(decode(key.as_str(), &row.record)?)),
+            Create::Exists(row) => Ok(Some(decode(&self.bucket, &key, &row.record)?)),
         }
     }
 
@@ -81,6 +83,8 @@ fn no_head(seat: &str) -> Row<Head> {
     Row { record: Head::new(seat, 0, None), revision: 0 }
 }
 
-fn decode(key: &str, value: &[u8]) -> Result<Entry, Unknown> {
-    serde_json::from_slice(value).map_err(|error| Unknown::settled("read entry", key, Cause::undecodable(error)))
+fn decode(bucket: &impl Bucket, key: &Key, value: &Bytes) -> Result<Entry, Unknown> {
+    let entry =
+        sealing::open(bucket, key, value).and_then(|value| serde_json::from_slice(&value).map_err(Cause::undecodable));
+    entry.map_err(|cause| Unknown::settled("read entry", key.as_str(), cause))
 }

@@ -15,7 +15,7 @@ use super::Inbox;
 use crate::slots::table::{Change, Create, Row};
 use crate::store::create::create;
 use crate::store::replace::{purge_revision, replace};
-use crate::store::{Bucket, Store, Write};
+use crate::store::{Bucket, Store, Write, sealing};
 
 /// A delivery that waits, or a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +51,13 @@ impl Earlier {
 }
 
 impl<R: Keyed> Letter<R> {
-    pub(super) fn decode(key: &Key, Row { record: value, revision }: Row) -> Result<Letter<R>, Unknown> {
+    pub(super) fn decode(
+        bucket: &impl Bucket,
+        key: &Key,
+        Row { record: value, revision }: Row,
+    ) -> Result<Letter<R>, Unknown> {
         let unreadable = |cause| Unknown::settled("read", key.as_str(), cause);
+        let value = sealing::open(bucket, key, &value).map_err(unreadable)?;
         let record = R::decode(key, &value).map_err(unreadable)?;
         let Earlier { turn, outcome } =
             serde_json::from_slice(&value).map_err(Cause::undecodable).map_err(unreadable)?;
@@ -89,7 +94,7 @@ impl<S: Store> Inbox<S> {
 
     async fn letter<R: Keyed>(&self, key: &Key) -> Result<Option<Letter<R>>, Error> {
         let found = self.bucket.get(key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
-        Ok(Row::live(found).map(|row| Letter::decode(key, row)).transpose()?)
+        Ok(Row::live(found).map(|row| Letter::decode(&self.bucket, key, row)).transpose()?)
     }
 
     /// As [`Inbox::give_up`], with the outcome, and the turn whose journal a replay goes on from.
@@ -106,11 +111,11 @@ impl<S: Store> Inbox<S> {
         let dead =
             DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
         let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
-        let mut value = earlier.beside(&dead);
+        let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
         if value.len() > self.bucket.value_bytes_max() {
             // The largest delivery leaves room for little more than the error. It was alone in its turn.
             earlier.outcome = None;
-            value = earlier.beside(&dead);
+            value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
         }
         let created = create(&self.bucket, &key, value.clone()).await;
         if let Create::Exists(older) = created.map_err(|error| error.during("give up", key.as_str()))?
@@ -135,16 +140,16 @@ impl<S: Store> Inbox<S> {
         let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
         // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
         let key = Waiting::key_of((seat, id))?;
+        let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
+        let value = sealing::seal(&self.bucket, &key, Earlier { turn: turn.clone(), outcome: None }.beside(&waiting))?;
         let removed = purge_revision(&self.bucket, &key, dead.revision).await;
         removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
-        let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
-        let value = Earlier { turn: turn.clone(), outcome: None }.beside(&waiting);
         let send = async || {
             create(&self.bucket, &key, value.clone()).await.map_err(|error| error.during("replay", key.as_str()))
         };
         while let Create::Exists(row) = send().await? {
             let revision = row.revision;
-            if turn.is_none() || Letter::<Waiting>::decode(&key, row)?.turn.is_some() {
+            if turn.is_none() || Letter::<Waiting>::decode(&self.bucket, &key, row)?.turn.is_some() {
                 break;
             }
             // A sender repeated the id. Its delivery would begin a new turn, and call the tools again.

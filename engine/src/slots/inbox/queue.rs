@@ -122,7 +122,8 @@ impl<S: Store> Inbox<S> {
         }
         found.sort_unstable_by_key(|(_, row)| row.revision);
         let through = found.last().map_or(announced, |(_, row)| row.revision);
-        let letters = found.into_iter().map(|(key, row)| Letter::decode(&key, row)).collect::<Result<_, _>>();
+        let letters =
+            found.into_iter().map(|(key, row)| Letter::decode(&self.bucket, &key, row)).collect::<Result<_, _>>();
         Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
     }
 
@@ -192,7 +193,7 @@ impl<S: Store> Inbox<S> {
         for (key, row) in found {
             read += row.record.len();
             if read <= bytes || letters.is_empty() {
-                letters.push(Letter::decode(&key, row)?);
+                letters.push(Letter::decode(&self.bucket, &key, row)?);
             }
             keys.push(key);
         }

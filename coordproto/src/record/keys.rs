@@ -1,0 +1,116 @@
+//! The keys that seal a fleet's records, each wrapped under other keys, and what a node announces about its own.
+//!
+//! The record exists from the moment at which the fleet writes format 3. Tests: in this file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::keyed::Keyed;
+use super::secret::Sealed;
+use crate::answer::BadArgument;
+use crate::key::Key;
+use crate::slot::{OBJECTS, Slot};
+
+/// The format of stored data in which messages, outcomes, journals and histories are sealed.
+pub const SEALED_FORMAT: u32 = 3;
+
+/// Every key that a record of the fleet may be sealed with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FleetKeys {
+    /// The key that came into use last. A node seals with it unless its own choice is in `keys`.
+    pub current: Option<String>,
+    /// The keys by id.
+    pub keys: BTreeMap<String, StoredKey>,
+}
+
+/// One key, in forms that only the holder of another key can use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredKey {
+    /// An empty text that the key sealed. It tells two keys with the same id apart.
+    pub proof: Sealed,
+    /// The key's material, by the id of the key that sealed it. Empty for a key that only the nodes' files have.
+    pub wraps: BTreeMap<String, Sealed>,
+}
+
+impl StoredKey {
+    /// A key without wraps.
+    pub fn new(proof: Sealed) -> StoredKey {
+        StoredKey { proof, wraps: BTreeMap::new() }
+    }
+}
+
+impl FleetKeys {
+    /// Adds the keys and wraps of another fleet. What this one has stays.
+    pub fn merge(&mut self, other: &FleetKeys) {
+        for (id, key) in &other.keys {
+            let own = self.keys.entry(id.clone()).or_insert_with(|| key.clone());
+            for (wrapper, wrap) in &key.wraps {
+                own.wraps.entry(wrapper.clone()).or_insert_with(|| wrap.clone());
+            }
+        }
+        if self.current.is_none() {
+            self.current.clone_from(&other.current);
+        }
+    }
+}
+
+impl Keyed for FleetKeys {
+    const SLOT: &'static Slot = &OBJECTS;
+
+    /// A fleet has one.
+    type Name<'a> = ();
+
+    fn name(&self) {}
+
+    fn key_of((): ()) -> Result<Key, BadArgument> {
+        Key::parse("keys")
+    }
+}
+
+/// The fields of a node's presence that say what it can open.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Opens {
+    /// The newest format that the fleet may write. Release 0.1.0 names none.
+    pub record_format: Option<u32>,
+    /// The ids of its keys.
+    pub key_ids: BTreeSet<String>,
+    /// The ids of the wrapping keys that it derives from its cluster's secrets.
+    pub secret_ids: BTreeSet<String>,
+}
+
+impl Opens {
+    /// Whether the node lets the fleet seal its conversations.
+    pub fn reads_sealed(&self) -> bool {
+        self.record_format >= Some(SEALED_FORMAT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merge_adds_keys_and_wraps_and_replaces_nothing() {
+        let read = |wire: &str| FleetKeys::decode(&FleetKeys::key_of(()).unwrap(), wire.as_bytes()).unwrap();
+        let mut own = read(r#"{"current":"a","keys":{"a":{"proof":"AQ==","wraps":{"s":"AQ=="}}}}"#);
+        own.merge(&read(
+            r#"{"current":"b","keys":{"a":{"proof":"Ag==","wraps":{"s":"Ag==","t":"Ag=="}},"b":{"proof":"Ag==","wraps":{}}}}"#,
+        ));
+        assert_eq!(
+            own.encode(),
+            r#"{"current":"a","keys":{"a":{"proof":"AQ==","wraps":{"s":"AQ==","t":"Ag=="}},"b":{"proof":"Ag==","wraps":{}}}}"#
+        );
+    }
+
+    #[test]
+    fn presence_of_release_0_1_0_does_not_read_sealed_records() {
+        let reads = |wire: &str| serde_json::from_str::<Opens>(wire).unwrap().reads_sealed();
+        assert!(!reads(r#"{"key_ids":["k1"]}"#) && !reads(r#"{"record_format":2}"#));
+        assert!(reads(r#"{"record_format":3}"#) && reads(r#"{"record_format":4}"#));
+    }
+}

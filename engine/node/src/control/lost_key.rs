@@ -1,0 +1,67 @@
+//! Gives up a key that no node has: the conversations that it sealed are deleted, so that their seats work again.
+//!
+//! Uses [`crate::seal::fleet`] and the slot `conversations`. Tests: `engine/node/tests/sealed.rs`.
+
+use std::time::Duration;
+
+use coordproto::record::keys::Opens;
+use engine::env::Env;
+use serde::{Deserialize, Serialize};
+
+use super::SecretError;
+use crate::plane::{Plane, on};
+use crate::seal::{Keyring, fleet, sealed_with};
+
+/// How long one call deletes records.
+const STEP: Duration = Duration::from_secs(5);
+
+/// What one call has deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Forgotten {
+    pub(crate) key_id: String,
+    /// How many records this call deleted.
+    pub(crate) deleted: usize,
+    /// Whether another call has to go on.
+    pub(crate) more: bool,
+}
+
+/// Why a key is not given up.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ForgetError {
+    #[error("the key is not lost: {0} has it")]
+    Held(String),
+    #[error("no record of the fleet is sealed with this key")]
+    Unused,
+    #[error(transparent)]
+    Other(#[from] SecretError),
+}
+
+/// Deletes the conversations that a key sealed, for some seconds. The last call takes the key out of the fleet's record.
+pub(crate) async fn forget_key(
+    env: &Env,
+    plane: &Plane,
+    keyring: &Keyring,
+    id: &str,
+) -> Result<Forgotten, ForgetError> {
+    let record = on!(plane, store => fleet::refresh(store.keys(), keyring).await).map_err(SecretError::from)?;
+    if keyring.key_ids().iter().any(|own| own == id) {
+        return Err(ForgetError::Held("this node".to_owned()));
+    }
+    for (node, about) in plane.presence().await.map_err(SecretError::from)? {
+        // This node's earlier process may still be listed.
+        let is_other = node != on!(plane, store => store.node());
+        if is_other && Opens::deserialize(&about).is_ok_and(|opens| opens.key_ids.contains(id)) {
+            return Err(ForgetError::Held(node));
+        }
+    }
+    let (is_lost, until) = (|envelope: &[u8]| sealed_with(envelope) == Some(id), env.now() + STEP);
+    let revised = on!(plane, store => store.conversations().delete_sealed(is_lost, until).await);
+    let revised = revised.map_err(SecretError::from)?;
+    if revised.changed == 0 && !record.is_some_and(|record| record.keys.contains_key(id)) {
+        return Err(ForgetError::Unused);
+    }
+    if !revised.more {
+        on!(plane, store => fleet::forget(store.keys(), keyring, id).await).map_err(SecretError::from)?;
+    }
+    Ok(Forgotten { key_id: id.to_owned(), deleted: revised.changed, more: revised.more })
+}

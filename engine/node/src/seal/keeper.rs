@@ -1,0 +1,317 @@
+//! Keeps a node's keyring and the fleet's record of keys in step, and names the keys that the node lacks.
+//!
+//! It also decides when a fleet begins to seal its conversations. Decision 41 in `docs/decisions` has the rules. Uses
+//! [`super::fleet`]. Tests: `keeper/tests.rs`, `engine/node/tests/sealed.rs`.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use coordproto::answer::{Cause, Unknown};
+use coordproto::fault::Kind;
+use coordproto::record::keys::{FleetKeys, Opens};
+use engine::Error;
+use engine::env::{Env, Instant};
+use engine::slots::config::Payload;
+use serde::Deserialize;
+
+use super::source::Shape;
+use super::wraps::{register, wrap};
+use super::{Keyring, SealError, fleet, generate, material, sealed_with, stopped};
+use crate::faults::Faults;
+use crate::local::Local;
+use crate::plane::{Plane, on};
+use crate::retry::Retry;
+
+/// The subject on which a node says that the record has changed.
+const CHANGED: &str = "keys";
+
+/// The time between two looks of a node at rest, and the least time between any two.
+const AT_REST: Duration = Duration::from_secs(45);
+const SOONEST: Duration = Duration::from_secs(1);
+
+/// What the other live nodes can open, by id.
+type Others = BTreeMap<String, Opens>;
+
+/// What the keeper works with.
+pub(crate) struct Options {
+    pub(crate) env: Env,
+    pub(crate) plane: Plane,
+    pub(crate) local: Local,
+    pub(crate) keyring: Keyring,
+    pub(crate) faults: Faults,
+    /// The nodes whose brokers keep the fleet's records. Empty: other brokers keep them.
+    pub(crate) members: Vec<String>,
+}
+
+/// When the next look is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Next {
+    /// Nothing is left to do.
+    AtRest,
+    /// Other nodes have to change first.
+    Later,
+    /// The live nodes agree, and have to agree for a while.
+    Soon,
+}
+
+/// The service. Its handle is the [`Keyring`].
+pub(crate) struct Keeper {
+    with: Options,
+    /// Since when every look has found that all live nodes read sealed records.
+    agreed_since: Option<Instant>,
+    /// The record at the last look.
+    seen: Option<FleetKeys>,
+    /// Why nothing is sealed, as it was logged last.
+    told: Option<String>,
+}
+
+impl Keeper {
+    /// Makes the keyring seal and open the conversations of the plane.
+    pub(crate) fn new(with: Options) -> Keeper {
+        on!(&with.plane, store => with.keyring.install(store));
+        Keeper { with, agreed_since: None, seen: None, told: None }
+    }
+
+    /// Looks until the store has answered. A node writes no document and no message before.
+    pub(crate) async fn start(&mut self, by: Instant) -> Result<(), Error> {
+        let mut retry = Retry::default();
+        loop {
+            match Box::pin(self.look()).await {
+                Ok(_) => return Ok(()),
+                // The part that needs a damaged record of another family names it.
+                Err(Error::Unknown(error))
+                    if matches!(error.cause, Cause::Undecodable(_)) && &*error.resource != "keys" =>
+                {
+                    tracing::warn!(%error, "keys_unknown");
+                    return Ok(());
+                }
+                Err(error @ Error::Unknown(Unknown { cause: Cause::Undecodable(_), .. })) => return Err(error),
+                Err(error) if !error.is_retriable() || self.with.env.now() >= by => return Err(error),
+                Err(error) => tracing::warn!(%error, "keys_unknown"),
+            }
+            retry.wait(&self.with.env).await;
+        }
+    }
+
+    /// Looks again when a record did not open, when another node says so, and from time to time. It never ends.
+    pub(crate) async fn run(mut self) {
+        let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
+        let listen = async {
+            let mut retry = Retry::default();
+            loop {
+                if let Ok(mut listener) = plane.broadcast().listen(CHANGED).await {
+                    while listener.next().await.is_some() {
+                        keyring.look_again();
+                    }
+                }
+                retry.wait(&env).await;
+            }
+        };
+        let look = async {
+            let mut retry = Retry::default();
+            loop {
+                env.sleep(SOONEST).await;
+                let next = Box::pin(self.look()).await.unwrap_or_else(|error| {
+                    tracing::debug!(%error, "keys_unknown");
+                    Next::Later
+                });
+                let due = async {
+                    match next {
+                        Next::AtRest => {
+                            retry = Retry::default();
+                            env.sleep(plane.bursts().align(AT_REST)).await;
+                        }
+                        Next::Later => retry.wait(&env).await,
+                        Next::Soon => {}
+                    }
+                };
+                tokio::select! {
+                    () = due => {}
+                    () = keyring.0.look.notified() => {}
+                }
+            }
+        };
+        tokio::select! {
+            () = listen => {}
+            () = look => {}
+        }
+    }
+
+    pub(super) async fn look(&mut self) -> Result<Next, Error> {
+        // A look without an answer ends the agreement.
+        let agreed_since = self.agreed_since.take();
+        let (plane, keyring) = (self.with.plane.clone(), self.with.keyring.clone());
+        let known = on!(&plane, store => fleet::refresh(store.keys(), &keyring).await)?;
+        let others = self.others().await?;
+        if known.is_none()
+            && let Some(next) = Box::pin(self.waits_to_begin(&others, agreed_since)).await?
+        {
+            return Ok(next);
+        }
+        let is_whole = known.as_ref().is_none_or(|record| keyring.missing(record, []).is_empty());
+        if is_whole && keyring.0.source.shape == Shape::Alone && keyring.preferred().is_none() {
+            let unusable = |error| Unknown::settled("make", "keys", Cause::undecodable(error));
+            stopped::make_key(&keyring).map_err(unusable)?;
+        }
+        let next = |known: Option<&FleetKeys>| next_record(&keyring, known, &others).map(Some);
+        let record = match &known {
+            Some(record) if next(Some(record)).is_ok_and(|next| next == known) => known.clone(),
+            Some(_) | None => on!(&plane, store => fleet::change(store.keys(), &keyring, next).await)?,
+        };
+        let Some(record) = record else { return Ok(Next::Later) };
+        if self.seen.as_ref() != Some(&record) {
+            self.note(&record, known.as_ref() != Some(&record) || self.seen.is_some()).await;
+        }
+        let missed = std::mem::take(&mut keyring.0.state.write().missed);
+        self.name_faults(&record, keyring.missing(&record, missed), &others);
+        let is_own_choice = keyring.preferred().is_none_or(|id| keyring.active() == Some(&id));
+        Ok(if is_own_choice && keyring.active().is_some() { Next::AtRest } else { Next::Later })
+    }
+
+    async fn others(&self) -> Result<Others, Error> {
+        let Options { plane, keyring, .. } = &self.with;
+        if keyring.0.source.shape == Shape::Alone {
+            return Ok(Others::new());
+        }
+        let mut present = plane.presence().await?;
+        // A record in this node's name may be that of its earlier process.
+        present.remove(on!(plane, store => store.node()));
+        // A presence that cannot be read announces nothing.
+        Ok(present.into_iter().map(|(id, about)| (id, Opens::deserialize(&about).unwrap_or_default())).collect())
+    }
+
+    /// When to look again, if a fleet without a record may not begin to seal now.
+    async fn waits_to_begin(&mut self, others: &Others, agreed_since: Option<Instant>) -> Result<Option<Next>, Error> {
+        let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
+        let (source, is_listed) = (&keyring.0.source, keyring.0.listed_active.is_some());
+        if source.keeps_old_format {
+            self.tell("secrets.keep_old_format is set".to_owned());
+            return Ok(Some(Next::AtRest));
+        }
+        if !is_listed && source.shape == Shape::External {
+            let why =
+                "nodes of an external NATS share no secret. Add the key of `crewlet secrets keygen` to every node file";
+            self.tell(why.to_owned());
+            return Ok(Some(Next::AtRest));
+        }
+        let behind = others.iter().filter(|(_, node)| !node.reads_sealed() || !shares_key(&keyring, node));
+        let behind: Vec<&str> = behind.map(|(id, _)| id.as_str()).collect();
+        if !behind.is_empty() {
+            self.tell(format!("these nodes read the old format only, or lack this node's key: {}", behind.join(", ")));
+            return Ok(Some(Next::Later));
+        }
+        let (is_new, sealed) = self.keys_in_use().await?;
+        let missing = keyring.missing(&FleetKeys::default(), sealed);
+        if !is_listed && !missing.is_empty() {
+            self.name_faults(&source.read_copy().unwrap_or_default().unwrap_or_default(), missing, &Others::new());
+            return Ok(Some(Next::Later));
+        }
+        let is_here = |member: &String| others.contains_key(member) || member == on!(&plane, store => store.node());
+        if is_new || (!self.with.members.is_empty() && self.with.members.iter().all(is_here)) {
+            return Ok(None);
+        }
+        // After an outage of the store, an old node needs some seconds to announce itself again.
+        let since = *self.agreed_since.insert(agreed_since.unwrap_or_else(|| env.now()));
+        Ok((env.now().since(since) < on!(&plane, store => store.lease_ttl()) / 3).then_some(Next::Soon))
+    }
+
+    /// Whether the fleet never had a company, and the keys of its document, its secrets and this node's database.
+    async fn keys_in_use(&self) -> Result<(bool, BTreeSet<String>), Error> {
+        let plane = &self.with.plane;
+        let unreadable = |error| Unknown::settled("read", "database", Cause::undecodable(error));
+        let mut ids = stopped::keys_in(&self.with.local).await.map_err(unreadable)?;
+        for row in on!(plane, store => store.secrets().list().await)? {
+            ids.extend(sealed_with(row.record.sealed.bytes()).map(str::to_owned));
+        }
+        let Some(target) = on!(plane, store => store.config().target().await)? else { return Ok((true, ids)) };
+        if let Payload::Body(body) = on!(plane, store => store.config().payload(&target.revision).await)? {
+            ids.extend(sealed_with(&body).map(str::to_owned));
+        }
+        Ok((false, ids))
+    }
+
+    /// Logs a record that is new to this node, and keeps a copy of it.
+    async fn note(&mut self, record: &FleetKeys, tells_others: bool) {
+        let Options { plane, keyring, .. } = &self.with;
+        if let Some(key) = keyring.active() {
+            tracing::info!(key, note = keyring.needed_for_restore(), "records_sealed");
+        }
+        // The database may have revisions under keys that this record lacks, if the store is another one now.
+        let (source, mut copy) = (&keyring.0.source, record.clone());
+        if let Ok(Some(earlier)) = source.read_copy() {
+            let lacked = |id: &String| !record.keys.contains_key(id) || !keyring.can_use(record, id);
+            let mut kept = earlier;
+            kept.keys.retain(|id, _| lacked(id));
+            copy.merge(&kept);
+        }
+        match source.write_copy(&copy) {
+            Ok(()) => self.seen = Some(record.clone()),
+            Err(error) => return tracing::warn!(%error, "keys_not_copied"),
+        }
+        if tells_others && let Err(error) = plane.broadcast().send(CHANGED, bytes::Bytes::new()).await {
+            tracing::debug!(%error, "keys_unknown");
+        }
+    }
+
+    fn name_faults(&self, record: &FleetKeys, missing: BTreeSet<String>, others: &Others) {
+        let Options { keyring, faults, .. } = &self.with;
+        let key = |id: String| {
+            let (remedy, page) = (keyring.remedy(record, &id), "docs/operating/secrets.md");
+            (
+                id,
+                format!(
+                    "records are sealed with this key, and wait for it. {remedy}, and restart the node. See {page}"
+                ),
+            )
+        };
+        let old = others.iter().filter(|(_, node)| node.record_format.is_none()).map(|(id, _)| {
+            (id.clone(), "this node runs release 0.1.0, and cannot open the fleet's records. Upgrade it".to_owned())
+        });
+        faults.set(Kind::KeyMissing, missing.into_iter().map(key).chain(old));
+    }
+
+    fn tell(&mut self, why: String) {
+        if self.told.as_ref() != Some(&why) {
+            tracing::warn!(why, "records_not_sealed");
+            self.told = Some(why);
+        }
+    }
+}
+
+/// Whether another node has the key that this one would bring into use.
+fn shares_key(keyring: &Keyring, node: &Opens) -> bool {
+    match keyring.preferred() {
+        Some(id) => node.key_ids.contains(&id),
+        None => keyring.0.source.secrets.iter().any(|(id, _)| node.secret_ids.contains(id)),
+    }
+}
+
+/// The record as this node wants it.
+fn next_record(keyring: &Keyring, known: Option<&FleetKeys>, others: &Others) -> Result<FleetKeys, SealError> {
+    let mut record = known.cloned().unwrap_or_default();
+    let is_shared = others.values().all(|node| shares_key(keyring, node));
+    match keyring.preferred().and_then(|id| Some((keyring.material(&id)?, id))) {
+        Some((material, id)) if is_shared && (!record.keys.contains_key(&id) || record.current.is_none()) => {
+            register(&mut record, &id, &material)?;
+            record.current = Some(id);
+        }
+        None if is_shared
+            && keyring.0.source.shape == Shape::Cluster
+            && record.current.is_none()
+            && keyring.missing(&record, []).is_empty() =>
+        {
+            // The keyring learns the key from the record that stands, so the key of a lost race is never used.
+            let key = generate()?;
+            let made = material(secrecy::ExposeSecret::expose_secret(&key.material)).ok_or(SealError::Format)?;
+            wrap(&mut record, (&key.id, &made), &keyring.roots())?;
+            record.current = Some(key.id);
+        }
+        Some(_) | None => {}
+    }
+    keyring.wrap_learnt(&mut record)?;
+    keyring.drop_old_wraps(&mut record, others);
+    Ok(record)
+}

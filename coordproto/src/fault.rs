@@ -57,6 +57,8 @@ pub enum Kind {
     KeyMissing,
     /// The node drops log lines, because their reader is too slow.
     LogDropped,
+    /// An external NATS refuses writes to a bucket: the bucket or the account is full, or its store has failed.
+    WriteRefused,
     /// A kind of a newer release.
     #[serde(other)]
     Other,
@@ -78,6 +80,7 @@ impl Kind {
         Kind::RestoreUnfinished,
         Kind::KeyMissing,
         Kind::LogDropped,
+        Kind::WriteRefused,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -96,6 +99,7 @@ impl Kind {
             Kind::RestoreUnfinished => "restore_unfinished",
             Kind::KeyMissing => "key_missing",
             Kind::LogDropped => "log_dropped",
+            Kind::WriteRefused => "write_refused",
             Kind::Other => "other",
         }
     }

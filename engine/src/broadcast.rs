@@ -4,6 +4,7 @@
 //! Tests: in this file, and `tests/src/cases/coordination.rs`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_nats::Subscriber;
 use bytes::Bytes;
@@ -91,6 +92,15 @@ impl Broadcast {
         }
     }
 
+    /// The buckets that have refused a write of the connection within this time, each with the server's words. The bucket or
+    /// its account is full, or its store has failed.
+    pub fn refused_writes(&self, within: Duration) -> Vec<(String, String)> {
+        match &self.medium {
+            Medium::Nats(jetstream) => jetstream.refused_writes(within),
+            Medium::Memory(_) => Vec::new(),
+        }
+    }
+
     /// Sends a message to everyone who listens to `subject`.
     ///
     /// # Errors
@@ -140,7 +150,7 @@ impl Broadcast {
                     let cause = Cause::TooLarge(format!("{} bytes, at most {most}", message.payload.len()).into());
                     return Err(Unknown::settled("send", subject, cause));
                 }
-                if !jetstream.connected() {
+                if !jetstream.connected_after_move().await {
                     return Err(Unknown::settled("send", subject, Cause::Disconnected));
                 }
                 let (client, Message { payload, answer_to }) = (jetstream.client(), message);

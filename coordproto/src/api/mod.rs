@@ -2,12 +2,13 @@
 //!
 //! [`requests`] writes subjects and bodies. [`puback`], [`message`], [`direct`], [`info`] and [`reply`] parse replies.
 //! [`verdict`] has the one table from error codes to yes, no and unknown. Error texts decide nothing, except in
-//! [`verdict::batch_end`].
+//! [`verdict::batch_end`]. [`lasting`] has the refusals that end a start.
 //!
 //! Source: ADR-2 (API), ADR-8 (key-value), ADR-31 (direct get), and nats-server 2.15.1. Tests: in each file.
 
 pub mod direct;
 pub mod info;
+pub mod lasting;
 pub mod message;
 pub mod puback;
 pub mod reply;

@@ -11,6 +11,7 @@ use async_nats::{ConnectOptions, ServerAddr};
 use coordproto::answer::BadArgument;
 use percent_encoding::percent_decode_str;
 
+use super::account::{Account, Login};
 use super::secret::Secret;
 
 /// How the client authenticates.
@@ -58,19 +59,20 @@ pub struct AccessError {
     source: std::io::Error,
 }
 
-/// The addresses, credentials and TLS settings of a NATS.
+/// The addresses, credentials and TLS settings of a NATS, and where a fleet keeps its buckets there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Access {
     urls: Vec<String>,
-    auth: Auth,
+    pub(super) auth: Auth,
     tls: Tls,
+    pub(super) account: Account,
 }
 
 impl Access {
     /// Access to an embedded cluster: loopback without TLS, with a user and a password.
     pub(super) fn embedded(urls: Vec<String>, user: &str, password: &Secret) -> Access {
         let auth = Auth::Password { user: user.to_owned(), password: password.clone() };
-        Access { urls, auth, tls: Tls::default() }
+        Access { urls, auth, tls: Tls::default(), account: Account::default() }
     }
 
     /// Access to a NATS that runs elsewhere. `urls` has one or more `nats://[user:password@]host[:port]` or `tls://…`,
@@ -94,7 +96,7 @@ impl Access {
                 (Some(_), Some(_)) => return Err(bad(given, "the same user and password in every URL that has one")),
             }
         }
-        Ok(Access { urls: plain, auth: auth.unwrap_or(Auth::Open), tls })
+        Ok(Access { urls: plain, auth: auth.unwrap_or(Auth::Open), tls, account: Account::default() })
     }
 
     /// The addresses without user and password, for `ConnectOptions::connect`.
@@ -135,6 +137,14 @@ impl Access {
                 options = options.credentials_file(path).await.map_err(failed("credentials file", path))?;
             }
         }
+        match &self.account.login {
+            None => {}
+            Some(Login::Token(token)) => options = options.token(token.expose().to_owned()),
+            Some(Login::Nkey(seed)) => options = options.nkey(seed.expose().to_owned()),
+        }
+        if self.account.tls_first {
+            options = options.tls_first();
+        }
         // Check the files now: the library opens them later, and its error does not name the file.
         if let Some(ca) = &self.tls.ca {
             readable("authority file", ca).await?;
@@ -145,8 +155,9 @@ impl Access {
             readable("client key", key).await?;
             options = options.add_client_certificate(certificate.clone(), key.clone());
         }
-        // Require TLS, so that a server without it cannot pass unchecked.
-        Ok(if self.tls == Tls::default() { options } else { options.require_tls(true) })
+        // Require TLS, so that a server without it cannot pass unchecked. Servers that a cluster announces have no scheme.
+        let needs_tls = self.tls != Tls::default() || self.urls.iter().all(|url| url.starts_with("tls://"));
+        Ok(if needs_tls { options.require_tls(true) } else { options })
     }
 }
 

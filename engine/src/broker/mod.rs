@@ -5,7 +5,7 @@
 //! until the caller starts it.
 //!
 //! [`NodeBroker`] runs the one server of a node, alone or in a cluster with the servers of other hosts. It starts a server
-//! that fails again.
+//! that fails again, and refuses a damaged store. [`System`] asks that server about its streams and links.
 //!
 //! On macOS, members survive a parent that was killed by SIGKILL. The port of a stopped member can be taken there. Linux
 //! prevents both.
@@ -14,14 +14,20 @@
 //! `engine/tests/broker_access.rs`.
 
 mod access;
+mod account;
+mod blocks;
 mod cluster;
 mod config;
+mod damage;
 mod directory;
 mod kept;
 mod member;
+mod membership;
 mod node;
 mod node_settings;
 mod output;
+mod owner;
+mod patrol;
 mod ports;
 mod process;
 mod provision;
@@ -30,6 +36,8 @@ mod resolve;
 mod restart;
 mod routes;
 mod secret;
+mod server_file;
+mod system;
 mod wheel;
 
 use std::fmt;
@@ -41,14 +49,19 @@ use coordproto::answer::BadArgument;
 
 pub use access::{Access, AccessError, Auth, ClientCertificate, Tls};
 pub use cluster::Cluster;
+pub use damage::Damage;
 pub use member::Member;
+pub use membership::Membership;
 pub use node::{NodeBroker, NodeSettings};
 pub use node_settings::{ClusterSettings, RouteTls};
+pub use owner::LoneData;
 pub use process::Exit;
 pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, is_supported, resolve};
-pub use restart::ServerState;
+pub use restart::{ServerState, Troubles};
 pub use routes::{Route, Routes};
 pub use secret::Secret;
+pub use system::System;
+pub use server_file::Joining;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
@@ -177,6 +190,17 @@ pub enum BrokerError {
         /// The node that starts.
         asked: String,
     },
+    /// The records of a node that ran alone did not reach its cluster. They are still in the directory.
+    #[error("broker directory {}: cannot bring the records of the lone node into the cluster: {why}", path.display())]
+    Growth {
+        /// The directory.
+        path: PathBuf,
+        /// The cause, and what to do.
+        why: String,
+    },
+    /// Files of the store are damaged, so the server would start with records missing.
+    #[error("broker store damaged: {0}")]
+    Damaged(Box<Damage>),
     /// No usable nats-server was found.
     #[error(transparent)]
     Binary(#[from] Unresolved),

@@ -46,10 +46,11 @@ pub fn connect(url: impl Into<String>) -> Connect {
     Connect::to(To::Url(url.into()))
 }
 
-/// Connects to a broker of this process, for example a [`NodeBroker`](crate::broker::NodeBroker). While its cluster has no
-/// quorum, this fails with an error that [`Error::is_retriable`] accepts, and the caller connects again.
+/// Connects with all settings of an [`Access`]: to an external NATS, or to a [`NodeBroker`](crate::broker::NodeBroker). While
+/// the cluster has no quorum, this fails with an error that [`Error::is_retriable`] accepts, and the caller connects again.
 pub fn connect_to(access: Access) -> Connect {
-    Connect::to(To::Access(access))
+    let prefix = access.prefix().to_owned();
+    Connect::to(To::Access(access)).prefix(prefix)
 }
 
 /// Starts an embedded broker and connects to it. The broker stops with the last handle, and its data is deleted.
@@ -83,7 +84,7 @@ impl Connect {
         self
     }
 
-    /// How many replicas the buckets have: 1, 3 or 5. Default: 3 in a cluster, else 1.
+    /// How many replicas the buckets have: 1, 3 or 5. Default: 3 in a cluster and in a JetStream domain, else 1.
     pub fn replicas(mut self, replicas: u8) -> Connect {
         self.replicas = Some(replicas);
         self
@@ -121,15 +122,18 @@ impl Connect {
         };
         let name = options.node.clone().unwrap_or_else(|| "crewlet".to_owned());
         let link = jetstream::Options { connect_within, ..jetstream::Options::named(name) };
-        let connect = Jetstream::connect(env.clone(), access.urls(), access.connect_options().await?, link);
+        let base = access.connect_options().await?;
+        let connect = Jetstream::connect_in(access.domain(), env.clone(), access.urls(), base, link);
         let jetstream = Box::pin(connect).await?;
         let server = jetstream.server();
         // Any other answer than yes is refused: a version that cannot be read proves nothing.
         if broker::is_supported(&server.version) != Some(true) {
             return Err(Error::ServerVersion { version: server.version });
         }
-        options.replicas = replicas.unwrap_or_else(|| if server.cluster.is_some() { 3 } else { 1 });
-        let store = Nats::new(jetstream, Storage::File);
+        // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
+        let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
+        options.replicas = replicas.unwrap_or(if may_be_cluster { 3 } else { 1 });
+        let store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes(&options.prefix));
         Box::pin(Coordination::with(env, &store, options, cluster)).await
     }
 }

@@ -25,6 +25,7 @@ use jiff::Timestamp;
 
 use super::connection::Jetstream;
 use super::counters::{Kind, add};
+use super::lame_duck::Held;
 use super::pending::{Event, Room};
 use super::reply_router::Waiting;
 use super::request::{Call, status, wire_len};
@@ -174,7 +175,14 @@ struct Asking<'a> {
 impl<'a> Asking<'a> {
     /// Sends the first attempt.
     async fn begin(jetstream: &'a Jetstream, mut call: Call<'a>, empty: Batch<'a>) -> Result<Asking<'a>, Unknown> {
-        let (first, reply) = Attempt::begin(jetstream, &call, empty.clone());
+        let (first, reply) = loop {
+            let attempt = Attempt::begin(jetstream, &call, empty.clone());
+            if !jetstream.desk().moves.holds(Held::Requests) {
+                break attempt;
+            }
+            drop(attempt);
+            jetstream.released(Held::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
+        };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !jetstream.connected() {
             return Err(call.unsent(Cause::Disconnected));

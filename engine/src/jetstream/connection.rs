@@ -3,6 +3,7 @@
 //! Uses `async_nats`. Tests: `engine/tests/jetstream.rs`.
 
 use std::collections::HashMap;
+use std::error::Error as _;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,12 +11,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_nats::connection::State;
+use async_nats::rustls::{self, AlertDescription};
 use async_nats::{Client, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
 use coordproto::api::verdict::StreamWatermark;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use super::counters::Stats;
+use super::lame_duck::{Held, Mover};
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
 use crate::bursts::Bursts;
@@ -26,6 +29,8 @@ use crate::tasks::{self, Task};
 const RETRY: Duration = Duration::from_millis(250);
 /// When a broker stops, all its clients reconnect. They spread their attempts over this time.
 const SPREAD: Duration = Duration::from_millis(500);
+/// The same for a move to another server.
+const MOVE_SPREAD: Duration = Duration::from_millis(10);
 /// How often a silent connection is pinged. Three pings without a reply end it.
 const PING: Duration = Duration::from_secs(1);
 /// How long one attempt to connect may take.
@@ -107,6 +112,8 @@ struct StreamPermits {
 struct Inner {
     env: Env,
     client: Client,
+    /// `$JS.<domain>.API.`, if the streams are in a domain.
+    domain_api: Option<Box<str>>,
     bursts: Bursts,
     desk: Arc<ReplyRouter>,
     /// The permits of each stream. A stream without a leader blocks no other stream.
@@ -121,6 +128,7 @@ struct Inner {
     lost: Mutex<HashMap<Box<str>, Range<u64>>>,
     _replies: Task<()>,
     _wheel: Task<()>,
+    _mover: Task<()>,
 }
 
 impl Jetstream {
@@ -135,6 +143,20 @@ impl Jetstream {
         base: ConnectOptions,
         options: Options,
     ) -> Result<Jetstream, ConnectError> {
+        Jetstream::connect_in(None, env, urls, base, options).await
+    }
+
+    /// As [`Jetstream::connect`], to the streams of a JetStream domain. `None` is the domain of the connected server.
+    ///
+    /// # Errors
+    /// As [`Jetstream::connect`].
+    pub async fn connect_in(
+        domain: Option<&str>,
+        env: Env,
+        urls: &[String],
+        base: ConnectOptions,
+        options: Options,
+    ) -> Result<Jetstream, ConnectError> {
         let addresses = urls
             .iter()
             .map(|url| {
@@ -143,14 +165,17 @@ impl Jetstream {
             })
             .collect::<Result<Vec<_>, _>>()?;
         let desk_of_client: Arc<OnceLock<Arc<ReplyRouter>>> = Arc::default();
-        let heard = desk_of_client.clone();
+        let (heard, moved) = (desk_of_client.clone(), desk_of_client.clone());
         let (spread, client_name) = (env.clone(), Arc::<str>::from(&*options.name));
-        let base = base
-            .name(&options.name)
-            .ping_interval(PING)
-            .connection_timeout(ATTEMPT)
+        let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
+        let base = plain
+            .clone()
             .max_reconnects(None)
-            .reconnect_delay_callback(move |_| spread.jitter(SPREAD))
+            .reconnect_delay_callback(move |_| {
+                // During a move, requests wait for the connection.
+                let is_move = moved.get().is_some_and(|desk| desk.moves.holds(Held::Requests));
+                spread.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
+            })
             .event_callback(move |event| {
                 let (desk, client) = (heard.get().cloned(), client_name.clone());
                 async move { hear(desk.as_deref(), &client, &event) }
@@ -171,7 +196,9 @@ impl Jetstream {
             reason: error.to_string(),
         })?;
         let (reader, wheel) = (desk.clone(), desk.clone());
+        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
         Ok(Jetstream(Arc::new(Inner {
+            domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
             env,
             client,
@@ -184,6 +211,7 @@ impl Jetstream {
             lost: Mutex::default(),
             _replies: tasks::spawn(async move { reader.take_replies(replies).await }),
             _wheel: tasks::spawn(async move { wheel.turn_wheel().await }),
+            _mover: tasks::spawn(mover.run()),
         })))
     }
 
@@ -242,6 +270,15 @@ impl Jetstream {
 
     pub(crate) fn client(&self) -> &Client {
         &self.0.client
+    }
+
+    /// The buckets that have refused a write within this time, each with the server's words.
+    pub(crate) fn refused_writes(&self, within: Duration) -> Vec<(String, String)> {
+        self.0.desk.refusals.recent(self.0.env.now(), within)
+    }
+
+    pub(super) fn domain_api(&self) -> Option<&str> {
+        self.0.domain_api.as_deref()
     }
 
     pub(super) fn desk(&self) -> &ReplyRouter {
@@ -332,18 +369,33 @@ async fn first_connection(
     while env.now() < by {
         match env.within(by, Box::pin(base.clone().connect(addresses))).await {
             Ok(Ok(client)) => return Ok(client),
-            Ok(Err(source)) => match source.kind() {
-                ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation | ConnectErrorKind::Tls => {
-                    return Err(ConnectError::Refused { urls, source });
-                }
-                _ => reason = source.to_string(),
-            },
+            Ok(Err(source)) if is_refusal(&source) => return Err(ConnectError::Refused { urls, source }),
+            Ok(Err(source)) => reason = source.to_string(),
             Err(_) => break,
         }
         // A refused connection fails within microseconds. Wait, so that the loop does not spin.
         env.sleep(env.jitter(RETRY)).await;
     }
     Err(ConnectError::Unreachable { urls, within, reason })
+}
+
+/// Whether the next attempt would fail in the same way: a login or a certificate is not accepted.
+fn is_refusal(error: &async_nats::ConnectError) -> bool {
+    use AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, UnknownCA};
+    use ConnectErrorKind::{Authentication, AuthorizationViolation, Tls};
+    // The library reports a failed handshake as an I/O error.
+    let handshake =
+        error.source().and_then(|source| source.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref());
+    matches!(error.kind(), Authentication | AuthorizationViolation | Tls)
+        || matches!(
+            handshake,
+            Some(
+                rustls::Error::InvalidCertificate(_)
+                    | rustls::Error::AlertReceived(
+                        BadCertificate | CertificateExpired | CertificateRequired | UnknownCA
+                    )
+            )
+        )
 }
 
 fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
@@ -357,7 +409,9 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
             desk.connected();
         }
         Event::Disconnected => {
-            tracing::warn!(client, "broker_disconnected");
+            if !desk.moves.holds(Held::Requests) {
+                tracing::warn!(client, "broker_disconnected");
+            }
             desk.lost();
         }
         // Reconnects have no limit, so only this process closes a connection.
@@ -365,7 +419,11 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
             tracing::debug!("broker_connection_closed");
             desk.lost();
         }
-        Event::LameDuckMode | Event::Draining => tracing::info!(%event, "broker_leaving"),
+        Event::LameDuckMode => {
+            tracing::info!(%event, "broker_leaving");
+            desk.moves.warn(desk.link.borrow().losses);
+        }
+        Event::Draining => tracing::info!(%event, "broker_leaving"),
         // A full subscription drops messages. The gap in the numbering shows it to the reader.
         Event::SlowConsumer(_) if !desk.logs_drops() => {}
         Event::SlowConsumer(_) | Event::ServerError(_) | Event::ClientError(_) => {

@@ -84,7 +84,7 @@ impl Jetstream {
     }
 
     async fn open_pass(&self, stream: &str, filter: &str, values: Values, by: Instant) -> Result<KeyScan, Unknown> {
-        let deliveries = Deliveries::subscribe(self, "pass", stream, filter).await?;
+        let deliveries = Deliveries::subscribe(self, "pass", stream, filter, by).await?;
         let config = ConsumerConfig {
             headers_only: values == Values::Without,
             ..ConsumerConfig::pass(deliveries.consumer().to_owned(), deliveries.inbox().to_owned(), filter, ORPHAN)

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::batch_get::Record;
 use super::connection::Jetstream;
 use super::counters::add;
+use super::lame_duck::OpenScan;
 use super::reply_router::Link;
 use crate::env::Instant;
 use crate::meter::Meter;
@@ -55,6 +56,7 @@ pub(super) struct Deliveries {
     /// The sequence number of the last delivery.
     pub(super) delivered: u64,
     ended: bool,
+    _open: OpenScan,
 }
 
 impl Deliveries {
@@ -64,7 +66,9 @@ impl Deliveries {
         op: &'static str,
         stream: &str,
         filter: &str,
+        by: Instant,
     ) -> Result<Deliveries, Unknown> {
+        let open = jetstream.open_scan(by).await.map_err(|cause| Unknown::settled(op, filter, cause))?;
         let link = jetstream.link();
         let inbox = jetstream.client().new_inbox();
         let subscribed = jetstream.client().subscribe(inbox.clone()).await;
@@ -82,6 +86,7 @@ impl Deliveries {
             heard: jetstream.env().now(),
             delivered: 0,
             ended: false,
+            _open: open,
         })
     }
 

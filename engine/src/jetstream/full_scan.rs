@@ -49,7 +49,7 @@ impl Jetstream {
         by: Instant,
         mut take: impl FnMut(Record),
     ) -> Result<FullScan, Unknown> {
-        let mut deliveries = Deliveries::subscribe(self, OP, stream, filter).await?;
+        let mut deliveries = Deliveries::subscribe(self, OP, stream, filter, by).await?;
         let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN);
         let counted = self.create_consumer(stream, &config, by.min(self.env().now() + OPENING)).await?;
         goes_on(0, counted).map_err(|cause| deliveries.unknown(cause))?;

@@ -10,6 +10,7 @@
 //! - A batch read returns one replica's copy at one instant. The copy may be stale, and says how far it had come.
 //! - A full scan returns one replica's records, but not of one instant.
 //! - A lost connection ends every pending request at once, as unknown. Without a connection, nothing is sent or queued.
+//! - When the server announces its stop, the connection moves to another one between two requests; see `lame_duck`.
 //! - A payload that is too large for the broker is refused here. The broker would close the connection.
 //! - A dropped request leaves nothing behind. Its late reply reaches no other request.
 //!
@@ -23,9 +24,11 @@ mod consumer;
 mod counters;
 mod deliveries;
 mod full_scan;
+mod lame_duck;
 mod message;
 mod publish;
 mod read;
+mod refusals;
 mod reply_router;
 mod request;
 mod resend;

@@ -133,7 +133,7 @@ impl Jetstream {
             headers: None,
         };
         let lost = || Unknown::settled("publish", subject, Cause::Disconnected);
-        if !self.connected() {
+        if !self.connected_after_move().await {
             return Err(lost().into());
         }
         add(&self.desk().counters.bytes_out, wire_len(subject, None, &message.payload));
@@ -149,14 +149,25 @@ impl Jetstream {
         Subject::try_from(joined).expect("two strs are UTF-8")
     }
 
-    /// Writes a subject into the connection's buffer.
+    /// Writes a subject into the connection's buffer. In a domain, requests and records get the domain's prefix, because
+    /// a leaf node forwards neither `$JS.API.` nor `$KV.` to another domain.
     pub(super) fn subject(
         &self,
         op: &'static str,
         resource: &str,
         write: impl FnOnce(&mut bytes::BytesMut),
     ) -> Result<Subject, Unknown> {
-        Subject::try_from(self.desk().carve(write))
+        let mut subject = self.desk().carve(write);
+        if let Some(api) = self.domain_api()
+            && let Some(rest) =
+                subject.strip_prefix(b"$JS.API.").or_else(|| subject.starts_with(b"$KV.").then_some(&*subject))
+        {
+            subject = self.desk().carve(|into| {
+                into.put_slice(api.as_bytes());
+                into.put_slice(rest);
+            });
+        }
+        Subject::try_from(subject)
             .map_err(|_| Unknown::settled(op, resource, Cause::Garbage("a subject that is not UTF-8".into())))
     }
 

@@ -15,7 +15,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::counters::{Counters, add};
+use super::lame_duck::Moves;
 use super::pending::{Delivery, Event, Key, NEVER, PendingRequests, Room, Tick};
+use super::refusals::Refusals;
 use crate::env::{Env, Instant};
 
 /// The resolution of the timers. A deadline is never early, and late by at most this.
@@ -46,6 +48,8 @@ pub(super) struct ReplyRouter {
     sooner: Notify,
     pub(super) link: watch::Sender<Link>,
     pub(super) counters: Counters,
+    pub(super) moves: Moves,
+    pub(super) refusals: Refusals,
     /// When dropped messages were logged last.
     drops_logged: Mutex<Option<Instant>>,
 }
@@ -73,6 +77,8 @@ impl ReplyRouter {
             sooner: Notify::new(),
             link: watch::Sender::new(Link::default()),
             counters: Counters::default(),
+            moves: Moves::default(),
+            refusals: Refusals::default(),
             drops_logged: Mutex::default(),
         }
     }

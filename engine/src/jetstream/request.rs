@@ -18,6 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::connection::Jetstream;
 use super::counters::{Kind, add};
+use super::lame_duck::Held;
 use super::pending::{Event, Room};
 use super::reply_router::Waiting;
 use super::resend::RESEND;
@@ -120,9 +121,15 @@ impl Jetstream {
         judge: impl Fn(&Message) -> Judged<T>,
     ) -> Result<T, Unknown> {
         let _permit = self.permit(&call).await?;
-        let mut last_sent = call.repeats().then(|| self.env().now());
-        let resend = last_sent.map(|sent| self.resend_after(sent));
-        let (waiting, reply) = self.desk().wait(call.by, resend, Room::Answer);
+        let (mut last_sent, (waiting, reply)) = loop {
+            let sent = call.repeats().then(|| self.env().now());
+            let pending = self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent)), Room::Answer);
+            if !self.desk().moves.holds(Held::Requests) {
+                break (sent, pending);
+            }
+            drop(pending);
+            self.released(Held::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
+        };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !self.connected() {
             return Err(call.unsent(Cause::Disconnected));
@@ -241,6 +248,9 @@ impl Jetstream {
             let unknown = call.unknown(doubt);
             let words = &message.payload[..message.payload.len().min(300)];
             tracing::debug!(%unknown, reply = %words.escape_ascii(), "answer_refused");
+            if call.kind == Kind::Publish {
+                self.desk().refusals.note(call.stream(), &message.payload, self.env().now());
+            }
             unknown
         })
     }

@@ -6,6 +6,7 @@ use async_nats::Message;
 use bytes::Bytes;
 use coordproto::answer::Unknown;
 use coordproto::api::Judged;
+use coordproto::api::lasting::{self, Lasting};
 use coordproto::api::requests::{self, StreamConfig, Verb};
 use coordproto::api::verdict::{self, Created};
 
@@ -51,6 +52,41 @@ impl Jetstream {
             verdict::update(status(message), &message.payload)
         })
         .await
+    }
+
+    /// As [`Jetstream::create_stream`], but returns a refusal that lasts. After any other result, read the stream.
+    pub(crate) async fn create_unless_refused(
+        &self,
+        config: &StreamConfig,
+        by: Instant,
+    ) -> Result<Option<Lasting>, Unknown> {
+        self.configure((Kind::StreamCreate, Verb::Create, "create stream"), config, by, verdict::create).await
+    }
+
+    /// As [`Jetstream::update_stream`], but returns a refusal that lasts.
+    pub(crate) async fn update_unless_refused(
+        &self,
+        config: &StreamConfig,
+        by: Instant,
+    ) -> Result<Option<Lasting>, Unknown> {
+        self.configure((Kind::StreamUpdate, Verb::Update, "update stream"), config, by, verdict::update).await
+    }
+
+    async fn configure<T>(
+        &self,
+        what: (Kind, Verb, &'static str),
+        config: &StreamConfig,
+        by: Instant,
+        judge: fn(Option<u16>, &[u8]) -> Judged<T>,
+    ) -> Result<Option<Lasting>, Unknown> {
+        let judge = |message: &Message| match judge(status(message), &message.payload) {
+            Judged::Final(result) => Judged::Final(result.map(|_| None)),
+            Judged::Wait(result) => match lasting::refusal(config, &message.payload) {
+                Some(refusal) => Judged::Wait(Ok(Some(refusal))),
+                None => Judged::Wait(result.map(|_| None)),
+            },
+        };
+        self.change(what, &config.name, requests::stream_config(config).into(), by, judge).await
     }
 
     /// Deletes a stream and its data. Returns whether it existed.

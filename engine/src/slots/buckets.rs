@@ -89,8 +89,8 @@ impl<S: Store> Store for Buckets<S> {
 /// The buckets that keep a node from starting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct BootError {
-    /// One error for each bucket. Errors that a retry cannot fix come first. An invalid setting is the only error, because
-    /// nothing was sent.
+    /// One error for each bucket. Errors that a retry cannot fix come first. A setting that is invalid before any
+    /// request is the only error.
     pub failed: Vec<OpenError>,
 }
 
@@ -107,7 +107,14 @@ impl fmt::Display for BootError {
             return write!(f, "{error}");
         }
         write!(f, "{} of {} buckets cannot be used", self.failed.len(), SLOTS.len())?;
-        self.failed.iter().try_for_each(|error| write!(f, "; {error}"))
+        // An account's limit refuses many buckets with the same words.
+        let same_rule = |a: &OpenError, b: &OpenError| {
+            matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule)
+        };
+        self.failed.chunk_by(same_rule).try_for_each(|alike| match alike.len() - 1 {
+            0 => write!(f, "; {}", alike[0]),
+            more => write!(f, "; {}; the same for {more} more", alike[0]),
+        })
     }
 }
 

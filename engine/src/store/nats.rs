@@ -3,6 +3,7 @@
 //! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and a copy is a batched direct get. Tests:
 //! `tests/tests/contract.rs`.
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,9 +11,10 @@ use std::time::Duration;
 
 use async_nats::Subject;
 use bytes::Bytes;
-use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::api;
 use coordproto::api::info::ReplicaState;
+use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version, is_whole};
@@ -48,12 +50,24 @@ pub struct Nats {
     storage: Storage,
     /// Limits concurrent stream creations. Each needs a decision of the meta leader and then its own election.
     making: Arc<Semaphore>,
+    /// The size of each limited bucket in bytes, by its name.
+    sizes: Arc<BTreeMap<String, u64>>,
 }
 
 impl Nats {
     /// The store over `jetstream`. New buckets are kept on `storage`.
     pub fn new(jetstream: Jetstream, storage: Storage) -> Nats {
-        Nats { jetstream, storage, making: Arc::new(Semaphore::new(MAKING_AT_ONCE)) }
+        Nats { jetstream, storage, making: Arc::new(Semaphore::new(MAKING_AT_ONCE)), sizes: Arc::default() }
+    }
+
+    /// Limits the buckets with these names to these sizes in bytes.
+    pub(crate) fn sized(self, sizes: BTreeMap<String, u64>) -> Nats {
+        Nats { sizes: Arc::new(sizes), ..self }
+    }
+
+    /// The `max_bytes` of a limited bucket.
+    fn max_bytes(&self, bucket: &str) -> Option<i64> {
+        self.sizes.get(bucket).map(|bytes| i64::try_from(*bytes).unwrap_or(i64::MAX))
     }
 
     /// The connection.
@@ -71,28 +85,34 @@ impl Nats {
 
     /// The configuration of a bucket's stream, which is created if it does not exist, and its number of records. Writes from
     /// this connection reach it by then.
-    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, u64), Unknown> {
+    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, u64), OpenError> {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
-        let mut round = 0;
+        let (mut round, mut refused) = (0, None);
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
                 Ok(Some(info)) => match self.reaches(&spec.name, js.deadline().min(until)).await {
                     Ok(()) => {
                         let found = info.config().map(|config| (config, info.messages));
-                        return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()));
+                        return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()).into());
                     }
                     Err(unknown) => Some(unknown),
                 },
-                // The next read shows the result.
-                Ok(None) => self.make(spec, until).await.err(),
+                Ok(None) | Err(Unknown { cause: Cause::Unavailable { err_code: NO_JETSTREAM, .. }, .. }) => {
+                    // The refusal counts only now: another node may have created the stream in the account's last place.
+                    if let Some(refusal) = &refused {
+                        return Err(refused_bucket(&spec.name, refusal));
+                    }
+                    // The next read shows the result.
+                    self.make(spec, until).await.map(|refusal| refused = refusal).err()
+                }
                 Err(unknown) => Some(unknown),
             };
             if let Some(unknown) = unknown {
                 if env.now() >= until {
-                    return Err(unknown.during("open", &*spec.name));
+                    return Err(unknown.during("open", &*spec.name).into());
                 }
                 tracing::debug!(bucket = spec.name, %unknown, "bucket_open_retried");
             }
@@ -102,13 +122,31 @@ impl Nats {
         }
     }
 
-    async fn make(&self, spec: &BucketSpec, until: Instant) -> Result<(), Unknown> {
+    async fn make(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
         let late = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
         let turn = self.jetstream.env().within(until, self.making.acquire()).await.map_err(late)?;
         let _turn = turn.expect("the semaphore is never closed");
         let age = spec.age.unwrap_or_default();
-        let config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
-        self.jetstream.create_stream(&config, self.jetstream.deadline().min(until)).await.map(drop)
+        let mut config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
+        config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
+        self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await
+    }
+
+    /// Raises the size of an existing bucket to the requested one. A lower limit would make the server delete records.
+    async fn raise_size(&self, bucket: &str, config: &mut StreamConfig) -> Result<(), OpenError> {
+        let (in_force, Some(configured)) = (config.max_bytes, self.max_bytes(bucket)) else { return Ok(()) };
+        if (1..configured).contains(&in_force) {
+            config.max_bytes = configured;
+            let updated = self.jetstream.update_unless_refused(config, self.jetstream.deadline()).await;
+            if let Some(refusal) = updated.map_err(|unknown| unknown.during("raise size", bucket))? {
+                return Err(refused_bucket(bucket, &refusal));
+            }
+            tracing::info!(bucket, from = in_force, to = configured, "bucket_size_raised");
+        } else if in_force != configured {
+            let effect = "the bucket keeps its larger size";
+            tracing::warn!(bucket, setting = "max_bytes", in_force, configured, effect, "bucket_setting_differs");
+        }
+        Ok(())
     }
 
     /// Checks that a write from this connection reaches the leader. After a stream's creation, other members may not yet know
@@ -124,6 +162,10 @@ impl Nats {
             }
         }
     }
+}
+
+fn refused_bucket(bucket: &str, refusal: &Lasting) -> OpenError {
+    BadArgument::new("bucket", bucket, refusal.to_string()).into()
 }
 
 fn stream_of(bucket: &str) -> String {
@@ -145,6 +187,7 @@ impl Store for Nats {
         spec.check()?;
         let (mut config, records) = self.open_or_create_stream(spec).await?;
         check_stream(&spec.name, &config, self.storage)?;
+        self.raise_size(&spec.name, &mut config).await?;
         let age = |config: &StreamConfig| (!config.max_age.is_zero()).then_some(config.max_age);
         if let Some(raised) = spec.check_existing(config.replicas, age(&config))? {
             tracing::info!(bucket = spec.name, from = ?config.max_age, to = ?raised, "bucket_age_raised");
@@ -265,6 +308,15 @@ impl NatsBucket {
         info.replicas().map_err(|garbage| self.unknown(OP, garbage.into()))
     }
 
+    /// Purges every record that is stored now. A request that arrives late spares later records.
+    pub(crate) async fn purge_all(&self) -> Result<u64, Unknown> {
+        let state = self.standing(self.deadline()).await?;
+        if state.records == 0 {
+            return Ok(0);
+        }
+        self.jetstream.purge(&self.stream, &self.subject(">"), Some(state.last_seq), self.deadline()).await
+    }
+
     fn unknown(&self, op: &'static str, cause: Cause) -> Unknown {
         Unknown::settled(op, &*self.name, cause)
     }
@@ -367,6 +419,12 @@ impl Bucket for NatsBucket {
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
         let subject = self.subject(key.as_str());
         self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await
+    }
+
+    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+        // Only with a bare wildcard does the server move the sequence.
+        let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
+        self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await.map(drop)
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {

@@ -81,7 +81,7 @@ impl BucketSpec {
 /// Why a bucket cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The specification breaks a rule; nothing was sent.
+    /// The specification breaks a rule, or a limit of the server or the account. Nothing was created.
     #[error(transparent)]
     BadArgument(#[from] BadArgument),
     /// The store gave no trustworthy answer.

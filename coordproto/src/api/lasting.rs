@@ -1,0 +1,104 @@
+//! Refusals that no retry changes: the limits of an account or a stream, and settings that a server rejects.
+//!
+//! The error code decides. The server's text is only passed on to the operator. Tests: in this file, and
+//! `engine/node/tests/external.rs`.
+
+use std::fmt;
+
+use serde::Deserialize;
+
+use super::requests::StreamConfig;
+
+/// "JetStream not enabled for account". Every request of the account gets it.
+pub const NO_JETSTREAM: u16 = 10039;
+
+/// A refusal to create or update a stream, which lasts until an operator acts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Lasting {
+    /// The API's error code.
+    pub err_code: u16,
+    /// The server's text.
+    pub description: String,
+    /// What the operator can do.
+    pub remedy: &'static str,
+}
+
+impl fmt::Display for Lasting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the server refuses it: {} (error {}). {}", self.description, self.err_code, self.remedy)
+    }
+}
+
+#[derive(Deserialize)]
+struct Refused {
+    error: Error,
+}
+
+#[derive(Deserialize)]
+struct Error {
+    err_code: u16,
+    description: String,
+}
+
+/// The lasting refusal in the reply to the creation or update of `config`. [`super::verdict`] judges every other reply.
+pub fn refusal(config: &StreamConfig, payload: &[u8]) -> Option<Lasting> {
+    let Ok(Refused { error: Error { err_code, description } }) = serde_json::from_slice(payload) else { return None };
+    let remedy = match err_code {
+        10027 => "Raise max_streams of the account: a fleet has 24 buckets",
+        10113 => "Give the buckets a size (stream.bucket_mib)",
+        10122 => "Lower the size of the bucket (stream.bucket_mib), or raise the limit of the account",
+        10002 => "Raise the storage limit of the account",
+        // Without a size, the stream reserves nothing. The member's disk is then full, and that can pass.
+        10028 | 10047 if config.max_bytes > 0 => {
+            "Lower the sizes of the buckets (stream.bucket_mib), or raise the storage limit"
+        }
+        NO_JETSTREAM => "Enable JetStream for the account",
+        10120 => "Give the account JetStream limits for this number of replicas",
+        10074 => "Use one replica (stream.replicas), or a cluster",
+        10065 => "Use another prefix (stream.prefix), or change the stream that stores these subjects",
+        10052 => "Change the setting that the server names",
+        _ => return None,
+    };
+    Some(Lasting { err_code, description, remedy })
+}
+
+/// The server's words, if it refuses a write because of the account's limit (10002), or the stream's limit or store (10077).
+pub fn of_write(payload: &[u8]) -> Option<String> {
+    let Ok(Refused { error: Error { err_code, description } }) = serde_json::from_slice(payload) else { return None };
+    matches!(err_code, 10002 | 10077).then(|| format!("{description} (error {err_code})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::api::requests::Storage;
+
+    fn refused(err_code: u16, max_bytes: i64) -> Option<Lasting> {
+        let config = StreamConfig { max_bytes, ..StreamConfig::bucket("b", Duration::ZERO, Storage::File, 1) };
+        let reply = format!(r#"{{"type":"t","error":{{"code":400,"err_code":{err_code},"description":"words"}}}}"#);
+        refusal(&config, reply.as_bytes())
+    }
+
+    #[test]
+    fn account_limit_lasts_and_keeps_the_words_of_the_server() {
+        let text = refused(10027, -1).unwrap().to_string();
+        assert!(text.starts_with("the server refuses it: words (error 10027). Raise max_streams"), "{text}");
+        assert!(text.contains(&format!("{} buckets", crate::slot::SLOTS.len())), "{text}");
+    }
+
+    #[test]
+    fn lack_of_storage_lasts_only_for_a_bucket_with_a_size() {
+        assert!(refused(10047, 1 << 20).is_some());
+        assert_eq!(refused(10047, -1), None);
+    }
+
+    #[test]
+    fn refusal_of_a_cluster_that_is_forming_does_not_last() {
+        for err_code in [10005, 10008, 10009, 10023, 10049, 10058] {
+            assert_eq!(refused(err_code, 1 << 20), None, "{err_code}");
+        }
+    }
+}

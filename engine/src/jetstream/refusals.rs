@@ -1,0 +1,59 @@
+//! Remembers the buckets that refuse writes, because they or their account are full, or their store has failed.
+//!
+//! Such a write is only unknown to its caller, so an operator needs the server's words from here. Uses
+//! [`coordproto::api::lasting`]. Tests: in this file, and `engine/node/tests/external/limits.rs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coordproto::api::lasting;
+use parking_lot::Mutex;
+
+use crate::env::Instant;
+
+/// The least time between two log lines about one bucket.
+const LOGGED_EVERY: Duration = Duration::from_secs(10);
+
+/// The last refusal of each bucket.
+#[derive(Default)]
+pub(super) struct Refusals(Mutex<BTreeMap<String, Last>>);
+
+struct Last {
+    words: String,
+    at: Instant,
+    logged: Instant,
+}
+
+impl Refusals {
+    /// Reads the reply to a write that was not stored.
+    pub(super) fn note(&self, bucket: &str, reply: &[u8], now: Instant) {
+        let Some(words) = lasting::of_write(reply) else { return };
+        let mut all = self.0.lock();
+        let lately = all.get(bucket).map(|last| last.logged).filter(|logged| now.since(*logged) < LOGGED_EVERY);
+        if lately.is_none() {
+            tracing::warn!(bucket, reply = words, "bucket_write_refused");
+        }
+        all.insert(bucket.to_owned(), Last { words, at: now, logged: lately.unwrap_or(now) });
+    }
+
+    pub(super) fn recent(&self, now: Instant, within: Duration) -> Vec<(String, String)> {
+        let all = self.0.lock();
+        let recent = all.iter().filter(|(_, last)| now.since(last.at) < within);
+        recent.map(|(bucket, last)| (bucket.clone(), last.words.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::Env;
+
+    #[tokio::test]
+    async fn refusal_by_a_limit_is_named_for_a_while() {
+        let (refusals, now, minute) = (Refusals::default(), Env::seeded(1).now(), Duration::from_secs(60));
+        refusals.note("a", br#"{"error":{"code":503,"err_code":10077,"description":"full"}}"#, now);
+        refusals.note("b", br#"{"error":{"code":503,"err_code":10008,"description":"no leader"}}"#, now);
+        assert_eq!(refusals.recent(now, minute), [("a".to_owned(), "full (error 10077)".to_owned())]);
+        assert_eq!(refusals.recent(now + minute, minute), []);
+    }
+}

@@ -16,7 +16,7 @@ pub(super) const FILE: Shape = Shape::Fields(&[
     field("coordination", COORDINATION, "Where leases, budgets and the configuration are."),
     field("stream", STREAM, "The broker."),
     field("store", STORE, "The node's own database."),
-    field("secrets", SECRETS, "The keys that seal documents and secrets."),
+    field("secrets", SECRETS, "The keys that seal documents, secrets and conversations."),
     field("api", API, "The operator's API and the probes."),
     field("logging", LOGGING, "The log."),
 ]);
@@ -45,7 +45,7 @@ const COORDINATION: Shape = Shape::Fields(&[
     field(
         "type",
         Shape::OneOf(&["local", "embedded-kv"]),
-        "`embedded-kv`: in the broker's buckets. `local`: in memory, for one node without a broker.",
+        "`local`: the leases of a lone node end with its process. Its records stay in `stream.store_dir`.",
     ),
     field(
         "lease_ttl_seconds",
@@ -67,8 +67,35 @@ const STREAM: Shape = Shape::Fields(&[
         Shape::Text(Format::Empty),
         "Where the embedded broker keeps its data. `\"\"`: in a temporary directory, until the node stops.",
     ),
-    field("replicas", Shape::Count(1, 5), "The replicas of each bucket. 3 in a cluster by default, else 1."),
+    field("replicas", Shape::Count(1, 5), "The replicas of each bucket. By default one on each member, or 3 in an external cluster."),
     field("cluster", CLUSTER, "The cluster that the embedded brokers of the fleet form."),
+    field("auth", NATS_AUTH, "The login for `nats`: one kind, and only if the addresses have no user."),
+    field("tls", NATS_TLS, "The certificates for `nats`. With them, the node refuses a server without TLS."),
+    field("domain", FREE, "The JetStream domain for `nats`, for example that of the hub behind a leaf node."),
+    field("prefix", Shape::Text(Format::Name), "The first part of every bucket's name in `nats`. `crewlet` by default."),
+    field(
+        "bucket_mib",
+        Shape::Named(Format::Name, &Shape::Count(1, 1 << 30)),
+        "The size of a slot's bucket in `nats`, in MiB. `default` stands for all other slots. Unlimited by default.",
+    ),
+]);
+
+const NATS_AUTH: Shape = Shape::Fields(&[
+    field("user", FREE, "The user at an external NATS. It needs a password."),
+    field("password", SECRET, "The user's password.").secret(),
+    field("password_file", FREE, "A file with the password."),
+    field("token", SECRET, "The token of an external NATS.").secret(),
+    field("token_file", FREE, "A file with the token."),
+    field("nkey_seed", SECRET, "The seed of a user's nkey. It starts with `SU`.").secret(),
+    field("nkey_seed_file", FREE, "A file with the seed."),
+    field("credentials_file", FREE, "A `.creds` file: a user's JWT and seed."),
+]);
+
+const NATS_TLS: Shape = Shape::Fields(&[
+    field("ca", FREE, "The PEM file of the authorities of an external NATS, instead of the system's."),
+    field("certificate", FREE, "The PEM file of the node's certificate, for mutual TLS."),
+    field("key", FREE, "The PEM file of its key."),
+    field("handshake_first", Shape::Flag, "Whether TLS starts before the server's greeting, as the server's setting."),
 ]);
 
 const CLUSTER: Shape = Shape::Fields(&[
@@ -86,6 +113,8 @@ const CLUSTER: Shape = Shape::Fields(&[
     .required(),
     field("secret", SECRET, "What all brokers of the cluster know. At least 16 bytes.").secret(),
     field("secret_file", FREE, "A file with the secret."),
+    field("previous_secret", SECRET, "The secret before a rotation, until every node has the new one.").secret(),
+    field("previous_secret_file", FREE, "A file with the previous secret."),
     field("tls", TLS, "The certificates of the brokers. Without them, routes are plain text."),
 ]);
 
@@ -103,8 +132,16 @@ const TLS: Shape = Shape::Fields(&[
 const STORE: Shape = Shape::Fields(&[field("path", FREE, "The file of the node's own database.")]);
 
 const SECRETS: Shape = Shape::Fields(&[
-    field("keys", Shape::List(&KEY), "All keys that open."),
+    field("keys", Shape::List(&KEY), "All keys that open. Without any, a lone node and a cluster make their own."),
     field("active_key_id", FREE, "The id of the key that seals. Needed with several keys."),
+    field("previous_cluster_secret", SECRET, "The secret of the cluster that a backup comes from. It opens the backup's keys.")
+        .secret(),
+    field("previous_cluster_secret_file", FREE, "A file with that secret."),
+    field(
+        "keep_old_format",
+        Shape::Flag,
+        "Keeps the fleet on the records that release 0.1.0 reads: conversations are not sealed. `false` by default.",
+    ),
 ]);
 
 const KEY: Shape = Shape::Fields(&[
@@ -118,6 +155,13 @@ const API: Shape = Shape::Fields(&[
     field("host", FREE, "The address on which the API and the probes listen. `127.0.0.1` by default."),
     field("port", Shape::Count(0, 65_535), "Their port. 8080 by default. 0: no API and no probes."),
     field("auth", AUTH, "Who may use it."),
+    field("tls", API_TLS, "The certificate for HTTPS. Without it, the API and the probes speak plain HTTP."),
+]);
+
+const API_TLS: Shape = Shape::Fields(&[
+    field("certificate", FREE, "The PEM file of the certificate chain for HTTPS. SIGHUP reads it and its key again.")
+        .required(),
+    field("key", FREE, "The PEM file of its key.").required(),
 ]);
 
 const AUTH: Shape = Shape::Fields(&[
@@ -134,6 +178,11 @@ const TOKEN: Shape = Shape::Fields(&[
     .required(),
     field("token", SECRET, "What the operator sends as `Authorization: Bearer`.").secret(),
     field("token_file", FREE, "A file with the token."),
+    field(
+        "scopes",
+        Shape::List(&Shape::OneOf(&["read", "send", "operate"])),
+        "What the token may do. `operate` includes the others. All by default.",
+    ),
 ]);
 
 const LOGGING: Shape =

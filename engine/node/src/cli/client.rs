@@ -1,15 +1,16 @@
 //! The command line's connection to a running node.
 //!
-//! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`.
+//! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/access.rs`.
 
-use std::io::Read;
+use std::error::Error;
+use std::io::{self, Read};
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use reqwest::header::{HeaderMap, HeaderValue};
-use reqwest::{Method, StatusCode, Url};
+use reqwest::{Certificate, Method, StatusCode, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -29,6 +30,9 @@ pub(crate) struct Connection {
     /// The address of a node's API. CREWLET_API_TOKEN has the token; the node of `crewlet run` on this machine needs none
     #[arg(long, global = true, env = "CREWLET_API", default_value = "http://127.0.0.1:8080", value_name = "URL")]
     api: String,
+    /// The PEM file of the authority that signed the node's certificate, instead of the system's authorities
+    #[arg(long, global = true, env = "CREWLET_API_CA", value_name = "FILE")]
+    api_ca: Option<PathBuf>,
     /// The format of the answer
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) output: Output,
@@ -91,17 +95,21 @@ impl Client {
             value.set_sensitive(true);
             headers.insert(reqwest::header::AUTHORIZATION, value);
         }
-        // Another part of the process may have installed it.
-        let _installed = rustls::crypto::ring::default_provider().install_default();
-        let http = reqwest::Client::builder().default_headers(headers).timeout(ANSWER_WITHIN).build();
-        let http = http.map_err(|error| usage(&error.to_string()))?;
+        let mut http = crate::outbound::client().default_headers(headers).timeout(ANSWER_WITHIN);
+        if let Some(file) = &connection.api_ca {
+            if url.scheme() != "https" && !is_local {
+                return Err(usage("--api-ca needs an https:// address in --api"));
+            }
+            http = http.tls_certs_only(authorities(file)?);
+        }
+        let http = http.build().map_err(|error| usage(&root_cause(&error).to_string()))?;
         Ok(Client { http, api, is_local })
     }
 
     /// Whether the address is one of this machine, and no process listens there.
     pub(crate) async fn is_stopped_here(&self) -> bool {
         let asked = self.http.get(format!("{}/health", self.api)).send();
-        self.is_local && asked.await.is_err_and(|error| error.is_connect())
+        self.is_local && asked.await.is_err_and(|error| is_not_listening(&error))
     }
 
     /// Reads something from the node.
@@ -140,6 +148,27 @@ impl Client {
                 Err(refused(status, &text))
             }
             Ok(_) | Err(_) => Ok(None),
+        }
+    }
+
+    /// Sends a request whose answer is no text. With `may_wait`, `None` without a message where a later attempt may work.
+    pub(crate) async fn ask_bytes(
+        &self,
+        method: Method,
+        path: &str,
+        Request { query, headers, body }: &Request<'_>,
+        may_wait: bool,
+    ) -> CommandResult<Option<bytes::Bytes>> {
+        let request = self.http.request(method, self.url(path, query)?).headers(headers.clone()).body(body.clone());
+        let answered = async {
+            let response = request.send().await?;
+            Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
+        };
+        match answered.await {
+            Ok((status, answer)) if status.is_success() => Ok(Some(answer)),
+            Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT, _)) | Err(_) if may_wait => Ok(None),
+            Ok((status, answer)) => Err(refused(status, &String::from_utf8_lossy(&answer))),
+            Err(error) => Err(self.unreachable(&error)),
         }
     }
 
@@ -182,10 +211,49 @@ impl Client {
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> Exit {
-        let why = if error.is_timeout() { "no answer in time" } else { "no node answers" };
+        let cause = root_cause(error);
+        let start = "Start a node with `crewlet run`, or name one with --api or CREWLET_API.";
+        let (why, hint) = match cause.downcast_ref() {
+            Some(rustls::Error::InvalidCertificate(why)) => (
+                format!("its certificate is not accepted: {why}"),
+                "Name its authority with --api-ca or CREWLET_API_CA, and use a host that the certificate names.",
+            ),
+            Some(_) => (format!("the TLS handshake failed: {cause}"), "A node without `api.tls` needs http://."),
+            None if error.is_timeout() => ("no answer in time".to_owned(), start),
+            None if is_not_listening(error) => ("no node answers".to_owned(), start),
+            None if cause.downcast_ref().is_some_and(hyper::Error::is_parse) => {
+                ("its answer is not HTTP".to_owned(), "A node with `api.tls` needs https://.")
+            }
+            None => (format!("no node answers: {cause}"), start),
+        };
         tell!("crewlet: {}: {why}", self.api);
-        tell!("  Start a node with `crewlet run`, or name one with --api or CREWLET_API.");
+        tell!("  {hint}");
         Exit::Unknown
+    }
+}
+
+/// The innermost cause of an error.
+fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    loop {
+        // The `source` of an I/O error skips the error that it wraps.
+        error = match (error.downcast_ref().and_then(io::Error::get_ref), error.source()) {
+            (Some(wrapped), _) => wrapped,
+            (None, Some(source)) => source,
+            (None, None) => return error,
+        };
+    }
+}
+
+/// Whether no process listens at the address. A failed TLS handshake is a connect error too, but a node runs there.
+fn is_not_listening(error: &reqwest::Error) -> bool {
+    root_cause(error).downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+}
+
+fn authorities(file: &Path) -> CommandResult<Vec<Certificate>> {
+    let bad = |why: &dyn std::fmt::Display| usage(&format!("--api-ca {}: {why}", file.display()));
+    match Certificate::from_pem_bundle(&std::fs::read(file).map_err(|error| bad(&error))?) {
+        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(_) | Err(_) => Err(bad(&"it has no certificate in PEM format")),
     }
 }
 
@@ -228,6 +296,7 @@ fn refused(status: StatusCode, text: &str) -> Exit {
         _ if code == "refused_by_all" => Exit::RefusedByAll,
         _ if code == "must_not_stop" => Exit::MustNotStop,
         StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY | StatusCode::PAYLOAD_TOO_LARGE => Exit::Usage,
+        _ if code == "missing_scope" => Exit::Refused,
         _ if code == "no_keyring" || code == "inbox_full" => Exit::Refused,
         StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED | StatusCode::UNAUTHORIZED => Exit::Refused,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT => Exit::Unknown,

@@ -1,6 +1,6 @@
 //! What `crewlet config apply` and `crewlet secrets set` do while the node is stopped: they change its database.
 //!
-//! Uses [`crate::control::Offline`]. Tests: `engine/node/tests/http/offline.rs`.
+//! Uses [`crate::control::Offline`]. Tests: `engine/node/tests/http/offline.rs`, `engine/node/tests/access/stopped.rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -18,13 +18,25 @@ use crate::local::{Fault, Local};
 /// Which node to change while it is stopped.
 #[derive(clap::Args)]
 pub(crate) struct Stopped {
-    /// The file of a node on this machine, whose database is changed while it is stopped. Default: the node of `crewlet run`
+    /// The file of a node on this machine, whose database is changed while it is stopped. Default: the node of `crewlet run`, if it has run before
     #[arg(long, value_name = "FILE")]
     node_file: Option<PathBuf>,
 }
 
 impl Stopped {
+    /// Refuses to create the default database. The node at hand may run at another address, with another database.
+    fn check_is_meant(&self) -> CommandResult<()> {
+        let default = || Some(crate::config::data_dir(&|name| std::env::var(name).ok())?.join("node.db"));
+        if self.node_file.is_some() || default().is_some_and(|path| path.is_file()) {
+            return Ok(());
+        }
+        tell!("crewlet: no node answers, and nothing was written");
+        tell!("  Start a node with `crewlet run`, name a running one with --api, or a stopped one with --node-file.");
+        Err(Exit::Unknown)
+    }
+
     async fn open(&self) -> CommandResult<(Offline, PathBuf)> {
+        self.check_is_meant()?;
         let loaded = crate::config::load_all(self.node_file.as_deref(), &|name| std::env::var(name).ok());
         let settings = loaded.map(|(settings, _)| settings);
         let settings = settings.map_err(|error| usage(&error.to_string()))?;
@@ -35,6 +47,10 @@ impl Stopped {
                 tell!("  A node is running, but not at this address. Name its API with --api.");
             }
             Exit::Unknown
+        })?;
+        settings.keyring.choose_offline(&local).await.map_err(|error| {
+            tell!("crewlet: {error}");
+            Exit::Failed
         })?;
         Ok((Offline { env, local, keyring: settings.keyring }, path))
     }

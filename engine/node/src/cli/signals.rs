@@ -33,6 +33,16 @@ impl Interrupts {
         })
     }
 
+    /// Waits for the next one that stops a node. SIGHUP does not stop a node that `reloads` on it.
+    pub(crate) async fn next_stop(&mut self, reloads: bool) -> Received {
+        loop {
+            let received = self.next().await;
+            if !reloads || received.0 != Number::HUP {
+                return received;
+            }
+        }
+    }
+
     /// Waits for the next one.
     pub(crate) async fn next(&mut self) -> Received {
         Received(tokio::select! {

@@ -1,7 +1,7 @@
-//! Who sends a request: bearer tokens, compared in constant time.
+//! Who sends a request, and what the sender may do: bearer tokens, compared in constant time, and their scopes.
 //!
-//! A wrong token is refused even where none is needed, so that a client notices it at once. Tests: in this file, and
-//! `engine/node/tests/http.rs`.
+//! A wrong token is refused even where none is needed, so that a client notices it at once. A route's first extractor names
+//! its scope. Tests: in this file, `engine/node/tests/http.rs` and `engine/node/tests/access/scopes.rs`.
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
@@ -10,46 +10,111 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::wait::Wait;
+use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::Api;
 use super::error::ApiError;
 
-/// The tokens of the API. Only their digests stay in memory.
-#[derive(Clone, Default)]
-pub struct Tokens(Vec<(String, [u8; 32])>);
+/// A kind of request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Scope {
+    /// Reads everything but secrets.
+    Read,
+    /// Sends messages, and reads their replies.
+    Send,
+    /// Everything. A configuration can start programs on every node, so a narrower scope would promise too much.
+    Operate,
+}
 
-impl Tokens {
-    /// Tokens, each with its id, which is the author of what it writes.
-    pub fn new<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str)>) -> Tokens {
-        Tokens(tokens.into_iter().map(|(id, token)| (id.to_owned(), Sha256::digest(token).into())).collect())
+impl Scope {
+    fn name(self) -> &'static str {
+        match self {
+            Scope::Read => "read",
+            Scope::Send => "send",
+            Scope::Operate => "operate",
+        }
+    }
+}
+
+/// What a token may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Scopes(u8);
+
+impl Scopes {
+    pub(crate) const ALL: Scopes = Scopes(u8::MAX);
+
+    pub(crate) fn of(scopes: &[Scope]) -> Scopes {
+        if scopes.contains(&Scope::Operate) {
+            return Scopes::ALL;
+        }
+        Scopes(scopes.iter().fold(0, |bits, scope| bits | (1 << *scope as u8)))
     }
 
-    /// The id of a token. Every token is compared, and each comparison takes the same time.
-    fn id(&self, token: &[u8]) -> Option<&str> {
+    fn has(self, scope: Scope) -> bool {
+        self.0 & (1 << scope as u8) != 0
+    }
+}
+
+/// The owner of a valid token.
+#[derive(Clone)]
+struct Bearer {
+    id: String,
+    scopes: Scopes,
+}
+
+/// The tokens of the API. Only their digests stay in memory.
+#[derive(Clone, Default)]
+pub struct Tokens(Vec<(Bearer, [u8; 32])>);
+
+impl Tokens {
+    /// Tokens with every scope, each with its id, which is the author of what it writes.
+    pub fn new<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str)>) -> Tokens {
+        Tokens::scoped(tokens.into_iter().map(|(id, token)| (id, token, Scopes::ALL)))
+    }
+
+    /// As [`Tokens::new`], each with its scopes.
+    pub(crate) fn scoped<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str, Scopes)>) -> Tokens {
+        let digested =
+            |(id, token, scopes): (&str, &str, _)| (Bearer { id: id.to_owned(), scopes }, Sha256::digest(token).into());
+        Tokens(tokens.into_iter().map(digested).collect())
+    }
+
+    /// The owner of a token. Every token is compared, and each comparison takes the same time.
+    fn bearer(&self, token: &[u8]) -> Option<&Bearer> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         let mut found = None;
-        for (id, own) in &self.0 {
+        for (bearer, own) in &self.0 {
             if bool::from(own.ct_eq(&digest)) {
-                found = Some(&**id);
+                found = Some(bearer);
             }
         }
         found
     }
 }
 
-/// The operator who sent a request.
+/// The id of a token with the scope `operate`. A route takes this unless it is safe for a narrower scope.
 #[derive(Clone, Debug)]
 pub(super) struct Operator(pub(super) String);
 
-/// Anyone who may read: an operator, or everyone where the node allows it.
+/// The id of a token with the scope `send`.
+pub(super) struct Sender(pub(super) String);
+
+/// A token with the scope `read`.
+pub(super) struct Viewer;
+
+/// A token that may read one message by its id: it has the scope `send` or `read`.
+pub(super) struct Follower;
+
+/// A token with the scope `read`, or everyone where the node allows it.
 pub(super) struct Reader {
     has_token: bool,
 }
 
 impl Reader {
-    /// Hides the cause of a wait from a reader without a token. A provider's words can quote a message or a part of a key.
+    /// Hides the cause of a wait from an anonymous reader. A provider's words can quote a message or a part of a key.
     pub(super) fn redact(&self, wait: &mut Wait) {
         if !self.has_token {
             wait.why = "the cause is shown only with a token".to_owned();
@@ -61,10 +126,9 @@ impl Reader {
 pub(super) async fn identify(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     if let Some(value) = request.headers().get(AUTHORIZATION) {
         let token = value.as_bytes().split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
-        match token.and_then(|(_, token)| api.0.tokens.id(token)) {
-            Some(id) => {
-                let operator = Operator(id.to_owned());
-                request.extensions_mut().insert(operator);
+        match token.and_then(|(_, token)| api.0.tokens.bearer(token)) {
+            Some(bearer) => {
+                request.extensions_mut().insert(bearer.clone());
             }
             None => return refuse("invalid_token"),
         }
@@ -80,23 +144,73 @@ fn refuse(error: &'static str) -> Response {
     response
 }
 
-impl FromRequestParts<Api> for Operator {
-    type Rejection = Response;
+/// Why a request may not use its route.
+pub(super) enum Denied {
+    NoToken,
+    NoScope { id: String, needed: &'static [Scope] },
+}
 
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Operator, Response> {
-        parts.extensions.get::<Operator>().cloned().ok_or_else(|| refuse("missing_token"))
+impl IntoResponse for Denied {
+    fn into_response(self) -> Response {
+        let Denied::NoScope { id, needed } = self else { return refuse("missing_token") };
+        let scope = needed.iter().map(|scope| scope.name()).collect::<Vec<_>>().join("` or `");
+        let mut response = ApiError::new(StatusCode::FORBIDDEN, "missing_scope")
+            .detail(format!("the token {id:?} lacks the scope `{scope}`"))
+            .hint("use another token, or add the scope to its `scopes` in `api.auth.tokens` and restart the node")
+            .into_response();
+        let challenge = format!(r#"Bearer error="insufficient_scope", scope="{}""#, needed[0].name());
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge.parse().expect("the names are ASCII"));
+        response
+    }
+}
+
+/// The id of the request's token, if it has one of these scopes.
+fn admit<'a>(parts: &'a Parts, needed: &'static [Scope]) -> Result<&'a str, Denied> {
+    let Bearer { id, scopes } = parts.extensions.get().ok_or(Denied::NoToken)?;
+    if needed.iter().any(|scope| scopes.has(*scope)) { Ok(id) } else { Err(Denied::NoScope { id: id.clone(), needed }) }
+}
+
+impl FromRequestParts<Api> for Operator {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Operator, Denied> {
+        admit(parts, &[Scope::Operate]).map(|id| Operator(id.to_owned()))
+    }
+}
+
+impl FromRequestParts<Api> for Sender {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Sender, Denied> {
+        admit(parts, &[Scope::Send]).map(|id| Sender(id.to_owned()))
+    }
+}
+
+impl FromRequestParts<Api> for Viewer {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Viewer, Denied> {
+        admit(parts, &[Scope::Read]).map(|_| Viewer)
+    }
+}
+
+impl FromRequestParts<Api> for Follower {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Follower, Denied> {
+        admit(parts, &[Scope::Send, Scope::Read]).map(|_| Follower)
     }
 }
 
 impl FromRequestParts<Api> for Reader {
-    type Rejection = Response;
+    type Rejection = Denied;
 
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Reader, Response> {
-        let has_token = parts.extensions.get::<Operator>().is_some();
-        if api.0.anonymous_read || has_token {
-            return Ok(Reader { has_token });
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Reader, Denied> {
+        match admit(parts, &[Scope::Read]) {
+            Ok(_) => Ok(Reader { has_token: true }),
+            Err(_) if api.0.anonymous_read => Ok(Reader { has_token: false }),
+            Err(denied) => Err(denied),
         }
-        Err(refuse("missing_token"))
     }
 }
 
@@ -107,11 +221,12 @@ mod tests {
     #[test]
     fn token_names_its_id() {
         let tokens = Tokens::new([("ada", "secret-1"), ("ci", "secret-2")]);
-        assert_eq!(tokens.id(b"secret-1"), Some("ada"));
-        assert_eq!(tokens.id(b"secret-2"), Some("ci"));
+        let id = |token: &[u8]| tokens.bearer(token).map(|bearer| &*bearer.id);
+        assert_eq!(id(b"secret-1"), Some("ada"));
+        assert_eq!(id(b"secret-2"), Some("ci"));
         for wrong in [&b""[..], b"secret-", b"secret-11", b"SECRET-1"] {
-            assert_eq!(tokens.id(wrong), None);
+            assert_eq!(id(wrong), None);
         }
-        assert_eq!(Tokens::default().id(b""), None);
+        assert!(Tokens::default().bearer(b"").is_none());
     }
 }

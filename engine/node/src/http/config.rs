@@ -17,7 +17,7 @@ use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
 use super::Plane;
-use super::auth::Operator;
+use super::auth::{Operator, Viewer};
 use super::error::ApiError;
 use crate::control::document::{self, Format};
 use crate::control::{
@@ -79,7 +79,7 @@ pub(super) struct WriteOptions {
 
 /// The active document, without credentials.
 #[utoipa::path(get, path = "/config", responses((status = 200, body = Object), (status = 404, body = ApiError)))]
-pub(super) async fn show(_operator: Operator, Plane(control): Plane) -> Result<Response, ApiError> {
+pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Response, ApiError> {
     let active = control.active().await?;
     let RedactedRevision { revision, document } = active
         .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "unconfigured").hint("`crewlet config apply FILE`"))?;
@@ -169,7 +169,7 @@ pub(super) async fn plan(
 
 /// The JSON Schema of a document.
 #[utoipa::path(get, path = "/config/schema", responses((status = 200, body = Object)))]
-pub(super) async fn schema(_operator: Operator) -> Json<Value> {
+pub(super) async fn schema(_viewer: Viewer) -> Json<Value> {
     Json(company::schema())
 }
 
@@ -189,7 +189,7 @@ pub(super) struct ActivationQuery {
     (status = 200, body = Object), (status = 503, body = ApiError)
 ))]
 pub(super) async fn rollout(
-    _operator: Operator,
+    _viewer: Viewer,
     Plane(control): Plane,
     Query(ActivationQuery { revision, epoch }): Query<ActivationQuery>,
 ) -> Result<Json<Rollout>, ApiError> {
@@ -218,7 +218,7 @@ pub(crate) struct Rows {
 /// This node's history, the newest revision first.
 #[utoipa::path(get, path = "/config/revisions", params(Page), responses((status = 200, body = Rows)))]
 pub(super) async fn revisions(
-    _operator: Operator,
+    _viewer: Viewer,
     Plane(control): Plane,
     Query(page): Query<Page>,
 ) -> Result<Json<Rows>, ApiError> {
@@ -240,7 +240,7 @@ pub(crate) struct Revision {
     (status = 200, body = Revision), (status = 404, body = ApiError)
 ))]
 pub(super) async fn revision(
-    _operator: Operator,
+    _viewer: Viewer,
     Plane(control): Plane,
     Path(id): Path<String>,
 ) -> Result<Json<Revision>, ApiError> {
@@ -262,7 +262,7 @@ pub(super) struct Against {
     (status = 200, content_type = "text/plain", body = String), (status = 404, body = ApiError)
 ))]
 pub(super) async fn diff(
-    _operator: Operator,
+    _viewer: Viewer,
     Plane(control): Plane,
     Path(id): Path<String>,
     Query(Against { against }): Query<Against>,

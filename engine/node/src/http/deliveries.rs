@@ -15,7 +15,7 @@ use coordproto::record::delivery::{DeadLetter, Delivery};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::Operator;
+use super::auth::{Operator, Sender, Viewer};
 use super::error::ApiError;
 use super::{Api, Plane, draining};
 use crate::control::Control;
@@ -108,7 +108,7 @@ fn check(
     (status = 503, body = ApiError)
 ))]
 pub(super) async fn message(
-    Operator(by): Operator,
+    Sender(by): Sender,
     State(api): State<Api>,
     Plane(control): Plane,
     Path(handle): Path<String>,
@@ -173,7 +173,7 @@ pub(crate) struct DeadLetters {
 
 /// The deliveries whose turns failed too often.
 #[utoipa::path(get, path = "/dead-letters", responses((status = 200, body = DeadLetters), (status = 503, body = ApiError)))]
-pub(super) async fn dead_letters(_operator: Operator, Plane(control): Plane) -> Result<Json<DeadLetters>, ApiError> {
+pub(super) async fn dead_letters(_viewer: Viewer, Plane(control): Plane) -> Result<Json<DeadLetters>, ApiError> {
     let letters =
         on!(&control.deps().plane, store => store.inbox().dead_letters().await).map_err(ApiError::unavailable)?;
     Ok(Json(DeadLetters { dead_letters: letters.into_iter().map(|row| row.record).collect() }))

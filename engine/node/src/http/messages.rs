@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use self::why::{SeatState, Why};
-use super::auth::Operator;
+use super::auth::Follower;
 use super::{Api, ApiError, Plane};
 use crate::control::Control;
 use crate::inbox::{self, Found};
@@ -95,7 +95,7 @@ impl From<Outcome> for OutcomeView {
     (status = 200, body = MessageState), (status = 404, body = ApiError), (status = 503, body = ApiError)
 ))]
 pub(super) async fn show(
-    _operator: Operator,
+    _follower: Follower,
     State(api): State<Api>,
     Plane(control): Plane,
     Path((seat, id)): Path<(String, String)>,

@@ -1,8 +1,10 @@
 //! Accepts connections, with limits that a slow client cannot escape, and ends them gracefully.
 //!
-//! `axum::serve` has no timeout for headers, so this is hyper's own loop. Uses `hyper`. Tests: `engine/node/tests/http.rs`.
+//! `axum::serve` has no timeout for headers, so this is hyper's own loop. Uses `hyper` and `tls`. Tests:
+//! `engine/node/tests/http.rs`, `engine/node/tests/access/https.rs`.
 
 use std::future::Future;
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +16,19 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::server::graceful::GracefulShutdown;
+use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
+
+use super::tls::Certificate;
 
 /// How long a client may take to send its headers, the wait between two requests included.
 pub const HEADERS_WITHIN: Duration = Duration::from_secs(15);
+/// How long a client may take for the TLS handshake.
+const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// The most headers of a request, in bytes.
 const HEADERS_BYTES_MAX: usize = 32 << 10;
 /// The most connections at once, if the process may open as many files. Later ones wait in the system's queue.
@@ -46,6 +53,28 @@ pub async fn serve_with(
     stop: impl Future<Output = ()>,
     headers_within: Duration,
 ) {
+    accept(env, (listener, None), app, stop, headers_within).await;
+}
+
+/// As [`serve`], and with a certificate only HTTPS.
+pub(crate) async fn serve_as(
+    env: Env,
+    listener: (TcpListener, Option<Certificate>),
+    app: Router,
+    stop: impl Future<Output = ()>,
+) {
+    accept(env, listener, app, stop, HEADERS_WITHIN).await;
+}
+
+async fn accept(
+    env: Env,
+    (listener, certificate): (TcpListener, Option<Certificate>),
+    app: Router,
+    stop: impl Future<Output = ()>,
+    headers_within: Duration,
+) {
+    // Dropping the sender ends the handshakes.
+    let accepting = watch::Sender::new(());
     let (graceful, places) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connections(raise_files()))));
     let (mut stop, mut connections) = (pin!(stop), FuturesUnordered::new());
     loop {
@@ -67,23 +96,49 @@ pub async fn serve_with(
         };
         // A delayed small answer is the only cost of a failure.
         let _slower = stream.set_nodelay(true);
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(headers_within)
-            .max_header_size(HEADERS_BYTES_MAX)
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app.clone()));
-        let connection = graceful.watch(connection);
-        let served = tasks::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(%error, "http_connection_ended");
+        let (app, watcher) = (app.clone(), graceful.watcher());
+        let served = match certificate.as_ref().map(Certificate::acceptor) {
+            None => tasks::spawn(async move {
+                answer(stream, app, watcher, headers_within).await;
+                drop(place);
+            }),
+            Some(acceptor) => {
+                let (env, mut accepting) = (env.clone(), accepting.subscribe());
+                tasks::spawn(async move {
+                    let handshake = tokio::select! {
+                        ended = env.within(env.now() + HANDSHAKE_WITHIN, acceptor.accept(stream)) => ended,
+                        _ = accepting.changed() => return,
+                    };
+                    match handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                        Ok(stream) => answer(Box::new(stream), app, watcher, headers_within).await,
+                        Err(error) => tracing::debug!(%error, "http_handshake_failed"),
+                    }
+                    drop(place);
+                })
             }
-            drop(place);
-        });
+        };
         connections.push(served.join());
     }
-    drop(listener);
+    drop((listener, accepting));
     if env.within(env.now() + FINISH_WITHIN, graceful.shutdown()).await.is_err() {
         tracing::warn!(connections = connections.len(), "http_requests_cut_off");
+    }
+}
+
+/// Answers the requests of one connection.
+async fn answer(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    app: Router,
+    graceful: Watcher,
+    headers_within: Duration,
+) {
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(headers_within)
+        .max_header_size(HEADERS_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
+    if let Err(error) = graceful.watch(connection).await {
+        tracing::debug!(%error, "http_connection_ended");
     }
 }
 

@@ -24,8 +24,7 @@ const REJECTS: [ErrorCode; 3] = [ErrorCode::PARSE_ERROR, ErrorCode::INVALID_REQU
 
 /// One for all servers, because it loads the root certificates.
 static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
-    let _installed = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().redirect(Policy::none()).retry(reqwest::retry::never());
+    let client = crate::outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
     // A call on an idle connection that has died would have an unknown outcome.
     let client = client.pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN);
     client.build().map_err(|error| format!("HTTPS does not work on this node: {error}"))

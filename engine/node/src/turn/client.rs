@@ -68,10 +68,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(env: Env, cooling: Cooling) -> Client {
-        // Another part of the process may have installed it.
-        let _installed = rustls::crypto::ring::default_provider().install_default();
         // A redirect could carry the credential to another host.
-        let http = reqwest::Client::builder().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
+        let http = crate::outbound::client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
         Client { env, http, cooling, seen: Mutex::default() }
     }

@@ -3,15 +3,21 @@
 use super::cli::{Ended, run_with};
 use super::*;
 
-/// No process listens there.
-const NO_NODE: &str = "http://127.0.0.1:1";
+/// An address that refuses connections for as long as the socket lives.
+fn no_node() -> (tokio::net::TcpSocket, String) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    (socket, url)
+}
 
 #[tokio::test]
 async fn document_for_a_stopped_node_is_stored_for_its_start() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
+    let (_socket, url) = no_node();
     let run = async |args: &[&str], input: &str| -> Ended {
-        run_with(args, &[("CREWLET_API", NO_NODE), ("XDG_DATA_HOME", data), ("USER", "grace")], input).await
+        run_with(args, &[("CREWLET_API", &url), ("XDG_DATA_HOME", data), ("USER", "grace")], input).await
     };
     // The node of `crewlet run` has run before.
     Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
@@ -38,7 +44,8 @@ async fn document_for_a_stopped_node_is_stored_for_its_start() {
 async fn secret_for_a_stopped_node_is_sealed_with_its_own_key_or_that_of_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().to_str().unwrap();
-    let run = async |args: &[&str]| run_with(args, &[("CREWLET_API", NO_NODE), ("XDG_DATA_HOME", data)], "hush").await;
+    let (_socket, url) = no_node();
+    let run = async |args: &[&str]| run_with(args, &[("CREWLET_API", &url), ("XDG_DATA_HOME", data)], "hush").await;
     Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let (exit, _, messages) = run(&["secrets", "set", "KEY"]).await;
     assert!(exit == 0 && messages.contains("node.db.key"), "{exit} {messages}");

@@ -17,7 +17,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::why::{SeatState, Why};
 use super::{check_seat, refused};
 use crate::control::Control;
-use crate::http::auth::Operator;
+use crate::http::auth::Viewer;
 use crate::http::{Api, ApiError, Plane};
 use crate::inbox::{self, Found};
 use crate::plane::on;
@@ -80,7 +80,7 @@ pub(crate) struct DeadRow {
     (status = 200, body = SeatLog), (status = 404, body = ApiError), (status = 503, body = ApiError)
 ))]
 pub(in crate::http) async fn log(
-    _operator: Operator,
+    _viewer: Viewer,
     State(api): State<Api>,
     Plane(control): Plane,
     Path(handle): Path<String>,

@@ -1,0 +1,90 @@
+//! The node file's `api`: the address, the tokens with their scopes, and the certificate.
+//!
+//! Uses [`crate::http`]. Tests: `engine/node/tests/node_file.rs`, `engine/node/tests/access.rs`.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+
+use coordproto::node_file;
+use serde::Deserialize;
+
+use super::{Api, Resolver, own_token_file};
+use crate::http::auth::{Scope, Scopes, Tokens};
+use crate::http::tls::Certificate;
+
+#[derive(Deserialize)]
+struct TlsFiles {
+    certificate: String,
+    key: String,
+}
+
+impl Resolver<'_> {
+    pub(super) fn api(&mut self, api: &node_file::Api) -> Api {
+        let mut tokens: Vec<(String, String, Scopes)> = Vec::new();
+        for (index, token) in api.auth.tokens.iter().enumerate() {
+            let at = format!("api.auth.tokens[{index}].token");
+            let text = self.secret(&at, token.token.as_ref(), token.token_file.as_deref());
+            let scopes = self.scopes(index);
+            let differs = |(_, other, others): &(_, String, Scopes)| *other == text && *others != scopes;
+            if let Some(first) = tokens.iter().position(differs).filter(|_| !text.is_empty()) {
+                self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes"));
+            }
+            tokens.push((token.id.clone(), text, scopes));
+        }
+        self.additions.certificate = self.certificate();
+        let mut own_token = None;
+        if tokens.is_empty() && self.problems.is_empty() {
+            let path = own_token_file(&self.data("api.auth.tokens"));
+            if self.problems.is_empty() {
+                match token(&path) {
+                    Ok(text) => tokens.push(("local".to_owned(), text, Scopes::ALL)),
+                    Err(error) => self.refuse("api.auth.tokens", format!("missing, and {}: {error}", path.display())),
+                }
+                own_token = Some(path);
+            }
+        }
+        let tokens = Tokens::scoped(tokens.iter().map(|(id, token, scopes)| (&**id, &**token, *scopes)));
+        let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
+        Api { host, port, tokens, anonymous_read, own_token }
+    }
+
+    fn scopes(&mut self, index: usize) -> Scopes {
+        let key = format!("api.auth.tokens[{index}].scopes");
+        // In YAML, `scopes:` without a value is null. It must not grant everything.
+        let is_written = self.value.pointer(&format!("/api/auth/tokens/{index}/scopes")).is_some();
+        let scopes = self.added::<Vec<Scope>>(&key).unwrap_or_default();
+        if is_written && scopes.is_empty() {
+            self.refuse(key, "at least one of read, send and operate; leave the key out for all");
+        }
+        if is_written { Scopes::of(&scopes) } else { Scopes::ALL }
+    }
+
+    fn certificate(&mut self) -> Option<Certificate> {
+        let files: TlsFiles = self.added("api.tls")?;
+        let read = Certificate::read(self.base.join(files.certificate), self.base.join(files.key));
+        read.map_err(|error| self.refuse(error.setting, error.to_string())).ok()
+    }
+}
+
+/// The token in a file that only its owner can read. Makes it at the first start.
+fn token(path: &Path) -> io::Result<String> {
+    if let Some(parent) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    }
+    match fs::read_to_string(path) {
+        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
+        // A start that was cut off leaves an empty file.
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    let mut bytes = [0; 32];
+    getrandom::fill(&mut bytes)?;
+    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    writeln!(file, "{text}")?;
+    file.sync_all()?;
+    Ok(text)
+}

@@ -1,0 +1,145 @@
+//! The node file's keys for an external NATS: addresses, login, TLS, domain, and the names and sizes of the buckets.
+//!
+//! Uses [`engine::broker::Access`]. Tests: `engine/node/tests/external.rs`.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+
+use coordproto::answer::BadArgument;
+use coordproto::company::Template;
+use coordproto::node_file::{Stream, StreamKind};
+use engine::broker::{Access, ClientCertificate, Secret, Tls};
+use serde::Deserialize;
+
+use super::{Broker, Resolver};
+
+/// The keys below `stream` that only an external NATS has.
+const KEYS: [&str; 5] = ["auth", "tls", "domain", "prefix", "bucket_mib"];
+
+#[derive(Default, Deserialize)]
+struct Login {
+    user: Option<String>,
+    password: Option<Template>,
+    password_file: Option<String>,
+    token: Option<Template>,
+    token_file: Option<String>,
+    nkey_seed: Option<Template>,
+    nkey_seed_file: Option<String>,
+    credentials_file: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct TlsFiles {
+    ca: Option<String>,
+    certificate: Option<String>,
+    key: Option<String>,
+    handshake_first: Option<bool>,
+}
+
+impl Resolver<'_> {
+    /// Refuses the keys of an external NATS beside another broker, where they would do nothing.
+    pub(super) fn only_for_external(&mut self, stream: &Stream) {
+        for key in KEYS.iter().filter(|_| stream.kind != StreamKind::Nats) {
+            if !self.value["stream"][key].is_null() {
+                self.refuse(format!("stream.{key}"), "only for stream.type nats");
+            }
+        }
+    }
+
+    pub(super) fn external(&mut self, stream: &Stream) -> Broker {
+        let keys = (0..).map(|index| format!("stream.urls[{index}]"));
+        let urls: Vec<_> = keys.zip(&stream.urls).map(|(key, url)| self.secret(&key, Some(url), None)).collect();
+        let login: Login = self.added("stream.auth").unwrap_or_default();
+        let credentials = self.readable("stream.auth.credentials_file", login.credentials_file.as_deref());
+        let (tls, handshake_first) = self.nats_tls();
+        let mut access = match Access::external(&urls.join(","), credentials, tls) {
+            Ok(access) if handshake_first => access.with_tls_first(),
+            Ok(access) => access,
+            Err(error) => {
+                self.refuse("stream.urls", error.to_string());
+                return Broker::None;
+            }
+        };
+        self.log_in(&mut access, &login);
+        if let Some(domain) = self.added::<String>("stream.domain") {
+            self.change(&mut access, "stream.domain", |access| access.with_domain(&domain));
+        }
+        if let Some(prefix) = self.added::<String>("stream.prefix") {
+            self.change(&mut access, "stream.prefix", |access| access.with_prefix(&prefix));
+        }
+        for (name, mib) in self.added::<BTreeMap<String, u64>>("stream.bucket_mib").unwrap_or_default() {
+            let (key, slot) = (format!("stream.bucket_mib.{name}"), (name != "default").then_some(&*name));
+            self.change(&mut access, &key, |access| access.with_bucket_bytes(slot, mib << 20));
+        }
+        Broker::External(access)
+    }
+
+    fn log_in(&mut self, access: &mut Access, login: &Login) {
+        let has_password = login.password.is_some() || login.password_file.is_some();
+        match (&login.user, self.login_secret("password", login.password.as_ref(), login.password_file.as_deref())) {
+            (Some(user), Some(password)) => {
+                self.change(access, "stream.auth.user", |access| access.with_password(user, password));
+            }
+            (Some(_), None) if !has_password => {
+                self.refuse("stream.auth.password", "missing; give password or password_file");
+            }
+            (None, Some(_)) => self.refuse("stream.auth.user", "missing; a password needs a user"),
+            (_, None) => {}
+        }
+        if let Some(token) = self.login_secret("token", login.token.as_ref(), login.token_file.as_deref()) {
+            self.change(access, "stream.auth.token", |access| access.with_token(token));
+        }
+        if let Some(seed) = self.login_secret("nkey_seed", login.nkey_seed.as_ref(), login.nkey_seed_file.as_deref()) {
+            self.change(access, "stream.auth.nkey_seed", |access| access.with_nkey(seed));
+        }
+    }
+
+    /// A secret of `stream.auth`. `None` if it is absent, or has a mistake.
+    fn login_secret(&mut self, name: &str, text: Option<&Template>, file: Option<&str>) -> Option<Secret> {
+        let (key, mistakes) = (format!("stream.auth.{name}"), self.problems.len());
+        match (text, file) {
+            (None, None) => return None,
+            (Some(_), Some(_)) => self.refuse(format!("{key}_file"), format!("{name} is there too; leave one out")),
+            _ => {}
+        }
+        let secret = Secret::new(self.secret(&key, text, file));
+        (self.problems.len() == mistakes).then_some(secret)
+    }
+
+    fn nats_tls(&mut self) -> (Tls, bool) {
+        let Some(files) = self.added::<TlsFiles>("stream.tls") else { return (Tls::default(), false) };
+        let handshake_first = files.handshake_first == Some(true);
+        if files.ca.is_none() && files.certificate.is_none() && files.key.is_none() && !handshake_first {
+            self.refuse(
+                "stream.tls",
+                "give ca or certificate; for the system's authorities, use tls:// in stream.urls",
+            );
+        }
+        let ca = self.readable("stream.tls.ca", files.ca.as_deref());
+        let certificate = self.readable("stream.tls.certificate", files.certificate.as_deref());
+        let key = self.readable("stream.tls.key", files.key.as_deref());
+        if certificate.is_some() != key.is_some() {
+            let missing = if key.is_none() { "stream.tls.key" } else { "stream.tls.certificate" };
+            self.refuse(missing, "missing; mutual TLS needs a certificate and its key");
+        }
+        let client = certificate.zip(key).map(|(certificate, key)| ClientCertificate { certificate, key });
+        (Tls { ca, client }, handshake_first)
+    }
+
+    /// The path of a file that the connection reads later.
+    fn readable(&mut self, key: &str, file: Option<&str>) -> Option<PathBuf> {
+        let (file, path) = (file?, self.base.join(file?));
+        if let Err(error) = File::open(&path) {
+            self.refuse(format!("{key} = {file:?}"), error.to_string());
+        }
+        Some(path)
+    }
+
+    fn change(&mut self, access: &mut Access, key: &str, with: impl FnOnce(Access) -> Result<Access, BadArgument>) {
+        match with(access.clone()) {
+            Ok(changed) => *access = changed,
+            Err(error) => self.refuse(key, error.rule),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The API's certificate for HTTPS, which a running node can read again.
+//!
+//! Uses `rustls`. Tests: in this file, and `engine/node/tests/access/https.rs`.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rustls::ServerConfig;
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::TlsAcceptor;
+
+/// A certificate chain and its key. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Certificate {
+    chain: PathBuf,
+    key: PathBuf,
+    current: Arc<Mutex<Arc<ServerConfig>>>,
+}
+
+/// A pair of files cannot be used. The text never quotes a file's content.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {why}", path.display())]
+pub(crate) struct BadPair {
+    /// The key of the node file that names the file.
+    pub(crate) setting: &'static str,
+    path: PathBuf,
+    why: String,
+}
+
+impl Certificate {
+    /// Reads both PEM files.
+    pub(crate) fn read(chain: PathBuf, key: PathBuf) -> Result<Certificate, BadPair> {
+        let current = Arc::new(Mutex::new(configure(&chain, &key)?));
+        Ok(Certificate { chain, key, current })
+    }
+
+    /// Reads both files again, for new connections. A bad pair leaves the old one in use. It blocks.
+    pub(crate) fn reload(&self) {
+        match configure(&self.chain, &self.key) {
+            Ok(config) => {
+                *self.current.lock() = config;
+                tracing::info!(certificate = %self.chain.display(), "api_certificate_reloaded");
+            }
+            Err(error) => tracing::error!(%error, "api_certificate_not_reloaded"),
+        }
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.current.lock().clone().into()
+    }
+}
+
+fn configure(chain_file: &Path, key_file: &Path) -> Result<Arc<ServerConfig>, BadPair> {
+    let bad_chain = |why| BadPair { setting: "api.tls.certificate", path: chain_file.to_owned(), why };
+    let bad_key = |why| BadPair { setting: "api.tls.key", path: key_file.to_owned(), why };
+    let chain = CertificateDer::pem_file_iter(chain_file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) });
+    let chain = chain.map_err(|error| bad_chain(unreadable(error, "certificate")))?;
+    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| bad_key(unreadable(error, "unencrypted key")))?;
+    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
+    let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => {
+            bad_key(format!("it is not the key of the first certificate in {}", chain_file.display()))
+        }
+        rustls::Error::InvalidCertificate(why) => bad_chain(format!("its first certificate is invalid: {why}")),
+        error => bad_key(error.to_string()),
+    })?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+fn unreadable(error: pem::Error, what: &str) -> String {
+    match error {
+        pem::Error::Io(error) => error.to_string(),
+        pem::Error::NoItemsFound => format!("it has no {what} in PEM format"),
+        // The parser's text can quote a line of the key.
+        _ => "its PEM text is damaged or incomplete".to_owned(),
+    }
+}
+
+/// Whether tokens cross a network in plain text to reach a listener at this address.
+pub(crate) fn is_exposed(address: IpAddr, has_tls: bool) -> bool {
+    !has_tls && !address.to_canonical().is_loopback()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_is_exposed_beyond_loopback_without_tls() {
+        for address in ["0.0.0.0", "::", "192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1"] {
+            let address = address.parse().unwrap();
+            assert!(is_exposed(address, false) && !is_exposed(address, true), "{address}");
+        }
+        for address in ["127.0.0.1", "127.8.9.1", "::1", "::ffff:127.0.0.1"] {
+            assert!(!is_exposed(address.parse().unwrap(), false), "{address}");
+        }
+    }
+}

@@ -19,19 +19,24 @@
 //! - [`fault`]: the faults that a node knows of.
 //! - [`placement`]: which node holds which seat.
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
+//! - [`cluster`]: what the brokers of a cluster report, and how many of them may fail.
 //! - [`batch`]: counts the charges of several processes in one write, each once.
+//! - [`backup`]: the files of a backup, the marker of a restore, and its floor.
 //! - [`api`]: JetStream's requests and replies, and the table from error codes to the three answers.
 
 pub mod answer;
 pub mod api;
 pub mod attempt;
+pub mod backup;
 pub mod batch;
 pub mod chat;
+pub mod cluster;
 pub mod company;
 pub mod fault;
 pub mod key;
 pub mod lease;
 pub mod listing;
+pub mod members;
 pub mod node_file;
 pub mod placement;
 pub mod posture;

@@ -14,7 +14,7 @@ use coordproto::answer::{BadArgument, Unknown};
 use coordproto::api::info::ReplicaState;
 use coordproto::key::{Class, Resource};
 use coordproto::lease::LeaseRequest;
-use coordproto::slot::Retention;
+use coordproto::slot::{DUTIES, LEASES, Retention};
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -35,6 +35,7 @@ use crate::slots::budgets::Budgets;
 use crate::slots::changes::Journals;
 use crate::slots::channels::Channels;
 use crate::slots::config::Activations;
+use crate::slots::conversations::Conversations;
 use crate::slots::cooldowns::Cooldowns;
 use crate::slots::custody::Custody;
 use crate::slots::deliveries::DeliveryClaims;
@@ -43,6 +44,7 @@ use crate::slots::follows::Follows;
 use crate::slots::histories::Histories;
 use crate::slots::inbox::Inbox;
 use crate::slots::integrations::Integrations;
+use crate::slots::keys::Keys;
 use crate::slots::ledger::Ledger;
 use crate::slots::mailboxes::Mailboxes;
 use crate::slots::objects::Objects;
@@ -235,6 +237,10 @@ slots! {
     status: Statuses::open
     /// What was said last in the turns of each seat.
     histories: Histories::open
+    /// The keys that seal the fleet's records, wrapped.
+    keys: Keys::open
+    /// Seals the records that hold conversations.
+    conversations: Conversations::open
 }
 
 impl<S: Store> Coordination<Buckets<S>> {
@@ -285,6 +291,11 @@ impl<S: Store> Coordination<Buckets<S>> {
 }
 
 impl<S: Store> Coordination<Buckets<S>> {
+    /// Every slot with its bucket, for a program that copies records as they are stored.
+    pub fn buckets(&self) -> &[(&'static coordproto::slot::Slot, S::Bucket)] {
+        self.0.store.opened()
+    }
+
     /// Deletes old removal markers from every bucket that keeps them, and logs the results. One node of the fleet calls this
     /// every quarter of an hour.
     pub async fn sweep_markers(&self) {
@@ -294,6 +305,17 @@ impl<S: Store> Coordination<Buckets<S>> {
 }
 
 impl Coordination {
+    /// Deletes every lease, and keeps the fencing counters. Call it only before the first claim of the store's only process:
+    /// another holder would not notice.
+    ///
+    /// # Errors
+    /// Unknown. The leases then end after their TTL.
+    pub async fn forget_leases(&self) -> Result<(), Unknown> {
+        let of_leases = self.0.store.opened().iter().filter(|(slot, _)| [&LEASES, &DUTIES].contains(slot));
+        let purges: Vec<_> = of_leases.map(|(_, bucket)| bucket.purge_all()).collect();
+        try_join_all(purges).await.map(drop)
+    }
+
     /// The replicas of every bucket, by the bucket's name. A broker outside a cluster has none.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::backup::floor;
 use coordproto::key::{Class, Key, Resource};
 use coordproto::lease::{LeaseRequest, THREE_WRITES_PROTOCOL};
 use coordproto::listing::Version;
@@ -14,7 +15,7 @@ use coordproto::record::lease::{EpochRecord, LeaseRecord};
 use futures_util::stream::{self, StreamExt};
 use serde_json::Map;
 
-use super::{Found, Inner, Listed};
+use super::{Found, Inner, Listed, ROUNDS, contended};
 use crate::env::Instant;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, ReadConsistency, Write};
@@ -94,13 +95,14 @@ impl<B: Bucket> Inner<B> {
     }
 
     /// The epoch after `counted`. `last` is an epoch issued before. A lower counter was lost or restored from an older copy,
-    /// and must not issue a token twice.
+    /// and must not issue a token twice. After a restore, tokens follow the bucket's revisions: see [`floor`].
     pub(super) fn next_epoch(&self, resource: &Resource, counted: u64, last: Option<u64>) -> Result<u64, Cause> {
         let given = last.max(self.tenures.epoch(resource)).unwrap_or_default();
         if counted < given {
             tracing::warn!(%resource, counted, given, "lease_counter_went_back");
         }
-        counted.max(given).checked_add(1).ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
+        let lowest = floor::token_at(self.epochs.notes().newest());
+        counted.max(given).max(lowest).checked_add(1).ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
     }
 
     /// Issues the next epoch of a resource, and returns it with the current placement hint. It keeps `issued`, which may
@@ -112,17 +114,28 @@ impl<B: Bucket> Inner<B> {
         last: Option<u64>,
     ) -> Result<(u64, Option<String>), Error> {
         let next = |counted| self.next_epoch(&terms.resource, counted, last);
-        self.count(&terms.resource, Begin::Found(counter), terms.preferred.as_deref(), next).await
+        let mut begin = Begin::Found(counter);
+        for _ in 0..ROUNDS {
+            let (epoch, preferred, revision) =
+                self.count(&terms.resource, begin, terms.preferred.as_deref(), &next).await?;
+            if floor::clears(epoch, revision) {
+                return Ok((epoch, preferred));
+            }
+            // This write has shown the process how far a restore lifted the bucket.
+            begin = Begin::Reading;
+        }
+        Err(contended("mint epoch", &terms.resource).into())
     }
 
-    /// Sets a resource's counter to the result of `next`, and stores a new placement hint if there is one. Returns both.
+    /// Sets a resource's counter to the result of `next`, and stores a new placement hint if there is one. Returns both,
+    /// and the counter's revision.
     pub(super) async fn count(
         &self,
         resource: &Resource,
         begin: Begin,
         preferred: Option<&str>,
         next: impl Fn(u64) -> Result<u64, Cause>,
-    ) -> Result<(u64, Option<String>), Error> {
+    ) -> Result<(u64, Option<String>, u64), Error> {
         let counted = change(&self.epochs, resource.key(), begin, None, |stands| {
             let record = counter_of(resource, stands)?;
             let epoch = next(record.epoch)?;
@@ -130,8 +143,8 @@ impl<B: Bucket> Inner<B> {
             let record = EpochRecord { epoch, preferred, ..record };
             Ok(Step::Put(Write::Value(record.encode()), (epoch, record.preferred)))
         });
-        let (counted, _) = counted.await.map_err(|error| error.during("mint epoch", resource.name()))?;
-        Ok(counted)
+        let ((epoch, preferred), left) = counted.await.map_err(|error| error.during("mint epoch", resource.name()))?;
+        Ok((epoch, preferred, left.revision()))
     }
 
     /// Raises the counters after the store went back to an older copy, so that no token is given twice. It runs in the

@@ -6,6 +6,7 @@
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::attempt::Trail;
+use coordproto::backup::floor;
 use coordproto::listing::Version;
 use coordproto::record::lease::{EpochRecord, LeaseRecord};
 
@@ -57,6 +58,10 @@ impl<B: Bucket> Attempt<'_, B> {
         let is_plain = counter.issue_to(self.pending.record.claim.as_deref().unwrap_or_default(), won);
         let bump = write_over(&inner.epochs, resource.key(), Write::Value(counter.encode()), before.as_ref());
         let (epoch, preferred) = match bump.await? {
+            // A restore lifted the bucket since this process last wrote to it.
+            Ok(bumped) if !floor::clears(epoch, bumped) => {
+                Box::pin(inner.mint(terms, inner.counter(resource).await?, last)).await?
+            }
             Ok(bumped) if inner.env.now() < sent.at + terms.ttl / 2 => {
                 self.pending.record.epoch = Some(epoch);
                 let mut write = self.written(self.pending.record.encode(), won, sent);

@@ -236,6 +236,19 @@ impl Bucket for MemoryBucket {
         }))
     }
 
+    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+        self.with(|State { records, trails, by_revision, last, .. }, _| {
+            for (_, key) in by_revision.extract_if(..=through, |_, key| filter.selects(key.as_str())) {
+                records.remove(&key);
+                trails.remove(&key);
+            }
+            if *filter == Filter::every() {
+                last.send_modify(|last| *last = through.max(*last));
+            }
+        });
+        Ok(())
+    }
+
     async fn index(&self, filter: &Filter, _by: Instant) -> Result<Index, Unknown> {
         self.with(|state, clock| {
             let keys: Vec<Key> = state.records.keys().filter(|key| selects(filter, key)).cloned().collect();

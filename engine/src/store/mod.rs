@@ -5,6 +5,7 @@
 //!
 //! Tests: in this file, and `tests/tests/contract.rs`.
 
+pub mod bulk;
 pub mod counting;
 pub mod create;
 pub mod faulty;
@@ -22,6 +23,7 @@ pub mod remove;
 pub mod replace;
 #[cfg(test)]
 mod scripted;
+pub mod sealing;
 mod settle;
 pub mod sweep;
 pub mod watch;
@@ -256,6 +258,14 @@ pub trait Bucket: Clone + Send + Sync + 'static {
 
     /// Purges a key up to a revision, without a marker. A later revision stays. Returns how many revisions were removed.
     fn purge(&self, key: &Key, through: u64) -> impl Future<Output = Result<u64, Unknown>> + Send;
+
+    /// Purges what a filter selects, up to a revision. With [`Filter::every`], the bucket's next revision is above `through`.
+    ///
+    /// # Errors
+    /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
+    fn purge_all(&self, _filter: &Filter, _through: u64) -> impl Future<Output = Result<(), Unknown>> + Send {
+        std::future::ready(Err(Unknown::settled("purge", self.name(), Cause::NoResponders)))
+    }
 
     /// The leader's index of a filter: one request, without values.
     ///

@@ -1,0 +1,54 @@
+//! Which records a backup takes, which ones make a store used, and how a record changes under new revisions. Tests: `tests.rs`.
+
+use bytes::Bytes;
+
+use super::marker;
+use crate::record::budget::{Batches, BudgetRecord};
+use crate::record::lease::EpochRecord;
+use crate::slot::{BUDGETS, EPOCHS, OBJECTS, Slot};
+
+/// The key of the fleet's wrapped keys in `objects`. The manifest has that record, and a restore merges it.
+pub const FLEET_KEYS: &str = "keys";
+
+fn class(key: &str) -> &str {
+    key.split('.').next().unwrap_or_default()
+}
+
+/// Whether a backup takes a record. The others describe one store and its processes.
+pub fn is_copied(slot: &Slot, key: &str) -> bool {
+    if slot.name == OBJECTS.name {
+        class(key) != marker::KEY && key != FLEET_KEYS
+    } else {
+        slot.name != EPOCHS.name || class(key) != "protocol"
+    }
+}
+
+/// Whether a restore refuses a store with this record. Nodes without a company have counters too, but none of a seat.
+pub fn is_data(slot: &Slot, key: &str) -> bool {
+    is_copied(slot, key) && (slot.name != EPOCHS.name || class(key) == "seat")
+}
+
+/// The fencing token that a record counts, 0 for any other record.
+pub fn token(slot: &Slot, value: &[u8]) -> u64 {
+    if slot.name == EPOCHS.name { EpochRecord::decode(value).map_or(0, |counter| counter.epoch) } else { 0 }
+}
+
+/// The value to store in a restore with this floor. A value that does not decode stays, and is unknown as it was before.
+pub fn restored(slot: &Slot, value: Bytes, floor: u64) -> Bytes {
+    if slot.name == EPOCHS.name
+        && let Ok(mut counter) = EpochRecord::decode(&value)
+    {
+        // It names the revision of a lease, and leases are not restored.
+        counter.newer.remove("issued");
+        // Release 0.1.0 reads only the counter.
+        counter.epoch = counter.epoch.max(floor);
+        return counter.encode();
+    }
+    if slot.name == BUDGETS.name
+        && let Ok(record) = BudgetRecord::decode(&value)
+    {
+        // Batches name old revisions. Every batch from a lower, new revision would count as forgotten.
+        return BudgetRecord { batches: Batches::default(), ..record }.encode();
+    }
+    value
+}

@@ -1,0 +1,185 @@
+//! Copies a whole bucket in pages, fills one in order, and lifts a bucket's sequence. Memory does not grow with the bucket.
+//!
+//! Uses [`Bucket::tail`]. Proof: decision 38 in `docs/decisions`. Tests: in this file, and `engine/node/tests/backup.rs`.
+
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::backup::Cursor;
+use coordproto::key::{Filter, Key};
+use coordproto::listing::{Tail, Version};
+use futures_util::future::join_all;
+
+use super::{Bucket, Expect, Put, Write, back_off};
+use crate::env::Instant;
+
+/// The most records of one request.
+const PAGE: usize = 1000;
+
+/// How often the end of a copy is confirmed while records keep being replaced.
+const CLOSING_ROUNDS: u32 = 3;
+
+/// How many records a copy may read beyond four times the bucket. Then the writers are faster than the copy.
+const OVERRUN: u64 = 1_000_000;
+
+/// The next records of a bucket in the order of revisions, removal markers included, and the cursor of the next page.
+///
+/// After the last page, the copy has the newest version of every key that was live at one instant during that page. It may also
+/// have older versions before those, and records that were purged meanwhile.
+///
+/// # Errors
+/// Unknown, also without a quorum. The same cursor may be used again.
+pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key, Version)>, Option<Cursor>), Unknown> {
+    let unknown = |cause| Unknown::settled("copy", bucket.name(), cause);
+    if cursor.after == 0 {
+        cursor.counted = bucket.standing(bucket.deadline()).await?.records;
+    }
+    if cursor.read > cursor.counted.saturating_mul(4).saturating_add(OVERRUN) {
+        return Err(unknown(Cause::Garbage("records that change faster than they are copied".into())));
+    }
+    let (mut entries, mut barrier, mut rounds, mut waits) = (Vec::new(), None, 0, 0);
+    let (mut has_hole, mut by) = (false, bucket.deadline());
+    loop {
+        let tail = bucket.tail(&Filter::every(), cursor.after, PAGE, bucket.deadline()).await?;
+        let (before, is_end) = (cursor.after, tail.pending == 0);
+        has_hole |= take(&mut cursor, tail, &mut entries);
+        if !is_end {
+            if cursor.after == before {
+                return Err(unknown(Cause::Garbage("a page of records of another writer's format".into())));
+            }
+            return Ok((entries, Some(cursor)));
+        }
+        match barrier {
+            Some(known) if cursor.after < known => {
+                if bucket.env().now() >= by {
+                    return Err(unknown(Cause::Stale { answered: cursor.after, known }));
+                }
+                back_off(bucket.env(), waits, 0).await;
+                waits += 1;
+                continue;
+            }
+            Some(_) if !has_hole || rounds == CLOSING_ROUNDS => break,
+            Some(_) | None => {}
+        }
+        // The replacement of every record that the copy has missed so far is below this barrier.
+        barrier = Some(bucket.barrier(bucket.deadline()).await?.revision);
+        (rounds, has_hole, by) = (rounds + 1, false, bucket.deadline());
+    }
+    let leader = bucket.standing(bucket.deadline()).await?;
+    // The leader's records were read, or written since, or are the barrier.
+    if cursor.read.saturating_add(leader.last_seq.saturating_sub(cursor.after) + 1) < leader.records {
+        let why = format!("a replica with {} records, while the leader has {}", cursor.read + 1, leader.records);
+        return Err(unknown(Cause::Garbage(why.into())));
+    }
+    Ok((entries, None))
+}
+
+/// Moves the cursor over a replica's reply. Returns whether a sequence was missing.
+fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
+    let (mut has_hole, barrier) = (false, Key::barrier());
+    cursor.read = cursor.read.saturating_add(tail.others);
+    for (key, version) in tail.entries {
+        has_hole |= version.revision > cursor.after.saturating_add(1);
+        cursor.after = cursor.after.max(version.revision);
+        if key != barrier {
+            cursor.read = cursor.read.saturating_add(1);
+            entries.push((key, version));
+        }
+    }
+    has_hole
+}
+
+/// Writes records without a condition, so that their revisions have their order. It starts no write after `until`.
+///
+/// # Errors
+/// A value too large. Unknown: write all of them again, which restores their order.
+pub async fn fill<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instant) -> Result<(), Error> {
+    let sent = join_all(records.iter().map(|(key, write)| put(bucket, key, write, until))).await;
+    if !sent.into_iter().collect::<Result<Vec<u64>, Error>>()?.is_sorted() {
+        for (key, write) in records {
+            put(bucket, key, write, until).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn put<B: Bucket>(bucket: &B, key: &Key, write: &Write, until: Instant) -> Result<u64, Error> {
+    if bucket.env().now() > until {
+        return Err(Unknown::settled("fill", bucket.name(), Cause::Timeout).into());
+    }
+    match bucket.put(key, write.clone(), Expect::Any).await? {
+        Put::Stored(revision) => Ok(revision),
+        Put::Conflict(_) => unreachable!("it has no condition"),
+    }
+}
+
+/// Purges all records of a bucket. Every later revision is above `floor`.
+///
+/// # Errors
+/// Unknown, also when the broker has not moved the sequence. A late copy of the purge spares later records.
+pub async fn empty<B: Bucket>(bucket: &B, floor: u64) -> Result<(), Unknown> {
+    let through = bucket.barrier(bucket.deadline()).await?.revision.max(floor);
+    bucket.purge_all(&Filter::every(), through).await?;
+    let next = bucket.barrier(bucket.deadline()).await?.revision;
+    if next <= through {
+        return Err(Unknown::settled("lift", bucket.name(), Cause::Stale { answered: next, known: through }));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use coordproto::slot::{INBOX, Retention};
+
+    use super::*;
+    use crate::env::Env;
+    use crate::slots::Settings;
+    use crate::store::memory::{Memory, MemoryBucket};
+
+    async fn filled(records: usize) -> MemoryBucket {
+        let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
+        let bucket = settings.open(&Memory::new(Env::seeded(1)), &INBOX).await.unwrap();
+        let records: Vec<_> = (0..records).map(|number| record(number, "old")).collect();
+        fill(&bucket, &records, bucket.deadline()).await.unwrap();
+        bucket
+    }
+
+    fn record(number: usize, value: &'static str) -> (Key, Write) {
+        (Key::parse(&format!("k{number}")).unwrap(), Write::Value(value.into()))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_has_keys_that_are_rewritten_ahead_of_it_and_behind_it() {
+        let bucket = filled(2500).await;
+        let (first, mut next) = page(&bucket, Cursor::default()).await.unwrap();
+        assert_eq!(first.len(), PAGE);
+        let changes = [record(5, "new"), record(2000, "new"), (record(6, "").0, Write::Removal)];
+        fill(&bucket, &changes, bucket.deadline()).await.unwrap();
+        let mut copy: BTreeMap<Key, Version> = first.into_iter().collect();
+        while let Some(cursor) = next {
+            let entries;
+            (entries, next) = page(&bucket, cursor).await.unwrap();
+            copy.extend(entries);
+        }
+        let values = [5, 6, 7, 2000].map(|number| copy[&record(number, "").0].value.clone());
+        assert_eq!(values, [Some("new"), None, Some("old"), Some("new")].map(|value| value.map(Bytes::from)));
+        assert_eq!(copy.len(), 2500);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn copy_with_fewer_records_than_the_leader_is_unknown() {
+        let mut skipped = Cursor::default();
+        skipped.after = 1;
+        let unknown = page(&filled(3).await, skipped).await.unwrap_err();
+        assert!(unknown.to_string().contains("the leader has 4"), "{unknown}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn emptied_bucket_goes_on_above_the_floor() {
+        let bucket = filled(3).await;
+        empty(&bucket, 1 << 50).await.unwrap();
+        assert_eq!(page(&bucket, Cursor::default()).await.unwrap(), (Vec::new(), None));
+        assert!(bucket.barrier(bucket.deadline()).await.unwrap().revision > 1 << 50);
+    }
+}

@@ -16,7 +16,7 @@ use crate::local::{Active, LocalError};
 use crate::plane::on;
 
 /// The subject of the message after an activation.
-pub(super) const ACTIVATED: &str = "config.activated";
+pub(crate) const ACTIVATED: &str = "config.activated";
 
 /// The shortest time between two polls. A storm of activations ends in a few applies.
 const POLLS_APART: Duration = Duration::from_millis(500);
@@ -101,6 +101,13 @@ impl Shared {
                 return Err(unknown);
             }
         };
+        // A restore begins only in a store without a pointer, so only the first apply must ask.
+        if target.is_some()
+            && self.deps.runtime.current().is_none()
+            && Box::pin(crate::backup::gate::unfinished(&self.deps.plane)).await?.is_some()
+        {
+            return Ok(());
+        }
         self.see(target.as_ref());
         let due = self.state.lock().tracker.due();
         match target {

@@ -1,0 +1,126 @@
+//! Sets the floors of a store whose files an operator has put back.
+//!
+//! `crewlet restore --cold` leaves a note with the time beside each node's database. A node with a note serves only after a
+//! restore that began later. A lift purges its bucket, so the records wait in `objects` meanwhile, where any node finds them.
+//!
+//! Uses `hold`. Tests: `engine/node/tests/backup/cold.rs`.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+use coordproto::answer;
+use coordproto::backup::marker::{self, Marker, Phase};
+use coordproto::backup::{Cursor, floor, records};
+use coordproto::key::{Filter, Key};
+use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, Slot};
+use engine::store::{Bucket, Write, bulk};
+use jiff::Timestamp;
+
+use super::hold::{Found, Hold};
+use super::{Buckets, Error, bucket};
+
+const LIFTED: [&Slot; 2] = [&CONFIG, &EPOCHS];
+
+/// The note of the node with this database.
+pub(crate) fn note_of(database: &Path) -> PathBuf {
+    let mut path = database.as_os_str().to_owned();
+    path.push(".restored");
+    path.into()
+}
+
+/// Notes that the store's files were put back before `now`. It blocks.
+pub(crate) fn write_note(note: &Path, now: Timestamp) -> Result<(), Error> {
+    let dir = note.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    let write = || {
+        fs::create_dir_all(dir)?;
+        let mut file = File::create(note)?;
+        writeln!(file, "{now}")?;
+        file.sync_all()?;
+        File::open(dir)?.sync_all()
+    };
+    write().map_err(Error::io(note))
+}
+
+/// The time of a note, if there is one. A note without a readable time counts from `now`. It blocks.
+pub(super) fn read_note(note: &Path, now: Timestamp) -> Result<Option<Timestamp>, Error> {
+    match fs::read(note) {
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).trim().parse().unwrap_or(now).min(now))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(Error::io(note)(error)),
+    }
+}
+
+/// Sets the floors, or finishes that for a node that has ended.
+pub(super) async fn raise<B: Bucket>(buckets: &Buckets<B>, found: &Found, run: u64) -> Result<(), Error> {
+    found.check_idle(buckets, run).await?;
+    let objects = bucket(buckets, &OBJECTS);
+    let mut marker = found.unfinished().filter(|marker| marker.phase == Phase::Filling).cloned().unwrap_or_default();
+    marker.run = run;
+    if marker.phase == Phase::Preparing {
+        marker.began_at = objects.env().wall();
+    }
+    let mut hold = Hold::over(buckets, found, marker);
+    hold.save().await?;
+    if hold.marker.phase == Phase::Preparing {
+        clear(objects).await?;
+        match set_aside(&mut hold).await {
+            Ok(floor) => (hold.marker.floor, hold.marker.phase) = (floor, Phase::Filling),
+            // A node with a right clock may take over.
+            Err(error @ Error::Clock(_)) => return hold.give_up(None).await.and(Err(error)),
+            Err(error) => return Err(error),
+        }
+        hold.save().await?;
+    }
+    hold.lift().await?;
+    let mut next = Some(Cursor::default());
+    while let Some(cursor) = next {
+        let entries;
+        (entries, next) = bulk::page(objects, cursor).await?;
+        for slot in LIFTED {
+            let (prefix, mut own) = (prefix(slot), Vec::new());
+            for (key, version) in &entries {
+                if let Some(key) = key.as_str().strip_prefix(&prefix) {
+                    own.push((Key::parse(key).map_err(answer::Error::from)?, version.value.clone()));
+                }
+            }
+            hold.restore(slot, own).await?;
+        }
+    }
+    // The sequence is read before the end, so that the purge spares the records of a later restore.
+    let through = objects.standing(objects.deadline()).await?.last_seq;
+    hold.finish().await?;
+    Ok(objects.purge_all(&Filter::below(&marker::key()), through).await?)
+}
+
+/// What the keys of a bucket's records begin with while they wait.
+fn prefix(slot: &Slot) -> String {
+    format!("{}.{}.", marker::KEY, slot.name)
+}
+
+/// Purges what an earlier attempt has set aside.
+async fn clear<B: Bucket>(objects: &B) -> Result<(), Error> {
+    let through = objects.barrier(objects.deadline()).await?.revision;
+    Ok(objects.purge_all(&Filter::below(&marker::key()), through).await?)
+}
+
+/// Copies the records of the lifted buckets, and returns the floor for them.
+async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
+    let (mut highest, mut newest) = (0, Timestamp::UNIX_EPOCH);
+    for slot in LIFTED {
+        let mut next = Some(Cursor::default());
+        while let Some(cursor) = next {
+            let (entries, mut writes);
+            ((entries, next), writes) = (bulk::page(bucket(hold.buckets, slot), cursor).await?, Vec::new());
+            for (key, version) in entries {
+                let token = version.value.as_ref().map_or(0, |value| records::token(slot, value));
+                (highest, newest) = (version.revision.max(token).max(highest), version.written.max(newest));
+                let aside = Key::parse(&format!("{}{key}", prefix(slot))).map_err(answer::Error::from)?;
+                writes.push((aside, version.value.map_or(Write::Removal, Write::Value)));
+            }
+            hold.put(&OBJECTS, &writes).await?;
+        }
+    }
+    let Marker { began_at, .. } = hold.marker;
+    floor::choose(began_at, newest, highest).map_err(Error::Clock)
+}

@@ -1,0 +1,137 @@
+//! A node's side of a backup: the pages of each part, and the keys that a restore needs. Records stay as they are stored.
+//!
+//! Uses [`engine::store::bulk`] and [`crate::local`]. Tests: `engine/node/tests/backup.rs`.
+
+use std::collections::BTreeSet;
+
+use base64_simd::STANDARD;
+use bytes::Bytes;
+use coordproto::backup::{Cursor, Keys, Page, REVISIONS, frame, records};
+use coordproto::key::{Filter, Key};
+use coordproto::record::config::Origin;
+use coordproto::record::kept::{KeptRecord, copies};
+use coordproto::record::keyed::Keyed;
+use coordproto::record::secret::Secret;
+use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, SECRETS, Slot};
+use engine::store::{Bucket, bulk};
+use serde::{Deserialize, Serialize};
+
+use super::{Buckets, Error, Site, bucket, gate, slot_of};
+use crate::local::{Local, Revision};
+use crate::plane::on;
+use crate::seal::sealed_with;
+
+/// What the proof of a key is sealed for.
+pub(super) const PROOF: &str = "backup";
+
+/// The most revisions of a page, and the size from which it ends earlier.
+const REVISIONS_MAX: u64 = 100;
+const REVISIONS_BYTES: usize = 2 << 20;
+
+/// A revision in a backup is this line of JSON, and then its sealed body.
+#[derive(Serialize, Deserialize)]
+struct RevisionLine {
+    origin: Origin,
+    summary: String,
+    parent: Option<String>,
+}
+
+pub(super) async fn page(site: &Site, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
+    let (mut page, mut frames) = (Page::default(), Vec::new());
+    page.at = site.env.wall();
+    if part != REVISIONS {
+        let slot = slot_of(part)?;
+        on!(&site.plane, store => of_bucket(store.buckets(), slot, cursor, (&mut page, &mut frames)).await)?;
+    } else if let Some(local) = &site.local {
+        of_revisions(local, cursor, &mut page, &mut frames).await?;
+    }
+    if let Some(marker) = gate::unfinished(&site.plane).await? {
+        return Err(Error::Unfinished(marker.began_at));
+    }
+    Ok((page, frames.into()))
+}
+
+async fn of_bucket<B: Bucket>(
+    buckets: &Buckets<B>,
+    slot: &Slot,
+    cursor: Cursor,
+    (page, frames): (&mut Page, &mut Vec<u8>),
+) -> Result<(), Error> {
+    let entries;
+    (entries, page.next) = bulk::page(bucket(buckets, slot), cursor).await?;
+    let issues_numbers = [CONFIG.name, EPOCHS.name].contains(&slot.name);
+    for (key, version) in entries.iter().filter(|(key, _)| records::is_copied(slot, key.as_str())) {
+        frame::put(frames, key.as_str(), version.value.as_deref()).map_err(Error::Invalid)?;
+        page.records += 1;
+        let Some(value) = &version.value else { continue };
+        page.key_ids.extend(key_id(slot, key, value));
+        if issues_numbers {
+            page.highest = page.highest.max(version.revision).max(records::token(slot, value));
+        }
+    }
+    Ok(())
+}
+
+/// The key of a secret or of a document. The fleet's record of keys names those of all conversations.
+fn key_id(slot: &Slot, key: &Key, value: &Bytes) -> Option<String> {
+    let sealed = if slot.name == SECRETS.name {
+        Secret::decode(key, value).ok()?.sealed.bytes().clone()
+    } else if slot.name != CONFIG.name {
+        return None;
+    } else if copies().selects(key.as_str()) {
+        KeptRecord::decode(value).ok()?.body
+    } else {
+        value.clone()
+    };
+    sealed_with(&sealed).map(str::to_owned)
+}
+
+/// Reads the history from the newest revision back, so that an activation moves no page.
+async fn of_revisions(local: &Local, mut cursor: Cursor, page: &mut Page, frames: &mut Vec<u8>) -> Result<(), Error> {
+    while page.records < REVISIONS_MAX && frames.len() < REVISIONS_BYTES {
+        let next = match &cursor.revision {
+            Some(last) => local.revision_before(last).await?,
+            None => local.revisions(1, 0).await?.pop().map(|row| row.id),
+        };
+        let Some(next) = next else { return Ok(()) };
+        let revision = local.revision(&next).await?.ok_or_else(|| Error::Invalid(format!("no revision {next}")))?;
+        let Revision { id, author, author_kind, source, summary, parent, created_at, body } = revision;
+        let line = RevisionLine { origin: Origin { author, author_kind, source, created_at }, summary, parent };
+        let line = serde_json::to_vec(&line).expect("it has a JSON form");
+        frame::put(frames, &id, Some(&[&line[..], b"\n", &body[..]].concat())).map_err(Error::Invalid)?;
+        page.records += 1;
+        cursor.revision = Some(id);
+    }
+    page.next = Some(cursor);
+    Ok(())
+}
+
+/// Reads a frame of the part with the revisions.
+pub(super) fn revision((id, value): frame::Frame) -> Result<Revision, Error> {
+    let invalid = || Error::Invalid(format!("the revision {id} cannot be read"));
+    let value = value.ok_or_else(invalid)?;
+    let end = value.iter().position(|byte| *byte == b'\n').ok_or_else(invalid)?;
+    let RevisionLine { origin, summary, parent } = serde_json::from_slice(&value[..end]).map_err(|_| invalid())?;
+    let Origin { author, author_kind, source, created_at } = origin;
+    Ok(Revision { id, author, author_kind, source, summary, parent, created_at, body: value.slice(end + 1..) })
+}
+
+pub(super) async fn keys(site: &Site, ids: &BTreeSet<String>) -> Result<Keys, Error> {
+    let mut keys = Keys::default();
+    keys.fleet = on!(&site.plane, store => fleet_keys(bucket(store.buckets(), &OBJECTS)).await)?;
+    keys.needs = site.keyring.needed_for_restore();
+    // A key that the fleet has lost already must not keep the other records from a restore.
+    for (id, keyring) in ids.iter().filter_map(|id| Some((id, site.keyring.sealing_with(id)?))) {
+        keys.proofs.insert(id.clone(), STANDARD.encode_to_string(keyring.seal(PROOF, b"")?));
+    }
+    Ok(keys)
+}
+
+async fn fleet_keys<B: Bucket>(objects: &B) -> Result<Option<String>, Error> {
+    let key = Key::parse(records::FLEET_KEYS).expect("it is made of literal bytes");
+    let barrier = objects.barrier(objects.deadline()).await?.revision;
+    let found = objects.since(&Filter::only(&key), std::slice::from_ref(&key), barrier, objects.deadline()).await?;
+    let value = found.into_iter().next().and_then(|(_, version)| version.value);
+    let text = value.map(|value| String::from_utf8(value.to_vec())).transpose();
+    text.map_err(|_| Error::Invalid("the fleet's record of keys is not text".to_owned()))
+}

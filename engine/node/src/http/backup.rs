@@ -1,0 +1,168 @@
+//! The steps of a backup and of a restore, and the refusal of other writes while a restore is unfinished.
+//!
+//! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crate::backup`]. Tests:
+//! `engine/node/tests/backup.rs`.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::body::Bytes;
+use axum::extract::{Path, Query, Request, State};
+use axum::http::StatusCode;
+use axum::http::header::AUTHORIZATION;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use coordproto::answer;
+use coordproto::backup::{Cursor, Keys, Manifest, Restored};
+
+use super::auth::Operator;
+use super::error::ApiError;
+use super::{Api, draining};
+use crate::backup::transfer::Steps;
+use crate::backup::{Error, Site, gate};
+
+/// The routes that write the fleet's data begin with these. A webhook needs a company, so it is refused anyway.
+const WRITES: [&str; 5] = ["/config", "/secrets", "/rekey", "/seats", "/dead-letters"];
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> ApiError {
+        let text = error.to_string();
+        let new = |status, code| ApiError::new(status, code).detail(&*text);
+        match error {
+            Error::NotEmpty { .. } | Error::RestoredBefore(_) => new(StatusCode::CONFLICT, "store_not_empty")
+                .hint("start the nodes with an empty store, without their old databases, and without --company"),
+            Error::Keys(_) => new(StatusCode::CONFLICT, "key_missing"),
+            Error::Clock(_) => new(StatusCode::CONFLICT, "no_floor"),
+            Error::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("stop or upgrade these nodes first"),
+            Error::Superseded => new(StatusCode::CONFLICT, "restore_superseded"),
+            Error::Unfinished(_) => new(StatusCode::CONFLICT, "restore_unfinished")
+                .hint("wait for `crewlet restore`, or run it again if it has ended"),
+            Error::Running => new(StatusCode::SERVICE_UNAVAILABLE, "restore_running"),
+            Error::Store(answer::Error::Unknown(_)) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+            Error::Invalid(_) | Error::Store(answer::Error::BadArgument(_)) => {
+                new(StatusCode::BAD_REQUEST, "bad_argument")
+            }
+            Error::Local(error) => error.into(),
+            Error::Seal(_) | Error::Io { .. } | Error::Occupied(_) | Error::Partial(_) | Error::Damaged { .. } => {
+                new(StatusCode::INTERNAL_SERVER_ERROR, "internal_error")
+            }
+        }
+    }
+}
+
+impl Api {
+    /// Takes and restores backups from now on. `None`: the node lets go of its store.
+    pub(crate) fn serve_backups(&self, site: Option<Site>) {
+        *self.0.site.lock() = site;
+    }
+
+    fn site(&self) -> Result<Site, ApiError> {
+        self.0.site.lock().clone().ok_or_else(|| {
+            if self.is_draining() {
+                return draining();
+            }
+            let what = self.0.waiting_for.lock().clone().unwrap_or_else(|| "its start".to_owned());
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "starting").detail(format!("the node waits for {what}"))
+        })
+    }
+}
+
+/// A page of a backup's part: one line of JSON, and then the records as they are stored.
+#[utoipa::path(get, path = "/backup/{part}",
+    params(
+        ("part" = String, Path),
+        ("after" = Option<u64>, Query, description = "From `next` of the page before, as the other three"),
+        ("read" = Option<u64>, Query), ("counted" = Option<u64>, Query), ("revision" = Option<String>, Query),
+    ),
+    responses((status = 200, content_type = "application/octet-stream"), (status = 409, body = ApiError)))]
+pub(super) async fn page(
+    _: Operator,
+    State(api): State<Api>,
+    Path(part): Path<String>,
+    Query(cursor): Query<Cursor>,
+) -> Result<Vec<u8>, ApiError> {
+    let (page, frames) = api.site()?.page(&part, cursor).await?;
+    let line = serde_json::to_vec(&page).expect("it has a JSON form");
+    Ok([&line[..], b"\n", &frames[..]].concat())
+}
+
+/// What a restore needs to open a backup, whose pages named these key ids. It has no key in plain text.
+#[utoipa::path(post, path = "/backup-keys", request_body = Vec<String>, responses((status = 200, body = Object)))]
+pub(super) async fn keys(
+    _: Operator,
+    State(api): State<Api>,
+    Json(ids): Json<BTreeSet<String>>,
+) -> Result<Json<Keys>, ApiError> {
+    Ok(Json(api.site()?.keys(&ids).await?))
+}
+
+/// Begins to restore the backup with this manifest. The caller chooses `run` at random.
+#[utoipa::path(put, path = "/restore/{run}", params(("run" = u64, Path)), request_body = Object,
+    responses((status = 204), (status = 409, body = ApiError)))]
+pub(super) async fn begin(
+    _: Operator,
+    State(api): State<Api>,
+    Path(run): Path<u64>,
+    Json(manifest): Json<Manifest>,
+) -> Result<StatusCode, ApiError> {
+    api.site()?.begin(run, &manifest).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Stores the records of a part that follow its first `offset` records.
+#[utoipa::path(put, path = "/restore/{run}/{part}/{offset}",
+    params(("run" = u64, Path), ("part" = String, Path), ("offset" = u64, Path)),
+    request_body(content = String, content_type = "application/octet-stream"),
+    responses((status = 204), (status = 409, body = ApiError)))]
+pub(super) async fn fill(
+    _: Operator,
+    State(api): State<Api>,
+    Path((run, part, offset)): Path<(u64, String, u64)>,
+    frames: Bytes,
+) -> Result<StatusCode, ApiError> {
+    api.site()?.fill(run, &part, offset, frames).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Ends a restore that has all its records. The nodes then apply the company.
+#[utoipa::path(post, path = "/restore/{run}/finish", params(("run" = u64, Path)),
+    responses((status = 200, body = Object), (status = 409, body = ApiError)))]
+pub(super) async fn finish(
+    _: Operator,
+    State(api): State<Api>,
+    Path(run): Path<u64>,
+) -> Result<Json<Restored>, ApiError> {
+    let site = api.site()?;
+    let restored = site.finish(run).await?;
+    // Without the message, each node finds the pointer with its next poll.
+    let _polled = site.plane.broadcast().send(crate::control::ACTIVATED, Bytes::new()).await;
+    Ok(Json(restored))
+}
+
+/// Refuses writes during a restore, and confirms none that a restore may replace.
+pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
+    let writes = !request.method().is_safe() && WRITES.iter().any(|path| request.uri().path().starts_with(path));
+    // The route refuses a request without a token, which must not cost the store a read.
+    let writes = writes && request.headers().contains_key(AUTHORIZATION);
+    let is_new = writes && api.control().is_some_and(|control| control.deps().runtime.current().is_none());
+    let site = if is_new { api.0.site.lock().clone() } else { None };
+    let Some(Site { plane, .. }) = site else { return next.run(request).await };
+    let admitted = match gate::admit(&plane).await {
+        Ok(admitted) => admitted,
+        // A sender repeats its request only after this status.
+        Err(error @ Error::Unfinished(_)) => {
+            let refusal = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "restore_unfinished");
+            return refusal.detail(error.to_string()).into_response();
+        }
+        Err(error) => return ApiError::from(error).into_response(),
+    };
+    let response = next.run(request).await;
+    if !response.status().is_success() {
+        return response;
+    }
+    match admitted.stands(&plane).await {
+        Ok(true) => response,
+        Ok(false) => ApiError::unavailable("a restore began during this write, and may replace it").into_response(),
+        Err(unknown) => ApiError::unavailable(unknown).into_response(),
+    }
+}

@@ -14,6 +14,7 @@
 //! - [`brake`]: seats that ended several processes wait.
 //! - [`changes`]: what changed in the fleet lately.
 //! - [`turn`]: one run of an agent.
+//! - `monitor`: watches the broker, its links and the fleet, and names their faults.
 //! - [`http`]: the operator's API and the probes.
 //! - [`config`]: the node file.
 //! - [`run`]: builds the parts, starts them, and stops them.
@@ -22,6 +23,7 @@
 //! share the applied company and nothing else.
 
 pub mod activity;
+mod backup;
 pub mod brake;
 pub mod changes;
 pub mod cli;
@@ -32,7 +34,11 @@ mod group;
 pub mod http;
 pub mod inbox;
 pub mod local;
+mod log;
 pub mod mcp;
+mod monitor;
+mod members;
+mod outbound;
 pub mod plane;
 mod redact;
 mod retry;

@@ -6,7 +6,11 @@
 //!
 //! Uses every other part. Tests: `engine/node/tests/run.rs` and in this file.
 
+mod grow;
+mod join;
+mod local_leases;
 pub(crate) mod presence;
+mod pulse;
 mod seat;
 
 use std::future::Future;
@@ -15,31 +19,35 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use coordproto::company;
+use coordproto::members::Listed;
 use coordproto::placement::{self, Node};
 use coordproto::record::change::Kind;
-use engine::broker::{BrokerError, NodeBroker};
-use engine::env::{Env, Instant};
-use engine::store::memory::Memory;
+use engine::broker::BrokerError;
+use engine::env::Env;
 use engine::tasks::{self, Task};
-use engine::{Coordination, coordination};
 use futures_util::future::join;
 use sd_notify::NotifyState;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
+use self::join::Fleet;
 use self::presence::{About, stay_present};
 use crate::activity::Activity;
+use crate::backup::{Site, gate};
 use crate::changes::{Changes, STARTED_AT};
-use crate::config::{self, Additions, Broker, Settings};
+use crate::config::{self, Additions, Settings};
 use crate::control::stage::Part;
 use crate::control::{self, BROKERS, COMPANY_VERSION, Control, Dependencies, Seed};
 use crate::http::{self, Api, SeatHost, metrics, server};
 use crate::inbox::{ingress, maintenance, schedule};
 use crate::local::{Local, LocalError};
 use crate::mcp::Servers;
-use crate::plane::{Plane, on};
+use crate::members::{self, Members};
+use crate::monitor::{self, Joined, Monitor};
+use crate::plane::on;
 use crate::runtime::Runtime;
+use crate::seal::keeper::{self, Keeper};
 use crate::seats::watchdog::{Beat, Watchdog};
 use crate::seats::{self, Host};
 use crate::waits::{Waits, holder};
@@ -129,14 +137,20 @@ pub(crate) async fn run_with(
     let (end, ended) = oneshot::channel::<()>();
     let serving = match &settings.api {
         Some(address) => {
-            let listener = listen(address).await?;
+            let certificate = additions.certificate.clone();
+            let listener = (listen(address, certificate.is_some()).await?, certificate);
             // An error means that the other end was dropped, which is the signal.
-            let serve = server::serve(env.clone(), listener, api.router(), async { drop(ended.await) });
+            let serve = server::serve_as(env.clone(), listener, api.router(), async { drop(ended.await) });
             Some(tasks::spawn(serve))
         }
         None => None,
     };
-    let worked = Box::pin(work(&env, (settings, additions), seed, &api, started, pin!(stop))).await;
+    let _dropped_lines = tasks::spawn(crate::log::report(env.clone(), api.faults().clone()));
+    let stop = pin!(stop);
+    let worked = tokio::select! {
+        worked = Box::pin(work(&env, (settings, additions), seed, &api, started, stop)) => worked,
+        never = pulse::run(&env, || api.stall_lag()) => match never {},
+    };
     drop(end);
     if let Some(serving) = serving {
         serving.join().await;
@@ -144,10 +158,13 @@ pub(crate) async fn run_with(
     worked
 }
 
-async fn listen(config::Api { host, port, .. }: &config::Api) -> Result<TcpListener, RunError> {
+async fn listen(config::Api { host, port, .. }: &config::Api, tls: bool) -> Result<TcpListener, RunError> {
     let failed = |source| RunError::Listen { host: host.clone(), port: *port, source };
     let listener = TcpListener::bind((&**host, *port)).await.map_err(failed)?;
-    tracing::info!(host, port, "http_listening");
+    tracing::info!(host, port, tls, "http_listening");
+    if http::tls::is_exposed(listener.local_addr().map_err(failed)?.ip(), tls) {
+        tracing::warn!(host, note = "tokens cross the network in plain text; set api.tls", "api_without_tls");
+    }
     Ok(listener)
 }
 
@@ -161,10 +178,21 @@ async fn work(
 ) -> Result<(), RunError> {
     let by = env.now() + BOOT_WITHIN;
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
-    let fleet = Fleet { env, node: &node, replicas, lease_ttl, by };
+    let previous_secret = additions.previous_secret.clone();
     let brokers = broker.members(&node);
+    let monitor = Monitor::start(monitor::Options {
+        env: env.clone(),
+        node: node.clone(),
+        members: brokers.iter().cloned().collect(),
+        lease_ttl,
+        faults: api.faults().clone(),
+    });
+    let fleet = Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, previous_secret, by };
     let boot = async {
         let (server, plane) = Box::pin(fleet.join(broker, api)).await?;
+        if additions.local_leases {
+            local_leases::begin(&plane).await;
+        }
         wait_for(api, "its database");
         Ok::<_, RunError>((server, plane, Local::open(&store, env.clone()).await?))
     };
@@ -177,6 +205,45 @@ async fn work(
         }
     };
 
+    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present: api.presence().subscribe() });
+
+    let mut keeper = Keeper::new(keeper::Options {
+        env: env.clone(),
+        plane: plane.clone(),
+        local: local.clone(),
+        keyring: keyring.clone(),
+        faults: api.faults().clone(),
+        members: brokers.clone(),
+    });
+    wait_for(api, "the fleet's keys");
+    tokio::select! {
+        started = Box::pin(keeper.start(by)) => started?,
+        _ = &mut stop => {
+            api.drain();
+            return Ok(());
+        }
+    }
+    let _keeping = tasks::spawn(keeper.run());
+
+    let _surveys = server.as_ref().filter(|_| brokers.len() > 1).map(|server| {
+        let (listed, brokers) = (Listed::new(brokers.clone(), replicas), server.membership());
+        let members = Members { env: env.clone(), node: node.clone(), listed, brokers, plane: plane.clone() };
+        api.offer_members(members.clone());
+        tasks::spawn(members.run(api.faults().clone()))
+    });
+
+    let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };
+    api.serve_backups(Some(site.clone()));
+    wait_for(api, "the end of any restore");
+    tokio::select! {
+        () = Box::pin(gate::wait(&site, &store, api.faults())) => {}
+        _ = &mut stop => {
+            api.drain();
+            api.disconnect();
+            return Ok(());
+        }
+    }
+
     let holds_seats = about.roles.iter().any(|role| role == placement::SEATS);
     let (roles, labels) = (about.roles.iter().cloned().collect(), about.labels.clone());
     let (seats, max_concurrent) = (seats::Handle::default(), about.max_concurrent as usize);
@@ -187,8 +254,8 @@ async fn work(
         "labels": about.labels,
         "max_concurrent": about.max_concurrent,
         COMPANY_VERSION: company::VERSION,
-        "key_ids": keyring.key_ids(),
         BROKERS: brokers,
+        members::REPLICAS: replicas,
         STARTED_AT: env.wall(),
     });
     let servers = holds_seats.then(|| Servers::new(env.clone()));
@@ -212,6 +279,9 @@ async fn work(
         turns: holds_seats.then(|| activity.turns()),
         waits: holds_seats.then(|| waits.clone()),
         waits_changed: holds_seats.then(|| waits.changes()),
+        keyring: Some(control.deps().keyring.clone()),
+        keys_changed: Some(control.deps().keyring.changes()),
+        faults: Some(api.faults().watch()),
         ..About::default()
     };
     let (leave, left) = oneshot::channel();
@@ -244,6 +314,13 @@ async fn work(
         tracing::info!(node = control.node(), "node_started");
         tell(&[NotifyState::Ready, NotifyState::Status("serves")]);
         started(&control);
+        // Until a company is applied, a restore may begin. A duty would keep its fencing token from before that.
+        let mut company = control.deps().runtime.watch();
+        tokio::select! {
+            () = async { drop(company.wait_for(Option::is_some).await) } => {}
+            () = Box::pin(gate::watch(&site, api.faults())) => {}
+        }
+        drop(site);
         let webhooks = async {
             if takes_webhooks {
                 ingress::run(&control).await;
@@ -297,7 +374,7 @@ async fn work(
     if let Some(servers) = servers {
         servers.stop().await;
     }
-    drop(leave);
+    drop((monitor, leave));
     presence.join().await;
     let stopped = match server {
         Some(server) => server.stop().await,
@@ -380,85 +457,8 @@ fn tell(state: &[NotifyState<'_>]) {
     }
 }
 
-/// How this node joins its fleet.
-struct Fleet<'a> {
-    env: &'a Env,
-    node: &'a str,
-    replicas: Option<u8>,
-    lease_ttl: Duration,
-    /// When the node gives up.
-    by: Instant,
-}
-
-impl Fleet<'_> {
-    /// Starts the node's own broker if it has one, and opens the fleet's buckets.
-    async fn join(&self, broker: Broker, api: &Api) -> Result<(Option<NodeBroker>, Plane), RunError> {
-        let (server, access) = match broker {
-            Broker::None => {
-                tracing::warn!(note = "leases, budgets and secrets end with this process", "coordination_in_memory");
-                let options = coordination::Options {
-                    node: Some(self.node.to_owned()),
-                    prefix: "crewlet".to_owned(),
-                    replicas: 1,
-                    lease_ttl: self.lease_ttl,
-                };
-                let memory = Memory::new(self.env.clone());
-                return Ok((None, Coordination::open(self.env.clone(), &memory, options).await?.into()));
-            }
-            Broker::External(access) => (None, access),
-            Broker::Embedded(settings) => {
-                wait_for(api, "its broker to start");
-                let began = self.env.now();
-                let start = Box::pin(NodeBroker::start(*settings, self.env.clone()));
-                let away = |_| RunError::Away {
-                    waited: self.env.now().since(began),
-                    last: "the node's own broker does not answer".to_owned(),
-                };
-                let server = self.env.within(self.by, start).await.map_err(away)??;
-                api.watch_broker(server.state());
-                let access = server.access().clone();
-                (Some(server), access)
-            }
-        };
-        let connect = async || {
-            let connect = engine::connect_to(access.clone()).node(self.node).lease_ttl(self.lease_ttl);
-            self.replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
-        };
-        wait_for(api, "the fleet's broker");
-        let coordination = self.retry(connect, |error| wait_for(api, &format!("the fleet's broker: {error}"))).await?;
-        Ok((server, coordination.into()))
-    }
-
-    /// Connects again while the broker is away, until the time is over.
-    async fn retry<T>(
-        &self,
-        mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
-        waits: impl Fn(&engine::Error),
-    ) -> Result<T, RunError> {
-        let (began, mut wait) = (self.env.now(), Duration::from_millis(250));
-        loop {
-            match connect().await {
-                Ok(connected) => return Ok(connected),
-                Err(error) if !error.is_retriable() => return Err(error.into()),
-                Err(error) => {
-                    let waited = self.env.now().since(began);
-                    if self.env.now() >= self.by {
-                        return Err(RunError::Away { waited, last: error.to_string() });
-                    }
-                    tracing::warn!(%error, waited_s = waited.as_secs(), "waiting_for_the_broker");
-                    waits(&error);
-                }
-            }
-            self.env.sleep(wait / 2 + self.env.jitter(wait / 2)).await;
-            wait = (wait * 2).min(RETRY_MAX);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use coordproto::answer::{Cause, Unknown};
-
     use super::*;
 
     #[test]
@@ -466,30 +466,5 @@ mod tests {
         let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
         assert_eq!(held_back(host, true, 0, 4).as_deref(), Some("it stops"));
         assert!(held_back(host, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn broker_that_stays_away_ends_the_node_after_half_an_hour() {
-        let env = Env::seeded(1);
-        let began = env.now();
-        let fleet = Fleet {
-            env: &env,
-            node: "n1",
-            replicas: None,
-            lease_ttl: Duration::from_secs(45),
-            by: began + BOOT_WITHIN,
-        };
-        let away = async || Err::<(), _>(Unknown::settled("open", "leases", Cause::Timeout).into());
-        let error = fleet.retry(away, |_| {}).await.unwrap_err();
-        assert!(matches!(&error, RunError::Away { waited, .. } if *waited >= BOOT_WITHIN), "{error}");
-        assert!(env.now().since(began) < BOOT_WITHIN + 2 * RETRY_MAX);
-
-        let mut attempts = 0;
-        let later = async || {
-            attempts += 1;
-            if attempts < 5 { away().await } else { Ok(()) }
-        };
-        let fleet = Fleet { by: env.now() + BOOT_WITHIN, ..fleet };
-        assert!(fleet.retry(later, |_| {}).await.is_ok());
     }
 }

@@ -13,14 +13,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::access::Access;
-use super::config::{Config, Passwords, SYSTEM_USER, TRIAL_USER, USER};
-use super::directory::{self, Directory};
-use super::kept::{client_port, keep, read, reserve};
+use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER};
+use super::damage;
+use super::directory::Directory;
+use super::kept::{client_port, reserve};
 use super::member::{self, Member};
-use super::node_settings::ClusterSettings;
+use super::membership::Membership;
+use super::node_settings::{ClusterSettings, route_password};
+use super::owner;
 use super::process::{Slot, Spawner};
 use super::resolve::resolve;
-use super::restart::{self, ServerState};
+use super::restart::{self, ServerState, Supervisor, Troubles};
+use super::server_file::{Joining, ServerFile};
+use super::system::System;
 use super::{BrokerError, Lookup, SyncInterval};
 use crate::env::Env;
 use crate::tasks::{self, Task};
@@ -56,8 +61,12 @@ impl NodeSettings {
 pub struct NodeBroker {
     // Drop order: first the restarts, then the server, then its directory.
     _restarts: Task<()>,
+    _file: Task<()>,
+    brings_data: watch::Sender<bool>,
     server: Arc<Member>,
     state: watch::Receiver<ServerState>,
+    system: System,
+    troubles: watch::Receiver<Troubles>,
     directory: Directory,
 }
 
@@ -69,9 +78,17 @@ impl NodeBroker {
     /// limit, because a large store takes long to load. To stop waiting, drop the future.
     ///
     /// # Errors
-    /// An invalid setting, no usable nats-server or directory, a port in use, or a server that ends. No process is left
-    /// behind.
+    /// An invalid setting, no usable nats-server or directory, a damaged store, a port in use, or a server that ends. No
+    /// process is left behind.
     pub async fn start(settings: NodeSettings, env: Env) -> Result<NodeBroker, BrokerError> {
+        NodeBroker::start_joining(settings, Joining::default(), env).await
+    }
+
+    /// As [`start`](Self::start), during a rotation of the secret or the growth of a lone node.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn start_joining(settings: NodeSettings, joining: Joining, env: Env) -> Result<NodeBroker, BrokerError> {
         let began = env.now();
         settings.check()?;
         let NodeSettings { name, directory, port, sync, lookup, cluster } = settings;
@@ -83,11 +100,7 @@ impl NodeBroker {
                 (Directory::temporary(&env).await?, SyncInterval::Every(Duration::from_secs(120)))
             }
         };
-        let owner = match &cluster {
-            None => "a node that runs alone".to_owned(),
-            Some(cluster) => format!("node {name} of cluster {}", cluster.name),
-        };
-        claim(directory.path(), &owner)?;
+        owner::claim(directory.path(), &owner::of(&name, cluster.as_ref()))?;
         let client = client_port(directory.path(), port)?;
         let route = cluster.as_ref().map(|cluster| reserve(cluster.listen, "routes", None)).transpose()?;
 
@@ -95,20 +108,22 @@ impl NodeBroker {
         let mut passwords = Passwords::random().map_err(system_error("draw a password"))?;
         if let Some(cluster) = &cluster {
             cluster.readable().await?;
-            passwords.route = cluster.route_password();
+            passwords.route = route_password(&cluster.secret);
         }
         let home = directory.member("server")?;
-        let config = home.join("nats.conf");
-        let written = Config {
-            name: &name,
+        let is_new = !home.join("data").exists();
+        let Joining { previous_secret, brings_data } = joining;
+        let file = ServerFile {
+            home: home.clone(),
+            name: name.clone(),
             client: client.address(),
-            jetstream: cluster.as_ref().is_none_or(|cluster| cluster.peers.contains_key(&name)),
-            routes: cluster.as_ref().map(|cluster| cluster.routes(&name)),
             sync,
-            passwords: &passwords,
+            passwords,
+            previous_secret: previous_secret.filter(|_| cluster.is_some()),
+            cluster,
         };
-        let jetstream = written.jetstream;
-        written.write(&config).map_err(directory::failed("write", &config))?;
+        let (config, jetstream, passwords) = (file.path(), file.has_jetstream(), &file.passwords);
+        let choices = file.create(brings_data)?;
 
         let spawner = Spawner::start(directory.lock().clone()).map_err(system_error("start a thread"))?;
         let (exits, _) = watch::channel(Vec::new());
@@ -135,8 +150,13 @@ impl NodeBroker {
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
         tracing::info!(server = server.name(), took_ms, jetstream, directory = %path, "broker_server_ready");
-        let restarts = tasks::spawn(restart::run(server.clone(), exits, sender));
-        Ok(NodeBroker { _restarts: restarts, server, state, directory })
+        let (system, (reports, troubles)) = (System::new(&server), watch::channel(Troubles::default()));
+        let supervisor =
+            Supervisor { server: server.clone(), system: system.clone(), exits, state: sender, troubles: reports };
+        let restarts = tasks::spawn(supervisor.run());
+        let (brings_data, delivered) = watch::channel(brings_data);
+        let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));
+        Ok(NodeBroker { _restarts: restarts, _file: file, brings_data, server, state, system, troubles, directory })
     }
 
     /// How clients on this host connect. It stays the same when the server is started again.
@@ -144,9 +164,29 @@ impl NodeBroker {
         &self.server.user
     }
 
+    /// The requests about the members of its cluster.
+    pub fn membership(&self) -> Membership {
+        Membership::new(&self.server)
+    }
+
+    /// Ends [`Joining::brings_data`]: the other members go on.
+    pub fn data_delivered(&self) {
+        self.brings_data.send_replace(false);
+    }
+
     /// Whether the server runs, or is being started again.
     pub fn state(&self) -> watch::Receiver<ServerState> {
         self.state.clone()
+    }
+
+    /// What is wrong with the server's store.
+    pub fn troubles(&self) -> watch::Receiver<Troubles> {
+        self.troubles.clone()
+    }
+
+    /// The server's system account.
+    pub fn system(&self) -> System {
+        self.system.clone()
     }
 
     /// The process id of the server. `None` if it does not run.
@@ -165,23 +205,15 @@ impl NodeBroker {
     /// If the system refuses a signal. The server is gone anyway.
     pub async fn stop(self) -> Result<(), BrokerError> {
         self.server.slot.close();
-        self.server.terminate().await
+        self.server.terminate().await?;
+        let home = self.server.directory.clone();
+        tasks::blocking(move || damage::note_stop(&home)).await;
+        Ok(())
     }
 }
 
 impl Drop for NodeBroker {
     fn drop(&mut self) {
         self.server.slot.clear();
-    }
-}
-
-/// Checks that the data in the directory belongs to this node, or records that. Another node's data would come back as a
-/// member that the cluster does not know. A cluster deletes the streams of a node that ran alone.
-fn claim(directory: &Path, owner: &str) -> Result<(), BrokerError> {
-    let path = directory.join("owner");
-    match read(&path)? {
-        None => keep(directory, &path, owner),
-        Some(written) if written == owner => Ok(()),
-        Some(written) => Err(BrokerError::OtherOwner { path: directory.to_owned(), written, asked: owner.to_owned() }),
     }
 }

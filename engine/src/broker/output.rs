@@ -1,8 +1,9 @@
-//! Copies a server's output to this process's log.
+//! Copies a server's output to this process's log, and finds the lines that report a failed store.
 //!
 //! Tests: in this file.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 
 /// The number of lines to keep for the report of an unexpected exit.
 const KEPT: usize = 20;
@@ -16,6 +17,31 @@ const ROUTINE: [&str; 5] = [
     "JetStream has not established contact with a meta leader",
     "Metalayer blocking snapshot",
 ];
+
+/// Parts of the lines after which a server refuses writes until its next start. It takes its storage limit from the free
+/// space at its start.
+const WRITES_END: [&str; 4] =
+    ["ritical write error: ", "will be DISABLED", "permission denied while writing", "file resource limits exceeded"];
+
+/// A line that calls for action.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Alarm {
+    /// A write failed, in these words.
+    Write(String),
+    /// This file has a broken record. Its path is below the server's directory.
+    Damage(PathBuf),
+}
+
+impl Alarm {
+    pub(super) fn of(line: &str) -> Option<Alarm> {
+        let (Level::Error | Level::Warn, text) = parse(line) else { return None };
+        if WRITES_END.iter().any(|part| text.contains(part)) {
+            return Some(Alarm::Write(text.split_once(WRITES_END[0]).map_or(text, |(_, cause)| cause).to_owned()));
+        }
+        let (_, rest) = text.split_once("corrupt record state in ")?;
+        Some(Alarm::Damage(rest.split_once(": ")?.0.into()))
+    }
+}
 
 /// The last lines of one server run.
 #[derive(Default)]
@@ -96,6 +122,18 @@ mod tests {
         let refused = "nats-server: nats.conf:3:1: unknown field";
         assert_eq!(parse(refused), (Level::Error, refused));
         assert_eq!(parse("panic: [1] [INF] x").0, Level::Error);
+    }
+
+    #[test]
+    fn failed_write_and_broken_record_are_alarms_and_a_lost_quorum_is_not() {
+        let write = Alarm::of("[1] [ERR] RAFT [a - b] Critical write error: write data/2.blk: file too large");
+        assert_eq!(write, Some(Alarm::Write("write data/2.blk: file too large".to_owned())));
+        let full = "JetStream out of resources, will be DISABLED";
+        assert_eq!(Alarm::of(&format!("[1] [ERR] {full}")), Some(Alarm::Write(full.to_owned())));
+        let broken = Alarm::of("[1] [WRN] Filestore [S] indexCacheBuf corrupt record state in data/1.blk: dlen 111");
+        assert_eq!(broken, Some(Alarm::Damage("data/1.blk".into())));
+        assert_eq!(Alarm::of("[1] [WRN] JetStream cluster stream 'CREWLET > S' has NO quorum, stalled"), None);
+        assert_eq!(Alarm::of("[1] [WRN] Filestore [S] Stream state too short (1 bytes)"), None);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 use tokio::sync::watch;
 
-use super::output::Tail;
+use super::output::{Alarm, Tail};
 use crate::env::{Env, Instant};
 use crate::tasks;
 
@@ -122,6 +122,8 @@ pub(super) struct Slot {
     env: Env,
     running: Mutex<Option<Running>>,
     exits: watch::Sender<Vec<Exit>>,
+    /// The first alarm in the output of the current run.
+    alarm: watch::Sender<Option<Alarm>>,
     launch: Mutex<Launches>,
 }
 
@@ -147,6 +149,7 @@ impl Slot {
             env: env.clone(),
             running: Mutex::new(None),
             exits,
+            alarm: watch::Sender::default(),
             launch: Mutex::default(),
         })
     }
@@ -161,6 +164,7 @@ impl Slot {
             return Ok(None);
         }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+        self.alarm.send_replace(None);
         let mut child = spawner.spawn(command)?;
         let pid = child.id();
         let stderr = child.stderr.take().expect("standard error was asked for as a pipe");
@@ -189,7 +193,13 @@ impl Slot {
         let mut tail = Tail::default();
         for line in BufReader::new(stderr).split(b'\n') {
             match line {
-                Ok(line) => tail.line(&self.member, String::from_utf8_lossy(&line).into_owned()),
+                Ok(line) => {
+                    let line = String::from_utf8_lossy(&line).into_owned();
+                    if let Some(alarm) = Alarm::of(&line).filter(|_| self.alarm.borrow().is_none()) {
+                        self.alarm.send_replace(Some(alarm));
+                    }
+                    tail.line(&self.member, line);
+                }
                 Err(error) => {
                     tracing::warn!(member = self.member, %error, "broker_output_lost");
                     break;
@@ -278,6 +288,11 @@ impl Slot {
     /// The reported exits of the whole cluster.
     pub(super) fn exits(&self) -> watch::Receiver<Vec<Exit>> {
         self.exits.subscribe()
+    }
+
+    /// The first alarm in the output of the current run.
+    pub(super) fn alarms(&self) -> watch::Receiver<Option<Alarm>> {
+        self.alarm.subscribe()
     }
 
     /// Waits until the exit of this run is reported.

@@ -1,22 +1,37 @@
-//! Starts a node's server again when it ends by itself.
+//! Supervises a node's server: starts it again when it ends or cannot write, and stops it when its store is damaged.
 //!
 //! The server keeps its data, port and passwords, so clients reconnect by themselves. The wait between two starts grows, and
-//! is random. Tests: `engine/tests/broker_node.rs` and in this file.
+//! is random. A lost quorum restarts nothing. Uses `damage` and `patrol`. Tests: `engine/tests/broker_node.rs`,
+//! `engine/node/tests/faults.rs` and in this file.
 
+use std::future::pending;
+use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 
+use super::damage::{self, Damage, Findings, Notes};
 use super::member::Member;
+use super::output::Alarm;
 use super::ready::Prober;
-use super::{BrokerError, Exit};
+use super::system::System;
+use super::{BrokerError, Exit, patrol};
 use crate::env::Env;
+use crate::tasks;
 
-/// The longest wait before the first start.
-const FIRST: Duration = Duration::from_millis(200);
-/// The longest wait before any start. A server that ran for longer counts as healthy again.
-const MOST: Duration = Duration::from_secs(10);
+/// The longest wait before the first start, and before any start. A server that ran for longer counts as healthy again.
+const AFTER_EXIT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+/// The same after a write error. The old process still routes requests, so these waits cost less.
+const AFTER_WRITE_ERROR: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(60));
+
+/// The size of the write that tests the disk, and how often it is tried.
+const TRIAL_BYTES: usize = 1 << 20;
+const TRIAL_EVERY: Duration = Duration::from_secs(1);
+/// How long a new process must run before a write error counts as over.
+const HEALED_AFTER: Duration = Duration::from_secs(3);
 
 /// Whether a node's server runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,9 +47,21 @@ pub enum ServerState {
     },
 }
 
-/// Starts the server, and waits until it answers. While it runs without an answer, this only logs: it may be loading a large
-/// store.
+/// What is wrong with the store of a node's server.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Troubles {
+    /// The server's words about a failed write. It then refuses later writes, until it is started again.
+    pub write_error: Option<String>,
+    /// The damage that keeps the server from starting.
+    pub damage: Option<Damage>,
+}
+
+/// Verifies the store, starts the server, and waits until it answers. While it runs without an answer, this only logs: it may
+/// be loading a large store.
 pub(super) async fn start(server: &Member) -> Result<(), BrokerError> {
+    let home = server.directory.clone();
+    tasks::blocking(move || damage::check(&home)).await?;
     let since = server.exits().borrow().len();
     server.launch()?;
     let mut prober = Prober::new(std::slice::from_ref(server), &server.env, since);
@@ -48,39 +75,139 @@ pub(super) async fn start(server: &Member) -> Result<(), BrokerError> {
     }
 }
 
-/// Restarts the server until this task ends. `exits` has the unhandled exits.
-pub(super) async fn run(server: Arc<Member>, exits: watch::Sender<Vec<Exit>>, state: watch::Sender<ServerState>) {
-    let env = server.env.clone();
-    let unexpected = |exits: &Vec<Exit>| exits.iter().rev().find(|exit| !exit.expected).cloned();
-    let mut feed = exits.subscribe();
-    let (mut attempt, mut running_since) = (0, env.now());
-    loop {
-        let Ok(exit) = feed.wait_for(|exits| unexpected(exits).is_some()).await.map(|exits| unexpected(&exits)) else {
-            return;
-        };
-        let mut why = exit.map(|exit| ended(&exit)).unwrap_or_default();
-        if env.now().since(running_since) > MOST {
-            attempt = 0;
-        }
+/// The supervisor of one server.
+pub(super) struct Supervisor {
+    pub(super) server: Arc<Member>,
+    pub(super) system: System,
+    /// The unhandled exits.
+    pub(super) exits: watch::Sender<Vec<Exit>>,
+    pub(super) state: watch::Sender<ServerState>,
+    pub(super) troubles: watch::Sender<Troubles>,
+}
+
+/// Why a run of the server is over.
+enum End {
+    Exit(Exit),
+    WriteError(String),
+    Damage(Findings),
+}
+
+impl Supervisor {
+    /// Restarts the server until this task ends.
+    pub(super) async fn run(self) {
+        let (env, home) = (&self.server.env, &self.server.directory);
+        let (mut attempt, mut write_errors) = (0, 0);
         loop {
-            attempt += 1;
-            let wait = backoff(attempt, &env);
+            let running_since = env.now();
+            let mut notes = Notes::read(home).unwrap_or_default();
+            let end = Box::pin(self.until_end(&mut notes)).await;
+            let ran = env.now().since(running_since);
+            attempt = if ran > AFTER_EXIT.1 { 0 } else { attempt };
+            write_errors = if ran > AFTER_WRITE_ERROR.1 { 0 } else { write_errors };
+            let why = match end {
+                End::Exit(exit) => ended(&exit),
+                End::WriteError(error) => {
+                    self.troubles.send_modify(|troubles| troubles.write_error = Some(error.clone()));
+                    write_errors += 1;
+                    self.until_writable(Notes { write_failed: true, ..notes }, write_errors).await;
+                    format!("a write failed: {error}")
+                }
+                End::Damage(found) => {
+                    self.note(Notes { found, ..notes }).await;
+                    "its store is damaged".to_owned()
+                }
+            };
+            if let Err(error) = self.server.terminate().await {
+                tracing::error!(member = self.server.name(), %error, "broker_member_not_killed");
+            }
+            Box::pin(self.start_again(why, &mut attempt)).await;
+        }
+    }
+
+    async fn until_end(&self, notes: &mut Notes) -> End {
+        let unexpected = |exits: &Vec<Exit>| exits.iter().rev().find(|exit| !exit.expected).cloned();
+        let (mut exits, mut alarms) = (self.exits.subscribe(), self.server.slot.alarms());
+        let exit = async { unexpected(&*exits.wait_for(|exits| unexpected(exits).is_some()).await.ok()?) };
+        let alarm = async { alarms.wait_for(Option::is_some).await.ok()?.clone() };
+        let healed = async {
+            self.server.env.sleep(HEALED_AFTER).await;
+            self.troubles.send_if_modified(|troubles| troubles.write_error.take().is_some());
+            pending().await
+        };
+        tokio::select! {
+            // A failed write explains a cut record, and an exit.
+            biased;
+            Some(alarm) = alarm => match alarm {
+                Alarm::Write(error) => End::WriteError(error),
+                Alarm::Damage(file) => End::Damage([(file, "the broker found a broken record".to_owned())].into()),
+            },
+            Some(exit) = exit => End::Exit(exit),
+            found = patrol::run(&self.server, &self.system, notes) => End::Damage(found),
+            never = healed => never,
+        }
+    }
+
+    /// Waits for the back-off, and until the disk takes a write.
+    async fn until_writable(&self, notes: Notes, write_errors: u32) {
+        let env = &self.server.env;
+        self.note(notes.clone()).await;
+        env.sleep(backoff(AFTER_WRITE_ERROR, write_errors, env)).await;
+        loop {
+            let data = self.server.directory.join("data");
+            match tasks::blocking(move || try_write(&data)).await {
+                // The disk may have refused the first note.
+                Ok(()) => return self.note(notes).await,
+                Err(error) => tracing::debug!(%error, "broker_disk_refuses_writes"),
+            }
+            env.sleep(TRIAL_EVERY).await;
+        }
+    }
+
+    async fn note(&self, notes: Notes) {
+        let home = self.server.directory.clone();
+        tasks::blocking(move || notes.write(&home)).await;
+    }
+
+    async fn start_again(&self, mut why: String, attempt: &mut u32) {
+        let Supervisor { server, exits, state, troubles, .. } = self;
+        loop {
+            *attempt = attempt.saturating_add(1);
+            let (attempt, wait) = (*attempt, backoff(AFTER_EXIT, *attempt, &server.env));
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             tracing::warn!(server = server.name(), attempt, wait_ms, why, "broker_server_restarting");
             state.send_replace(ServerState::Restarting { attempt, why });
-            env.sleep(wait).await;
-            // Forget the handled exits, so that a server that never starts does not fill the memory.
-            exits.send_modify(|exits| exits.retain(|exit| exit.expected));
-            match start(&server).await {
-                Ok(()) => break,
-                Err(BrokerError::Exited { exit }) => why = ended(&exit),
-                Err(error) => why = error.to_string(),
+            let damage = troubles.borrow().damage.clone();
+            match damage {
+                Some(damage) => damage.wait(&server.env).await,
+                None => server.env.sleep(wait).await,
             }
+            // Forget the handled exits, so that they do not fill the memory. A stop may wait for the last one.
+            exits.send_modify(|exits| *exits = exits.pop().filter(|exit| exit.expected).into_iter().collect());
+            why = match start(server).await {
+                Ok(()) => break,
+                Err(BrokerError::Exited { exit }) => ended(&exit),
+                Err(BrokerError::Damaged(damage)) => {
+                    troubles.send_modify(|troubles| troubles.damage = Some(*damage));
+                    "its store is damaged".to_owned()
+                }
+                Err(error) => error.to_string(),
+            };
         }
-        running_since = env.now();
-        tracing::info!(server = server.name(), attempt, "broker_server_restarted");
+        tracing::info!(server = server.name(), attempt = *attempt, "broker_server_restarted");
+        troubles.send_if_modified(|troubles| troubles.damage.take().is_some());
         state.send_replace(ServerState::Running);
     }
+}
+
+/// Writes and syncs a file without a name.
+fn try_write(directory: &Path) -> io::Result<()> {
+    // A write beyond this limit would end the node with SIGXFSZ.
+    if getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < TRIAL_BYTES as u64) {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let mut file = tempfile::tempfile_in(directory)?;
+    file.write_all(&vec![1; TRIAL_BYTES])?;
+    file.sync_data()
 }
 
 fn ended(exit: &Exit) -> String {
@@ -88,8 +215,8 @@ fn ended(exit: &Exit) -> String {
 }
 
 /// A random wait between half of a limit and the limit, which doubles with each attempt.
-fn backoff(attempt: u32, env: &Env) -> Duration {
-    let limit = FIRST.saturating_mul(1 << attempt.saturating_sub(1).min(10)).min(MOST);
+fn backoff((first, most): (Duration, Duration), attempt: u32, env: &Env) -> Duration {
+    let limit = first.saturating_mul(1 << attempt.saturating_sub(1).min(10)).min(most);
     limit / 2 + env.jitter(limit / 2)
 }
 
@@ -100,12 +227,14 @@ mod tests {
     #[test]
     fn backoff_doubles_up_to_its_limit_and_is_random() {
         let env = Env::seeded(1);
-        for attempt in 1..=40 {
-            let limit = FIRST.saturating_mul(1 << (attempt - 1).min(10)).min(MOST);
-            let waits: Vec<_> = (0..100).map(|_| backoff(attempt, &env)).collect();
-            assert!(waits.iter().all(|wait| (limit / 2..=limit).contains(wait)), "{attempt}: {waits:?}");
-            assert!(waits.iter().any(|wait| *wait != waits[0]), "{attempt}");
+        for limits @ (first, most) in [AFTER_EXIT, AFTER_WRITE_ERROR] {
+            for attempt in 1..=40 {
+                let limit = first.saturating_mul(1 << (attempt - 1).min(10)).min(most);
+                let waits: Vec<_> = (0..100).map(|_| backoff(limits, attempt, &env)).collect();
+                assert!(waits.iter().all(|wait| (limit / 2..=limit).contains(wait)), "{attempt}: {waits:?}");
+                assert!(waits.iter().any(|wait| *wait != waits[0]), "{attempt}");
+            }
+            assert!(backoff(limits, u32::MAX, &env) >= most / 2);
         }
-        assert!(backoff(u32::MAX, &env) >= MOST / 2);
     }
 }

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use coordproto::fault::Fault;
 use coordproto::wait::Group;
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{cell, or_dash, print, table, time};
-use crate::control::{FleetView, NodeView, ServerState};
+use crate::control::{FleetReport, Margin, NodeView, ServerState};
 
 /// How many free seats are named.
 const NAMED_MAX: usize = 20;
@@ -25,18 +26,19 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
-    print(connection.output, &Client::new(&connection)?.get("/query/fleet", &[]).await?, describe);
+    let query = [("margin", true.to_string())];
+    print(connection.output, &Client::new(&connection)?.get("/query/fleet", &query).await?, describe);
     Ok(Exit::Done)
 }
 
-fn describe(fleet: &FleetView) -> String {
+fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport) -> String {
     let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
         [
             cell(&node.id),
-            state(node),
+            state(node, silent_seconds.as_ref().and_then(|silent| silent.get(&node.id))),
             epoch,
             seats,
             or_dash(node.turns),
@@ -44,7 +46,7 @@ fn describe(fleet: &FleetView) -> String {
             or_dash(roles),
         ]
     });
-    let mut text = table(heads, nodes);
+    let mut text = table(heads, nodes) + &describe_faults(faults);
     for node in &fleet.nodes {
         if let Some(error) = &node.config_error {
             text += &format!("{}: epoch {} failed: {}\n", node.id, or_dash(node.config_epoch), cell(error));
@@ -76,7 +78,33 @@ fn describe(fleet: &FleetView) -> String {
         let named = free.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
         text += &format!("{} seats have no node yet: {named}{more}\n", free.len());
     }
+    text.extend(margin.iter().map(describe_margin));
     format!("{text}The current epoch is {}.\n", or_dash(fleet.target_epoch))
+}
+
+/// One line for each fault. Nodes with the same words share a line.
+fn describe_faults(faults: &BTreeMap<String, Vec<Fault>>) -> String {
+    let mut same: BTreeMap<_, Vec<(&str, &Fault)>> = BTreeMap::new();
+    for (node, fault) in faults.iter().flat_map(|(node, all)| all.iter().map(move |fault| (node, fault))) {
+        same.entry((&fault.kind, &fault.subject, &fault.detail)).or_default().push((node, fault));
+    }
+    let mut text = String::new();
+    for ((kind, subject, detail), seen) in same {
+        let since = or_dash(seen.iter().map(|(_, fault)| fault.since).min().map(time));
+        let nodes = some(seen.iter().map(|(node, _)| *node), seen.len());
+        let what = format!("{} {}", kind.name(), cell(subject));
+        text += &format!("{nodes}: {} since {since}: {}\n", what.trim_end(), cell(detail));
+    }
+    text
+}
+
+fn describe_margin(Margin { members, may_fail, reasons }: &Margin) -> String {
+    let result = match (may_fail, members) {
+        (None, _) | (_, None) => "It is unknown how many more members may fail".to_owned(),
+        (_, Some(1)) => "One broker has all records, and must not fail".to_owned(),
+        (Some(may_fail), Some(members)) => format!("{may_fail} more of {members} members may fail"),
+    };
+    if reasons.is_empty() { format!("{result}.\n") } else { format!("{result}: {}.\n", cell(&reasons.join("; "))) }
 }
 
 /// One line for each cause that seats wait for, the gravest first. Nodes with the same words share a line.
@@ -105,11 +133,13 @@ fn some<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
     format!("{}{}", cell(&named.join(", ")), if count > named.len() { " and others" } else { "" })
 }
 
-/// What a node does, in one word.
-fn state(node: &NodeView) -> String {
-    match (node.owner.is_some(), node.draining, node.posture) {
+/// What a node does, or for how many seconds it has been silent.
+fn state(node: &NodeView, silent: Option<&u64>) -> String {
+    match (node.owner.is_some(), silent, node.draining, node.posture) {
+        (false, Some(seconds), ..) => format!("gone, silent {seconds} s"),
         (false, ..) => "gone".to_owned(),
-        (_, Some(true), _) => "drains".to_owned(),
+        (_, Some(seconds), ..) => format!("silent {seconds} s"),
+        (.., Some(true), _) => "drains".to_owned(),
         (.., posture) => or_dash(posture),
     }
 }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coordproto::fault::Fault;
 use coordproto::placement::Node;
 use coordproto::posture::Posture;
 use coordproto::record::brake::Brake;
@@ -16,7 +17,10 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Control, UnplaceableView};
+use super::margin::{self, Margin, Presence};
+use super::{Control, Shared, UnplaceableView};
+use crate::faults::{FAULTS, Faults};
+use crate::monitor::nodes::silence;
 use crate::plane::{node_of, on};
 
 /// A node of the fleet.
@@ -162,6 +166,32 @@ pub struct FleetView {
     pub inbox_full: Option<Vec<Full>>,
 }
 
+/// The fleet, with what is wrong in it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FleetReport {
+    #[serde(flatten)]
+    pub(crate) fleet: FleetView,
+    /// The faults that each node knows of, by its id. A node of release 0.1.0 has no entry.
+    #[serde(default)]
+    pub(crate) faults: BTreeMap<String, Vec<Fault>>,
+    /// For how many seconds each silent node has not reported. Null if the broker's clock is unknown.
+    pub(crate) silent_seconds: Option<BTreeMap<String, u64>>,
+    /// How many more members may fail, if the caller asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) margin: Option<Margin>,
+}
+
+/// The fleet now. The `own` faults replace those in this node's presence, which a fault can keep from being written.
+pub(crate) async fn report(control: &Control, own: &Faults, with_margin: bool) -> Result<FleetReport, engine::Error> {
+    let Shared { deps, options, .. } = &*control.0;
+    let (mut report, present) = Box::pin(read(control)).await?;
+    report.faults.insert(options.node.clone(), own.all());
+    if with_margin {
+        report.margin = Some(Box::pin(margin::read(&deps.env, &deps.plane, &options.node, &present)).await);
+    }
+    Ok(report)
+}
+
 impl BrakedView {
     /// A brake that holds at this time.
     pub(super) fn of(brake: Brake, now: Timestamp) -> Option<BrakedView> {
@@ -213,65 +243,82 @@ impl Control {
     /// # Errors
     /// When the leases cannot be read. What else cannot be read is null.
     pub async fn fleet(&self) -> Result<FleetView, engine::Error> {
-        let plane = &self.0.deps.plane;
-        let (present, seats, duties) = on!(plane, store => {
-            tokio::try_join!(store.list("node"), store.list("seat"), store.list("worker"))
-        })?;
-        let (status, target, pauses, brakes, full) = on!(plane, store => {
-            tokio::join!(store.status().fleet(), store.config().target(), store.pauses().list(), store.brakes().list(), Box::pin(store.inbox().full()))
-        });
-        let held = |leases: Vec<LeaseView>| -> Vec<HeldView> {
-            leases
-                .iter()
-                .map(|lease| HeldView { name: bare(lease), node: node_of(&lease.owner), token: lease.epoch })
-                .collect()
-        };
-        let (seats, duties, now) = (held(seats), held(duties), self.0.deps.env.wall());
-        let live = present.iter().map(|lease| (bare(lease), Node::read(lease.meta.as_ref()))).collect();
-        let unplaceable = self.unplaceable(&live, &seats);
-        let holders: BTreeSet<&str> = seats.iter().map(|seat| &*seat.name).collect();
-        let free = self.0.deps.runtime.current().zip(unplaceable.as_ref()).map(|(applied, unplaceable)| {
-            let is_free = |seat: &&String| {
-                !holders.contains(seat.as_str()) && !unplaceable.iter().any(|unplaceable| unplaceable.name == **seat)
-            };
-            applied.company.roles.keys().filter(is_free).cloned().collect()
-        });
-
-        let mut nodes: BTreeMap<String, NodeView> = present
-            .into_iter()
-            .map(|lease| NodeView::present(lease, now))
-            .map(|node| (node.id.clone(), node))
-            .collect();
-        nodes.values_mut().for_each(|node| node.seats = Some(0));
-        for seat in &seats {
-            if let Some(count) = nodes.get_mut(&seat.node).and_then(|node| node.seats.as_mut()) {
-                *count += 1;
-            }
-        }
-        for row in status.map(|fleet| fleet.nodes).unwrap_or_default() {
-            let view =
-                nodes.entry(row.node.clone()).or_insert_with(|| NodeView { id: row.node, ..NodeView::default() });
-            view.config_epoch = Some(row.report.epoch);
-            view.config_revision = Some(row.report.revision);
-            view.config_status = Some(row.report.status);
-            view.config_error = (!row.report.error.is_empty()).then_some(row.report.error);
-            view.config_reported_at = Some(row.reported_at);
-        }
-        Ok(FleetView {
-            nodes: nodes.into_values().collect(),
-            free,
-            unplaceable,
-            paused: pauses.ok().map(|rows| rows.into_iter().map(|row| row.record.into()).collect()),
-            braked: brakes
-                .ok()
-                .map(|rows| rows.into_iter().filter_map(|row| BrakedView::of(row.record, now)).collect()),
-            seats,
-            duties,
-            this_node: self.0.options.node.clone(),
-            target_epoch: target.ok().flatten().map(|target| target.epoch),
-            inbox_full: full.ok(),
-        })
+        Ok(read(self).await?.0.fleet)
     }
+}
+
+/// The fleet without its margin, and what its live nodes say.
+async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Error> {
+    let plane = &control.0.deps.plane;
+    let (present, seats, duties) = on!(plane, store => {
+        tokio::try_join!(store.list("node"), store.list("seat"), store.list("worker"))
+    })?;
+    let (status, target, pauses, brakes, full) = on!(plane, store => {
+        tokio::join!(store.status().fleet(), store.config().target(), store.pauses().list(), store.brakes().list(), Box::pin(store.inbox().full()))
+    });
+    let held = |leases: Vec<LeaseView>| -> Vec<HeldView> {
+        leases
+            .iter()
+            .map(|lease| HeldView { name: bare(lease), node: node_of(&lease.owner), token: lease.epoch })
+            .collect()
+    };
+    let (seats, duties, now) = (held(seats), held(duties), control.0.deps.env.wall());
+    let live = present.iter().map(|lease| (bare(lease), Node::read(lease.meta.as_ref()))).collect();
+    let unplaceable = control.unplaceable(&live, &seats);
+    let holders: BTreeSet<&str> = seats.iter().map(|seat| &*seat.name).collect();
+    let free = control.0.deps.runtime.current().zip(unplaceable.as_ref()).map(|(applied, unplaceable)| {
+        let is_free = |seat: &&String| {
+            !holders.contains(seat.as_str()) && !unplaceable.iter().any(|unplaceable| unplaceable.name == **seat)
+        };
+        applied.company.roles.keys().filter(is_free).cloned().collect()
+    });
+
+    let about: Presence = present.iter().map(|lease| (bare(lease), lease.meta.clone().unwrap_or_default())).collect();
+    let faults = about.iter().filter_map(|(id, about)| Some((id.clone(), said(Some(about), FAULTS)?))).collect();
+    let lease_ttl = on!(plane, store => store.lease_ttl());
+    let silent_seconds = status.as_ref().ok().map(|status| {
+        let gone = status.nodes.iter().filter(|row| !about.contains_key(&row.node));
+        let gone = gone.map(|row| (row.node.clone(), row.reported_at.duration_until(status.clock).unsigned_abs()));
+        let listed = present.iter().filter_map(|lease| Some((bare(lease), silence(lease, lease_ttl, status.clock)?)));
+        gone.chain(listed).map(|(node, silence)| (node, silence.as_secs())).collect()
+    });
+
+    let mut nodes: BTreeMap<String, NodeView> = present
+        .into_iter()
+        .map(|mut lease| {
+            lease.meta.iter_mut().for_each(|about| control.0.deps.keyring.open_presence(about));
+            lease
+        })
+        .map(|lease| NodeView::present(lease, now))
+        .map(|node| (node.id.clone(), node))
+        .collect();
+    nodes.values_mut().for_each(|node| node.seats = Some(0));
+    for seat in &seats {
+        if let Some(count) = nodes.get_mut(&seat.node).and_then(|node| node.seats.as_mut()) {
+            *count += 1;
+        }
+    }
+    for row in status.map(|fleet| fleet.nodes).unwrap_or_default() {
+        let view = nodes.entry(row.node.clone()).or_insert_with(|| NodeView { id: row.node, ..NodeView::default() });
+        view.config_epoch = Some(row.report.epoch);
+        view.config_revision = Some(row.report.revision);
+        view.config_status = Some(row.report.status);
+        view.config_error = (!row.report.error.is_empty()).then_some(row.report.error);
+        view.config_reported_at = Some(row.reported_at);
+    }
+    let fleet = FleetView {
+        nodes: nodes.into_values().collect(),
+        free,
+        unplaceable,
+        paused: pauses.ok().map(|rows| rows.into_iter().map(|row| row.record.into()).collect()),
+        braked: brakes.ok().map(|rows| rows.into_iter().filter_map(|row| BrakedView::of(row.record, now)).collect()),
+        seats,
+        duties,
+        this_node: control.0.options.node.clone(),
+        target_epoch: target.ok().flatten().map(|target| target.epoch),
+        inbox_full: full.ok(),
+    };
+    Ok((FleetReport { fleet, faults, silent_seconds, margin: None }, about))
 }
 
 /// The name of a lease without its class.

@@ -14,6 +14,8 @@ mod explain;
 mod fetch;
 mod fleet;
 mod history;
+pub(crate) mod lost_key;
+mod margin;
 mod observe;
 mod offline;
 mod placement;
@@ -42,13 +44,16 @@ use engine::slots::config::Target;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+pub(crate) use self::reconcile::ACTIVATED;
 pub use self::activate::{ActivateError, Activated, Author, AuthorKind, COMPANY_VERSION, Change, Expect};
 pub(crate) use self::apply::start_schedules;
 pub use self::boot::{BootError, Seed};
 pub use self::budgets::{BudgetView, WindowView};
 pub use self::explain::Explained;
 pub use self::fleet::{BrakedView, FleetView, HeldView, NodeView, PausedView, ServerState, ServerView};
+pub(crate) use self::fleet::{FleetReport, report};
 pub use self::history::RedactedRevision;
+pub(crate) use self::margin::Margin;
 pub use self::offline::Offline;
 pub use self::placement::{Eligibility, SeatPlacement, UnplaceableView};
 pub use self::rehearse::{Outcome, Rehearsal, Verdict};
@@ -318,10 +323,8 @@ fn measure(decision: &Decision) {
         let is_this = if posture == decision.posture { 1.0 } else { 0.0 };
         metrics::gauge!("crewlet_posture", "posture" => posture.name()).set(is_this);
     }
-    let epochs =
-        [("crewlet_config_target_epoch", decision.evidence.epoch), ("crewlet_config_epoch", decision.evidence.applied)];
-    for (name, epoch) in epochs {
-        // An epoch is a small number, which a float keeps exactly.
-        metrics::gauge!(name).set(epoch.unwrap_or_default() as f64);
-    }
+    // An epoch is below 2^53, so a float keeps it exactly. 0 says that there is no epoch, and NaN that it is unknown.
+    let absent = if decision.rule == Rule::NothingActivated { 0.0 } else { f64::NAN };
+    metrics::gauge!("crewlet_config_target_epoch").set(decision.evidence.epoch.map_or(absent, |epoch| epoch as f64));
+    metrics::gauge!("crewlet_config_epoch").set(decision.evidence.applied.unwrap_or_default() as f64);
 }

@@ -8,12 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coordproto::api::info::ReplicaState;
+use coordproto::cluster::pairs;
 use coordproto::placement::{Fleet, Node};
 use engine::Acquire;
 use engine::slots::config::Payload;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::margin::{self, Presence};
 use super::{Control, Dependencies, KEY_IDS, Shared};
 use crate::plane::{Plane, on};
 use crate::seal::sealed_with;
@@ -79,9 +81,6 @@ fn unknown(why: String) -> StopReason {
     StopReason { may_stop: MayStop::Unknown, why }
 }
 
-/// What live nodes say about themselves, by id.
-type Presence = BTreeMap<String, Value>;
-
 impl Control {
     /// Whether a node may stop now. `None` if it is not in the fleet's list.
     ///
@@ -99,7 +98,9 @@ impl Control {
             None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
             Some(brokers) if brokers.contains(node) => {
                 reasons.extend(brokers_left(node, &brokers, &present));
-                reasons.extend(self.0.replicas_left(node).await);
+                let links = Box::pin(self.0.links_left(node, &brokers, &present));
+                let (replicas, links) = tokio::join!(self.0.replicas_left(node), links);
+                reasons.extend(replicas.into_iter().chain(links));
             }
             Some(_) => {}
         }
@@ -246,7 +247,10 @@ impl Shared {
             {
                 note(&body, "the configuration".to_owned());
             }
-            Ok::<_, coordproto::answer::Unknown>(keys)
+            for key in on!(plane, store => store.keys().get(()).await)?.into_iter().flat_map(|row| row.record.keys) {
+                keys.entry(key.0).or_default().insert("the conversations".to_owned());
+            }
+            Ok::<_, coordproto::answer::Error>(keys)
         };
         let sealed = match sealed.await {
             Ok(sealed) => sealed,
@@ -261,6 +265,20 @@ impl Shared {
             }
         };
         lost.map(reason).collect()
+    }
+
+    /// Whether the members that stay reach each other. A request crosses one link at most.
+    async fn links_left(&self, node: &str, brokers: &BTreeSet<String>, present: &Presence) -> Vec<StopReason> {
+        let Dependencies { env, plane: plane @ Plane::Nats(_), .. } = &self.deps else { return Vec::new() };
+        let staying =
+            brokers.iter().filter(|broker| *broker != node && present.contains_key(*broker)).cloned().collect();
+        let links = margin::links(env, plane, &staying, present).await;
+        let reason = |(a, b)| match links.between(a, b) {
+            Some(true) => None,
+            Some(false) => Some(no(format!("the members that stay cannot reach each other: {a} and {b} have no link"))),
+            None => Some(unknown(format!("it is not known whether {a} and {b} reach each other"))),
+        };
+        pairs(&staying).filter_map(reason).collect()
     }
 
     /// Whether each bucket keeps a majority of current replicas.
@@ -335,7 +353,7 @@ fn without_majority(node: &str, buckets: &[(String, Vec<ReplicaState>)]) -> Vec<
 }
 
 /// A list of names in what a node says about itself.
-fn names(about: &Value, field: &str) -> Option<BTreeSet<String>> {
+pub(super) fn names(about: &Value, field: &str) -> Option<BTreeSet<String>> {
     BTreeSet::deserialize(about.get(field)?).ok()
 }
 

@@ -15,16 +15,38 @@ use super::auth::{Operator, Reader};
 use super::error::ApiError;
 use super::messages::why::SeatState;
 use super::{Api, Plane, draining};
-use crate::control::{BudgetView, Explained, FleetView, MayStop, StopCheck};
+use crate::control::{self, BudgetView, Explained, FleetReport, MayStop, StopCheck};
 
-/// Nodes, seats and duties, with the configuration that each node applied.
-#[utoipa::path(get, path = "/query/fleet", responses((status = 200, body = Object), (status = 503, body = ApiError)))]
-pub(super) async fn fleet(reader: Reader, Plane(control): Plane) -> Result<Json<FleetView>, ApiError> {
-    let mut fleet = control.fleet().await.map_err(ApiError::unavailable)?;
-    for group in fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
+/// Selects what the fleet's description includes.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct FleetOptions {
+    /// Adds how many more members may fail. That asks every member, and can take seconds while one is away.
+    #[serde(default)]
+    margin: bool,
+}
+
+/// Nodes, seats and duties, with the configuration that each node applied and the faults that it knows of.
+#[utoipa::path(get, path = "/query/fleet", params(FleetOptions), responses(
+    (status = 200, body = Object), (status = 503, body = ApiError)
+))]
+pub(super) async fn fleet(
+    reader: Reader,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Query(FleetOptions { margin }): Query<FleetOptions>,
+) -> Result<Json<FleetReport>, ApiError> {
+    // Without the store, the node's own faults are all that it can tell.
+    let unavailable = |error| {
+        let faults = api.faults().all();
+        let named = faults.iter().map(|fault| json!({"path": fault.kind.name(), "rule": fault.detail}));
+        ApiError::unavailable(error).problems(named.collect())
+    };
+    let mut report = control::report(&control, api.faults(), margin).await.map_err(unavailable)?;
+    for group in report.fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
         reader.redact(&mut group.wait);
     }
-    Ok(Json(fleet))
+    Ok(Json(report))
 }
 
 /// What the company and its seats have spent, beside their ceilings. Windows end by themselves; nothing resets them.

@@ -28,7 +28,10 @@ pub fn install() -> Option<Render> {
         );
         metrics::describe_counter!("crewlet_config_applies_total", "Applies of this node, by their result.");
         metrics::describe_gauge!("crewlet_config_epoch", "The epoch that this node serves.");
-        metrics::describe_gauge!("crewlet_config_target_epoch", "The epoch of the fleet's current revision.");
+        metrics::describe_gauge!(
+            "crewlet_config_target_epoch",
+            "The epoch of the fleet's current revision. NaN while it is unknown."
+        );
         metrics::describe_gauge!("crewlet_posture", "1 for the posture that this node has, and 0 for the others.");
         metrics::describe_gauge!("crewlet_faults", "Faults that this node knows of, by their kind.");
         metrics::describe_counter!("crewlet_turns_total", "Turns of this node, by their outcome.");

@@ -27,7 +27,7 @@ use crate::waits::Waits;
 /// What a node concluded about itself.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Health {
-    /// `shutting_down`, `unconfigured`, a posture that needs attention, `seats_blocked`, or `ok`.
+    /// `shutting_down`, `unconfigured`, a posture that needs attention, `seats_blocked`, `degraded` with a fault, or `ok`.
     status: &'static str,
     node: String,
     version: &'static str,
@@ -116,9 +116,11 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     let (probe, control, seats) = (api.probe(), api.control(), api.0.seats.lock().clone());
     let seats_waiting = api.0.waits.lock().as_ref().map(Waits::counts);
     let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());
+    let faults = api.faults().all();
     Json(Health {
         status: match probe.health() {
             "ok" if is_blocked => "seats_blocked",
+            "ok" if !faults.is_empty() => "degraded",
             status => status,
         },
         seats_waiting,
@@ -140,7 +142,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
         seats: seats.as_ref().map(|seats| seats.host.status().borrow().seats),
         stall_lag_seconds: seats.as_ref().and_then(|seats| seats.beat.age()).map(|age| age.as_secs_f64()),
         unproven_seconds: seats.map(|seats| seats.activity.longest_end().as_secs_f64()),
-        faults: api.faults().all(),
+        faults,
         waiting_for: api.0.waiting_for.lock().clone(),
         broker_fault: api.broker_fault(),
         store_fault: control.and_then(|control| control.deps().local.fault()).map(|fault| fault.to_string()),

@@ -5,6 +5,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use coordproto::fault::Fault;
 use coordproto::posture::Decision;
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
@@ -14,7 +15,9 @@ use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 
 use super::RETRY_MAX;
+use crate::faults::{self, FAULTS};
 use crate::mcp::{Rows, summary};
+use crate::seal::Keyring;
 use crate::seats;
 use crate::waits::Waits;
 
@@ -50,6 +53,11 @@ pub(crate) struct About {
     pub(crate) waits_changed: Option<watch::Receiver<()>>,
     /// When the next change of the waits may be written.
     pub(crate) waits_at: Option<Instant>,
+    /// The node's keys, and the signal of a new one.
+    pub(crate) keyring: Option<Keyring>,
+    pub(crate) keys_changed: Option<watch::Receiver<()>>,
+    /// The faults that it knows of.
+    pub(crate) faults: Option<watch::Receiver<Vec<Fault>>>,
     /// All of that, as it was read last.
     pub(crate) known: Value,
 }
@@ -77,8 +85,23 @@ impl About {
             changed.mark_unchanged();
             about["waits"] = json!(waits.groups());
         }
+        if let Some((keyring, changed)) = self.keyring.as_ref().zip(self.keys_changed.as_mut()) {
+            changed.mark_unchanged();
+            if let (Some(about), Value::Object(opens)) = (about.as_object_mut(), json!(keyring.opens())) {
+                about.extend(opens);
+            }
+        }
+        if let Some(all) = &mut self.faults {
+            about[FAULTS] = json!(faults::shared(&all.borrow_and_update()));
+        }
         self.known = about.clone();
         about
+    }
+
+    /// As [`now`](About::now), in the form for the store.
+    fn stored(&mut self) -> Value {
+        let about = self.now();
+        self.keyring.iter().fold(about, |about, keyring| keyring.seal_presence(about))
     }
 
     /// Waits until it may differ from what [`now`](About::now) returned last.
@@ -99,6 +122,8 @@ impl About {
             () = change(&mut self.status) => {}
             () = change(&mut self.draining) => {}
             () = change(&mut self.posture) => {}
+            () = change(&mut self.keys_changed) => {}
+            () = change(&mut self.faults) => {}
             () = turns => {}
             () = waits => {}
         }
@@ -113,7 +138,7 @@ impl About {
             if self.now() == known {
                 continue;
             }
-            while let Err(error) = lease.describe(self.now()).await {
+            while let Err(error) = lease.describe(self.stored()).await {
                 tracing::debug!(%error, "presence_not_described");
                 env.sleep(RETRY_MAX).await;
             }
@@ -168,7 +193,7 @@ pub(crate) async fn stay_present<S: Store>(
 async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, about: &mut About) -> Lease<S> {
     let (mut look_at, mut seen) = (env.now(), None);
     loop {
-        match fleet.announce(about.now()).await {
+        match fleet.announce(about.stored()).await {
             Ok(Acquire::Held(lease)) => {
                 tracing::info!(node = fleet.node(), "presence_announced");
                 return lease;

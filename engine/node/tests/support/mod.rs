@@ -90,7 +90,7 @@ impl Node {
     pub(crate) async fn serves(&self, epoch: &Value) {
         let what = format!("epoch {epoch} is served");
         self.until(&what, Duration::from_secs(60), |health| {
-            health["status"] == "ok" && &health["applied_epoch"] == epoch
+            matches!(health["status"].as_str(), Some("ok" | "degraded")) && &health["applied_epoch"] == epoch
         })
         .await;
     }

@@ -9,6 +9,7 @@ use crate::control::{self, Control};
 use crate::inbox::{Inboxes, ingress, maintenance, schedule};
 use crate::local::Local;
 use crate::mcp::Servers;
+use crate::monitor::{self, Joined, Monitor};
 use crate::seal::Keyring;
 use crate::turn::{self, Turns};
 
@@ -25,9 +26,16 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
         runtime: runtime.clone(),
     };
     let (reconciler, control): (_, Control) = control::new(deps, control::Options::new(name));
+    let faults = crate::faults::Faults::new(env.clone());
+    let (members, lease_ttl) = (Default::default(), Duration::from_secs(45));
+    let monitor =
+        Monitor::start(monitor::Options { env: env.clone(), node: name.to_owned(), members, lease_ttl, faults });
+    let present = tokio::sync::watch::channel(true).1;
+    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present });
     let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
     let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });
     let running = async move {
+        let _monitor = monitor;
         let reconcile = async { reconciler.run().await.unwrap() };
         let duties =
             async { tokio::join!(ingress::run(&control), schedule::run(&control), maintenance::run(&control)) };

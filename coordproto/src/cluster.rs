@@ -1,0 +1,176 @@
+//! What the brokers of a cluster report, and how many of them may fail.
+//!
+//! Uses [`crate::api::info`]. Tests: in this file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::info::ReplicaState;
+
+/// The broadcast subject on which members answer a [`LinksQuestion`].
+pub const LINKS: &str = "links";
+
+/// What one broker knows: its reply to `JSZ`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[non_exhaustive]
+pub struct View {
+    /// Whether the broker runs without JetStream.
+    #[serde(default)]
+    pub disabled: bool,
+    /// The group of all members. `None` outside a cluster, and without JetStream.
+    #[serde(rename = "meta_cluster")]
+    pub meta: Option<Group>,
+    #[serde(default)]
+    account_details: Vec<Account>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct Account {
+    #[serde(default)]
+    stream_detail: Vec<Stream>,
+}
+
+impl View {
+    /// The streams of which the broker has a replica.
+    pub fn streams(&self) -> impl Iterator<Item = &Stream> {
+        self.account_details.iter().flat_map(|account| &account.stream_detail)
+    }
+}
+
+/// A stream, as one broker sees it.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Stream {
+    /// Its name.
+    pub name: String,
+    /// Its replicas.
+    #[serde(default, rename = "cluster")]
+    pub group: Group,
+    state: State,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+struct State {
+    last_seq: u64,
+}
+
+impl Stream {
+    /// The highest sequence that this replica has stored.
+    pub fn last_seq(&self) -> u64 {
+        self.state.last_seq
+    }
+}
+
+/// Brokers that elect a leader.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[non_exhaustive]
+pub struct Group {
+    /// The leader, if this broker knows one.
+    pub leader: Option<String>,
+    /// The other brokers. Only the leader knows their state.
+    #[serde(default)]
+    pub replicas: Vec<ReplicaState>,
+}
+
+/// Asks the members which other members they reach now.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LinksQuestion {
+    /// The members whose nodes cannot answer, because they run release 0.1.0. The others ask those brokers for their routes.
+    #[serde(default)]
+    pub routes_of: BTreeSet<String>,
+}
+
+/// The answer of one member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Reach {
+    /// The member that answers.
+    pub node: String,
+    /// For each other member, whether its broker replied.
+    pub reached: BTreeMap<String, bool>,
+    /// The routes that the brokers in [`LinksQuestion::routes_of`] list. A dead route stays listed for up to 90 s.
+    #[serde(default)]
+    pub routes: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The answers of several members.
+#[derive(Clone, Debug, Default)]
+pub struct Links(Vec<Reach>);
+
+impl Links {
+    /// Adds an answer.
+    pub fn add(&mut self, answer: Reach) {
+        self.0.push(answer);
+    }
+
+    /// Whether two members have a link. `None` if no answer covers them.
+    pub fn between(&self, a: &str, b: &str) -> Option<bool> {
+        let ways = || self.0.iter().flat_map(|answer| [(answer, a, b), (answer, b, a)]);
+        let tried = ways()
+            .filter(|(answer, from, _)| answer.node == *from)
+            .filter_map(|(answer, _, to)| answer.reached.get(to));
+        let listed = || ways().filter_map(|(answer, from, to)| Some(answer.routes.get(from)?.contains(to))).min();
+        tried.copied().min().or_else(listed)
+    }
+}
+
+/// Every pair of these names, once.
+pub fn pairs(names: &BTreeSet<String>) -> impl Iterator<Item = (&str, &str)> {
+    names.iter().flat_map(move |a| names.iter().filter(move |b| a < *b).map(move |b| (a.as_str(), b.as_str())))
+}
+
+/// How many more brokers of a group may fail, in the worst choice. A majority must stay that is `sound` and fully `linked`.
+///
+/// `None` if the group has no such majority now.
+pub fn may_fail(size: usize, sound: &BTreeSet<String>, linked: impl Fn(&str, &str) -> bool) -> Option<usize> {
+    // A set of brokers is a bit mask. JetStream keeps at most five replicas.
+    let names: Vec<&str> = sound.iter().map(String::as_str).take(8).collect();
+    let sets = || 0..1_u32 << names.len();
+    let is_linked = |set: u32| {
+        let chosen = || (0..names.len()).filter(move |index| set >> index & 1 == 1);
+        chosen().all(|a| chosen().all(|b| a >= b || linked(names[a], names[b])))
+    };
+    let majorities: Vec<u32> = sets().filter(|set| set.count_ones() as usize > size / 2 && is_linked(*set)).collect();
+    let fatal = sets().filter(|failed| majorities.iter().all(|majority| majority & failed != 0));
+    fatal.map(|failed| failed.count_ones() as usize).min()?.checked_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(names: &str) -> BTreeSet<String> {
+        names.chars().map(String::from).collect()
+    }
+
+    #[test]
+    fn may_fail_counts_sound_and_linked_brokers_only() {
+        for (size, sound, cut, expected) in [
+            (1, "a", "", Some(0)),
+            (3, "abc", "", Some(1)),
+            (3, "ab", "", Some(0)),
+            (3, "a", "", None),
+            (3, "abc", "bc", Some(0)),
+            (3, "bc", "bc", None),
+            (5, "abcde", "", Some(2)),
+            (5, "abcd", "", Some(1)),
+            (5, "abcde", "de", Some(1)),
+            (5, "", "", None),
+        ] {
+            let linked = |a: &str, b: &str| format!("{a}{b}") != cut;
+            assert_eq!(may_fail(size, &names(sound), linked), expected, "{sound} of {size} without {cut}");
+        }
+    }
+
+    #[test]
+    fn link_without_an_answer_is_unknown_and_a_probe_outranks_a_listed_route() {
+        let mut links = Links::default();
+        let reached = [("b".to_owned(), true), ("c".to_owned(), false)].into();
+        links.add(Reach { node: "a".to_owned(), reached, routes: [("c".to_owned(), names("ad"))].into() });
+        let between = |pair: &str| links.between(&pair[..1], &pair[1..]);
+        assert_eq!(["ab", "ba", "ca"].map(between), [Some(true), Some(true), Some(false)]);
+        assert_eq!(["dc", "bc", "bd"].map(between), [Some(true), Some(false), None]);
+    }
+}

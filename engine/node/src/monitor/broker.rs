@@ -1,0 +1,110 @@
+//! One round of questions to the node's own broker: whether it answers, which members it reaches, and what it leads.
+//!
+//! Uses [`engine::broker::System`] and `links`. Tests: `engine/node/tests/faults.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordproto::cluster::{Links, View};
+use coordproto::fault::Kind;
+use engine::broker::ServerState;
+
+use super::findings::{A_CATCH_UP, AN_ELECTION, BRIEFLY, Round};
+use super::{Options, Own, links};
+use crate::plane::Plane;
+
+pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, round: &mut Round) {
+    let state = own.state.borrow().clone();
+    let replies = match state {
+        ServerState::Restarting { why, .. } => Err(format!("the node's broker does not run: {why}")),
+        ServerState::Running => {
+            let others = options.others();
+            // A broker that is no member has no streams to tell about.
+            let view = async { if options.is_member() { own.system.view().await.map(Some) } else { Ok(None) } };
+            let replies = tokio::try_join!(view, own.system.reached(&others));
+            replies.map_err(|unknown| format!("the node's broker runs, and does not answer: {}", unknown.cause))
+        }
+    };
+    let (view, reached) = match replies {
+        Ok(replies) => replies,
+        Err(why) => {
+            round.found(Kind::BrokerDown, "", BRIEFLY, why);
+            return round.unknown([Kind::MemberUnreachable, Kind::RouteMissing, Kind::ReplicaBehind]);
+        }
+    };
+    // A node that grows into a cluster first runs its broker alone.
+    if view.as_ref().is_none_or(|view| view.disabled || view.meta.is_some()) {
+        look_at_links(options, &reached, plane, round).await;
+    }
+    match view {
+        Some(view) if !view.disabled => look_at_groups(&options.node, &view, &reached, round),
+        Some(_) if own.troubles.borrow().write_error.is_none() => {
+            round.found(Kind::BrokerDown, "", BRIEFLY, "the node's broker has turned JetStream off. Restart the node");
+        }
+        Some(_) | None => {}
+    }
+}
+
+async fn look_at_links(options: &Options, reached: &BTreeMap<String, bool>, plane: Option<&Plane>, round: &mut Round) {
+    let those = |did: bool| reached.iter().filter(move |(_, reached)| **reached == did).map(|(name, _)| name);
+    let (linked, silent): (BTreeSet<&String>, BTreeSet<&String>) = (those(true).collect(), those(false).collect());
+    let (left, all) = (linked.len() + usize::from(options.is_member()), options.members.len());
+    if left <= all / 2 {
+        let detail = format!("this node reaches {left} of {all} members. Start the others, or repair the network");
+        round.found(Kind::NoQuorum, "", BRIEFLY, detail);
+    }
+    // The linked members tell a broker that is away from a link that is missing.
+    let mut seen = Links::default();
+    if let Some(plane) = plane.filter(|_| !silent.is_empty() && !linked.is_empty()) {
+        let is_complete =
+            |links: &Links| linked.iter().all(|by| silent.iter().all(|member| links.between(by, member).is_some()));
+        seen = links::ask(&options.env, plane.broadcast(), BTreeSet::new(), is_complete).await;
+    }
+    for member in silent {
+        let (kind, detail) = match linked.iter().find(|by| seen.between(by, member) == Some(true)) {
+            Some(by) => (
+                Kind::RouteMissing,
+                format!("this broker has no link to {member}, and {by} has one. Check their addresses and firewalls"),
+            ),
+            None => {
+                (Kind::MemberUnreachable, format!("the broker of {member} does not answer. Check its node and host"))
+            }
+        };
+        round.found(kind, member, BRIEFLY, detail);
+    }
+}
+
+fn look_at_groups(node: &str, view: &View, reached: &BTreeMap<String, bool>, round: &mut Round) {
+    let Some(meta) = &view.meta else { return };
+    let leaderless: Vec<&str> =
+        view.streams().filter(|stream| stream.group.leader.is_none()).map(|stream| &*stream.name).collect();
+    if meta.leader.is_none() {
+        round.found(Kind::NoQuorum, "", AN_ELECTION, "this broker knows no leader of the cluster");
+    } else if !leaderless.is_empty() {
+        round.found(
+            Kind::NoQuorum,
+            "",
+            AN_ELECTION,
+            format!("this broker knows no leader of {}", buckets(&leaderless)),
+        );
+    }
+    let mut behind: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for stream in view.streams().filter(|stream| stream.group.leader.as_deref() == Some(node)) {
+        // A member that does not answer has a fault of its own.
+        let late = stream.group.replicas.iter().filter(|late| !late.current && reached.get(&late.name) == Some(&true));
+        late.for_each(|replica| behind.entry(&replica.name).or_default().push(&stream.name));
+    }
+    for (member, streams) in behind {
+        let detail =
+            format!("the broker of {member} lacks records of {}. Check its disk and its load", buckets(&streams));
+        round.found(Kind::ReplicaBehind, member, A_CATCH_UP, detail);
+    }
+}
+
+/// Names the first of these streams as a bucket.
+pub(super) fn buckets(streams: &[&str]) -> String {
+    let first = streams.iter().min().map_or("", |name| name.trim_start_matches("KV_"));
+    match streams.len() {
+        1 => format!("the bucket {first}"),
+        all => format!("{all} buckets, such as {first}"),
+    }
+}

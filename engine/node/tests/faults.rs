@@ -1,0 +1,102 @@
+//! What real nodes say and do when a disk, a broker, a link or a node fails.
+#![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
+
+#[path = "faults/damage.rs"]
+mod damage;
+#[path = "faults/disk.rs"]
+mod disk;
+#[path = "faults/links.rs"]
+mod links;
+#[path = "faults/members.rs"]
+mod members;
+mod support;
+
+use std::path::Path;
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal};
+use serde_json::{Value, json};
+use support::{Fleet, Node, ROUTED};
+
+/// The files of a fleet whose leases are short, so that the nodes look often.
+fn fleet(dir: &Path, members: usize, lease_ttl: u64) -> Fleet {
+    let mut fleet = Fleet::new(dir, members);
+    for file in &mut fleet.files {
+        file["coordination"] = json!({"lease_ttl_seconds": lease_ttl});
+    }
+    fleet
+}
+
+/// Runs a command until its exit code and its output are as expected.
+async fn until_told(node: &Node, args: &[&str], input: &str, holds: impl Fn(i32, &str) -> bool) -> String {
+    let by = node.env.now() + ROUTED;
+    loop {
+        let (exit, told) = node.crewlet(args, input).await;
+        if holds(exit, &told) {
+            return told;
+        }
+        assert!(node.env.now() < by, "{args:?}: {exit}: {told}\n{}", node.read("log"));
+        node.env.sleep(Duration::from_millis(250)).await;
+    }
+}
+
+async fn fleet_says(node: &Node, text: &str) -> String {
+    until_told(node, &["fleet"], "", |exit, told| exit == 0 && told.contains(text)).await
+}
+
+/// Activates a company with the seat `ada`.
+async fn activate(node: &Node) {
+    let provider = json!({"base_url": "http://127.0.0.1:1", "model": "m", "api_keys": ["k"]});
+    let company = json!({"name": "Acme", "providers": {"main": provider}, "roles": {"ada": {}}});
+    until_told(node, &["config", "apply", "-", "--force"], &company.to_string(), |exit, _| exit == 0).await;
+}
+
+async fn pause(node: &Node) {
+    until_told(node, &["seats", "pause", "ada", "--why", "on purpose"], "", |exit, _| exit == 0).await;
+}
+
+/// The first fault of a kind in an answer of `/health`.
+fn fault<'a>(health: &'a Value, kind: &str) -> Option<&'a Value> {
+    health["faults"].as_array().unwrap().iter().find(|fault| fault["kind"] == kind)
+}
+
+/// Waits until `/health` names a fault of this kind, and returns the fault.
+async fn named(node: &Node, kind: &str) -> Value {
+    let health = node.until(kind, ROUTED, |health| fault(health, kind).is_some()).await;
+    assert_ne!(health["status"], "ok");
+    fault(&health, kind).unwrap().clone()
+}
+
+async fn well(node: &Node) {
+    node.until("it has no fault", ROUTED, |health| health["status"] == "ok" && health["faults"] == json!([])).await;
+}
+
+/// The process of each start of the node's broker, the first one first.
+fn brokers(node: &Node) -> Vec<Pid> {
+    let log = node.read("log");
+    let starts = log.lines().filter(|line| line.contains("broker_member_start"));
+    let pid = |line: &str| Pid::from_raw(line.split_once("pid=")?.1.split(' ').next()?.parse().ok()?);
+    starts.map(|line| pid(line).unwrap()).collect()
+}
+
+async fn metric(node: &Node, name: &str) -> String {
+    let page = node.http.get(format!("{}/metrics", node.url)).send().await.unwrap().text().await.unwrap();
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().to_owned()
+}
+
+/// Ends a node with this signal, and waits until its broker has ended too.
+async fn end(node: &mut Node, signal: Signal) {
+    let broker = brokers(node).pop();
+    node.signal(signal);
+    node.ended().await;
+    let runs = |pid: Pid| {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
+        stat.is_ok_and(|stat| !stat.contains(") Z "))
+    };
+    let by = node.env.now() + ROUTED;
+    while broker.is_some_and(runs) {
+        assert!(node.env.now() < by, "the broker does not end");
+        node.env.sleep(Duration::from_millis(20)).await;
+    }
+}

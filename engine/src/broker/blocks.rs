@@ -1,0 +1,183 @@
+//! Reads the files of a server's store, and verifies their checksums.
+//!
+//! nats-server cuts a damaged block off when it loads it, and after a crash it logs nothing about that. So the node reads the
+//! files first. Tests: `engine/node/tests/faults/damage.rs`, on the files of the real server.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use highway::{HighwayHash, HighwayHasher, Key};
+use sha2::{Digest, Sha256};
+
+/// The streams of the fleet, below the server's directory.
+pub(super) const STREAMS: &str = "data/jetstream/CREWLET/streams";
+/// The Raft logs of a member.
+pub(super) const LOGS: &str = "data/jetstream/SYS/_js_";
+
+/// A record begins with its length (4 bytes), its sequence (8), its time (8) and the length of its subject (2).
+const HEAD: usize = 22;
+/// It ends with its checksum.
+const SUM: usize = 8;
+/// The bit of the length that announces headers. Their length follows the subject, and has no checksum.
+const HAS_HEADERS: u32 = 1 << 31;
+/// The bits of the sequence that mark an erased record or a tombstone.
+const FLAGS: u64 = 0b11 << 62;
+/// A write that a crash or a full disk interrupts ends at a multiple of this.
+const SECTOR: usize = 512;
+
+/// One file of records.
+pub(super) struct Block {
+    /// Its path below the server's directory.
+    pub(super) path: PathBuf,
+    pub(super) stream: String,
+    pub(super) size: u64,
+    /// Whether the server appends to it.
+    pub(super) is_last: bool,
+    index: u32,
+}
+
+/// What a block contains.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Content {
+    /// The highest sequence of its sound records. `None` for a compressed block, which is not read.
+    pub(super) last_seq: Option<u64>,
+    pub(super) flaw: Option<Flaw>,
+}
+
+/// The first record that is not sound, with its position.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Flaw {
+    /// The file ends as it does after a crash during a write.
+    Interrupted(usize),
+    /// The file ends within the record, at a place where no crash leaves it.
+    Cut(usize),
+    /// The record has other bytes than the server wrote.
+    Changed(usize),
+}
+
+/// Every block of the store, stream by stream.
+pub(super) fn list(home: &Path) -> io::Result<Vec<Block>> {
+    let mut blocks = Vec::new();
+    for parent in [STREAMS, LOGS].map(Path::new) {
+        // The server renames a stream's directory to a hidden one before it deletes it.
+        for stream in names(&home.join(parent))?.into_iter().filter(|name| !name.starts_with('.')) {
+            let directory = parent.join(&stream).join("msgs");
+            let files = names(&home.join(&directory))?;
+            let mut indexes: Vec<u32> =
+                files.iter().filter_map(|name| name.strip_suffix(".blk")?.parse().ok()).collect();
+            indexes.sort_unstable();
+            for &index in &indexes {
+                let path = directory.join(format!("{index}.blk"));
+                if let Some(about) = if_present(fs::metadata(home.join(&path)))? {
+                    let is_last = indexes.last() == Some(&index);
+                    blocks.push(Block { path, stream: stream.clone(), size: about.len(), is_last, index });
+                }
+            }
+        }
+    }
+    Ok(blocks)
+}
+
+fn names(directory: &Path) -> io::Result<Vec<String>> {
+    let entries = if_present(fs::read_dir(directory))?.into_iter().flatten();
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// Turns a missing file into `None`.
+pub(super) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+impl Block {
+    /// Verifies every record. A block that a running server has deleted meanwhile is empty.
+    pub(super) fn read(&self, home: &Path) -> io::Result<Content> {
+        let bytes = if_present(fs::read(home.join(&self.path)))?.unwrap_or_default();
+        let content = verify(&bytes, &hasher(&format!("{}-{}", self.stream, self.index)));
+        Ok(if content.flaw.is_some() && bytes.starts_with(b"cmp") { Content::default() } else { content })
+    }
+}
+
+/// Whether a stream's `meta.inf` has the checksum in `meta.sum`. The server ignores the stream otherwise.
+pub(super) fn has_sound_settings(home: &Path, stream: &str) -> io::Result<bool> {
+    let read = |name: &str| if_present(fs::read(home.join(STREAMS).join(stream).join(name)));
+    let (Some(settings), Some(sum)) = (read("meta.inf")?, read("meta.sum")?) else { return Ok(false) };
+    Ok(format!("{:016x}", hasher(stream).hash64(&settings).swap_bytes()).as_bytes() == sum)
+}
+
+fn hasher(name: &str) -> HighwayHasher {
+    let digest = Sha256::digest(name);
+    HighwayHasher::new(Key(std::array::from_fn(|word| number(&digest[word * 8..][..8]))))
+}
+
+/// A little-endian number of up to 8 bytes.
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
+}
+
+fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
+    let (mut at, mut last_seq) = (0, 0);
+    while at < bytes.len() {
+        let rest = &bytes[at..];
+        let length = rest.get(..4).map_or(usize::MAX, |length| (number(length) & !u64::from(HAS_HEADERS)) as usize);
+        let record = rest.get(..length);
+        let Some(seq) = record.and_then(|record| sequence(record, hasher.clone())) else {
+            // After a power failure, some file systems show zeros in place of the sectors that were not written.
+            let written = at + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            let has_zeros =
+                written == at || written.next_multiple_of(SECTOR) < at.saturating_add(length).min(bytes.len());
+            let flaw = match record {
+                _ if has_zeros => Flaw::Interrupted(at),
+                Some(_) => Flaw::Changed(at),
+                None if bytes.len().is_multiple_of(SECTOR) || bytes.len() < HEAD => Flaw::Interrupted(at),
+                None => Flaw::Cut(at),
+            };
+            return Content { last_seq: Some(last_seq), flaw: Some(flaw) };
+        };
+        (at, last_seq) = (at + length, last_seq.max(seq));
+    }
+    Content { last_seq: Some(last_seq), flaw: None }
+}
+
+/// The sequence of a record with the right checksum.
+fn sequence(record: &[u8], mut hasher: HighwayHasher) -> Option<u64> {
+    let (head, rest) = record.split_at_checked(HEAD)?;
+    let (rest, sum) = rest.split_at_checked(rest.len().checked_sub(SUM)?)?;
+    let (subject, rest) = rest.split_at_checked(number(&head[20..]) as usize)?;
+    let body = if number(&head[..4]) & u64::from(HAS_HEADERS) == 0 { rest } else { rest.get(4..)? };
+    for part in [&head[4..20], subject, body] {
+        hasher.append(part);
+    }
+    (hasher.finalize64() == number(sum)).then(|| number(&head[4..12]) & !FLAGS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A block that nats-server 2.15.1 wrote: the tombstone of a purge through sequence 3.
+    const TOMBSTONE: &[u8] =
+        b"\x1e\0\0\0\x03\0\0\0\0\0\0\x40\x5e\x42\xc8\x87\x9b\xd7\xf4\x18\0\0\x14\x43\x4b\x49\x02\x81\x2c\x1b";
+
+    #[test]
+    fn verify_tells_a_crash_from_damage() {
+        let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2")).flaw;
+        let many = TOMBSTONE.repeat(20);
+        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: Some(3), flaw: None });
+        assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
+        assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));
+        assert_eq!(flaw(&[&many[..512], &[0; 88]].concat()), Some(Flaw::Interrupted(510)));
+        assert_eq!(flaw(&many[..100]), Some(Flaw::Cut(90)));
+        for byte in 30..60 {
+            let mut changed = many.clone();
+            changed[byte] ^= 1;
+            assert!(matches!(flaw(&changed), Some(Flaw::Changed(30) | Flaw::Cut(30))), "{byte}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Keeps a server from starting on a damaged store, until an operator accepts the loss.
+//!
+//! Checksums show changed and cut records. Two small files beside the data show records that are gone without a trace. Decision
+//! 39 has the reasons. Uses `blocks`. Tests: `engine/node/tests/faults/damage.rs`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::blocks::{self, Block, Flaw, LOGS, STREAMS, if_present};
+use super::kept::keep;
+use super::{BrokerError, directory};
+use crate::env::Env;
+
+/// The [`Notes`].
+const NOTES: &str = "intact";
+/// The size of every block after an orderly stop. It exists only while the server is stopped.
+const SIZES: &str = "stopped";
+/// The file with which an operator accepts the loss.
+const ACCEPT: &str = "accept-damage";
+
+/// How often to look for that file, and how often to verify the store again without it.
+const ACCEPT_EVERY: Duration = Duration::from_millis(500);
+const VERIFY_EVERY: Duration = Duration::from_secs(60);
+
+/// What is wrong with each file, by its path below the server's directory.
+pub(super) type Findings = BTreeMap<PathBuf, String>;
+
+/// The damaged files of a server's store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// What is wrong with each file.
+    pub files: BTreeMap<PathBuf, String>,
+    home: PathBuf,
+    is_member: bool,
+}
+
+impl Damage {
+    /// What an operator can do.
+    pub fn advice(&self) -> String {
+        let (home, accept) = (self.home.display(), self.home.join(ACCEPT));
+        let then = if self.is_member { "the other members then refill it" } else { "then restore a backup" };
+        format!(
+            "The broker does not start. Stop the node, move {home} away, and start the node; {then}. To go on without the \
+             lost records, create the file {}",
+            accept.display()
+        )
+    }
+
+    /// Waits until another start is worth trying: an operator has accepted the loss, or may have repaired the files.
+    pub async fn wait(&self, env: &Env) {
+        let by = env.now() + VERIFY_EVERY;
+        loop {
+            env.sleep(ACCEPT_EVERY).await;
+            if env.now() >= by || self.home.join(ACCEPT).exists() {
+                return;
+            }
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (file, what) in &self.files {
+            write!(f, "{}: {what}. ", file.display())?;
+        }
+        f.write_str(&self.advice())
+    }
+}
+
+/// What the node saw while the server ran.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Notes {
+    /// A sequence that each stream has reached. Only a server outside a cluster has these: a member refills its streams.
+    pub(super) reached: BTreeMap<String, u64>,
+    /// Whether a write failed, which can leave a part of a record behind.
+    pub(super) write_failed: bool,
+    /// Damage that showed while the server ran. The server may have removed its traces since.
+    pub(super) found: Findings,
+}
+
+impl Notes {
+    pub(super) fn read(home: &Path) -> Result<Notes, BrokerError> {
+        read(home, NOTES)
+    }
+
+    /// Writes without a sync. After a power failure an older note is still true.
+    pub(super) fn write(&self, home: &Path) {
+        write(home, NOTES, self);
+    }
+}
+
+/// A power failure can leave an unsynced file empty. It then proves nothing.
+fn read<T: DeserializeOwned + Default>(home: &Path, name: &str) -> Result<T, BrokerError> {
+    let path = home.join(name);
+    let bytes = if_present(fs::read(&path)).map_err(directory::failed("read", &path))?;
+    Ok(bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default())
+}
+
+/// A full disk refuses this write too, and the next one may succeed.
+fn write(home: &Path, name: &str, value: &impl Serialize) {
+    let text = serde_json::to_string(value).map_err(|error| error.to_string());
+    if let Err(error) = text.and_then(|text| keep(home, &home.join(name), &text).map_err(|error| error.to_string())) {
+        tracing::debug!(error, "broker_notes_not_written");
+    }
+}
+
+/// Records the size of every block, after the server has stopped.
+pub(super) fn note_stop(home: &Path) {
+    match blocks::list(home) {
+        Ok(blocks) => write(home, SIZES, &sizes(&blocks)),
+        Err(error) => tracing::debug!(%error, "broker_notes_not_written"),
+    }
+}
+
+fn sizes(blocks: &[Block]) -> BTreeMap<&Path, u64> {
+    blocks.iter().map(|block| (&*block.path, block.size)).collect()
+}
+
+/// Verifies the store of a server that does not run. Blocks for as long as it takes to read all of it.
+pub(super) fn check(home: &Path) -> Result<(), BrokerError> {
+    let (notes, stopped) = (Notes::read(home)?, read(home, SIZES)?);
+    let blocks = blocks::list(home).map_err(directory::failed("read the store in", home))?;
+    let is_member = home.join(LOGS).exists();
+    let mut found = verify(home, &blocks, &notes, is_member).map_err(directory::failed("read the store in", home))?;
+    // A member without any data is refilled. For a single server, the notes show the loss.
+    if home.join("data").exists() {
+        found.extend(shrunk(&stopped, &blocks));
+        found.extend(notes.found);
+    }
+    // A stream lacks records because of its damaged file, which says more.
+    let files: Vec<PathBuf> = found.keys().cloned().collect();
+    found.retain(|path, _| !files.iter().any(|file| file != path && file.starts_with(path)));
+
+    let remove = |path: &Path| {
+        let path = home.join(path);
+        if_present(fs::remove_file(&path)).map(drop).map_err(directory::failed("remove", &path))
+    };
+    if !found.is_empty() {
+        let files = found.iter().map(|(path, what)| (home.join(path), what.clone())).collect();
+        let damage = Damage { files, home: home.to_owned(), is_member };
+        if !home.join(ACCEPT).exists() {
+            return Err(BrokerError::Damaged(Box::new(damage)));
+        }
+        tracing::warn!(files = ?damage.files, "broker_damage_accepted");
+        for path in found.keys() {
+            stale_files(path, &blocks).iter().try_for_each(|file| remove(file))?;
+        }
+        remove(Path::new(NOTES))?;
+    }
+    [SIZES, ACCEPT].into_iter().try_for_each(|name| remove(Path::new(name)))
+}
+
+/// The files that keep the server from rebuilding what is left of a damaged one.
+fn stale_files(damaged: &Path, blocks: &[Block]) -> Vec<PathBuf> {
+    if damaged.ends_with("meta.inf") {
+        return vec![damaged.to_owned(), damaged.with_extension("sum")];
+    }
+    // The server verifies only the last block against its index. For that one, the index keeps the sequence from going back.
+    let is_earlier = blocks.iter().any(|block| block.path == damaged && !block.is_last);
+    is_earlier.then(|| damaged.with_file_name("index.db")).into_iter().collect()
+}
+
+fn verify(home: &Path, blocks: &[Block], notes: &Notes, is_member: bool) -> io::Result<Findings> {
+    let mut found = Findings::new();
+    let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
+    for block in blocks {
+        let content = block.read(home)?;
+        let last_seq = reached.entry(&block.stream).or_default();
+        *last_seq = content.last_seq.unwrap_or(u64::MAX).max(*last_seq);
+        // A member syncs its Raft log only, and repairs every block of a stream from it.
+        let was_written = block.is_last || is_member;
+        let what = match content.flaw {
+            None => continue,
+            Some(Flaw::Interrupted(_)) if was_written => continue,
+            Some(Flaw::Cut(_)) if was_written && notes.write_failed => continue,
+            Some(flaw) => describe(&flaw),
+        };
+        found.insert(block.path.clone(), what);
+    }
+    for (stream, noted) in notes.reached.iter().filter(|_| !is_member) {
+        let (directory, left) = (Path::new(STREAMS).join(stream), reached.get(&**stream).copied().unwrap_or_default());
+        if !home.join(&directory).exists() {
+            found.insert(directory, "the directory is missing".to_owned());
+        } else if !blocks::has_sound_settings(home, stream)? {
+            found.insert(directory.join("meta.inf"), "the file does not match meta.sum".to_owned());
+        } else if left < *noted {
+            let last = blocks.iter().find(|block| block.stream == *stream && block.is_last);
+            found.entry(last.map_or(directory, |block| block.path.clone())).or_insert_with(|| went_back(*noted, left));
+        }
+    }
+    Ok(found)
+}
+
+pub(super) fn describe(flaw: &Flaw) -> String {
+    match flaw {
+        Flaw::Interrupted(at) | Flaw::Cut(at) => format!("the record at byte {at} is incomplete"),
+        Flaw::Changed(at) => format!("the record at byte {at} has a wrong checksum"),
+    }
+}
+
+pub(super) fn went_back(noted: u64, left: u64) -> String {
+    format!("the stream had reached record {noted}, and now ends at {left}")
+}
+
+/// The blocks that have lost bytes since an orderly stop.
+fn shrunk(stopped: &BTreeMap<PathBuf, u64>, blocks: &[Block]) -> Findings {
+    let now = sizes(blocks);
+    // A server has run since without these notes, for example under release 0.1.0.
+    if now.iter().any(|(path, size)| stopped.get(*path).is_none_or(|before| size > before)) {
+        return Findings::new();
+    }
+    let finding = |(path, before): (&PathBuf, &u64)| match now.get(&**path) {
+        None => (*before > 0).then(|| (path.clone(), "the file is missing".to_owned())),
+        Some(size) => {
+            (size < before).then(|| (path.clone(), format!("the file had {before} bytes, and now has {size}")))
+        }
+    };
+    stopped.iter().filter_map(finding).collect()
+}

@@ -1,0 +1,144 @@
+//! Asks a node's own server about itself and its links, through the system account.
+//!
+//! Uses `access`. Tests: `engine/node/tests/faults.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_nats::{Client, RequestErrorKind};
+use coordproto::answer::{Cause, Unknown};
+use coordproto::cluster::View;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use super::access::Access;
+use super::member::Member;
+use super::ready::connect;
+use crate::env::Env;
+
+/// How long a server may take to reply.
+const REPLY_WITHIN: Duration = Duration::from_secs(2);
+
+/// The system account of a node's server. It connects on demand. Clones share the connection.
+#[derive(Clone)]
+pub struct System(Arc<Shared>);
+
+struct Shared {
+    access: Access,
+    env: Env,
+    client: Mutex<Option<Client>>,
+    /// The ids of the servers with a route, by name. A server has a new id after each start.
+    ids: Mutex<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+struct Reply<T> {
+    data: T,
+}
+
+#[derive(Deserialize)]
+struct Routez {
+    routes: Option<Vec<Route>>,
+}
+
+#[derive(Deserialize)]
+struct Route {
+    remote_name: String,
+    remote_id: String,
+}
+
+impl System {
+    pub(super) fn new(server: &Member) -> System {
+        let (access, env) = (server.system.clone(), server.env.clone());
+        System(Arc::new(Shared { access, env, client: Mutex::default(), ids: Mutex::default() }))
+    }
+
+    /// What the server knows about its streams and their leaders.
+    ///
+    /// # Errors
+    /// Unknown, if the server does not reply.
+    pub async fn view(&self) -> Result<View, Unknown> {
+        self.ask(None, "JSZ", r#"{"account":"CREWLET","streams":true}"#).await
+    }
+
+    /// For each of these servers, whether it replies. A message crosses one route at most, so a reply proves the link.
+    ///
+    /// # Errors
+    /// Unknown, if the node's own server does not reply.
+    pub async fn reached(&self, names: &BTreeSet<String>) -> Result<BTreeMap<String, bool>, Unknown> {
+        let reach = async |name: &String| {
+            let known = self.0.ids.lock().get(name).cloned();
+            if self.replies(known.as_deref()).await {
+                return Ok((name.clone(), true));
+            }
+            let ids = self.routes(None).await?;
+            let current = ids.get(name).filter(|id| known.as_ref() != Some(*id)).cloned();
+            *self.0.ids.lock() = ids;
+            Ok((name.clone(), self.replies(current.as_deref()).await))
+        };
+        join_all(names.iter().map(reach)).await.into_iter().collect()
+    }
+
+    /// The servers to which another server lists a route. Call [`System::reached`] first.
+    ///
+    /// # Errors
+    /// Unknown, if that server does not reply.
+    pub async fn routes_of(&self, name: &str) -> Result<BTreeSet<String>, Unknown> {
+        let id = self.0.ids.lock().get(name).cloned();
+        let id = id.ok_or_else(|| Unknown::settled("ROUTEZ", name, Cause::NoResponders))?;
+        Ok(self.routes(Some(&id)).await?.into_keys().collect())
+    }
+
+    /// Whether the server with this id replies in time. A server without an id has no route.
+    async fn replies(&self, id: Option<&str>) -> bool {
+        id.is_some() && self.request::<IgnoredAny>(id, "IDZ", "").await.is_ok()
+    }
+
+    async fn routes(&self, id: Option<&str>) -> Result<BTreeMap<String, String>, Unknown> {
+        let Routez { routes } = self.ask(id, "ROUTEZ", "").await?;
+        Ok(routes.into_iter().flatten().map(|route| (route.remote_name, route.remote_id)).collect())
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        id: Option<&str>,
+        what: &'static str,
+        options: &'static str,
+    ) -> Result<T, Unknown> {
+        self.request::<Reply<T>>(id, what, options).await.map(|reply| reply.data)
+    }
+
+    /// Sends a request to the server with this id, or to the own one.
+    async fn request<T: DeserializeOwned>(
+        &self,
+        id: Option<&str>,
+        what: &'static str,
+        options: &'static str,
+    ) -> Result<T, Unknown> {
+        let Shared { access, env, client: kept, .. } = &*self.0;
+        let exchange = async {
+            let known = kept.lock().clone();
+            let client = match known {
+                Some(client) => client,
+                None => connect(access).await.map_err(|_| Cause::Disconnected)?,
+            };
+            *kept.lock() = Some(client.clone());
+            let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);
+            let reply = client.request(format!("$SYS.REQ.SERVER.{id}.{what}"), options.into()).await;
+            let reply = reply.map_err(|error| match error.kind() {
+                RequestErrorKind::NoResponders => Cause::NoResponders,
+                _ => Cause::Disconnected,
+            })?;
+            serde_json::from_slice(&reply.payload).map_err(|error| Cause::Garbage(error.to_string().into()))
+        };
+        let replied = env.within(env.now() + REPLY_WITHIN, Box::pin(exchange)).await.unwrap_or(Err(Cause::Timeout));
+        if matches!(replied, Err(Cause::Timeout | Cause::Disconnected)) {
+            // The client library never forgets a request without a reply.
+            *kept.lock() = None;
+        }
+        replied.map_err(|cause| Unknown::settled(what, "broker", cause))
+    }
+}

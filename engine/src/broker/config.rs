@@ -6,9 +6,10 @@
 //!
 //! Tests: in this file.
 
+use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -58,6 +59,8 @@ pub(super) struct RouteConfig<'a> {
     pub(super) members: usize,
     /// The addresses that this server dials, as `host:port`.
     pub(super) dialled: Vec<String>,
+    /// Entries of the list that have another address and password, by their position.
+    pub(super) instead: BTreeMap<usize, (String, Secret)>,
     /// The address at which the other servers reach this one, if they cannot see it themselves.
     pub(super) advertised: Option<String>,
     /// Whether clients learn the client addresses of the other servers.
@@ -84,16 +87,20 @@ impl RouteConfig<'_> {
         // The length of this list is the size of the meta group, so it has an entry for each member. An unused entry is the
         // server's own address, which it ignores. The unused paths keep the entries distinct: the server logs a duplicate
         // with its password.
-        let own = format!("127.0.0.1:{}", self.listen.port());
+        let host = if self.listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen.ip() };
+        let own = SocketAddr::new(host, self.listen.port()).to_string();
         let entry = |index: usize| {
-            let address = self.dialled.get(index).unwrap_or(&own);
+            let usual = (self.dialled.get(index).unwrap_or(&own), password);
+            let (address, password) = self.instead.get(&index).map_or(usual, |(to, other)| (to, other.expose()));
             format!("    \"nats-route://{ROUTE_USER}:{password}@{address}/{index}\"\n")
         };
         let routes: String = (0..self.members.max(self.dialled.len())).map(entry).collect();
         let advertise = self.advertised.as_ref().map(|address| format!("\x20 advertise: \"{address}\"\n"));
         let hide = if self.clients_roam { "" } else { "\x20 no_advertise: true\n" };
         let tls = self.tls.map(|RouteTls { certificate, key, ca }| {
-            let [certificate, key, ca] = [certificate, key, ca].map(|path| quoted(&path.to_string_lossy()));
+            // The server runs in its own directory. Only an empty path has no absolute form, and no file has it.
+            let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+            let [certificate, key, ca] = [certificate, key, ca].map(|path| quoted(&absolute(path).to_string_lossy()));
             format!(
                 "\x20 tls {{ cert_file: {certificate}, key_file: {key}, ca_file: {ca}, verify: true, timeout: 10 }}\n"
             )
@@ -191,6 +198,7 @@ mod tests {
             listen: listening[own],
             members: listening.len(),
             dialled: reach.dialled(own, listening),
+            instead: BTreeMap::new(),
             advertised: None,
             clients_roam: true,
             redials: 0,

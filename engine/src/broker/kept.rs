@@ -66,6 +66,12 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, BrokerError> {
 pub(super) fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), BrokerError> {
     let mut fresh = tempfile::NamedTempFile::new_in(directory).map_err(directory::failed("write in", directory))?;
     writeln!(fresh, "{text}").map_err(directory::failed("write", path))?;
+    fresh.as_file().sync_all().map_err(directory::failed("write", path))?;
     fresh.persist(path).map_err(|error| directory::failed("write", path)(error.error))?;
-    Ok(())
+    sync(directory)
+}
+
+/// Makes the renames in a directory survive a power failure.
+pub(super) fn sync(directory: &Path) -> Result<(), BrokerError> {
+    fs::File::open(directory).and_then(|opened| opened.sync_all()).map_err(directory::failed("sync", directory))
 }

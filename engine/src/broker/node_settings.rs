@@ -82,7 +82,8 @@ impl ClusterSettings {
             if !taken.insert(address.to_ascii_lowercase()) {
                 return Err(BadArgument::new("cluster peer", given(), "every member has its own address"));
             }
-            local.insert(host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()));
+            let is_loopback = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+            local.insert(is_loopback || host.eq_ignore_ascii_case("localhost"));
             if local.len() > 1 || (self.listen.ip().is_loopback() && local.contains(&false)) {
                 let rule = "a cluster across hosts has no loopback address, in its peers or as a node's own";
                 return Err(BadArgument::new("cluster peer", given(), rule));
@@ -101,18 +102,13 @@ impl ClusterSettings {
             listen: self.listen,
             members: self.peers.len(),
             dialled: before.map(|(_, address)| address.clone()).collect(),
-            // The members tell each other this address. Behind NAT, they could not see it.
-            advertised: own.cloned(),
+            instead: BTreeMap::new(),
+            // The members tell each other this address. Behind NAT, or on another loopback address, they could not see it.
+            advertised: own.cloned().or_else(|| self.listen.ip().is_loopback().then(|| self.listen.to_string())),
             clients_roam: false,
             redials: REDIALS,
             tls: self.tls.as_ref(),
         }
-    }
-
-    /// The password of the routes. A digest has only characters that need no escape in a file or URL.
-    pub(super) fn route_password(&self) -> Secret {
-        let digest = Sha256::digest(format!("crewlet route {}", self.secret.expose()));
-        Secret::new(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 
     /// Checks that the certificate files can be read. The server's own error comes later, and names no file.
@@ -124,6 +120,12 @@ impl ClusterSettings {
         }
         Ok(())
     }
+}
+
+/// The password of the routes. A digest has only characters that need no escape in a file or URL.
+pub(super) fn route_password(secret: &Secret) -> Secret {
+    let digest = Sha256::digest(format!("crewlet route {}", secret.expose()));
+    Secret::new(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
 }
 
 /// The host of `host:port`. An IPv6 address is in brackets.

@@ -1,0 +1,32 @@
+//! The members of the brokers' cluster.
+//!
+//! Uses [`crate::members`]. Tests: `engine/node/tests/members.rs`.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use coordproto::members::Retired;
+
+use super::auth::Operator;
+use super::error::ApiError;
+use super::{Api, Plane};
+use crate::members::Error;
+
+/// Removes a stopped member from the brokers' cluster. Its replicas move to the member that replaces it.
+#[utoipa::path(post, path = "/members/{member}/retire", params(("member" = String, Path)), responses(
+    (status = 200, body = Object), (status = 409, body = ApiError), (status = 503, body = ApiError)
+))]
+pub(super) async fn retire(
+    Operator(by): Operator,
+    State(api): State<Api>,
+    _connected: Plane,
+    Path(member): Path<String>,
+) -> Result<Json<Retired>, ApiError> {
+    let members = api.0.members.lock().clone().ok_or_else(|| {
+        ApiError::new(StatusCode::CONFLICT, "no_cluster").detail("the node file has no stream.cluster")
+    })?;
+    members.retire(&member, &by).await.map(Json).map_err(|error| match error {
+        Error::Needed(why) => ApiError::new(StatusCode::CONFLICT, "member_needed").detail(why),
+        Error::Unknown(error) => ApiError::unavailable(error),
+    })
+}

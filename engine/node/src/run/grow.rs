@@ -1,0 +1,141 @@
+//! How the records of a node that ran alone reach its new cluster.
+//!
+//! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next start
+//! continues after a crash at any step: see decision 40 in `docs/decisions`.
+//!
+//! Uses [`crate::backup`] and [`LoneData`]. Tests: `engine/node/tests/members.rs`.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use engine::broker::{BrokerError, Joining, LoneData, Membership, NodeBroker, NodeSettings};
+use engine::tasks;
+use futures_util::future::{join, join_all};
+
+use super::join::Fleet;
+use super::{RunError, wait_for};
+use crate::backup::{self, Site};
+use crate::http::Api;
+use crate::plane::Plane;
+use crate::retry::Retry;
+
+/// The subdirectory of the broker's directory with the export, until the cluster has it.
+const EXPORT: &str = "growing";
+
+/// The first time limit of a roll call, and how much longer each further one may take.
+const CALL_STEP: Duration = Duration::from_millis(250);
+const CALL_MAX: Duration = Duration::from_secs(2);
+
+impl Fleet<'_> {
+    /// Exports the records of a lone node that now has a cluster. Returns the export that the cluster still lacks, if any.
+    pub(super) async fn pack(&self, settings: &NodeSettings, api: &Api) -> Result<Option<PathBuf>, RunError> {
+        let (Some(directory), Some(_)) = (&settings.directory, &settings.cluster) else { return Ok(None) };
+        let export = directory.join(EXPORT);
+        if let Some(data) = LoneData::find(settings).await? {
+            if let Some(alone) = data.settings() {
+                let server = self.start(alone.clone(), Joining::default(), api).await?;
+                let plane = self.connect(server.access(), None, api).await?;
+                wait_for(api, "the export of the records that it kept alone");
+                // The node may have run alone again since an earlier export.
+                remove(&export).await.map_err(|error| failed(directory, &error))?;
+                let exported = Box::pin(backup::export(&self.site(plane), &export)).await;
+                exported.map_err(|error| failed(directory, &error))?;
+                server.stop().await?;
+            }
+            data.set_aside(self.env).await?;
+            tracing::info!(kept = %directory.join(LoneData::ASIDE).display(), "lone_records_exported");
+        }
+        Ok(export.try_exists().map_err(|error| failed(directory, &error))?.then_some(export))
+    }
+
+    /// Waits until the node may open the buckets: no other member brings records, and the cluster is complete or in use.
+    pub(super) async fn await_members(
+        &self,
+        brokers: &Membership,
+        members: &[String],
+        api: &Api,
+    ) -> Result<(), RunError> {
+        let (began, mut within, mut told) = (self.env.now(), CALL_STEP, String::new());
+        let others: Vec<&str> = members.iter().map(String::as_str).filter(|member| *member != self.node).collect();
+        loop {
+            let call = join_all(others.iter().map(|member| brokers.brings_data(member, within)));
+            let (answers, in_use) = join(call, brokers.was_written("crewlet_leases", within)).await;
+            let those = |selected: fn(&Result<bool, _>) -> bool| {
+                let found = others.iter().zip(&answers).filter(|(_, answer)| selected(answer));
+                found.map(|(member, _)| *member).collect::<Vec<_>>().join(", ")
+            };
+            let (bringing, silent) = (those(|answer| *answer == Ok(true)), those(Result::is_err));
+            let last = if !bringing.is_empty() {
+                format!("{bringing} brings the records that it kept alone")
+            } else if silent.is_empty() || in_use == Ok(true) {
+                return Ok(());
+            } else if in_use == Ok(false) {
+                format!("a new cluster needs all its members; no answer from {silent}")
+            } else {
+                format!("no answer from {silent}")
+            };
+            let waited = self.env.now().since(began);
+            if self.env.now() >= self.by {
+                return Err(RunError::Away { waited, last });
+            }
+            wait_for(api, &format!("the fleet's broker: {last}"));
+            // Routes take a moment after every start.
+            if within == CALL_MAX && last != told {
+                tracing::warn!(error = last, waited_s = waited.as_secs(), "waiting_for_the_broker");
+                told = last;
+            }
+            within = (within + CALL_STEP).min(CALL_MAX);
+            self.env.sleep(CALL_STEP).await;
+        }
+    }
+
+    /// Imports the export into the cluster, and lets the other members go on.
+    pub(super) async fn unpack(
+        &self,
+        export: &Path,
+        server: &NodeBroker,
+        plane: Plane,
+        api: &Api,
+    ) -> Result<(), RunError> {
+        let (directory, site, mut retry) = (server.directory(), self.site(plane), Retry::default());
+        let aside = directory.join(LoneData::ASIDE);
+        wait_for(api, "the import of the records that it kept alone");
+        while let Err(error) = Box::pin(backup::import(&site, export)).await {
+            if !error.is_retriable() || self.env.now() >= self.by {
+                let (aside, export) = (aside.display(), export.display());
+                let mut why =
+                    format!("{error}. To run alone again, set stream.store_dir to {aside}, without stream.cluster");
+                if matches!(error, backup::Error::NotEmpty { .. }) {
+                    why += &format!(". To join without these records, delete {export}");
+                }
+                return Err(failed(directory, &why));
+            }
+            tracing::warn!(%error, "lone_records_import_retried");
+            retry.wait(self.env).await;
+        }
+        // The rename ends the growth. A half-deleted export would look like a damaged one.
+        let done = aside.join(EXPORT);
+        let ended = fs::create_dir_all(&aside).and_then(|()| fs::rename(export, &done));
+        ended.and_then(|()| fs::File::open(directory)?.sync_all()).map_err(|error| failed(directory, &error))?;
+        server.data_delivered();
+        tracing::info!(kept = %aside.display(), "lone_records_imported");
+        remove(&done).await.map_err(|error| failed(directory, &error))
+    }
+
+    fn site(&self, plane: Plane) -> Site {
+        Site { env: self.env.clone(), plane, local: None, keyring: self.keyring.clone() }
+    }
+}
+
+async fn remove(directory: &Path) -> io::Result<()> {
+    let directory = directory.to_owned();
+    match tasks::blocking(move || fs::remove_dir_all(directory)).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn failed(directory: &Path, why: &dyn std::fmt::Display) -> RunError {
+    BrokerError::Growth { path: directory.to_owned(), why: why.to_string() }.into()
+}

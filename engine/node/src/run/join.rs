@@ -1,0 +1,167 @@
+//! How a node joins its fleet: it starts its broker, if it has one, and opens the buckets.
+//!
+//! Uses [`engine::broker`]. Tests: `engine/node/tests/members.rs` and in this file.
+
+use std::time::Duration;
+
+use engine::broker::{Access, Joining, NodeBroker, NodeSettings, Secret};
+use engine::env::{Env, Instant};
+use engine::store::memory::Memory;
+use engine::{Coordination, coordination};
+
+use super::{RETRY_MAX, RunError, wait_for};
+use crate::config::Broker;
+use crate::http::Api;
+use crate::monitor::Monitor;
+use crate::plane::Plane;
+use crate::seal::Keyring;
+
+/// The replicas that a node of an embedded cluster demands at most. [`crate::members`] adds further ones while it runs.
+const REPLICAS_AT_START: u8 = 3;
+
+/// How this node joins its fleet.
+pub(super) struct Fleet<'a> {
+    pub(super) env: &'a Env,
+    pub(super) node: &'a str,
+    pub(super) replicas: Option<u8>,
+    pub(super) lease_ttl: Duration,
+    pub(super) keyring: &'a Keyring,
+    pub(super) monitor: &'a Monitor,
+    pub(super) previous_secret: Option<Secret>,
+    /// When the node gives up.
+    pub(super) by: Instant,
+}
+
+impl Fleet<'_> {
+    /// Starts the node's own broker if it has one, and opens the fleet's buckets.
+    pub(super) async fn join(&self, broker: Broker, api: &Api) -> Result<(Option<NodeBroker>, Plane), RunError> {
+        let members = broker.members(self.node);
+        let settings = match broker {
+            Broker::None => {
+                tracing::warn!(note = "leases, budgets and secrets end with this process", "coordination_in_memory");
+                let options = coordination::Options {
+                    node: Some(self.node.to_owned()),
+                    prefix: "crewlet".to_owned(),
+                    replicas: 1,
+                    lease_ttl: self.lease_ttl,
+                };
+                let memory = Memory::new(self.env.clone());
+                return Ok((None, Coordination::open(self.env.clone(), &memory, options).await?.into()));
+            }
+            Broker::External(access) => return Ok((None, self.connect(&access, self.replicas, api).await?)),
+            Broker::Embedded(settings) => *settings,
+        };
+        let export = Box::pin(self.pack(&settings, api)).await?;
+        let (in_cluster, mut joining) = (settings.cluster.is_some(), Joining::default());
+        (joining.previous_secret, joining.brings_data) = (self.previous_secret.clone(), export.is_some());
+        let server = self.start(settings, joining, api).await?;
+        api.watch_broker(server.state());
+        let mut replicas = self.replicas;
+        if in_cluster {
+            wait_for(api, "the fleet's broker");
+            Box::pin(self.await_members(&server.membership(), &members, api)).await?;
+            replicas = replicas.map(|replicas| if replicas == 5 { REPLICAS_AT_START } else { replicas });
+        }
+        let plane = self.connect(server.access(), replicas, api).await?;
+        if let Some(export) = export {
+            Box::pin(self.unpack(&export, &server, plane.clone(), api)).await?;
+        }
+        Ok((Some(server), plane))
+    }
+
+    /// Starts the node's own broker.
+    pub(super) async fn start(
+        &self,
+        settings: NodeSettings,
+        joining: Joining,
+        api: &Api,
+    ) -> Result<NodeBroker, RunError> {
+        wait_for(api, "its broker to start");
+        let began = self.env.now();
+        let start = Box::pin(self.monitor.start_broker(&settings, &joining));
+        let away = |_| RunError::Away {
+            waited: self.env.now().since(began),
+            last: "the node's own broker does not answer".to_owned(),
+        };
+        Ok(self.env.within(self.by, start).await.map_err(away)??)
+    }
+
+    /// Opens the buckets.
+    pub(super) async fn connect(&self, access: &Access, replicas: Option<u8>, api: &Api) -> Result<Plane, RunError> {
+        let connect = async || {
+            let connect = engine::connect_to(access.clone()).node(self.node).lease_ttl(self.lease_ttl);
+            replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
+        };
+        wait_for(api, "the fleet's broker");
+        let coordination = self.retry(connect, |error| wait_for(api, &format!("the fleet's broker: {error}"))).await?;
+        Ok(coordination.into())
+    }
+
+    /// Connects again while the broker is away, until the time is over.
+    async fn retry<T>(
+        &self,
+        mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
+        waits: impl Fn(&engine::Error),
+    ) -> Result<T, RunError> {
+        let (began, mut wait) = (self.env.now(), Duration::from_millis(250));
+        loop {
+            match connect().await {
+                Ok(connected) => return Ok(connected),
+                Err(error) if !error.is_retriable() => return Err(error.into()),
+                Err(error) => {
+                    let waited = self.env.now().since(began);
+                    if self.env.now() >= self.by {
+                        return Err(RunError::Away { waited, last: error.to_string() });
+                    }
+                    tracing::warn!(%error, waited_s = waited.as_secs(), "waiting_for_the_broker");
+                    waits(&error);
+                }
+            }
+            self.env.sleep(wait / 2 + self.env.jitter(wait / 2)).await;
+            wait = (wait * 2).min(RETRY_MAX);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::answer::{Cause, Unknown};
+
+    use super::super::BOOT_WITHIN;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn broker_that_stays_away_ends_the_node_after_half_an_hour() {
+        let env = Env::seeded(1);
+        let (began, keyring) = (env.now(), Keyring::default());
+        let monitor = Monitor::start(crate::monitor::Options {
+            env: env.clone(),
+            node: "n1".to_owned(),
+            members: Default::default(),
+            lease_ttl: Duration::from_secs(45),
+            faults: crate::faults::Faults::new(env.clone()),
+        });
+        let fleet = Fleet {
+            env: &env,
+            node: "n1",
+            replicas: None,
+            lease_ttl: Duration::from_secs(45),
+            keyring: &keyring,
+            monitor: &monitor,
+            previous_secret: None,
+            by: began + BOOT_WITHIN,
+        };
+        let away = async || Err::<(), _>(Unknown::settled("open", "leases", Cause::Timeout).into());
+        let error = fleet.retry(away, |_| {}).await.unwrap_err();
+        assert!(matches!(&error, RunError::Away { waited, .. } if *waited >= BOOT_WITHIN), "{error}");
+        assert!(env.now().since(began) < BOOT_WITHIN + 2 * RETRY_MAX);
+
+        let mut attempts = 0;
+        let later = async || {
+            attempts += 1;
+            if attempts < 5 { away().await } else { Ok(()) }
+        };
+        let fleet = Fleet { by: env.now() + BOOT_WITHIN, ..fleet };
+        assert!(fleet.retry(later, |_| {}).await.is_ok());
+    }
+}

@@ -1,0 +1,143 @@
+//! The configuration file of a node's server, and its changes while the server runs.
+//!
+//! A server accepts one password for routes. During a rotation it dials each member with one of two, and changes to the
+//! other while the route is missing. Both at once do not work: a refused connection displaces the good one as a duplicate.
+//!
+//! Uses `config` and `membership`. Tests: `engine/node/tests/members.rs`.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::config::{Config, Passwords};
+use super::kept::keep;
+use super::membership::{BRINGS_DATA, Membership};
+use super::node_settings::{ClusterSettings, route_password};
+use super::secret::Secret;
+use super::{BrokerError, SyncInterval};
+use crate::env::Env;
+
+/// How long one password gets to make a route.
+const DIAL_FOR: Duration = Duration::from_secs(2);
+
+/// How long a new member without any route waits to be dialled.
+const WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
+
+/// How a node joins its cluster, beyond [`ClusterSettings`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Joining {
+    /// The secret before a rotation. The server dials with it where the current one fails, and never accepts it.
+    pub previous_secret: Option<Secret>,
+    /// Whether the other members must wait for this node's records, see [`Membership::brings_data`].
+    pub brings_data: bool,
+}
+
+/// What a server's file is made of.
+pub(super) struct ServerFile {
+    /// The server's working directory.
+    pub(super) home: PathBuf,
+    pub(super) name: String,
+    pub(super) client: SocketAddr,
+    pub(super) sync: SyncInterval,
+    pub(super) passwords: Passwords,
+    pub(super) cluster: Option<ClusterSettings>,
+    pub(super) previous_secret: Option<Secret>,
+}
+
+/// The part of the file that changes.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Choices {
+    /// The members that are dialled with the previous secret.
+    previous: BTreeSet<String>,
+    /// Whether the server also dials the members after it.
+    dials_all: bool,
+    brings_data: bool,
+}
+
+impl ServerFile {
+    pub(super) fn path(&self) -> PathBuf {
+        self.home.join("nats.conf")
+    }
+
+    /// Whether the server stores streams.
+    pub(super) fn has_jetstream(&self) -> bool {
+        self.cluster.as_ref().is_none_or(|cluster| cluster.peers.contains_key(&self.name))
+    }
+
+    /// Writes the file for the first start of the server.
+    pub(super) fn create(&self, brings_data: bool) -> Result<Choices, BrokerError> {
+        let previous = self.others().filter(|_| self.previous_secret.is_some()).cloned().collect();
+        let choices = Choices { previous, dials_all: false, brings_data };
+        self.write(&choices)?;
+        Ok(choices)
+    }
+
+    fn others(&self) -> impl Iterator<Item = &String> {
+        self.cluster.iter().flat_map(|cluster| cluster.peers.keys()).filter(|peer| **peer != self.name)
+    }
+
+    fn write(&self, choices: &Choices) -> Result<(), BrokerError> {
+        let routes = self.cluster.as_ref().map(|cluster| {
+            let mut routes = cluster.routes(&self.name);
+            for (index, (peer, address)) in cluster.peers.iter().enumerate() {
+                let previous = self.previous_secret.as_ref().filter(|_| choices.previous.contains(peer));
+                let current = (choices.dials_all && *peer != self.name).then_some(&cluster.secret);
+                if let Some(secret) = previous.or(current) {
+                    routes.instead.insert(index, (address.clone(), route_password(secret)));
+                }
+            }
+            routes
+        });
+        let (name, jetstream, passwords) = (&self.name, self.has_jetstream(), &self.passwords);
+        let mut text = Config { name, client: self.client, jetstream, routes, sync: self.sync, passwords }.render();
+        if choices.brings_data {
+            text.push_str(&format!("server_tags: [\"{BRINGS_DATA}\"]\n"));
+        }
+        keep(&self.home, &self.path(), text.trim_end())
+    }
+
+    /// Keeps the running server's file up to date, and ends when nothing can change any more. `is_new`: the server started
+    /// without data.
+    pub(super) async fn follow(
+        self,
+        (mut applied, is_new): (Choices, bool),
+        mut brings_data: watch::Receiver<bool>,
+        (server, env): (Membership, Env),
+    ) {
+        // A member waits to be dialled by those after it. Their files may not list a new member yet.
+        let mut dial_all_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
+        let mut wanted = applied.clone();
+        while self.previous_secret.is_some() || dial_all_at.is_some() || applied.brings_data || wanted != applied {
+            let _elapsed = env.within(env.now() + DIAL_FOR, brings_data.changed()).await;
+            wanted.brings_data = *brings_data.borrow_and_update();
+            // A server that does not answer is being restarted. The next round asks again.
+            let Ok(linked) = server.routes().await else { continue };
+            if !linked.is_empty() {
+                dial_all_at = None;
+            } else if dial_all_at.take_if(|at| env.now() >= *at).is_some() {
+                wanted.dials_all = true;
+            }
+            for peer in self.others().filter(|peer| self.previous_secret.is_some() && !linked.contains(*peer)) {
+                if applied.previous.contains(peer) {
+                    wanted.previous.remove(peer);
+                } else {
+                    wanted.previous.insert(peer.clone());
+                }
+            }
+            if wanted != applied {
+                let reloaded = match self.write(&wanted) {
+                    Ok(()) => server.reload().await.map_err(|unknown| unknown.to_string()),
+                    Err(error) => Err(error.to_string()),
+                };
+                match reloaded {
+                    Ok(()) => applied.clone_from(&wanted),
+                    Err(error) => tracing::warn!(server = self.name, error, "broker_server_not_reloaded"),
+                }
+            }
+        }
+    }
+}

@@ -166,11 +166,12 @@ impl Keyring {
         self.all().into_keys().collect()
     }
 
-    /// The id of the key that seals. `None` without keys.
+    /// The id of the key that seals. `None` without keys, or without one that the fleet uses.
     pub fn active(&self) -> Option<&str> {
         match self.0.state.read().mode {
             Mode::Seals(id) => Some(id),
-            Mode::Old | Mode::Blocked => self.0.listed_active.as_deref(),
+            Mode::Old => self.0.listed_active.as_deref(),
+            Mode::Blocked => None,
         }
     }
 

@@ -205,9 +205,8 @@ impl Keeper {
         }
         let (is_new, sealed) = self.keys_in_use().await?;
         let missing = keyring.missing(&FleetKeys::default(), sealed);
-        if !is_listed && !missing.is_empty() {
-            self.name_faults(&source.read_copy().unwrap_or_default().unwrap_or_default(), missing, &Others::new());
-            return Ok(Some(Next::Later));
+        if keyring.preferred().is_none() && !missing.is_empty() {
+            return Box::pin(self.waits_for_keys(missing)).await.map(Some);
         }
         let is_here = |member: &String| others.contains_key(member) || member == on!(&plane, store => store.node());
         if is_new || (!self.with.members.is_empty() && self.with.members.iter().all(is_here)) {
@@ -216,6 +215,24 @@ impl Keeper {
         // After an outage of the store, an old node needs some seconds to announce itself again.
         let since = *self.agreed_since.insert(agreed_since.unwrap_or_else(|| env.now()));
         Ok((env.now().since(since) < on!(&plane, store => store.lease_ttl()) / 3).then_some(Next::Soon))
+    }
+
+    /// Names the keys that stored data needs, in a fleet without a record.
+    async fn waits_for_keys(&mut self, missing: BTreeSet<String>) -> Result<Next, Error> {
+        let (plane, keyring) = (self.with.plane.clone(), self.with.keyring.clone());
+        // A copy that cannot be read names no wraps.
+        let mut lost = keyring.0.source.read_copy().unwrap_or_default().unwrap_or_default();
+        lost.keys.retain(|id, _| missing.contains(id));
+        lost.current = None;
+        self.name_faults(&lost, missing, &Others::new());
+        if keyring.0.source.shape == Shape::Alone && !lost.keys.is_empty() {
+            // The node sealed before it lost its store. With a record it stores no plain text, and the keys can be given up.
+            let first = |known: Option<&FleetKeys>| Ok(Some(known.unwrap_or(&lost).clone()));
+            on!(&plane, store => fleet::change(store.keys(), &keyring, first).await)?;
+        } else {
+            self.tell("stored data needs a key that this node lacks. The fault key_missing names it".to_owned());
+        }
+        Ok(Next::Later)
     }
 
     /// Whether the fleet never had a company, and the keys of its document, its secrets and this node's database.
@@ -263,7 +280,7 @@ impl Keeper {
             (
                 id,
                 format!(
-                    "records are sealed with this key, and wait for it. {remedy}, and restart the node. See {page}"
+                    "records are sealed with this key, and wait for it. {remedy}. Then restart the node. See {page}"
                 ),
             )
         };

@@ -26,6 +26,17 @@ fn fits(stored: &StoredKey, material: &Material) -> bool {
     envelope::open(PROOF, stored.proof.bytes(), |_| Ok(material.clone())).is_ok()
 }
 
+/// Whether a wrap of the key `id` opens with a material.
+fn unwraps(id: &str, wrap: &Sealed, wrapper: &Material) -> bool {
+    envelope::open(&wrap_purpose(id), wrap.bytes(), |_| Ok(wrapper.clone())).is_ok()
+}
+
+/// Whether a material is the one that the fleet knows under this id. `None`: the fleet does not use that key yet.
+fn is_agreed(record: &FleetKeys, id: &str, material: &Material) -> Option<bool> {
+    // The id of a secret's key is derived from the secret.
+    if is_secret(id) { Some(true) } else { record.keys.get(id).map(|stored| fits(stored, material)) }
+}
+
 /// The entry of a key, which is added if the record lacks it.
 pub(super) fn register<'a>(
     record: &'a mut FleetKeys,
@@ -37,17 +48,24 @@ pub(super) fn register<'a>(
 }
 
 /// Stores a key under each of `wrappers`. An entry of another material stays as it is.
+///
+/// A node's file may have had a wrong material under a wrapper's id. The agreed material replaces the wrap of that node.
 pub(super) fn wrap(
     record: &mut FleetKeys,
     (id, material): (&str, &Material),
     wrappers: &[(String, Material)],
 ) -> Result<(), SealError> {
+    let agreed: Vec<_> = wrappers.iter().map(|(wrapper, key)| is_agreed(record, wrapper, key)).collect();
     let stored = register(record, id, material)?;
     if !fits(stored, material) {
         return Ok(());
     }
-    for (wrapper, key) in wrappers {
-        if wrapper != id && !stored.wraps.contains_key(wrapper) {
+    for ((wrapper, key), agreed) in wrappers.iter().zip(agreed) {
+        let is_due = match stored.wraps.get(wrapper) {
+            None => agreed != Some(false),
+            Some(wrap) => agreed == Some(true) && !unwraps(id, wrap, key),
+        };
+        if wrapper != id && is_due {
             stored.wraps.insert(wrapper.clone(), seal((wrapper, key), &wrap_purpose(id), &material[..])?);
         }
     }
@@ -123,9 +141,14 @@ impl Keyring {
     pub(super) fn drop_old_wraps(&self, record: &mut FleetKeys, others: &BTreeMap<String, Opens>) {
         let mut held = self.opens().secret_ids;
         held.extend(others.values().flat_map(|node| node.secret_ids.iter().cloned()));
-        let roots = self.roots();
+        // The operator may still replace a material that the fleet does not use.
+        let mut roots = self.roots();
+        roots.retain(|(root, key)| is_agreed(record, root, key) == Some(true));
         for (id, stored) in &mut record.keys {
-            if roots.iter().any(|(root, _)| root == id || stored.wraps.contains_key(root)) {
+            let gives = |(root, key): &(String, Material)| {
+                root == id || stored.wraps.get(root).is_some_and(|wrap| unwraps(id, wrap, key))
+            };
+            if roots.iter().any(gives) {
                 stored.wraps.retain(|wrapper, _| !is_secret(wrapper) || held.contains(wrapper));
             }
         }
@@ -179,13 +202,17 @@ impl Keyring {
             return "This node has another material under that id. Put the right one into secrets.keys".to_owned();
         }
         let is_wrapped = record.keys.get(id).is_some_and(|key| key.wraps.keys().any(|wrapper| is_secret(wrapper)));
-        match (is_wrapped, self.0.source.key_file().filter(|_| self.0.source.shape == Shape::Alone)) {
+        // A key file that exists must stay: the fleet uses its key too.
+        let lacks_file = self.0.source.shape == Shape::Alone && self.0.state.read().own.is_none();
+        match (is_wrapped, self.0.source.key_file().filter(|_| lacks_file)) {
             (true, _) => {
                 "It is wrapped under the secret of a cluster. Set secrets.previous_cluster_secret to that secret"
                     .to_owned()
             }
             (false, Some(file)) => format!("Add it to secrets.keys. If this node made it, put back {}", file.display()),
-            (false, None) => "Add it to secrets.keys. A lone node has its key in the file STORE_PATH.key".to_owned(),
+            (false, None) => {
+                "Add it to secrets.keys. If a lone node made it, copy the lines of its node.db.key".to_owned()
+            }
         }
     }
 

@@ -232,6 +232,50 @@ async fn listed_key_seals_once_every_live_node_has_it() {
     let wrong = fleet.started("n3", Source::default(), &[&other]).await;
     assert!(wrong.missing().contains(&key.id));
     assert!(wrong.store.inbox().send("ada", &message("m3", "hush")).await.is_err());
+    assert_eq!(wrong.keyring.seal("secret:A", b"hush"), Err(SealError::NoKey), "no other node would open it");
+}
+
+/// The first node gets a wrong material under a key's id. Then all get the right one, and later a new secret.
+#[tokio::test(start_paused = true)]
+async fn corrected_material_opens_the_earlier_keys_without_the_old_secret() {
+    let (fleet, right) = (Fleet::new(), generate().unwrap());
+    let wrong = Key { id: right.id.clone(), ..generate().unwrap() };
+    let without = fleet.started("n1", cluster(&["old"]), &[]).await;
+    fleet.sealed_with(&without, "m1").await.unwrap();
+    let mistaken = fleet.started("n2", cluster(&["old"]), &[&wrong]).await;
+    fleet.end((without, mistaken)).await;
+
+    let corrected = fleet.started("n3", cluster(&["new", "old"]), &[&right]).await;
+    let record = corrected.record().await;
+    let late = fleet.started("n4", cluster(&["new", "old"]), &[&wrong]).await;
+    assert_eq!(corrected.record().await, record, "a wrong material replaces no wrap");
+    fleet.end((corrected, late)).await;
+
+    let node = fleet.started("n5", cluster(&["new"]), &[&right]).await;
+    assert_eq!((node.missing(), node.text("m1").await), (Vec::new(), Ok("hush".to_owned())));
+    assert_eq!(node.wrappers().await, [right.id].into());
+}
+
+/// A lone node has lost its key file and the record of keys, and a secret needs the key.
+#[tokio::test(start_paused = true)]
+async fn lone_node_that_sealed_before_stores_no_plain_text_in_a_new_store() {
+    let (before, mut fleet) = (Fleet::new(), Fleet::new());
+    let lone = before.started("n1", alone(), &[]).await;
+    let (key, sealed) = (lone.keyring.active().unwrap().to_owned(), lone.keyring.seal("secret:A", b"hush").unwrap());
+    before.end(lone.closed().await).await;
+    fleet.dir = before.dir;
+    std::fs::remove_file(fleet.dir.path().join("n1.key")).unwrap();
+
+    let mut node = fleet.node("n1", alone(), &[]).await;
+    let (name, by, sealed) = ("A".to_owned(), "a".to_owned(), Sealed::new(sealed).unwrap());
+    node.store.secrets().put(&Secret { name, sealed, by, at: Timestamp::UNIX_EPOCH }).await.unwrap();
+    for _ in 0..2 {
+        node.look().await;
+        assert_eq!((node.missing(), node.keyring.seal("config", b"{}")), (vec![key.clone()], Err(SealError::NoKey)));
+    }
+    fleet::forget(node.store.keys(), &node.keyring, &key).await.unwrap();
+    node.look().await;
+    assert!(node.missing().is_empty() && fleet.sealed_with(&node, "m1").await.is_some_and(|new| new != key));
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,6 +314,18 @@ async fn keys_of_a_cluster_move_to_every_shape_with_its_secret() {
         assert_eq!((&node.keyring.open("config", &sealed).unwrap()[..], node.missing()), (&b"hush"[..], Vec::new()));
         assert!(!node.wrappers().await.contains(&wrapping_key("old").0));
     }
+}
+
+/// A new lone node has made its own key, and checks the backup of another one.
+#[tokio::test(start_paused = true)]
+async fn node_with_a_key_file_is_not_told_to_replace_it() {
+    let (old, new) = (Fleet::new(), Fleet::new());
+    let record = old.started("n1", alone(), &[]).await.record().await.unwrap().encode();
+    let mut node = new.node("n1", alone(), &[]).await;
+    assert!(fleet::check(&node.keyring, Some(&record), []).unwrap_err().contains("put back"));
+    node.look().await;
+    let told = fleet::check(&node.keyring, Some(&record), []).unwrap_err();
+    assert!(told.contains("secrets.keys") && !told.contains("put back"), "{told}");
 }
 
 #[tokio::test(start_paused = true)]

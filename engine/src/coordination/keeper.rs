@@ -95,6 +95,8 @@ struct Kept {
     leases: HashMap<u64, Entry>,
     /// When the task checks the leases next. `None` before its first check.
     checks_at: Option<Instant>,
+    /// The leases up to this id were abandoned, and are never released.
+    abandoned: u64,
 }
 
 impl Kept {
@@ -164,14 +166,18 @@ impl<S: Store> Keeper<S> {
         if is_sooner {
             self.shared.sooner.notify_one();
         }
-        Lease { keeper: self.clone(), id, handle, is_lost, released: false, reserved: None }
+        Lease { keeper: self.clone(), id, handle, is_lost, released: Released::No, reserved: None }
     }
 
     /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after its TTL.
     pub async fn abandon(&self) {
         let (due, _) = self.shared.due();
-        for (_, entry) in self.shared.kept.lock().leases.drain() {
-            entry.lost.send_replace(true);
+        {
+            let mut kept = self.shared.kept.lock();
+            kept.abandoned = kept.last_id;
+            for (_, entry) in kept.leases.drain() {
+                entry.lost.send_replace(true);
+            }
         }
         if !due.is_empty() {
             self.shared.renew(due).await;
@@ -301,8 +307,16 @@ pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::N
     id: u64,
     handle: Handle,
     is_lost: watch::Receiver<bool>,
-    released: bool,
+    released: Released,
     pub(super) reserved: Option<Reserved<S>>,
+}
+
+/// How far [`Lease::release`] has come.
+#[derive(Clone, Copy)]
+enum Released {
+    No,
+    Unknown,
+    Yes,
 }
 
 impl<S: Store> Lease<S> {
@@ -353,11 +367,13 @@ impl<S: Store> Lease<S> {
     /// Releases the lease. Returns whether it was still held.
     ///
     /// # Errors
-    /// Unknown: the lease expires after its TTL.
+    /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
     pub async fn release(mut self) -> Result<bool, Unknown> {
-        self.released = true;
+        self.released = Released::Unknown;
         self.end();
-        Ok(self.keeper.shared.leases.release(&self.handle).await? == Release::Released)
+        let release = self.keeper.shared.leases.release(&self.handle).await?;
+        self.released = Released::Yes;
+        Ok(release == Release::Released)
     }
 
     /// The underlying handle, for [`Leases`].
@@ -374,16 +390,27 @@ impl<S: Store> Drop for Lease<S> {
     fn drop(&mut self) {
         let was_lost = *self.is_lost.borrow();
         self.end();
-        if self.released || was_lost {
-            return;
-        }
         let (leases, handle) = (self.keeper.shared.leases.clone(), self.handle.clone());
+        match self.released {
+            Released::Yes => return,
+            Released::Unknown => return leases.release_later(handle),
+            Released::No if was_lost => {
+                // The renewal may still be applied, and keep a record that no work stands behind.
+                let is_abandoned = self.id <= self.keeper.shared.kept.lock().abandoned;
+                if handle.is_in_doubt() && !is_abandoned {
+                    leases.release_later(handle);
+                }
+                return;
+            }
+            Released::No => {}
+        }
         let reserved = self.reserved.take();
         tasks::detach(async move {
             // Free the name after the release, so that the next task gets a lease of its own.
             let _reserved = reserved;
             if let Err(unknown) = leases.release(&handle).await {
                 tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
+                leases.release_later(handle);
             }
         });
     }

@@ -12,6 +12,7 @@ mod claim;
 mod counter;
 mod guess;
 mod held;
+mod leftovers;
 mod renew;
 mod rollback;
 mod two_writes;
@@ -82,6 +83,7 @@ struct Inner<B> {
     gate: version_gate::Gate,
     guesses: guess::Guesses,
     tenures: held::Tenures,
+    leftovers: leftovers::Leftovers,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
 }
@@ -130,7 +132,8 @@ impl<S: Store> Leases<S> {
         let gate = version_gate::Gate::new(config.protocol);
         let raised = AtomicU64::new(epochs.notes().restarts());
         let (guesses, tenures) = (guess::Guesses::default(), held::Tenures::default());
-        let inner = Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, raised };
+        let leftovers = leftovers::Leftovers::default();
+        let inner = Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, leftovers, raised };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
     }

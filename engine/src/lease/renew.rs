@@ -191,7 +191,7 @@ impl<B: Bucket> Inner<B> {
 
     /// Writes a released record over this tenure's record, and returns what it left. Without `all`, it skips a record that
     /// another process of this owner wrote.
-    async fn write_released(&self, lease: &Lease, all: bool) -> Result<Left, Error> {
+    pub(super) async fn write_released(&self, lease: &Lease, all: bool) -> Result<Left, Error> {
         let mut last = lease.last();
         for _ in 0..ROUNDS {
             // The tenure has ended, and a later one has replaced it.
@@ -229,7 +229,7 @@ impl<B: Bucket> Inner<B> {
 }
 
 /// What stands after a release.
-enum Left {
+pub(super) enum Left {
     /// The released record.
     Released,
     /// The record of another tenure.

@@ -16,6 +16,7 @@ use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
 use super::Inner;
+use super::leftovers::Leftover;
 use crate::env::Instant;
 use crate::store::{Bucket, Put, Write, write_once};
 use crate::tasks;
@@ -40,12 +41,12 @@ struct Armed {
 }
 
 /// The writes to roll back.
-struct Written {
+pub(super) struct Written {
     owner: Option<String>,
     claim: Option<String>,
     release: Bytes,
     /// The revision that the write in doubt expects.
-    stands: u64,
+    pub(super) stands: u64,
 }
 
 impl<'a, B: Bucket> Pending<'a, B> {
@@ -80,14 +81,13 @@ impl<B: Bucket> Drop for Pending<'_, B> {
         let (owner, claim) = (self.record.owner.take(), self.record.claim.take());
         let written = Written { owner, claim, release, stands };
         let (inner, resource) = (self.inner.clone(), self.terms.resource.clone());
-        // By then the record has expired.
         let until = inner.env.now() + self.terms.ttl;
         // The caller may be gone, so this task outlives it. It ends when the record is settled, or after the TTL.
         tasks::detach(async move { roll_back(&inner, &resource, written, until).await });
     }
 }
 
-async fn roll_back<B: Bucket>(inner: &Inner<B>, resource: &Resource, mut written: Written, until: Instant) {
+async fn roll_back<B: Bucket>(inner: &Arc<Inner<B>>, resource: &Resource, mut written: Written, until: Instant) {
     let mut round = 0;
     while inner.env.now() < until {
         match release(inner, resource, &written).await {
@@ -105,10 +105,16 @@ async fn roll_back<B: Bucket>(inner: &Inner<B>, resource: &Resource, mut written
         round += 1;
     }
     tracing::warn!(%resource, "lease_give_back_abandoned");
+    // A leader without a quorum may still have the write in its log.
+    inner.leave(Leftover::Claim(resource.clone(), written));
 }
 
 /// One try. Returns the revision for the next try, or `None` when it is settled.
-async fn release<B: Bucket>(inner: &Inner<B>, resource: &Resource, written: &Written) -> Result<Option<u64>, Error> {
+pub(super) async fn release<B: Bucket>(
+    inner: &Inner<B>,
+    resource: &Resource,
+    written: &Written,
+) -> Result<Option<u64>, Error> {
     let write = Write::Value(written.release.clone());
     let put = write_once(inner.bucket(resource), resource.key(), write, written.stands).await?;
     // Stored, or refused because there is no record. Either way the write in doubt can never be stored.

@@ -112,6 +112,10 @@ pub struct Host<S: Store> {
     pub(super) nodes: Option<BTreeMap<String, Node>>,
     /// The names of their presence leases.
     pub(super) names: BTreeSet<String>,
+    /// When the store last answered with these names.
+    pub(super) named_at: Instant,
+    /// Whether the store was away, and this node has not been in the list since.
+    pub(super) was_away: bool,
     /// When the nodes are listed although their names are the same.
     pub(super) nodes_at: Instant,
     /// What nodes said about themselves just now. Their presence may say so a little later.
@@ -184,6 +188,8 @@ impl<S: Store> Host<S> {
             claims: Claims::default(),
             nodes: None,
             names: BTreeSet::new(),
+            named_at: now,
+            was_away: false,
             nodes_at: now,
             heard: HashMap::new(),
             give_at: now,

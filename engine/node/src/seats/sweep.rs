@@ -90,9 +90,15 @@ impl<S: Store> Host<S> {
             Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
         };
         let now = self.deps.env.now();
+        let silence = now.since(std::mem::replace(&mut self.named_at, now));
+        if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.names.len() > 1 {
+            (self.settling, self.was_away) = (None, true);
+        }
         let is_present = names.contains(&format!("node:{}", self.fleet.node()));
-        self.settling =
-            is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + SETTLE }));
+        // After an outage the other nodes enter the list at their next try. This one must not take their seats before.
+        let wait = if self.was_away { SETTLE_MAX } else { SETTLE };
+        self.was_away &= !is_present;
+        self.settling = is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + wait }));
         if names == self.names && now < self.nodes_at {
             return self.balance();
         }

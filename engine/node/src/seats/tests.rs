@@ -2,6 +2,7 @@
 
 mod brokers;
 mod bursts;
+mod late;
 mod rest;
 
 use std::collections::BTreeMap;

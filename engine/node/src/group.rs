@@ -1,12 +1,12 @@
 //! A command in a process group that ends with this process, also when this process is killed.
 //!
 //! A *guard*, a second process of this program, leads the group. It reads a pipe from this process. The pipe closes when this
-//! process ends, and the guard then kills the group. Tests: `engine/node/tests/lock_cli.rs` and `engine/node/tests/run/mcp.rs`.
+//! process ends, and the guard then kills the group. Tests: `engine/node/tests/run/mcp.rs`.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::{Child, ChildStdin, Command};
 
 /// The hidden subcommand that runs the guard.
@@ -50,13 +50,6 @@ impl Group {
         let _gone = kill_process_group(self.pid, signal);
     }
 
-    /// Stops the command and its children, or lets them continue. The guard always runs.
-    pub(crate) fn halt(&self, halt: bool) {
-        self.signal(if halt { Signal::STOP } else { Signal::CONT });
-        // A guard that has ended also ends the wait for the command.
-        let _gone = kill_process(self.pid, Signal::CONT);
-    }
-
     /// Kills the rest of the group, including the guard. Returns the group's id.
     pub(crate) async fn kill(mut self) -> Pid {
         self.signal(Signal::KILL);
@@ -75,6 +68,6 @@ impl Drop for Group {
 }
 
 /// The file of this program. An upgrade may have replaced it on the disk, and Linux still starts the one that runs.
-fn this_program() -> io::Result<std::path::PathBuf> {
+pub(crate) fn this_program() -> io::Result<std::path::PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }

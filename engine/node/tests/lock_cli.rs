@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use engine::env::Env;
 use engine::{Acquire, Coordination};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 struct Locks {
@@ -97,6 +98,73 @@ async fn lock_leaves_no_process_behind() {
         }
         t.until("its children are gone", || !marks.iter().any(|mark| runs(mark))).await;
     }
+}
+
+/// Runs a case of `lock/terminal.py`.
+async fn in_terminal(case: &str) {
+    let (t, folder) = (Locks::start().await, tempfile::tempdir().unwrap());
+    let mut script = Command::new("python3");
+    script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lock/terminal.py")).arg(env!("CARGO_BIN_EXE_crewlet"));
+    let output = script.arg(case).arg(folder.path()).env("CREWLET_URL", &t.url).output().await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Input, Ctrl-C, Ctrl-Z, `fg`, a pipeline and a loop in an interactive shell, first without the lock and then under it.
+#[tokio::test]
+async fn command_in_a_terminal_behaves_as_without_the_lock() {
+    in_terminal("behaves").await;
+}
+
+/// Ctrl-Z in an interactive shell, and `fg` after the next owner has run.
+#[tokio::test]
+async fn job_stopped_by_ctrl_z_does_not_work_beyond_its_lease() {
+    in_terminal("ctrl-z").await;
+}
+
+/// SIGSTOP to `crewlet lock` alone, in an interactive shell.
+#[tokio::test]
+async fn command_of_a_stopped_lock_in_a_terminal_does_not_work_beyond_its_lease() {
+    in_terminal("sigstop").await;
+}
+
+/// SIGSTOP to `crewlet lock` alone, and SIGKILL to its guard alone.
+#[tokio::test]
+async fn command_ends_when_its_lock_is_stopped_or_its_guard_is_killed() {
+    let t = Locks::start().await;
+    let mark = (1_000_003 + u64::from(std::process::id()) * 10).to_string();
+    let mut lock = t.lock(&["stopped", "--ttl", "5s"], &format!("setsid sleep {mark} & wait")).spawn().unwrap();
+    t.until("its child runs", || runs(&mark)).await;
+    let id = Pid::from_raw(lock.id().unwrap().cast_signed()).unwrap();
+    kill_process(id, Signal::STOP).unwrap();
+    let _next = t.coordination.wait_for("lock:stopped", Duration::from_secs(30)).await.unwrap();
+    assert!(!runs(&mark));
+    kill_process(id, Signal::CONT).unwrap();
+    assert_eq!(lock.wait().await.unwrap().code(), Some(125));
+
+    let script = format!("setsid sleep {mark} & sleep 0.2; kill -9 $PPID; wait");
+    assert_eq!(t.ended(&["unguarded"], &script).await.0, Some(125));
+    assert!(!runs(&mark));
+}
+
+#[tokio::test]
+async fn command_that_ends_leaves_only_its_daemons() {
+    let (t, folder) = (Locks::start().await, tempfile::tempdir().unwrap());
+    let [child, daemon] = [1_000_004, 1_000_005].map(|n| (n + u64::from(std::process::id()) * 10).to_string());
+    let script = format!(
+        "cd {}; exec >/dev/null 2>&1; sleep {child} & setsid sh -c 'echo $$ >id; exec sleep {daemon}' & \
+         until [ -s id ]; do sleep 0.05; done",
+        folder.path().display()
+    );
+    assert_eq!(t.ended(&["daemon"], &script).await.0, Some(0));
+    t.until("the daemon runs", || runs(&daemon)).await;
+    let id = std::fs::read_to_string(folder.path().join("id")).unwrap();
+    kill_process(Pid::from_raw(id.trim().parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert!(!runs(&child));
+
+    let mut absent = Command::new(env!("CARGO_BIN_EXE_crewlet"));
+    let absent = absent.args(["lock", "absent", "--url", &t.url, "--", "/no/such/program"]).output().await.unwrap();
+    assert_eq!(absent.status.code(), Some(127));
+    assert!(t.coordination.holder("lock:absent").await.unwrap().is_none());
 }
 
 /// Deletes a lease's record directly in the store.

@@ -1,21 +1,26 @@
 //! `crewlet lock`: runs a command while it holds a lease.
 //!
-//! Uses [`engine::Coordination`] and [`crate::group`]. Tests: `engine/node/tests/lock_cli.rs`.
+//! Uses [`engine::Coordination`]. Tests: `engine/node/tests/lock_cli.rs`.
 
-use std::io::{self, IsTerminal};
+pub(super) mod guard;
+mod job;
+mod link;
+mod signals;
+mod tree;
+
+use std::io;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitCode, ExitStatus, Stdio};
+use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
 use engine::env::Env;
-use engine::{Acquire, Error, Lease};
+use engine::{Acquire, Error};
 use rustix::process::Signal;
-use tokio::process::Command;
 
+use self::signals::Signals;
 use super::USAGE;
-use super::exit::{Exit, OF_LOCK};
-use super::signals::Interrupts;
-use crate::group::Group;
+use super::exit::{self, Exit, OF_LOCK};
+use crate::log;
 
 /// The brokers gave no trustworthy answer.
 const UNKNOWN: u8 = OF_LOCK + Exit::Unknown as u8;
@@ -26,15 +31,13 @@ const HELD: u8 = OF_LOCK + Exit::Refused as u8;
 /// The command could not be started.
 const NOT_STARTED: u8 = 127;
 
-/// How often at least the lease is checked.
-const CHECK: Duration = Duration::from_millis(250);
-
 /// The environment variable with the fencing token.
 const TOKEN: &str = "CREWLET_TOKEN";
 
 pub(crate) const AFTER_HELP: &str = "\
-The command finds its fencing token in CREWLET_TOKEN. It runs in a process group of its own, which ends before the lease does: \
-with SIGTERM, and at the lease's end with SIGKILL.
+The command finds its fencing token in CREWLET_TOKEN. It ends before the lease does, with all its children: by SIGTERM, and \
+at the lease's end by SIGKILL. In a terminal it reads input, and obeys Ctrl-C, Ctrl-Z and fg. A stopped job does not renew \
+its lease.
 
 Exit codes:
   the command's own, or 128 + N if signal N ended it
@@ -64,6 +67,8 @@ pub(crate) struct Args {
     /// The command to run, with its arguments.
     #[arg(required = true, last = true)]
     command: Vec<String>,
+    #[command(flatten)]
+    nats: super::nats::Args,
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -74,10 +79,18 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 /// Runs the command and returns its exit code.
 pub(crate) async fn run(args: Args) -> ExitCode {
-    match Box::pin(locked(args)).await {
-        Ok(status) => status.into(),
+    let in_terminal = job::is_in_terminal();
+    match Box::pin(locked(args, in_terminal)).await {
+        Ok(status) => {
+            // A shell ends its script or loop only if the signal itself has ended its child.
+            if in_terminal && status.signal() == Some(Signal::INT.as_raw()) {
+                log::flush();
+                signals::suffer(Signal::INT);
+            }
+            exit::code_of(status).into()
+        }
         Err(Failed { status, why }) => {
-            eprintln!("crewlet lock: {why}");
+            log::say(&format!("crewlet lock: {why}"));
             status.into()
         }
     }
@@ -95,14 +108,14 @@ impl From<Error> for Failed {
     }
 }
 
-async fn locked(args: Args) -> Result<u8, Failed> {
-    let Args { name, url, ttl, wait, command } = args;
+async fn locked(args: Args, in_terminal: bool) -> Result<ExitStatus, Failed> {
+    let Args { name, url, ttl, wait, command, nats } = args;
     let name = if name.contains(':') { name } else { format!("lock:{name}") };
     let env = Env::system();
     let failed = |error: io::Error| Failed { status: NOT_STARTED, why: error.to_string() };
-    let mut interrupts = Interrupts::listen().map_err(failed)?;
+    let mut signals = Signals::listen(in_terminal).map_err(failed)?;
     let lease = async {
-        let coordination = engine::connect(url).await?;
+        let coordination = nats.connect(&url)?.await?;
         let until = env.now() + wait;
         let waited = env.within(until, coordination.wait_for(&name, ttl)).await;
         Ok::<_, Error>(match waited {
@@ -113,65 +126,18 @@ async fn locked(args: Args) -> Result<u8, Failed> {
     };
     let lease = tokio::select! {
         lease = lease => lease?,
-        signal = interrupts.next() => return Ok(signal.status()),
+        received = signals.next() => return Ok(ExitStatus::from_raw(received.signal.as_raw())),
     };
     let lease = match lease {
         Acquire::Held(lease) => lease,
         Acquire::Refused(by) => return Err(Failed { status: HELD, why: format!("{name}: {by}") }),
     };
-    let mut group = start(&command, lease.token())
-        .map_err(|error| Failed { status: NOT_STARTED, why: format!("{}: {error}", command[0]) })?;
-    let ended = watch(&mut group, &env, &lease, ttl, &mut interrupts).await;
-    group.kill().await;
+    let ended = Box::pin(job::run(&env, &command, (&lease, ttl), &mut signals, in_terminal)).await;
     if lease.is_held()
         && let Err(unknown) = lease.release().await
     {
-        eprintln!("crewlet lock: {unknown}");
+        log::say(&format!("crewlet lock: {unknown}"));
     }
-    let status = ended.ok_or_else(|| Failed { status: LOST, why: format!("{name}: the lease was lost") })?;
-    Ok(match status.signal() {
-        Some(signal) => 128 + u8::try_from(signal).unwrap_or(0),
-        None => status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1),
-    })
-}
-
-/// Starts the command, which finds its fencing token in its environment.
-fn start(command: &[String], token: u64) -> io::Result<Group> {
-    let mut asked = Command::new(&command[0]);
-    asked.args(&command[1..]).env(TOKEN, token.to_string());
-    if io::stdin().is_terminal() {
-        // The terminal stops a background process that reads from it.
-        asked.stdin(Stdio::null());
-    }
-    Group::start(&mut asked)
-}
-
-/// Waits for the command. Sends it SIGTERM shortly before the lease ends. Returns `None` when the lease was lost.
-async fn watch(
-    group: &mut Group,
-    env: &Env,
-    lease: &Lease,
-    ttl: Duration,
-    signals: &mut Interrupts,
-) -> Option<ExitStatus> {
-    let (mut warned, mut halted) = (false, false);
-    loop {
-        // After a suspend of the machine, another owner may hold the lease until a renewal says otherwise.
-        if halted == lease.is_held() {
-            halted = !halted;
-            group.halt(halted);
-        }
-        let left = lease.handle().good_until().since(env.now());
-        if left < ttl / 6 && !warned {
-            warned = true;
-            group.signal(Signal::TERM);
-        }
-        tokio::select! {
-            biased;
-            () = lease.lost() => return None,
-            status = group.ended() => return status.filter(|_| !warned),
-            signal = signals.next() => group.signal(signal.0),
-            () = env.sleep(CHECK.min(ttl / 24)) => {}
-        }
-    }
+    let ended = ended.map_err(|error| Failed { status: NOT_STARTED, why: format!("{}: {error}", command[0]) })?;
+    ended.ok_or_else(|| Failed { status: LOST, why: format!("{name}: the lease was lost") })
 }

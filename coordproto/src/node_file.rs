@@ -84,7 +84,7 @@ impl Default for Coordination {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CoordinationKind {
-    /// In the memory of the process.
+    /// The leases end with the process. The records stay where the stream keeps them.
     Local,
     /// In the broker's buckets.
     EmbeddedKv,

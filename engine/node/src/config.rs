@@ -3,25 +3,25 @@
 //! `${NAME}` in a secret stands for a variable of the process. A relative path begins at the file's directory. Without a file,
 //! every key has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node_file.rs`.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+mod api;
+mod cluster;
+mod external;
+mod keys;
+
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coordproto::company::{Problem, Problems, Template};
 use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
-use engine::broker::{Access, ClusterSettings, NodeSettings, RouteTls, Secret, Tls};
+use engine::broker::{Access, NodeSettings, Secret};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::control::document::{self, Format};
 use crate::http::auth::Tokens;
-use crate::seal::{Key, Keyring};
-
-/// The port of the brokers' routes.
-const ROUTES_PORT: u16 = 6222;
+use crate::http::tls::Certificate;
+use crate::seal::Keyring;
 
 /// The settings of a node.
 pub struct Settings {
@@ -50,6 +50,12 @@ pub struct Settings {
 pub(crate) struct Additions {
     /// The keys of the node file that release 0.1.0 did not have.
     keys: Vec<String>,
+    /// The cluster's secret before a rotation.
+    pub(crate) previous_secret: Option<Secret>,
+    /// Whether the leases end with the process: `coordination.type = "local"`.
+    pub(crate) local_leases: bool,
+    /// The API's certificate. `None`: plain HTTP.
+    pub(crate) certificate: Option<Certificate>,
 }
 
 /// Where a node finds the fleet's records.
@@ -132,7 +138,9 @@ pub(crate) fn load_all(
     let several = |problems: Problems| failed(problems.all().iter().map(ToString::to_string).collect());
     let value = file.map_or_else(|| Ok(Map::new().into()), read).map_err(|mistake| failed(vec![mistake]))?;
     let written = NodeFile::read(&value).map_err(several)?;
-    let base = file.and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
+    // The broker and other child processes have working directories of their own.
+    let absolute = file.map(std::path::absolute).transpose().map_err(|error| failed(vec![error.to_string()]))?;
+    let base = absolute.as_deref().and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
     let mut resolver = Resolver { environment, base, value, additions: Additions::default(), problems: Vec::new() };
     let settings = resolver.settings(written);
     match Problems::some(resolver.problems) {
@@ -188,12 +196,14 @@ impl Resolver<'_> {
             Some(path) => self.base.join(path),
             None => self.data("store.path").join("node.db"),
         };
+        let broker = self.broker(&file, &node);
+        let keyring = self.keyring(&file.secrets, &broker, &store);
         Settings {
-            broker: self.broker(&file, &node),
+            broker,
             replicas: file.stream.replicas,
             lease_ttl: Duration::from_secs(file.coordination.lease_ttl_seconds),
             store,
-            keyring: self.keyring(&file.secrets),
+            keyring,
             api: (file.api.port != 0).then(|| self.api(&file.api)),
             log: file.logging.level,
             about: file.node,
@@ -203,88 +213,21 @@ impl Resolver<'_> {
 
     fn broker(&mut self, file: &NodeFile, node: &str) -> Broker {
         let stream = &file.stream;
-        match (file.coordination(), stream.kind) {
-            (CoordinationKind::Local, _) | (_, StreamKind::Memory) => Broker::None,
-            (_, StreamKind::Nats) => {
-                let keys = (0..).map(|index| format!("stream.urls[{index}]"));
-                let urls: Vec<_> =
-                    keys.zip(&stream.urls).map(|(key, url)| self.secret(&key, Some(url), None)).collect();
-                match Access::external(&urls.join(","), None, Tls::default()) {
-                    Ok(access) => Broker::External(access),
-                    Err(error) => {
-                        self.refuse("stream.urls", error.to_string());
-                        Broker::None
-                    }
-                }
-            }
-            (_, StreamKind::Embedded) => {
+        self.only_for_external(stream);
+        self.additions.local_leases = file.coordination() == CoordinationKind::Local;
+        match stream.kind {
+            StreamKind::Memory => Broker::None,
+            StreamKind::Nats => self.external(stream),
+            StreamKind::Embedded => {
                 let directory = match stream.store_dir.as_deref() {
                     Some("") => None,
                     Some(path) => Some(self.base.join(path)),
                     None => Some(self.data("stream.store_dir").join("broker")),
                 };
-                let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node));
+                let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node, stream.replicas));
                 Broker::Embedded(Box::new(NodeSettings { directory, cluster, ..NodeSettings::new(node) }))
             }
         }
-    }
-
-    fn cluster(&mut self, cluster: &node_file::Cluster, node: &str) -> ClusterSettings {
-        let secret = self.secret("stream.cluster.secret", cluster.secret.as_ref(), cluster.secret_file.as_deref());
-        let own_port = || cluster.peers.get(node)?.rsplit_once(':')?.1.parse().ok();
-        // Members on loopback are all on this machine, and so is this node.
-        let local = |address: &String| address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
-        let host = if cluster.peers.values().any(local) { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
-        ClusterSettings {
-            name: cluster.name.clone(),
-            listen: (IpAddr::from(host), cluster.port.or_else(own_port).unwrap_or(ROUTES_PORT)).into(),
-            peers: cluster.peers.clone(),
-            secret: Secret::new(secret),
-            tls: cluster.tls.as_ref().map(|tls| RouteTls {
-                certificate: self.base.join(&tls.certificate),
-                key: self.base.join(&tls.key),
-                ca: self.base.join(&tls.ca),
-            }),
-        }
-    }
-
-    fn keyring(&mut self, secrets: &node_file::Secrets) -> Keyring {
-        let mut keys = Vec::new();
-        for (index, key) in secrets.keys.iter().enumerate() {
-            let at = format!("secrets.keys[{index}].material");
-            let material = self.secret(&at, key.material.as_ref(), key.material_file.as_deref());
-            keys.push(Key { id: key.id.clone(), material: material.into() });
-        }
-        Keyring::new(&keys, secrets.active_key_id.as_deref()).unwrap_or_else(|error| {
-            let path = format!("secrets.{}", error.field);
-            // A missing material has been reported.
-            if !self.problems.iter().any(|problem| problem.path.starts_with(&path)) {
-                self.refuse(path, error.rule);
-            }
-            Keyring::default()
-        })
-    }
-
-    fn api(&mut self, api: &node_file::Api) -> Api {
-        let mut tokens = Vec::new();
-        for (index, token) in api.auth.tokens.iter().enumerate() {
-            let at = format!("api.auth.tokens[{index}].token");
-            tokens.push((token.id.clone(), self.secret(&at, token.token.as_ref(), token.token_file.as_deref())));
-        }
-        let mut own_token = None;
-        if tokens.is_empty() && self.problems.is_empty() {
-            let path = own_token_file(&self.data("api.auth.tokens"));
-            if self.problems.is_empty() {
-                match token(&path) {
-                    Ok(text) => tokens.push(("local".to_owned(), text)),
-                    Err(error) => self.refuse("api.auth.tokens", format!("missing, and {}: {error}", path.display())),
-                }
-                own_token = Some(path);
-            }
-        }
-        let tokens = Tokens::new(tokens.iter().map(|(id, token)| (&**id, &**token)));
-        let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
-        Api { host, port, tokens, anonymous_read, own_token }
     }
 
     /// The value of a key that [`NodeFile`] has no field for, such as `api.tls` or `api.auth.tokens[0].scopes`.
@@ -342,25 +285,4 @@ pub fn data_dir(environment: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf>
 /// The file with the token that a node makes for itself.
 pub fn own_token_file(data: &Path) -> PathBuf {
     data.join("api-token")
-}
-
-/// The token in a file that only its owner can read. Makes it at the first start.
-fn token(path: &Path) -> io::Result<String> {
-    if let Some(parent) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-    }
-    match fs::read_to_string(path) {
-        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
-        // A start that was cut off leaves an empty file.
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes)?;
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    writeln!(file, "{text}")?;
-    file.sync_all()?;
-    Ok(text)
 }

@@ -329,6 +329,18 @@ impl Coordination {
             .map(|(_, bucket)| async move { Ok((bucket.name().to_owned(), bucket.replica_states().await?)) });
         try_join_all(buckets).await
     }
+
+    /// The replicas of one bucket, in one request. A caller that counts `turn` up reads each bucket in turn.
+    ///
+    /// # Errors
+    /// Unknown, also when the bucket has no leader.
+    pub async fn replicas_in_turn(&self, turn: usize) -> Result<Vec<ReplicaState>, Unknown> {
+        let opened = self.0.store.opened();
+        match opened.get(turn % opened.len().max(1)) {
+            Some((_, bucket)) => bucket.replica_states().await,
+            None => Ok(Vec::new()),
+        }
+    }
 }
 
 impl<S: Store> Coordination<S> {

@@ -128,7 +128,7 @@ async fn majority_lost(cluster: &Cluster) {
 
 /// Prints the error to standard error at any log level, and returns the exit code.
 fn failed(error: &BrokerError) -> ExitCode {
-    eprintln!("crewlet broker: {error}");
+    crate::log::say(&format!("crewlet broker: {error}"));
     match error {
         BrokerError::Settings(_) => Exit::Usage,
         BrokerError::Binary(_)

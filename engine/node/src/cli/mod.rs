@@ -6,6 +6,7 @@
 //! Uses [`engine`]. Tests: `engine/node/tests`.
 
 mod answer;
+mod backup;
 mod broker;
 mod budgets;
 mod changes;
@@ -16,9 +17,13 @@ mod exit;
 mod explain;
 mod fleet;
 mod guard;
+mod init;
 mod lock;
+mod nats;
 mod offline;
 mod output;
+mod reload;
+mod retire;
 mod run;
 mod seat_drop;
 mod seat_log;
@@ -28,15 +33,15 @@ mod secrets;
 mod signals;
 mod stop;
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use tracing_subscriber::EnvFilter;
 
 use self::client::Asks;
 use self::exit::{EXIT_CODES, Exit};
+use crate::log;
 
 /// Invalid arguments, or an invalid environment variable.
 const USAGE: u8 = 2;
@@ -51,6 +56,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Copies the records of a running fleet into a directory, or verifies such a copy.
+    #[command(after_help = backup::AFTER_HELP)]
+    Backup(backup::BackupArgs),
     /// Runs a NATS server, or a cluster of them, on loopback until SIGINT or SIGTERM.
     #[command(after_help = broker::AFTER_HELP)]
     Broker(broker::Args),
@@ -84,6 +92,12 @@ enum Command {
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
+    /// Removes a stopped member from the brokers' cluster, once its replacement runs.
+    #[command(after_help = EXIT_CODES)]
+    Retire(retire::Args),
+    /// Fills the empty store of a running fleet from a backup.
+    #[command(after_help = backup::AFTER_HELP)]
+    Restore(backup::RestoreArgs),
     /// Sends messages to seats, shows their replies, and drops or replays deliveries.
     #[command(after_help = EXIT_CODES)]
     Seats(Asks<seats::Command>),
@@ -99,11 +113,24 @@ enum Command {
     /// Kills a process group when the process that started it dies.
     #[command(name = crate::group::GUARD, hide = true)]
     Guard,
+    /// Starts the command of `crewlet lock`, and kills it when its lease ends.
+    #[command(name = lock::guard::NAME, hide = true)]
+    LockGuard(lock::guard::Args),
 }
 
 /// Runs the command of this process, and returns its exit code.
 pub async fn run() -> ExitCode {
     let cli = Cli::parse();
+    // These commands have children, whose orphans come to process 1.
+    if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {
+        return init::run();
+    }
+    let exit = Box::pin(dispatch(cli)).await;
+    log::flush();
+    exit
+}
+
+async fn dispatch(cli: Cli) -> ExitCode {
     // The output belongs to the command, so log only warnings.
     let default = match cli.command {
         Command::Broker(_) => "info,async_nats=warn",
@@ -118,6 +145,7 @@ pub async fn run() -> ExitCode {
         return exit;
     }
     match cli.command {
+        Command::Backup(args) => ended(backup::backup(args)).await,
         Command::Broker(args) => broker::run(args).await,
         Command::Budgets(args) => ended(budgets::run(args)).await,
         Command::Changes(args) => ended(changes::run(args)).await,
@@ -134,10 +162,13 @@ pub async fn run() -> ExitCode {
         Command::Explain(args) => ended(explain::run(args)).await,
         Command::Fleet(args) => ended(fleet::run(args)).await,
         Command::OkToStop(args) => ended(stop::check(args)).await,
+        Command::Retire(args) => ended(retire::run(args)).await,
+        Command::Restore(args) => ended(backup::restore(args)).await,
         Command::Seats(args) => ended(seats::run(args)).await,
         Command::Secrets(args) => ended(secrets::run(args)).await,
         Command::Lock(args) => lock::run(args).await,
         Command::Guard => guard::run().await,
+        Command::LockGuard(args) => lock::guard::run(args).await,
         Command::Run(args) => run::run(args).await,
     }
 }
@@ -151,13 +182,8 @@ async fn ended(command: impl Future<Output = Result<Exit, Exit>>) -> ExitCode {
 
 /// Starts the log with the filter of `RUST_LOG`, or else with this one.
 fn start_log(default: &str) -> Result<(), ExitCode> {
-    let given = std::env::var("RUST_LOG").ok().filter(|given| !given.is_empty());
-    let (name, filter) = given.as_deref().map_or(("logging.level", default), |given| ("RUST_LOG", given));
-    let filter = EnvFilter::builder().parse(filter).map_err(|error| {
-        eprintln!("crewlet: {name}: {error}");
+    log::start(default).map_err(|error| {
+        log::say(&format!("crewlet: {error}"));
         ExitCode::from(USAGE)
-    })?;
-    let ansi = std::io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(ansi).with_writer(std::io::stderr).init();
-    Ok(())
+    })
 }

@@ -2,7 +2,6 @@
 //!
 //! When the node serves, it prints how to use its API. Uses [`crate::run`]. Tests: `engine/node/tests/run.rs`.
 
-use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -19,6 +18,7 @@ use super::{USAGE, start_log};
 use crate::config::{self, Api};
 use crate::control::document::Format;
 use crate::control::{ActivateError, BootError, Control, Seed};
+use crate::log;
 use crate::run::{self, DRAIN_MIN, RunError};
 
 const FAILED: u8 = 1;
@@ -31,7 +31,8 @@ Without FILE, the node runs alone: with its own broker, its data in the user's d
 127.0.0.1:8080.
 
 SIGTERM ends it in order: /ready answers 503 at once, and the API listens for 10 more seconds. SIGINT (Ctrl-C) skips that \
-wait. Running turns get node.drain_seconds. A second signal ends it at once.
+wait. Running turns get node.drain_seconds. A second signal ends it at once. With api.tls, SIGHUP reads the \
+certificate again.
 
 Exit codes:
   0    ended as asked
@@ -64,7 +65,7 @@ pub(crate) struct Args {
 /// Runs the command and returns its exit code.
 pub(crate) async fn run(args: Args) -> ExitCode {
     let usage = |error: &dyn std::fmt::Display| {
-        eprintln!("crewlet run: {error}");
+        log::say(&format!("crewlet run: {error}"));
         ExitCode::from(USAGE)
     };
     let seed = match seed(&args) {
@@ -81,15 +82,17 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     if let Err(exit) = start_log(settings.log.as_deref().unwrap_or("info,async_nats=warn,rmcp=off")) {
         return exit;
     }
-    let mut interrupts = match Interrupts::listen() {
-        Ok(interrupts) => interrupts,
+    let has_tls = additions.certificate.is_some();
+    let reload = || additions.certificate.clone().map(super::reload::on_hang_up).transpose();
+    let (mut interrupts, _reloads) = match Interrupts::listen().and_then(|interrupts| Ok((interrupts, reload()?))) {
+        Ok(listeners) => listeners,
         Err(error) => {
             tracing::error!(%error, "signals_unavailable");
             return FAILED.into();
         }
     };
 
-    let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api));
+    let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api, has_tls));
     let started = |control: &Control| {
         let is_new = control.deps().runtime.current().is_none();
         greet(own_token.as_deref(), is_new);
@@ -100,21 +103,21 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let mut running = Box::pin(run::run_with(Env::system(), (settings, additions), seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
-        signal = interrupts.next() => {
+        signal = interrupts.next_stop(has_tls) => {
             let linger = if signal.0 == Signal::TERM { DRAIN_MIN } else { Duration::ZERO };
             // An error means that the node ends already.
             let _ends = stop.send(linger);
             tokio::select! {
                 ended = &mut running => ended,
                 // Dropping the node kills and reaps its broker.
-                signal = interrupts.next() => return signal.status().into(),
+                signal = interrupts.next_stop(has_tls) => return signal.status().into(),
             }
         }
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("crewlet run: {error}");
+            log::say(&format!("crewlet run: {error}"));
             status(&error).into()
         }
     }
@@ -134,6 +137,7 @@ fn status(error: &RunError) -> u8 {
         | RunError::Local(_)
         | RunError::Broker(
             BrokerError::Binary(_)
+            | BrokerError::Growth { .. }
             | BrokerError::InUse { .. }
             | BrokerError::OtherOwner { .. }
             | BrokerError::Port { .. },
@@ -157,14 +161,15 @@ fn seed(args: &Args) -> Result<Option<Seed>, String> {
 }
 
 /// What an operator has to know to use the API.
-fn describe(node: &str, api: &Api) -> String {
+fn describe(node: &str, api: &Api, has_tls: bool) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
     let host = if api.host == "0.0.0.0" { "127.0.0.1" } else { &api.host };
-    let mut text = format!("{node} serves http://{host}:{}\n", api.port);
+    let mut text = format!("{node} serves {scheme}://{host}:{}\n", api.port);
     if let Some(token) = &api.own_token {
         let token = token.display();
         text += &format!("its API token is in {token}\n\n  export CREWLET_API_TOKEN=\"$(cat '{token}')\"\n");
-        if api.port != 8080 || host != "127.0.0.1" {
-            text += &format!("  export CREWLET_API=http://{host}:{}\n", api.port);
+        if has_tls || api.port != 8080 || host != "127.0.0.1" {
+            text += &format!("  export CREWLET_API={scheme}://{host}:{}\n", api.port);
         }
     }
     text
@@ -174,6 +179,5 @@ fn describe(node: &str, api: &Api) -> String {
 fn greet(api: Option<&str>, is_new: bool) {
     let Some(api) = api else { return };
     let next = if is_new { "  echo 'name: Acme' | crewlet config apply -\n" } else { "" };
-    // The node works as well without a reader.
-    let _unheard = write!(io::stdout(), "{api}{next}").and_then(|()| io::stdout().flush());
+    log::print(format!("{api}{next}"));
 }

@@ -4,17 +4,20 @@
 //! [`crate::control`]. Tests: `engine/node/tests/http.rs`.
 
 pub mod auth;
+mod backup;
 pub(crate) mod config;
 pub(crate) mod deliveries;
 mod error;
 pub(crate) mod events;
 pub(crate) mod fleet;
+mod members;
 pub(crate) mod messages;
 pub mod metrics;
 pub(crate) mod pauses;
 mod probes;
 pub(crate) mod secrets;
 pub mod server;
+pub(crate) mod tls;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -46,6 +49,7 @@ use crate::activity::Activity;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
 use crate::faults::Faults;
+use crate::members::Members;
 use crate::seats;
 use crate::seats::watchdog::Beat;
 use crate::waits::Waits;
@@ -97,7 +101,11 @@ struct Inner {
     seats: Mutex<Option<SeatHost>>,
     /// Why its seats wait. `None` on a node without seats.
     waits: Mutex<Option<Waits>>,
+    /// The members of its cluster. `None` on a node without one.
+    members: Mutex<Option<Members>>,
     faults: Faults,
+    /// What backups are taken from. `None` while the node has no store.
+    site: Mutex<Option<crate::backup::Site>>,
     metrics: Option<Render>,
 }
 
@@ -132,6 +140,8 @@ impl Api {
             present: watch::Sender::new(false),
             seats: Mutex::default(),
             waits: Mutex::default(),
+            site: Mutex::default(),
+            members: Mutex::default(),
             metrics,
         }))
     }
@@ -144,6 +154,8 @@ impl Api {
     /// Answers without the control plane from now on, because it stops. Only the probes work then.
     pub fn disconnect(&self) {
         self.0.control.send_replace(None);
+        self.serve_backups(None);
+        *self.0.members.lock() = None;
     }
 
     /// Shows the state of the node's own broker in `/health`.
@@ -156,9 +168,19 @@ impl Api {
         *self.0.seats.lock() = Some(seats);
     }
 
+    /// The age of the seat host's last beat. `None` while no host runs.
+    pub(crate) fn stall_lag(&self) -> Option<std::time::Duration> {
+        self.0.seats.lock().as_ref().and_then(|seats| seats.beat.age())
+    }
+
     /// Shows in `/health` why the node's seats wait.
     pub(crate) fn watch_waits(&self, waits: Waits) {
         *self.0.waits.lock() = Some(waits);
+    }
+
+    /// Lets operators change the members of the node's cluster.
+    pub(crate) fn offer_members(&self, members: Members) {
+        *self.0.members.lock() = Some(members);
     }
 
     /// The faults that `/health` names.
@@ -226,6 +248,7 @@ impl Api {
             .routes(routes!(fleet::may_stop))
             .routes(routes!(fleet::drain))
             .routes(routes!(fleet::changes))
+            .routes(routes!(members::retire))
             .routes(routes!(pauses::pause))
             .routes(routes!(pauses::resume))
             .routes(routes!(pauses::retry))
@@ -234,11 +257,17 @@ impl Api {
             .routes(routes!(secrets::list))
             .routes(routes!(secrets::put, secrets::delete))
             .routes(routes!(secrets::rekey))
+            .routes(routes!(secrets::forget_key))
             .routes(routes!(deliveries::message))
             .routes(routes!(deliveries::dead_letters))
             .routes(routes!(deliveries::replay))
             .routes(routes!(messages::log::log))
             .routes(routes!(messages::discard::discard))
+            .routes(routes!(backup::page))
+            .routes(routes!(backup::keys))
+            .routes(routes!(backup::begin))
+            .routes(routes!(backup::fill))
+            .routes(routes!(backup::finish))
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(TEXT_BYTES_MAX))
             .layer(from_fn_with_state(Places::new(self, OPERATORS_MAX), take_place));
@@ -255,6 +284,7 @@ impl Api {
         let (router, description) = routes.split_for_parts();
         router
             .route("/openapi.json", get(async move || Json(description.clone())))
+            .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn_with_state(self.clone(), auth::identify))
             .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
             .layer(CatchPanicLayer::new())

@@ -14,6 +14,8 @@ use std::time::Duration;
 use engine::env::{Env, Instant};
 use engine::tasks;
 
+use crate::log;
+
 /// The exit status of a process that the watchdog ended.
 pub const STATUS: u8 = 75;
 
@@ -130,19 +132,10 @@ impl Drop for Watchdog {
 /// Ends the process without unwinding, because a destructor could wait for what stands still.
 fn end(lag: Duration, most: Duration) -> ! {
     let (lag, most) = (lag.as_secs_f32(), most.as_secs_f32());
-    let line = format!(
-        "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {most:.1} s\n"
-    );
-    let (written, is_written) = mpsc::channel();
-    let write = move || {
-        // The standard handle has a lock, which a thread that stands still may hold.
-        let _unheard = rustix::io::write(io::stderr(), line.as_bytes());
-        let _late = written.send(());
-    };
-    // A full pipe would block the write for ever.
-    if tasks::thread("watchdog-output", write).is_ok() {
-        let _blocked = is_written.recv_timeout(LOOK_EVERY);
-    }
+    log::say(&format!(
+        "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {most:.1} s"
+    ));
+    log::flush();
     process::exit(STATUS.into())
 }
 

@@ -1,0 +1,189 @@
+//! The log of this process. A thread writes it to standard error, so a reader that stalls never stops the node.
+//!
+//! Lines wait in a bounded queue. What does not fit, or cannot be written, is dropped and counted. Uses [`crate::faults`].
+//! Tests: `engine/node/tests/process.rs`.
+
+use std::backtrace::{Backtrace, BacktraceStatus};
+use std::collections::VecDeque;
+use std::io::{self, IsTerminal};
+use std::sync::{OnceLock, mpsc};
+use std::time::Duration;
+
+use coordproto::fault::Kind;
+use engine::env::Env;
+use engine::tasks;
+use parking_lot::{Condvar, Mutex};
+use rustix::io::Errno;
+use tokio::sync::Notify;
+use tracing_subscriber::EnvFilter;
+
+use crate::faults::Faults;
+
+/// How many bytes may wait for the reader.
+const WAITING_MAX: usize = 1 << 20;
+
+/// How long a process that ends waits for the reader.
+const FLUSH_WITHIN: Duration = Duration::from_secs(2);
+
+/// The wait after a full pipe that does not block. The parent chooses that mode.
+const FULL_WAIT: Duration = Duration::from_millis(10);
+
+/// The least time between two updates of the metric and the fault.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0, told: 0 });
+/// Wakes the writer.
+static FILLED: Condvar = Condvar::new();
+/// Wakes [`flush`].
+static EMPTIED: Condvar = Condvar::new();
+/// Wakes [`report`].
+static COUNTED: Notify = Notify::const_new();
+
+struct Queue {
+    lines: VecDeque<Vec<u8>>,
+    /// The size of these lines, and of the one that is being written.
+    bytes: usize,
+    /// How many lines were dropped, and how many of them the log has named.
+    dropped: u64,
+    told: u64,
+}
+
+/// Starts the log with the filter of `RUST_LOG`, or else with `default`.
+///
+/// # Errors
+/// An invalid filter, with the name of its setting.
+pub(crate) fn start(default: &str) -> Result<(), String> {
+    let given = std::env::var("RUST_LOG").ok().filter(|given| !given.is_empty());
+    let (name, filter) = given.as_deref().map_or(("logging.level", default), |given| ("RUST_LOG", given));
+    let filter = EnvFilter::builder().parse(filter).map_err(|error| format!("{name}: {error}"))?;
+    let ansi = io::stderr().is_terminal();
+    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(ansi).with_writer(|| Event).init();
+    // The standard hook writes to standard error itself.
+    std::panic::set_hook(Box::new(|panic| {
+        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
+        say(&format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>")));
+        if thread.name() == Some("main") {
+            flush();
+        }
+    }));
+    Ok(())
+}
+
+/// Writes a line after those that wait, at every level. It says why the process ends, so it may exceed the queue's limit.
+pub(crate) fn say(text: &str) {
+    push(format!("{text}\n").into_bytes(), 2 * WAITING_MAX);
+}
+
+/// Waits until every line is written, but not for a reader that stalls.
+pub(crate) fn flush() {
+    // The watchdog calls this while other threads may stand still.
+    if let Some(mut queue) = QUEUE.try_lock_for(FLUSH_WITHIN) {
+        EMPTIED.wait_while_for(&mut queue, |queue| queue.bytes > 0, FLUSH_WITHIN);
+    }
+}
+
+/// Prints a text to standard output, which may be the same full pipe. Waits for it only briefly.
+pub(crate) fn print(text: String) {
+    let (written, is_written) = mpsc::channel();
+    if tasks::thread("output", move || written.send(write_all(io::stdout(), text.as_bytes()))).is_ok() {
+        // The node works as well without a reader.
+        let _unheard = is_written.recv_timeout(REPORT_EVERY);
+    }
+}
+
+/// Shows dropped lines in the metric, and as a fault until the reader is back. It never ends.
+pub(crate) async fn report(env: Env, faults: Faults) {
+    metrics::describe_counter!("crewlet_log_lines_dropped_total", "Lines that standard error did not take.");
+    loop {
+        let (dropped, told) = {
+            let queue = QUEUE.lock();
+            (queue.dropped, queue.told)
+        };
+        metrics::counter!("crewlet_log_lines_dropped_total").absolute(dropped);
+        if dropped > told {
+            let detail =
+                format!("standard error takes no lines, and {} were dropped: check its reader", dropped - told);
+            faults.raise(Kind::LogDropped, "", detail);
+        } else {
+            faults.clear(Kind::LogDropped, "");
+        }
+        env.sleep(REPORT_EVERY).await;
+        COUNTED.notified().await;
+    }
+}
+
+/// Takes one event. The formatter writes it in one call.
+struct Event;
+
+impl io::Write for Event {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        push(line.to_vec(), WAITING_MAX);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn push(line: Vec<u8>, most: usize) {
+    static HAS_WRITER: OnceLock<bool> = OnceLock::new();
+    if !*HAS_WRITER.get_or_init(|| tasks::thread("log", write_lines).is_ok()) {
+        // This may block, but a process without threads must still say why it ends.
+        let _unheard = write_all(io::stderr(), &line);
+        return;
+    }
+    let mut queue = QUEUE.lock();
+    if queue.bytes >= most {
+        queue.dropped += 1;
+        drop(queue);
+        COUNTED.notify_one();
+    } else {
+        queue.bytes += line.len();
+        queue.lines.push_back(line);
+        FILLED.notify_one();
+    }
+}
+
+fn write_lines() {
+    loop {
+        let mut queue = QUEUE.lock();
+        FILLED.wait_while(&mut queue, |queue| queue.lines.is_empty());
+        let line = queue.lines.pop_front().unwrap_or_default();
+        drop(queue);
+        let written = write_all(io::stderr(), &line);
+
+        let mut queue = QUEUE.lock();
+        let lines = queue.dropped - queue.told;
+        if written.is_err() {
+            queue.dropped += 1;
+            COUNTED.notify_one();
+        } else if lines > 0 && queue.bytes - line.len() <= WAITING_MAX / 2 {
+            // The reader is back, and the queue has room for this event.
+            queue.told = queue.dropped;
+            drop(queue);
+            tracing::error!(lines, "log_lines_dropped");
+            COUNTED.notify_one();
+            queue = QUEUE.lock();
+        }
+        queue.bytes -= line.len();
+        if queue.bytes == 0 {
+            EMPTIED.notify_all();
+        }
+    }
+}
+
+/// Writes without the lock of the standard handle, which a blocked write would keep.
+fn write_all(to: impl std::os::fd::AsFd, mut bytes: &[u8]) -> Result<(), Errno> {
+    while !bytes.is_empty() {
+        match rustix::io::write(&to, bytes) {
+            Ok(0) => return Err(Errno::IO),
+            Ok(written) => bytes = &bytes[written..],
+            Err(Errno::INTR) => {}
+            Err(Errno::AGAIN) => std::thread::park_timeout(FULL_WAIT),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -131,7 +131,7 @@ impl Mover {
             let mut link = self.desk.link.subscribe();
             let losses = self.desk.moves.warned_at.load(SeqCst);
             let prepare = async {
-                Box::pin(self.find_another_server()).await;
+                self.find_another_server().await;
                 self.become_idle().await;
             };
             tokio::select! {
@@ -160,7 +160,7 @@ impl Mover {
         loop {
             if let Ok(pool) = self.client.server_pool().await {
                 let addresses: Vec<_> = pool.into_iter().map(|server| server.addr).collect();
-                if self.options.clone().connect(addresses).await.is_ok() {
+                if Box::pin(self.options.clone().connect(addresses)).await.is_ok() {
                     return;
                 }
             }

@@ -108,9 +108,7 @@ impl fmt::Display for BootError {
         }
         write!(f, "{} of {} buckets cannot be used", self.failed.len(), SLOTS.len())?;
         // An account's limit refuses many buckets with the same words.
-        let same_rule = |a: &OpenError, b: &OpenError| {
-            matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule)
-        };
+        let same_rule = |a: &OpenError, b: &OpenError| matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule);
         self.failed.chunk_by(same_rule).try_for_each(|alike| match alike.len() - 1 {
             0 => write!(f, "; {}", alike[0]),
             more => write!(f, "; {}; the same for {more} more", alike[0]),

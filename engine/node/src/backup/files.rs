@@ -18,8 +18,8 @@ const MANIFEST: &str = "manifest.json";
 /// A manifest has a few kilobytes. A larger file is not read to its end.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
-/// The most records in one request of a restore.
-const PAGE_RECORDS: u64 = 2000;
+/// The most records in one request of a restore. A broker may sync its disk for each, and the request has 30 s.
+const PAGE_RECORDS: u64 = 512;
 
 fn path_of(dir: &Path, part: &str) -> PathBuf {
     dir.join(format!("{part}.records"))

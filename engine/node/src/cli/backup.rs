@@ -56,7 +56,6 @@ pub(crate) struct RestoreArgs {
     dir: Option<PathBuf>,
     /// After you put back a copy of the broker's files: the node raises the fencing tokens at its next start
     #[arg(long, value_name = "NODE_FILE", conflicts_with = "dir")]
-    #[expect(clippy::option_option, reason = "clap's type for a flag with an optional value")]
     cold: Option<Option<PathBuf>>,
     #[command(flatten)]
     connection: Connection,

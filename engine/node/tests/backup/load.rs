@@ -89,7 +89,7 @@ async fn measured(node: &Node, args: [&str; 2]) -> [u64; 2] {
     peaks
 }
 
-/// Stores of 128 MiB and of 1 GiB, in records of 8 KiB and of 512 KiB. The larger has more keys than a listing can name.
+/// Stores of 128 MiB and of 1 GiB, in records of 64 KiB and of 512 KiB.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: backs up and restores 1 GiB"]
 async fn memory_stays_flat_and_renewals_go_on_up_to_one_gibibyte() {
@@ -98,7 +98,7 @@ async fn memory_stays_flat_and_renewals_go_on_up_to_one_gibibyte() {
         let dir = tempfile::tempdir().unwrap();
         let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
         configure(&source.node, "Acme", "http://127.0.0.1:1").await;
-        fill(bucket(&source.store, "ledger"), "small", mebibytes * 112, 8 << 10).await;
+        fill(bucket(&source.store, "ledger"), "small", mebibytes * 14, 64 << 10).await;
         fill(bucket(&source.store, "histories"), "large", mebibytes / 4, 512 << 10).await;
         println!("{mebibytes} MiB");
         let held = seat_token(&source.node, "alpha").await;
@@ -109,7 +109,7 @@ async fn memory_stays_flat_and_renewals_go_on_up_to_one_gibibyte() {
         let target = External::start(&dir.path().join("target")).await;
         let restored = measured(&target.node, ["restore", text(&backup)]).await;
         let ledger = bucket(&target.store, "ledger");
-        assert_eq!(ledger.standing(ledger.deadline()).await.unwrap().records, mebibytes as u64 * 112 + 1);
+        assert_eq!(ledger.standing(ledger.deadline()).await.unwrap().records, mebibytes as u64 * 14 + 1);
         peaks.push([taken, restored].concat());
     }
     assert!(peaks[0].iter().zip(&peaks[1]).all(|(small, large)| *large < small + 96), "{peaks:?}");

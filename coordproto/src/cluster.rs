@@ -11,6 +11,11 @@ use crate::api::info::ReplicaState;
 /// The broadcast subject on which members answer a [`LinksQuestion`].
 pub const LINKS: &str = "links";
 
+/// The broadcast subject on which each member sends its node id at intervals.
+pub const MEMBER_ALIVE: &str = "alive.member";
+/// The same for the other nodes.
+pub const NODE_ALIVE: &str = "alive.node";
+
 /// What one broker knows: its reply to `JSZ`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[non_exhaustive]

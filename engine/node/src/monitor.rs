@@ -7,6 +7,7 @@ mod broker;
 mod findings;
 pub(crate) mod links;
 pub(crate) mod nodes;
+mod pulse;
 mod store;
 
 use std::collections::BTreeSet;
@@ -20,6 +21,7 @@ use engine::tasks::{self, Task};
 use tokio::sync::watch;
 
 use self::findings::{Round, Suspects};
+use self::pulse::Pulse;
 use crate::faults::Faults;
 use crate::local::Local;
 use crate::plane::{Plane, on};
@@ -129,6 +131,7 @@ impl Options {
 async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
     let env = &options.env;
     let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
+    let mut pulse = Pulse::default();
     env.sleep(SUSPECT_EVERY).await;
     loop {
         let Parts { own, joined } = parts.borrow().clone();
@@ -136,12 +139,12 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         let plane = joined.as_ref().map(|joined| &joined.plane);
         let broker = async {
             if let Some(own) = &own {
-                broker::look(options, own, plane, &mut of_broker).await;
+                broker::look(options, own, plane, &pulse, &mut of_broker).await;
             }
         };
         let fleet = async {
             if let Some(joined) = &joined {
-                store.look(options, joined, &mut of_store).await;
+                store.look(options, joined, &pulse, &mut of_store).await;
             }
         };
         tokio::join!(Box::pin(broker), Box::pin(fleet));
@@ -160,7 +163,10 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         // Only the members hurry to see a fault end. They are few.
         let hurries = suspects.has_unconfirmed() || options.is_member() && suspects.has_any();
         let wait = if hurries { SUSPECT_EVERY.min(usual) } else { usual };
-        env.sleep(plane.map_or(wait, |plane| plane.bursts().align(wait))).await;
+        if let Some(plane) = plane {
+            pulse.beat(options, plane.broadcast(), store.is_watcher()).await;
+        }
+        pulse.listen(env, env.now() + plane.map_or(wait, |plane| plane.bursts().align(wait)), usual).await;
     }
 }
 

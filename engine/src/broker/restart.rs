@@ -30,8 +30,8 @@ const AFTER_WRITE_ERROR: (Duration, Duration) = (Duration::from_secs(4), Duratio
 /// The size of the write that tests the disk, and how often it is tried.
 const TRIAL_BYTES: usize = 1 << 20;
 const TRIAL_EVERY: Duration = Duration::from_secs(1);
-/// How long a new process must run before a write error counts as over.
-const HEALED_AFTER: Duration = Duration::from_secs(3);
+/// How long a new process must run before a write error counts as over. After a repeated error, that spans a renewal.
+const HEALED_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(20));
 
 /// Whether a node's server runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Supervisor {
         loop {
             let running_since = env.now();
             let mut notes = Notes::read(home).unwrap_or_default();
-            let end = Box::pin(self.until_end(&mut notes)).await;
+            let end = Box::pin(self.until_end(&mut notes, write_errors)).await;
             let ran = env.now().since(running_since);
             attempt = if ran > AFTER_EXIT.1 { 0 } else { attempt };
             write_errors = if ran > AFTER_WRITE_ERROR.1 { 0 } else { write_errors };
@@ -124,13 +124,13 @@ impl Supervisor {
         }
     }
 
-    async fn until_end(&self, notes: &mut Notes) -> End {
+    async fn until_end(&self, notes: &mut Notes, write_errors: u32) -> End {
         let unexpected = |exits: &Vec<Exit>| exits.iter().rev().find(|exit| !exit.expected).cloned();
         let (mut exits, mut alarms) = (self.exits.subscribe(), self.server.slot.alarms());
         let exit = async { unexpected(&*exits.wait_for(|exits| unexpected(exits).is_some()).await.ok()?) };
         let alarm = async { alarms.wait_for(Option::is_some).await.ok()?.clone() };
         let healed = async {
-            self.server.env.sleep(HEALED_AFTER).await;
+            self.server.env.sleep(if write_errors > 1 { HEALED_AFTER.1 } else { HEALED_AFTER.0 }).await;
             self.troubles.send_if_modified(|troubles| troubles.write_error.take().is_some());
             pending().await
         };

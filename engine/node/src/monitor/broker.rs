@@ -9,28 +9,33 @@ use coordproto::fault::Kind;
 use engine::broker::ServerState;
 
 use super::findings::{A_CATCH_UP, AN_ELECTION, BRIEFLY, Round};
+use super::pulse::Pulse;
 use super::{Options, Own, links};
 use crate::plane::Plane;
 
-pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, round: &mut Round) {
+pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, pulse: &Pulse, round: &mut Round) {
     let state = own.state.borrow().clone();
     let replies = match state {
         ServerState::Restarting { why, .. } => Err(format!("the node's broker does not run: {why}")),
         ServerState::Running => {
-            let others = options.others();
-            // A broker that is no member has no streams to tell about.
-            let view = async { if options.is_member() { own.system.view().await.map(Some) } else { Ok(None) } };
-            let replies = tokio::try_join!(view, own.system.reached(&others));
+            let unheard = options.others().into_iter().filter(|member| !pulse.hears(member)).collect();
+            // Only a member has leaders to tell about. A single broker is asked when the node does not hear itself.
+            let asks = options.is_member() && (options.members.len() > 1 || !pulse.hears(&options.node));
+            let view = async { if asks { own.system.view().await.map(Some) } else { Ok(None) } };
+            let replies = tokio::try_join!(view, own.system.reached(&unheard));
             replies.map_err(|unknown| format!("the node's broker runs, and does not answer: {}", unknown.cause))
         }
     };
-    let (view, reached) = match replies {
+    let (view, mut reached) = match replies {
         Ok(replies) => replies,
         Err(why) => {
             round.found(Kind::BrokerDown, "", BRIEFLY, why);
             return round.unknown([Kind::MemberUnreachable, Kind::RouteMissing, Kind::ReplicaBehind]);
         }
     };
+    for member in options.others() {
+        reached.entry(member).or_insert(true);
+    }
     // A node that grows into a cluster first runs its broker alone.
     if view.as_ref().is_none_or(|view| view.disabled || view.meta.is_some()) {
         look_at_links(options, &reached, plane, round).await;

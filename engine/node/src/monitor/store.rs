@@ -5,12 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use coordproto::api::info::ReplicaState;
 use coordproto::fault::Kind;
-use engine::env::Instant;
 
 use super::broker::buckets;
 use super::findings::{A_CATCH_UP, AN_ELECTION, BRIEFLY, Round};
 use super::nodes::Nodes;
+use super::pulse::Pulse;
 use super::{Joined, Options};
 use crate::plane::{Plane, on};
 
@@ -18,20 +19,26 @@ use crate::plane::{Plane, on};
 const NAMES_WITHIN: Duration = Duration::from_secs(6);
 /// How many nodes list the others: those with the first ids. Every further one would repeat them.
 const WATCHERS: usize = 2;
-/// How often they read the replicas of an external NATS, in lease TTLs. It costs one request for each bucket.
-const REPLICAS_EVERY: u32 = 3;
 
 /// What a node remembers between two rounds.
 #[derive(Default)]
 pub(super) struct Watch {
     was_present: bool,
     nodes: Nodes,
-    /// When all replicas were last seen current, and how often the connection had failed until then.
-    replicas_sound: Option<(Instant, u64)>,
+    is_watcher: bool,
+    /// The number of rounds that have read one bucket's replicas.
+    turn: usize,
+    /// Whether all replicas of an external NATS were current when they were last read together.
+    replicas_sound: bool,
 }
 
 impl Watch {
-    pub(super) async fn look(&mut self, options: &Options, joined: &Joined, round: &mut Round) {
+    /// Whether this node watches the other nodes.
+    pub(super) fn is_watcher(&self) -> bool {
+        self.is_watcher
+    }
+
+    pub(super) async fn look(&mut self, options: &Options, joined: &Joined, pulse: &Pulse, round: &mut Round) {
         let Joined { plane, local, present } = joined;
         if let Some(fault) = local.fault() {
             round.found(Kind::Database, "", Duration::ZERO, fault.to_string());
@@ -48,7 +55,7 @@ impl Watch {
         if self.was_present && !is_present {
             round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
         }
-        if let Err(error) = self.look_at_fleet(options, plane, round).await {
+        if let Err(error) = self.look_at_fleet(options, plane, pulse, round).await {
             round.found(Kind::NoQuorum, "", AN_ELECTION, format!("the brokers do not answer: {error}"));
             round.unknown(unknown);
         }
@@ -58,22 +65,27 @@ impl Watch {
         &mut self,
         options: &Options,
         plane: &Plane,
+        pulse: &Pulse,
         round: &mut Round,
     ) -> Result<(), engine::Error> {
         let names = on!(plane, store => store.recent_names("node", NAMES_WITHIN).await)?;
-        let own = format!("node:{}", options.node);
-        let is_watcher = names.iter().take(WATCHERS).any(|name| *name == own);
-        let has_peers = names.len() > 1 || options.members.len() > 1;
-        if is_watcher && has_peers || self.nodes.remembers_any() {
+        let names: Vec<&str> = names.iter().filter_map(|name| name.strip_prefix("node:")).collect();
+        self.is_watcher = names.iter().take(WATCHERS).any(|name| *name == options.node);
+        let is_in_doubt = names.iter().any(|name| *name != options.node && !pulse.hears(name))
+            || options.others().iter().any(|member| !names.contains(&member.as_str()));
+        if self.is_watcher && is_in_doubt || self.nodes.remembers_any() {
             self.nodes.look(options, plane, round).await?;
         }
         let Plane::Nats(store) = plane else { return Ok(()) };
-        let (now, failures) = (options.env.now(), plane.broadcast().losses() + plane.broadcast().timeouts());
-        let is_recent = |(at, seen)| now.since(at) < store.lease_ttl() * REPLICAS_EVERY && seen == failures;
-        if !options.members.is_empty() || !is_watcher || self.replicas_sound.is_some_and(is_recent) {
+        if !options.members.is_empty() || !self.is_watcher {
             return Ok(());
         }
-        self.replicas_sound = None;
+        self.turn = self.turn.wrapping_add(1);
+        let is_sound = |replica: &ReplicaState| replica.current && !replica.offline;
+        if self.replicas_sound && store.replicas_in_turn(self.turn).await?.iter().all(is_sound) {
+            return Ok(());
+        }
+        self.replicas_sound = false;
         let states = store.replicas().await?;
         let (mut away, mut behind) = (BTreeSet::new(), BTreeMap::<&str, Vec<&str>>::new());
         for (bucket, replica) in states.iter().flat_map(|(bucket, all)| all.iter().map(move |one| (bucket, one))) {
@@ -83,7 +95,7 @@ impl Watch {
                 behind.entry(&replica.name).or_default().push(bucket);
             }
         }
-        self.replicas_sound = (away.is_empty() && behind.is_empty()).then_some((now, failures));
+        self.replicas_sound = away.is_empty() && behind.is_empty();
         for server in &away {
             round.found(Kind::MemberUnreachable, server, BRIEFLY, format!("the NATS server {server} is offline"));
         }

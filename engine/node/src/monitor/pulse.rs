@@ -1,0 +1,73 @@
+//! Each node sends its id once a round. A node that hears another one need not ask about it.
+//!
+//! A message crosses one route at most, so hearing a member proves the link. Uses the fleet's broadcast. Tests:
+//! `engine/node/tests/faults.rs`, and the count of requests in `seats/tests/rest.rs`.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::time::Duration;
+
+use coordproto::cluster::{MEMBER_ALIVE, NODE_ALIVE};
+use engine::broadcast::{Broadcast, Listener};
+use engine::env::{Env, Instant};
+
+use super::Options;
+
+/// What this node has heard.
+#[derive(Default)]
+pub(super) struct Pulse {
+    members: Option<Listener>,
+    /// The other nodes. They are many, so only a node that watches them listens.
+    nodes: Option<Listener>,
+    /// When each node's next message is overdue.
+    heard: BTreeMap<String, Instant>,
+}
+
+impl Pulse {
+    /// Whether a node's last message was in time. A node of release 0.1.0 sends none.
+    pub(super) fn hears(&self, node: &str) -> bool {
+        self.heard.contains_key(node)
+    }
+
+    /// Sends this node's id, and begins or ends listening. A failure only makes the next round ask.
+    pub(super) async fn beat(&mut self, options: &Options, broadcast: &Broadcast, watches_nodes: bool) {
+        let beat = async {
+            if self.members.is_none() {
+                self.members = Some(broadcast.listen(MEMBER_ALIVE).await?);
+            }
+            if watches_nodes != self.nodes.is_some() {
+                self.nodes = if watches_nodes { Some(broadcast.listen(NODE_ALIVE).await?) } else { None };
+            }
+            let subject = if options.is_member() { MEMBER_ALIVE } else { NODE_ALIVE };
+            broadcast.send(subject, options.node.clone().into()).await
+        };
+        if let Err(unknown) = beat.await {
+            tracing::debug!(%unknown, "links_unknown");
+        }
+    }
+
+    /// Listens until `until`, or until a message is overdue. One is due every `period`.
+    pub(super) async fn listen(&mut self, env: &Env, until: Instant, period: Duration) {
+        loop {
+            let wake = self.heard.values().copied().fold(until, Instant::min);
+            let node = tokio::select! {
+                // Messages that arrived during the round come first.
+                biased;
+                node = next(&mut self.members) => node,
+                node = next(&mut self.nodes) => node,
+                () = env.sleep_until(wake) => break,
+            };
+            self.heard.insert(node, env.now() + period + period / 5);
+        }
+        self.heard.retain(|_, overdue| *overdue > env.now());
+    }
+}
+
+async fn next(listener: &mut Option<Listener>) -> String {
+    if let Some(listener) = listener
+        && let Some(message) = listener.next().await
+    {
+        return String::from_utf8_lossy(&message.payload).into_owned();
+    }
+    pending().await
+}

@@ -102,7 +102,11 @@ impl<B: Bucket> Inner<B> {
             tracing::warn!(%resource, counted, given, "lease_counter_went_back");
         }
         let lowest = floor::token_at(self.epochs.notes().newest());
-        counted.max(given).max(lowest).checked_add(1).ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
+        counted
+            .max(given)
+            .max(lowest)
+            .checked_add(1)
+            .ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
     }
 
     /// Issues the next epoch of a resource, and returns it with the current placement hint. It keeps `issued`, which may

@@ -57,9 +57,11 @@ pub(crate) async fn take() -> Tour {
     });
     let mut guide = Guide { node, routes: routes.collect(), openapi, facts: Facts::new(), metrics: BTreeMap::new() };
     guide.configure().await;
+    guide.back_up().await;
     guide.work().await;
     guide.observe().await;
     guide.rare_fields();
+    guide.call("POST /members/n3/retire", Null, 409).await;
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;
     let missed: Vec<&String> = guide.routes.iter().filter(|(.., called)| !called).map(|(route, ..)| route).collect();
     assert!(missed.is_empty(), "the tour does not call {missed:?}");
@@ -145,6 +147,7 @@ impl Guide {
         self.call(&format!("GET /config/revisions/{last}"), Null, 200).await;
         self.call(&format!("GET /config/revisions/{last}/diff"), Null, 200).await;
         self.call("POST /rekey", Null, 200).await;
+        self.call("DELETE /keys/lost", Null, 404).await;
 
         let mut next = company;
         (next["budget"], next["mcp_servers"]) = (json!({"day": 5}), json!({"own": {"command": "false"}}));
@@ -156,6 +159,15 @@ impl Guide {
             self.node.send(request, &Null, 200).await;
             self.route(request);
         }
+    }
+
+    /// The store has data, so a restore cannot begin.
+    async fn back_up(&mut self) {
+        self.call("GET /backup/secrets", Null, 200).await;
+        self.call("POST /backup-keys", json!([]), 200).await;
+        self.call("PUT /restore/7", json!(coordproto::backup::Manifest::default()), 400).await;
+        self.call("PUT /restore/7/secrets/0", Null, 400).await;
+        self.call("POST /restore/7/finish", Null, 400).await;
     }
 
     async fn work(&mut self) {

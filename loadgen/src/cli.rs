@@ -82,6 +82,12 @@ pub(crate) enum Command {
     #[command(mut_arg("creds", |arg| arg.hide(true)), mut_arg("tls_ca", |arg| arg.hide(true)))]
     Idle(Order<crate::idle::IdleArgs>),
     #[cfg(feature = "rollout")]
+    #[command(mut_arg("duration", |arg| arg.default_value("10m")), mut_arg("floor", |arg| arg.hide(true)))]
+    #[command(mut_arg("brokers", |arg| arg.help("Nodes, each with its own broker: 3 or 5").value_parser(members)))]
+    #[command(mut_arg("url", |arg| arg.hide(true).value_parser(not_ours)))]
+    #[command(mut_arg("creds", |arg| arg.hide(true)), mut_arg("tls_ca", |arg| arg.hide(true)))]
+    Chaos(Order<crate::chaos::ChaosArgs>),
+    #[cfg(feature = "rollout")]
     Provider(crate::provider::ProviderArgs),
     #[cfg(feature = "rollout")]
     #[command(hide = true)]
@@ -95,6 +101,9 @@ pub(crate) enum Command {
     /// Runs a company on real nodes (needs a build with --features rollout).
     #[cfg(not(feature = "rollout"))]
     Company(Unbuilt),
+    /// Runs a cluster of real nodes under random faults (needs a build with --features rollout).
+    #[cfg(not(feature = "rollout"))]
+    Chaos(Unbuilt),
     /// Measures what a company's nodes cost while nothing happens (needs a build with --features rollout).
     #[cfg(not(feature = "rollout"))]
     Idle(Unbuilt),
@@ -189,6 +198,15 @@ fn brokers(input: &str) -> Result<u8, String> {
         "3" => Ok(3),
         "5" => Ok(5),
         _ => Err("1, 3 or 5: an even number survives no more than the odd one below it".to_owned()),
+    }
+}
+
+#[cfg(feature = "rollout")]
+fn members(input: &str) -> Result<u8, &'static str> {
+    match input {
+        "3" => Ok(3),
+        "5" => Ok(5),
+        _ => Err("a cluster has 3 or 5 members"),
     }
 }
 

@@ -17,7 +17,7 @@ use crate::budgets::Charging;
 use crate::cli::{Cli, Command, Common, Order, Output};
 use crate::compare::{self, Comparison};
 use crate::console::{Progress, clear_progress, fail, print, progress, say, show_progress};
-use crate::environment::Environment;
+use crate::environment::{Environment, Store};
 use crate::exit::Exit;
 use crate::fleet::Fleet;
 use crate::floor::Floor;
@@ -70,6 +70,8 @@ pub async fn main(Cli { command, .. }: Cli) -> ExitCode {
             #[cfg(feature = "rollout")]
             Command::Idle(order) => drive::<crate::idle::Idle>(order, first).await,
             #[cfg(feature = "rollout")]
+            Command::Chaos(order) => drive::<crate::chaos::Chaos>(order, first).await,
+            #[cfg(feature = "rollout")]
             Command::Provider(args) => crate::provider::command(args, first).await,
             #[cfg(feature = "rollout")]
             Command::Tool(args) => crate::tool::command(args).await,
@@ -81,7 +83,7 @@ pub async fn main(Cli { command, .. }: Cli) -> ExitCode {
             #[cfg(not(feature = "peers"))]
             Command::Peers(_) => Err(unbuilt("peers")),
             #[cfg(not(feature = "rollout"))]
-            Command::Company(_) | Command::Idle(_) | Command::Provider(_) | Command::Rollout(_) => {
+            Command::Chaos(_) | Command::Company(_) | Command::Idle(_) | Command::Provider(_) | Command::Rollout(_) => {
                 Err(unbuilt("rollout"))
             }
             Command::Soak(order) => drive::<Soak>(order, first).await,
@@ -126,6 +128,9 @@ async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signals) -> Resu
     }
     let env = Env::seeded(seed);
     let reached = async {
+        if S::HAS_BROKERS {
+            return Ok(None);
+        }
         let target = match &common.url {
             None => Target::embedded(common.brokers, &env).await?,
             Some(urls) => {
@@ -134,16 +139,19 @@ async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signals) -> Resu
             }
         };
         let first = target.store(0).await?;
-        Ok((target, first))
+        Ok(Some((target, first)))
     };
-    let (target, first) = tokio::select! {
+    let brokers = tokio::select! {
         reached = reached => reached.map_err(unavailable)?,
         exit = signals.first() => {
             return Err(fail(exit, "interrupted before the brokers served: there is nothing to report"));
         }
     };
-    let ended = measure::<S>(order, (seed, earlier), &env, &target, first, signals).await;
-    target.stop().await.map_err(unavailable).ok();
+    let (target, first) = brokers.unzip();
+    let ended = measure::<S>(order, (seed, earlier), &env, target.as_ref().zip(first), signals).await;
+    if let Some(target) = target {
+        target.stop().await.map_err(unavailable).ok();
+    }
     // The result is the last output.
     let (exit, text) = ended?;
     clear_progress();
@@ -170,16 +178,18 @@ async fn measure<S: Scenario>(
     Order { args, common }: Order<S::Args>,
     (seed, earlier): (u64, Option<Report>),
     env: &Env,
-    target: &Target,
-    first: Nats,
+    brokers: Option<(&Target, Nats)>,
     mut signals: Signals,
 ) -> Result<(Exit, String), Exit> {
-    let first = &first;
-    let store = target.described(first);
+    let brokers = brokers.as_ref().map(|(target, first)| (*target, first));
+    let target = brokers.map(|(target, _)| target);
+    let replicas = brokers.map_or(common.brokers, |(target, first)| target.replicas(first));
+    let of_nodes = || Store { replicas: Some(replicas.into()), storage: Some("file".into()), ..Store::default() };
+    let store = brokers.map_or_else(of_nodes, |(target, first)| target.described(first));
     let environment = tasks::blocking(move || Environment::of(store)).await;
     // The id is independent of the seed: two runs with one seed have different ids.
     let run_id = format!("{:016x}", Env::system().random());
-    let named = (format!("loadgen_{run_id}"), target.replicas(first));
+    let named = (format!("loadgen_{run_id}"), replicas);
     let run = Run::new(env, &S::ops(), seed, common.duration, named);
     let started_at = env.wall();
     let raw = if common.floor { S::baseline(&args) } else { BaselinePlan::default() };
@@ -190,7 +200,9 @@ async fn measure<S: Scenario>(
     let Session { run, scenario, .. } = &session;
 
     tracing::info!(buckets = run.prefix, replicas = run.replicas, "scenario_started");
-    target.sampled_by(&run.sampler);
+    if let Some(target) = target {
+        target.sampled_by(&run.sampler);
+    }
     let _stalls = tasks::spawn(run.recorder.watch_for_stalls(env.clone()));
     let sampler = run.sampler.clone();
     let _samples = tasks::spawn(async move { sampler.run().await });
@@ -204,8 +216,14 @@ async fn measure<S: Scenario>(
             pending().await
         }
     };
+    let work = async {
+        match brokers {
+            Some((target, first)) => scenario.work(target, first).await,
+            None => scenario.work_alone().await,
+        }
+    };
     let worked = tokio::select! {
-        worked = scenario.work(target, first) => worked,
+        worked = work => worked,
         () = interrupted => Ok(()),
         never = session.show() => match never {},
     };
@@ -213,7 +231,7 @@ async fn measure<S: Scenario>(
     run.sampler.sample();
     let whole = worked.is_ok() && !run.is_interrupted() && run.recorder.measured_from().is_some();
     let mut floor = Ok(None);
-    if whole && !raw.ops.is_empty() {
+    if let Some((target, first)) = brokers.filter(|_| whole && !raw.ops.is_empty()) {
         tokio::select! {
             measured = baseline::measure(&raw, run, target, first) => {
                 floor = measured.map(Some).map_err(|error| fail(error.exit(), format_args!("--floor: {error}")));
@@ -223,7 +241,7 @@ async fn measure<S: Scenario>(
         }
     }
     let exit = worked.map(|()| session.conclude(!whole, floor, ended_by)).map_err(unavailable);
-    if target.members().is_none() {
+    if let Some((_, first)) = brokers.filter(|(target, _)| target.members().is_none()) {
         let raw = (!raw.ops.is_empty()).then_some(baseline::BUCKET);
         for bucket in S::buckets().into_iter().chain(raw).map(|name| run.bucket(name).name) {
             if let Err(unknown) = first.delete(&bucket).await {
@@ -235,8 +253,8 @@ async fn measure<S: Scenario>(
 }
 
 /// Watches the Raft lag of embedded brokers. A single broker has no lag.
-async fn watch_lag(env: &Env, target: &Target, run: &Run) -> Option<tasks::Task<()>> {
-    let (members, system) = target.members().filter(|(members, _)| members.len() > 1)?;
+async fn watch_lag(env: &Env, target: Option<&Target>, run: &Run) -> Option<tasks::Task<()>> {
+    let (members, system) = target?.members().filter(|(members, _)| members.len() > 1)?;
     let (of, sampler) = (members.len(), run.sampler.clone());
     // Without the system account, the report has null for the lag and is complete otherwise.
     let asked = Members::connect(env, system).await.inspect_err(|error| tracing::warn!(%error, "raft_lag_not_watched"));
@@ -248,7 +266,7 @@ async fn watch_lag(env: &Env, target: &Target, run: &Run) -> Option<tasks::Task<
 struct Session<'a, S: Scenario> {
     common: Common,
     earlier: Option<Report>,
-    target: &'a Target,
+    target: Option<&'a Target>,
     environment: Environment,
     run_id: String,
     started_at: jiff::Timestamp,
@@ -354,6 +372,7 @@ impl<S: Scenario> Session<'_, S> {
                     Some(text) if !has_failed => text,
                     _ => table::summary(&report, &remarks, &style),
                 };
+                let text = format!("{text}{}", S::appendix(&report));
                 compared.map_or_else(|| text.clone(), |compared| format!("{text}\n{compared}"))
             }
             Output::Json => {
@@ -382,7 +401,7 @@ impl<S: Scenario> Session<'_, S> {
             generator_cpu_percent: sampler.own(*from, *to).cpu_percent_mean,
             ops: PhaseLatency::of(&snapshot, number),
         };
-        let mut faults = self.target.faults(recorder.origin());
+        let mut faults = self.target.map(|target| target.faults(recorder.origin())).unwrap_or_default();
         faults.extend(sampler.faults().into_iter().chain(self.scenario.faults()));
         faults.sort_by_key(|fault| fault.t_ns);
         let measurements = Measurements::of(&snapshot);

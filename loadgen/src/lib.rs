@@ -9,6 +9,8 @@ mod alarm;
 mod alternatives;
 mod baseline;
 pub mod budgets;
+#[cfg(feature = "rollout")]
+mod chaos;
 mod cli;
 #[cfg(feature = "rollout")]
 mod company;

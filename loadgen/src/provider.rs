@@ -86,6 +86,7 @@ pub(crate) struct Count {
 pub(crate) struct Call {
     /// The API key.
     pub(crate) key: String,
+    pub(crate) model: String,
     /// The user's last message.
     pub(crate) asked: String,
     /// The results of tools after that message.
@@ -192,7 +193,8 @@ async fn complete(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(bo
     let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
     let tool = body["tools"][0]["function"]["name"].as_str().filter(|_| shared.uses_tools && results.is_empty());
     let calls = tool.map(|tool| tool_calls(tool, &asked));
-    let call = Call { key, asked, results, calls_tools: calls.is_some(), bytes, from: now, to: now, tokens: None };
+    let (model, calls_tools) = (body["model"].as_str().unwrap_or_default().to_owned(), calls.is_some());
+    let call = Call { key, model, asked, results, calls_tools, bytes, from: now, to: now, tokens: None };
     let mut running = Running { shared, call: Some(call), counted: false };
     env.sleep(latency / 2 + env.jitter(latency)).await;
     let drawn = env.below(100) as usize;

@@ -30,6 +30,9 @@ pub(crate) trait Scenario: Sized {
     /// Why there is no comparison with raw requests, when [`Scenario::baseline`] returns none.
     const NO_BASELINE: &'static str = "no raw request resembles one of its operations";
 
+    /// Whether the scenario's nodes run the brokers. The driver then starts none, and calls [`Scenario::work_alone`].
+    const HAS_BROKERS: bool = false;
+
     /// The arguments. The report has them in `params`.
     type Args: Args + Serialize;
 
@@ -62,6 +65,11 @@ pub(crate) trait Scenario: Sized {
     /// Connects the clients, and works until the run is over. `first` is the store of client 0; `target` opens the others.
     fn work(&self, target: &Target, first: &Nats) -> impl Future<Output = Result<(), Unavailable>>;
 
+    /// Works until the run is over, on the scenario's own brokers. `Run::replicas` is their number.
+    fn work_alone(&self) -> impl Future<Output = Result<(), Unavailable>> {
+        std::future::ready(Err(Unavailable::NotOurs))
+    }
+
     /// The buckets that the scenario may create, without the run's prefix: those of all slots, unless it has others.
     fn buckets() -> Vec<&'static str> {
         SLOTS.iter().map(|slot| slot.name).collect()
@@ -88,6 +96,11 @@ pub(crate) trait Scenario: Sized {
     /// Scenario-specific lines below the verdict, computed from the report.
     fn remarks(_report: &Report) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Text below the summary or the table, also after a failure.
+    fn appendix(_report: &Report) -> String {
+        String::new()
     }
 
     /// The trends over the measured time so far, for figures that must not grow.

@@ -1,4 +1,4 @@
-//! `loadgen tool`: the MCP server of `loadgen company --faults`. It writes the begin and the end of each call to a file.
+//! `loadgen tool`: the MCP server of `loadgen chaos` and `company --faults`. It writes the begin and the end of each call to a file.
 //!
 //! Its tool is neither read-only nor idempotent, so no call may run twice. Tests: `loadgen/tests/scenarios/company.rs`.
 
@@ -47,6 +47,16 @@ pub(crate) struct Entry {
     pub(crate) work: Work,
     /// False for the line before the call, true for the one after it.
     pub(crate) ended: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) fence: Option<Fence>,
+}
+
+/// The seat and the fencing token from a call's `_meta`, and when the call arrived.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fence {
+    pub(crate) seat: String,
+    pub(crate) token: u64,
+    pub(crate) at: jiff::Timestamp,
 }
 
 /// Runs the command until its input ends.
@@ -86,7 +96,9 @@ fn serve(env: &Env, file: &Arc<File>, process: &str, request: &Value) -> io::Res
                     json!({"code": -32602, "message": "a call needs its id, `messages` and `step`"}),
                 );
             };
-            let entry = Entry { process: process.to_owned(), id: id.to_owned(), work, ended: false };
+            let fence = params["_meta"]["crewlet/seat"].as_str().zip(params["_meta"]["crewlet/fencing-token"].as_u64());
+            let fence = fence.map(|(seat, token)| Fence { seat: seat.to_owned(), token, at: env.wall() });
+            let entry = Entry { process: process.to_owned(), id: id.to_owned(), work, ended: false, fence };
             write_line(&**file, &entry)?;
             let (env, file) = (env.clone(), file.clone());
             tasks::detach(async move {

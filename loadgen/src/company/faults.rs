@@ -20,9 +20,6 @@ use crate::target::{Target, Unavailable};
 /// How long a killed broker is away: longer than the election of a leader.
 const BROKER_AWAY: Duration = Duration::from_secs(10);
 
-/// How often the tool calls are read while a fault waits for one. It is short beside a call.
-const AIM_EVERY: Duration = Duration::from_millis(10);
-
 impl Company {
     /// Kills, freezes and restarts nodes, and kills a broker.
     pub(super) async fn inject(
@@ -62,7 +59,7 @@ impl Company {
         self.settle(fleet).await;
 
         let broker = target.members().and_then(|(members, _)| members.last()).ok_or(Unavailable::NotOurs)?;
-        let from = self.aim("broker", &nodes.iter().map(Node::process).collect::<Vec<_>>()).await?;
+        let from = self.load.aim("broker", &nodes.iter().map(Node::process).collect::<Vec<_>>(), PATIENCE).await?;
         self.note("kill", &format!("broker {}", broker.name()), "killed");
         broker.kill().await?;
         env.sleep(BROKER_AWAY).await;
@@ -77,34 +74,17 @@ impl Company {
     /// Waits until every node and seat is ready and the node runs a tool call. Records how the node's process will end.
     async fn begin(&self, fleet: &Coordination, node: &Node, fault: &'static str, left: Left) -> io::Result<Instant> {
         let owner = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name));
-        let now = self.aim(fault, &[node.process()]).await?;
+        let now = self.load.aim(fault, &[node.process()], PATIENCE).await?;
         if let Some(owner) = owner {
             self.tenures.lock().left.insert(owner, left);
         }
         Ok(now)
     }
 
-    /// Waits until one of these processes has just begun a tool call, and counts the calls that the fault will hit.
-    async fn aim(&self, fault: &'static str, processes: &[String]) -> io::Result<Instant> {
-        let (env, by) = (&self.run.env, self.run.env.now() + PATIENCE);
-        self.calls.lock().read()?;
-        let before = self.calls.lock().begun();
-        loop {
-            env.sleep(AIM_EVERY).await;
-            let mut calls = self.calls.lock();
-            calls.read()?;
-            if calls.running(processes, before) > 0 || env.now() >= by {
-                let hit = calls.running(processes, 0);
-                calls.hit.push((fault, hit));
-                return Ok(env.now());
-            }
-        }
-    }
-
     /// Records a fault that lasted until now, of one node's process or of all.
     fn interrupted(&self, node: Option<&Node>, from: Instant) {
-        let interruption = Interruption { process: node.map(Node::process), from, to: self.run.env.now() };
-        self.account.lock().interruptions.push(interruption);
+        let interruption = Interruption { process: node.map(Node::process), seat: None, from, to: self.run.env.now() };
+        self.load.account.lock().interruptions.push(interruption);
     }
 
     async fn settle(&self, fleet: &Coordination) -> Option<BTreeMap<String, String>> {

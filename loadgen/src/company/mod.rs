@@ -3,10 +3,11 @@
 //! Each node is a process `crewlet run`. The nodes use the brokers of the run, so that a node and a broker can fail apart.
 //! [`account`] judges the turns, [`calls`] the tool calls, [`tenures`] the seats, and [`faults`] has what goes wrong on purpose.
 
-mod account;
-mod calls;
+pub(crate) mod account;
+pub(crate) mod calls;
 mod faults;
 mod figures;
+pub(crate) mod load;
 pub(crate) mod node;
 mod tenures;
 #[cfg(test)]
@@ -14,7 +15,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,27 +25,25 @@ use coordproto::record::outcome::Outcome as Ended;
 use coordproto::tally;
 use coordproto::window::{Windows, Zone};
 use engine::Coordination;
-use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
 use futures_util::future::{join_all, select_all};
-use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::Client;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use self::account::{Account, Check, Delivery, Records};
+use self::account::{Check, Records, answers, handle, seat_number};
 use self::calls::Calls;
 use self::figures::Figures;
+use self::load::{Clock, Load, PATIENCE, tool_server};
 use self::node::Node;
 pub use self::node::is_node;
 use self::tenures::Tenures;
 use crate::duration::{self, count};
-use crate::provider::{Answers, Provider};
+use crate::provider::Answers;
 use crate::rate::Rate;
-use crate::recorder::Outcome;
 use crate::report::{Fault, Report};
 use crate::run::{DRAIN, Run};
 use crate::scenario::Scenario;
@@ -57,11 +56,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const SWEEP: Duration = Duration::from_secs(5);
 /// How long nodes may take to claim a seat that they know to be free.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// How long a message is tried, how long the last ones may wait for their turn, and how long a final read may take.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// How many outcomes are read at once.
-const READS: usize = 32;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -104,10 +98,7 @@ pub(crate) struct Company {
     run: Arc<Run>,
     args: CompanyArgs,
     began: Timestamp,
-    /// The operator's token for all nodes.
-    token: String,
-    account: Arc<Mutex<Account>>,
-    calls: Mutex<Calls>,
+    load: Load,
     tenures: Mutex<Tenures>,
     /// How many processes ended with the right status, and what else happened to the nodes.
     ends: Mutex<(u64, Vec<String>)>,
@@ -117,26 +108,7 @@ pub(crate) struct Company {
     seats_held: Mutex<Option<Duration>>,
 }
 
-fn handle(seat: usize) -> String {
-    format!("seat-{seat:03}")
-}
-
 impl Company {
-    /// The company. With faults it has an MCP server, which records its calls in the file `calls`.
-    fn document(&self, provider: &Provider, calls: &Path) -> std::io::Result<Value> {
-        let roles: Map<String, Value> = (0..self.args.seats).map(|seat| (handle(seat), json!({}))).collect();
-        // The key tells the provider which process calls.
-        let provider = json!({"base_url": provider.url, "model": "scripted", "api_keys": ["${PROVIDER_KEY}"]});
-        let mut company = json!({"name": "Load", "providers": {"main": provider}, "roles": roles});
-        if self.args.faults {
-            let args = ["tool", &calls.to_string_lossy(), "${PROVIDER_KEY}"];
-            // A node starts this command, and only this program has the tool.
-            let program = if self.args.crewlet.is_some() { std::env::current_exe()? } else { node::program()? };
-            company["mcp_servers"] = json!({"load": {"command": program.to_string_lossy(), "args": args}});
-        }
-        Ok(company)
-    }
-
     /// Lists the seats until dropped. The listing after an unknown one covers its time, too.
     async fn watch(&self, fleet: &Coordination) -> Infallible {
         let env = &self.run.env;
@@ -173,30 +145,6 @@ impl Company {
             env.sleep(LOOK_EVERY).await;
         }
         None
-    }
-
-    /// Sends a message to a random seat, until a node accepts it.
-    async fn send(&self, http: &Client, nodes: &[String], due: Instant) {
-        let Run { env, recorder, .. } = &*self.run;
-        let seat = env.below(self.args.seats as u64) as usize;
-        let sending = recorder.op("send").arrival(due).start(env.now());
-        let number = {
-            let started = Some(recorder.op("deliver").arrival(due).start(env.now()));
-            let deliveries = &mut self.account.lock().deliveries;
-            deliveries.push(Delivery { seat, accepted: false, started });
-            deliveries.len() - 1
-        };
-        let (by, seat) = (env.now() + PATIENCE, handle(seat));
-        for node in nodes.iter().cycle().skip(number % nodes.len()) {
-            if node::send(http, (node, &self.token), &seat, number).await {
-                self.account.lock().deliveries[number].accepted = true;
-                return sending.finish(Outcome::Ok, env.now(), 0);
-            }
-            if env.now() >= by {
-                return sending.finish(Outcome::Unknown, env.now(), 0);
-            }
-            env.sleep(LOOK_EVERY).await;
-        }
     }
 
     /// Sends messages until the run is over, with the faults meanwhile, and waits until the seats have worked them.
@@ -238,7 +186,7 @@ impl Company {
         let sends = self.run.open_loop(
             "send",
             |number| first + self.args.rate.offset(number),
-            |_, due| self.send(http, &urls, due),
+            |_, due| self.load.send(http, &urls, due),
         );
         let (ended, ()) = tokio::join!(Box::pin(until_over), sends);
         self.run.enter(DRAIN);
@@ -251,19 +199,6 @@ impl Company {
             env.sleep(LOOK_EVERY).await;
         }
         ended
-    }
-
-    /// The outcome of each delivery that has one, from the nodes in rotation. `None` if the nodes did not answer.
-    async fn outcomes(&self, http: &Client, nodes: &[Node]) -> Option<BTreeMap<usize, Ended>> {
-        let seats: Vec<usize> = self.account.lock().deliveries.iter().map(|delivery| delivery.seat).collect();
-        let reads = stream::iter(seats.into_iter().enumerate()).map(|(number, seat)| async move {
-            let (node, seat) = ((&*nodes[number % nodes.len()].url, &*self.token), handle(seat));
-            let read = self.run.final_read(PATIENCE, async || node::outcome(http, node, &seat, number).await).await;
-            read.map(|outcome| outcome.map(|outcome| (number, outcome))).ok_or(())
-        });
-        let read = reads.buffer_unordered(READS).take_while(|_| std::future::ready(!self.run.is_interrupted()));
-        let outcomes: Vec<_> = read.try_collect().await.ok()?;
-        (!self.run.is_interrupted()).then(|| outcomes.into_iter().flatten().collect())
     }
 
     /// What the records of the fleet say.
@@ -288,7 +223,7 @@ impl Company {
         for (scope, used) in fleet.budgets().usage(&windows).await? {
             let seat = match &scope {
                 Scope::Org => None,
-                Scope::Seat(handle) => handle.strip_prefix("seat-").and_then(|number| number.parse().ok()),
+                Scope::Seat(handle) => seat_number(handle),
             };
             spent.insert(seat, used.month.spent);
             is_over |= used.month.window != month;
@@ -296,30 +231,25 @@ impl Company {
         records.spent = (!is_over).then_some(spent);
         for seat in 0..self.args.seats {
             let exchanges = fleet.histories().get(&handle(seat)).await?.map(|row| row.record.exchanges);
-            let answers = exchanges.into_iter().flatten();
-            let answers = answers.filter_map(|exchange| exchange.replied.strip_prefix("answer ")?.parse().ok());
-            records.histories.push(answers.collect());
+            records.histories.push(answers(exchanges.iter().flatten().map(|exchange| &*exchange.replied)));
         }
         Ok(records)
     }
 
     /// Answers every question about the run. Each wrong answer is an anomaly.
     fn judge(&self, mut records: Records, outcomes: Option<&BTreeMap<usize, Ended>>) -> bool {
-        let (env, account) = (&self.run.env, self.account.lock());
-        let (origin, now) = (self.run.recorder.origin(), (env.now(), env.wall()));
-        for (number, outcome) in outcomes.into_iter().flatten() {
-            let age = Duration::try_from(now.1.duration_since(outcome.at)).unwrap_or_default();
-            records.ended.insert(*number, origin + now.0.since(origin).saturating_sub(age));
-        }
+        let (clock, account) = (Clock::of(&self.run), self.load.account.lock());
+        let ended = outcomes.into_iter().flatten().map(|(number, outcome)| (*number, clock.instant(outcome.at)));
+        records.ended.extend(ended);
         let (ended, wrong_ends) = self.ends.lock().clone();
         let ended = format!("{} ended as they should", plural(ended, "process", "processes"));
         let ends = [vec![ended], wrong_ends.clone()].concat().join("; ");
         let mut checks = account.judge(&records);
-        checks.extend(outcomes.into_iter().flat_map(|outcomes| self.calls.lock().judge(&account, outcomes)));
+        checks.extend(outcomes.into_iter().flat_map(|outcomes| self.load.calls.lock().judge(&account, outcomes)));
         checks.extend(self.tenures.lock().judge(self.args.lease_ttl + SWEEP + HAND_OVER));
         checks.push(Check::new("ends", wrong_ends.len(), ends));
         for check in checks.iter().filter(|check| check.wrong > 0) {
-            tracing::error!(check = check.name, detail = check.detail, "company_wrong");
+            tracing::error!(check = check.name, detail = check.detail, cases = ?check.cases, "company_wrong");
         }
         let wrong: u64 = checks.iter().map(|check| check.wrong).sum();
         self.run.found.lock().company_wrong += wrong;
@@ -346,13 +276,10 @@ impl Scenario for Company {
 
     fn new(args: CompanyArgs, run: Arc<Run>) -> Company {
         Company {
+            load: Load::new(run.clone(), args.seats),
             args,
             began: run.env.wall(),
-            // The run's own randomness repeats with its seed.
-            token: format!("{:016x}{:016x}", Env::system().random(), Env::system().random()),
             run,
-            account: Arc::default(),
-            calls: Mutex::default(),
             tenures: Mutex::default(),
             ends: Mutex::default(),
             faults: Mutex::default(),
@@ -362,26 +289,26 @@ impl Scenario for Company {
     }
 
     async fn work(&self, target: &Target, _: &Nats) -> Result<(), Unavailable> {
-        let (env, args) = (&self.run.env, &self.args);
+        let args = &self.args;
         if target.members().is_none() {
             return Err(Unavailable::NotOurs);
         }
         self.run.enter("bring_up");
-        let account = self.account.clone();
-        let provider =
-            Provider::start(env.clone(), 0, args.answers, args.faults, move |call| account.lock().add(call)).await?;
+        let provider = self.load.provider(args.answers, args.faults).await?;
         // This connection creates the buckets.
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(args.lease_ttl);
         let fleet = Box::pin(fleet.into_future()).await?;
         let mut dir = tempfile::tempdir()?;
         let calls = dir.path().join("calls");
-        *self.calls.lock() = Calls::create(&calls)?;
-        std::fs::write(dir.path().join("company.json"), self.document(&provider, &calls)?.to_string())?;
+        *self.load.calls.lock() = Calls::create(&calls)?;
+        let tools = args.faults.then(|| tool_server(&calls, args.crewlet.is_none())).transpose()?;
+        let company = self.load.document(&provider.url, "scripted", tools);
+        std::fs::write(dir.path().join("company.json"), company.to_string())?;
         let http = node::client()?;
         let mut nodes = Vec::new();
         for number in 1..=args.nodes {
             let (name, brokers) = (format!("node-{number}"), target.access.exposed());
-            let mut node = Node::new(dir.path(), name, brokers, (args.lease_ttl, &self.token))?;
+            let mut node = Node::new(dir.path(), name, brokers, (args.lease_ttl, &self.load.token))?;
             node.program.clone_from(&args.crewlet);
             node.start(&self.run.sampler)?;
             nodes.push(node);
@@ -391,9 +318,10 @@ impl Scenario for Company {
             never = self.watch(&fleet) => match never {},
         }
         let has_outcomes = args.faults && !self.run.is_interrupted();
-        let outcomes = if has_outcomes { Box::pin(self.outcomes(&http, &nodes)).await } else { None };
+        let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
+        let outcomes = if has_outcomes { Box::pin(self.load.outcomes(&http, &urls)).await } else { None };
         join_all(nodes.iter_mut().map(|node| self.stop(node, Signal::INT, 0))).await;
-        self.calls.lock().read()?;
+        self.load.calls.lock().read()?;
         let mut is_right = self.run.is_interrupted();
         if self.run.recorder.measured_from().is_some() {
             let records = self.run.final_read(PATIENCE, async || self.records(&fleet).await).await;

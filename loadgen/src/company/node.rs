@@ -1,11 +1,11 @@
 //! A node of the company: this program or another build, started as `crewlet run`.
 
 use std::fs::{self, File};
-use std::io;
-use std::net::TcpListener;
+use std::io::{self, Write};
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use coordproto::record::outcome::{End, Outcome, ToolCall};
@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use reqwest::{Client, StatusCode};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use crate::sampler::Sampler;
@@ -23,13 +23,16 @@ use crate::target::Unavailable;
 /// The name under which this program is `crewlet`.
 const CREWLET: &str = "crewlet";
 
+/// The line in a node's log before the first line of a process. The name of the process follows.
+pub(crate) const LOG_MARK: &str = "loadgen starts ";
+
 /// How long a process may take to end: longer than a drain with a running turn.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long a node may take to answer a message.
 const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Whether `loadgen company` started this process as a node, or a node started it as the guard of an MCP server. Such a process
+/// Whether a scenario started this process as a node, or a node started it as the guard of an MCP server. Such a process
 /// ends with its parent.
 pub fn is_node() -> bool {
     let mut args = std::env::args_os();
@@ -46,105 +49,152 @@ pub fn is_node() -> bool {
 }
 
 /// This program. Linux starts the one that runs, also when a build has replaced its file.
-pub(super) fn program() -> io::Result<PathBuf> {
+pub(crate) fn program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
 /// Parses the path of a program, as a clap value parser.
-pub(super) fn other_program(input: &str) -> Result<PathBuf, String> {
+pub(crate) fn other_program(input: &str) -> Result<PathBuf, String> {
     let path = fs::canonicalize(input).map_err(|error| error.to_string())?;
     let found = fs::metadata(&path).map_err(|error| error.to_string())?;
     let is_program = found.is_file() && found.permissions().mode() & 0o111 != 0;
     if is_program { Ok(path) } else { Err("the path of an executable file is expected".to_owned()) }
 }
 
-/// A free port for the API of a node. It is below the system's range for outgoing connections, so it stays free between two
-/// processes.
-pub(crate) fn free_port() -> io::Result<u16> {
-    // With the run's randomness, two runs at once would choose the same ports.
-    let mut ports = (0..100).map(|_| 10_000 + Env::system().below(20_000) as u16);
-    ports
-        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .ok_or_else(|| io::Error::other("no port is free"))
+/// A TCP port for a node. It is below the system's range for outgoing connections, so it stays free between two processes.
+pub(crate) struct Port {
+    pub(crate) number: u16,
+    /// The UDP port of the same number. It tells other runs that the port is taken, also while its node is down.
+    _mark: UdpSocket,
 }
 
-pub(super) struct Node {
-    pub(super) name: String,
+impl Port {
+    pub(crate) fn reserve() -> io::Result<Port> {
+        // With the run's randomness, two runs at once would choose the same ports.
+        let mut numbers = (0..100).map(|_| 10_000 + Env::system().below(20_000) as u16);
+        let reserve = |number| {
+            let port = Port { number, _mark: UdpSocket::bind(("127.0.0.1", number)).ok()? };
+            TcpListener::bind(("127.0.0.1", number)).is_ok().then_some(port)
+        };
+        numbers.find_map(reserve).ok_or_else(|| io::Error::other("no port is free"))
+    }
+}
+
+/// A free port for the API of a node that starts at once.
+pub(crate) fn free_port() -> io::Result<u16> {
+    Ok(Port::reserve()?.number)
+}
+
+/// `crewlet` as a child process. `other` is `None` for this program.
+pub(crate) fn command(other: Option<&Path>) -> io::Result<Command> {
+    let mut command = Command::new(other.map_or_else(program, |path| Ok(path.to_owned()))?);
+    // Ctrl-C reaches the load generator only, which then stops its nodes.
+    command.arg0(CREWLET).env_remove("RUST_LOG").process_group(0).stdin(Stdio::null()).kill_on_drop(true);
+    Ok(command)
+}
+
+pub(crate) struct Node {
+    pub(crate) name: String,
     /// The address of its API.
-    pub(super) url: String,
+    pub(crate) url: String,
     /// The program of its next process. `None` for this program.
-    pub(super) program: Option<PathBuf>,
-    home: PathBuf,
-    brokers: String,
+    pub(crate) program: Option<PathBuf>,
+    /// The directory with its file and its log.
+    pub(crate) home: PathBuf,
+    /// The URLs of the run's brokers, with the password. `None` for a node with its own broker.
+    brokers: Option<String>,
+    port: Port,
     /// How many processes it has had.
     processes: u32,
     child: Option<Child>,
 }
 
 impl Node {
-    /// Writes the node's file. `brokers` are their URLs, with the password.
-    pub(super) fn new(
-        dir: &Path,
-        name: String,
-        brokers: String,
-        (lease_ttl, token): (Duration, &str),
-    ) -> io::Result<Node> {
-        let (port, home) = (free_port()?, dir.join(&name));
-        fs::create_dir_all(&home)?;
+    /// A node on the brokers of the run. `brokers` are their URLs, with the password.
+    pub(crate) fn new(dir: &Path, name: String, brokers: String, settings: (Duration, &str)) -> io::Result<Node> {
+        let node = Node { brokers: Some(brokers), ..Node::without_file(dir, name)? };
+        node.write_file(&json!({"type": "nats", "urls": ["${BROKERS}"]}), settings)?;
+        Ok(node)
+    }
+
+    /// A node with its own broker. It needs [`Node::write_file`], and starts without a company.
+    pub(crate) fn without_file(dir: &Path, name: String) -> io::Result<Node> {
+        let (port, home) = (Port::reserve()?, dir.join(&name));
+        let url = format!("http://127.0.0.1:{}", port.number);
+        Ok(Node { name, url, program: None, home, brokers: None, port, processes: 0, child: None })
+    }
+
+    /// Gives the API's address to a new node with its own directory.
+    pub(crate) fn rename(&mut self, name: String) {
+        self.home.set_file_name(&name);
+        (self.name, self.processes) = (name, 0);
+    }
+
+    /// Writes the file for the next process, with this section `stream`. The database is in the directory `data`.
+    pub(crate) fn write_file(&self, stream: &Value, (lease_ttl, token): (Duration, &str)) -> io::Result<()> {
+        fs::create_dir_all(self.home.join("data"))?;
         let file = json!({
-            "node": {"id": name},
+            "node": {"id": self.name},
             "coordination": {"lease_ttl_seconds": lease_ttl.as_secs()},
-            "stream": {"type": "nats", "urls": ["${BROKERS}"]},
-            "store": {"path": "node.db"},
-            "api": {"port": port, "auth": {"tokens": [{"id": "loadgen", "token": token}]}},
+            "stream": stream,
+            "store": {"path": "data/node.db"},
+            "api": {"port": self.port.number, "auth": {"tokens": [{"id": "loadgen", "token": token}]}},
         });
-        fs::write(home.join("node.yaml"), file.to_string())?;
-        Ok(Node {
-            name,
-            url: format!("http://127.0.0.1:{port}"),
-            program: None,
-            home,
-            brokers,
-            processes: 0,
-            child: None,
-        })
+        fs::write(self.home.join("node.yaml"), file.to_string())
     }
 
     /// The name of the current process, which is also its key for the provider.
-    pub(super) fn process(&self) -> String {
+    pub(crate) fn process(&self) -> String {
         format!("{}.{}", self.name, self.processes)
     }
 
-    /// Starts the next process. The first one of all nodes activates the company.
-    pub(super) fn start(&mut self, sampler: &Sampler) -> io::Result<()> {
+    /// Starts the next process. On the brokers of the run, the first one of all nodes activates the company.
+    pub(crate) fn start(&mut self, sampler: &Sampler) -> io::Result<()> {
         self.processes += 1;
-        let log = File::options().create(true).append(true).open(self.home.join("log"))?;
-        let mut command = Command::new(self.program.clone().map_or_else(program, Ok)?);
-        command.arg0(CREWLET).arg("run").arg(self.home.join("node.yaml"));
-        command.arg("--company").arg(self.home.with_file_name("company.json"));
-        command.env("BROKERS", &self.brokers).env("PROVIDER_KEY", self.process()).env_remove("RUST_LOG");
-        // Ctrl-C reaches the load generator only, which then stops its nodes.
-        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).kill_on_drop(true);
+        let mut log = File::options().create(true).append(true).open(self.home.join("log"))?;
+        // A kill may have cut off the last line.
+        writeln!(log, "\n{LOG_MARK}{}", self.process())?;
+        let mut command = command(self.program.as_deref())?;
+        command.arg("run").arg(self.home.join("node.yaml")).env("PROVIDER_KEY", self.process());
+        if let Some(brokers) = &self.brokers {
+            command.arg("--company").arg(self.home.with_file_name("company.json")).env("BROKERS", brokers);
+        }
+        command.stdout(Stdio::null()).stderr(log);
         sampler.set_node(&self.name, self.child.insert(command.spawn()?).id());
         Ok(())
     }
 
-    pub(super) fn signal(&self, signal: Signal) -> io::Result<()> {
-        let pid = self.child.as_ref().and_then(Child::id).and_then(|id| Pid::from_raw(id.cast_signed()));
-        Ok(kill_process(pid.ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
+    /// The id of its process. `None` once the end of that process was seen.
+    pub(crate) fn pid(&self) -> Option<Pid> {
+        self.child.as_ref().and_then(Child::id).and_then(|id| Pid::from_raw(id.cast_signed()))
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(kill_process(self.pid().ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
+    }
+
+    /// The status of a process that has ended since the last call.
+    pub(crate) fn try_end(&mut self) -> io::Result<Option<ExitStatus>> {
+        let status = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        self.child.take_if(|_| status.is_some());
+        Ok(status)
+    }
+
+    /// The last line of its log.
+    pub(crate) fn last_line(&self) -> String {
+        let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
+        log.lines().next_back().filter(|line| !line.starts_with(LOG_MARK)).unwrap_or("its log is empty").to_owned()
     }
 
     /// Waits until the process ends by itself, and describes that with the last line of its log.
-    pub(super) async fn failure(&mut self) -> String {
+    pub(crate) async fn failure(&mut self) -> String {
         let Some(child) = &mut self.child else { return format!("{} does not run", self.name) };
         let status = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
-        let log = fs::read_to_string(self.home.join("log")).unwrap_or_default();
-        let last = log.lines().next_back().unwrap_or("its log is empty");
-        format!("{} ended at its start ({status}): {last}", self.name)
+        format!("{} ended at its start ({status}): {}", self.name, self.last_line())
     }
 
     /// Waits until the process has ended, and returns its exit status. `None` if it had to be killed.
-    pub(super) async fn ended(&mut self, env: &Env) -> Option<i32> {
+    pub(crate) async fn ended(&mut self, env: &Env) -> Option<i32> {
         let mut child = self.child.take()?;
         let ended = env.within(env.now() + ENDS_WITHIN, child.wait()).await;
         ended.ok()?.ok()?.code()
@@ -155,7 +205,8 @@ impl Node {
 pub(crate) fn client() -> Result<Client, Unavailable> {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    Client::builder().timeout(ACCEPTS_WITHIN).build().map_err(|error| Unavailable::Client(error.to_string()))
+    let builder = Client::builder().no_proxy().timeout(ACCEPTS_WITHIN);
+    builder.build().map_err(|error| Unavailable::Client(error.to_string()))
 }
 
 /// Sends a message to a seat. Returns whether the node has accepted it.
@@ -170,7 +221,7 @@ pub(crate) async fn send(http: &Client, (node, token): (&str, &str), seat: &str,
 }
 
 /// The outcome of a message, as a node shows it. `None` for a message that waits, or that the fleet does not know.
-pub(super) async fn outcome(
+pub(crate) async fn outcome(
     http: &Client,
     (node, token): (&str, &str),
     seat: &str,

@@ -1,8 +1,8 @@
 mod calls;
 
-use engine::env::Env;
+use engine::env::{Env, Instant};
 
-use super::account::Interruption;
+use super::account::{Account, Delivery, Interruption};
 use super::tenures::Left;
 use super::*;
 use crate::provider::Call;
@@ -18,14 +18,14 @@ struct Story {
 
 impl Story {
     fn new() -> Story {
-        let delivery = |seat| Delivery { seat, accepted: true, started: None };
+        let delivery = |seat| Delivery { seat, sent: Env::seeded(1).now(), accepted: true, started: None };
         let account = Account { deliveries: [0, 0, 0, 0, 1].map(delivery).into(), ..Account::default() };
         let mut story = Story { now: Env::seeded(1).now(), account, records: Records::default() };
         story.call("node-1.1", "From a:\n#0\n\nFrom b:\n#1", 0, Some(100));
         story.call("node-1.1", "#2", 1, Some(20));
         story.call("node-2.1", "#2", 2, Some(3));
         let (process, killed) = (Some("node-1.1".to_owned()), story.now + S * 2);
-        story.account.interruptions.push(Interruption { process, from: killed, to: killed });
+        story.account.interruptions.push(Interruption { process, seat: None, from: killed, to: killed });
         story.records.ended = [(0, story.now + S), (1, story.now + S), (2, story.now + S * 3)].into();
         story.records.waiting = [3, 4].into();
         story.spends(103);
@@ -39,7 +39,8 @@ impl Story {
 
     fn round(&mut self, key: &str, asked: &str, second: u32, tokens: Option<u64>, calls_tools: bool) {
         let (key, asked, from) = (key.to_owned(), asked.to_owned(), self.now + S * second);
-        self.account.add(Call { key, asked, results: Vec::new(), calls_tools, bytes: 10, from, to: from + S, tokens });
+        let (model, results) = (String::new(), Vec::new());
+        self.account.add(Call { key, model, asked, results, calls_tools, bytes: 10, from, to: from + S, tokens });
     }
 
     fn spends(&mut self, tokens: u64) {
@@ -84,6 +85,26 @@ fn account_finds_each_planted_mistake() {
     assert_eq!(found(|story| story.spends(144)), [("spend", 2)], "more than a round too much");
     // A failed call works nothing, and runs beside the turn before it.
     assert_eq!(found(|story| story.call("node-3.1", "#3", 2, None)), [("beside", 1)]);
+}
+
+#[test]
+fn interruption_of_another_seat_excuses_nothing() {
+    let mut story = Story::new();
+    story.account.interruptions[0].seat = Some(0);
+    assert_eq!(story.wrong(), []);
+    story.account.interruptions[0].seat = Some(1);
+    assert_eq!(story.wrong(), [("repeated", 1), ("spend", 2)]);
+}
+
+#[test]
+fn call_of_a_process_that_has_just_woken_may_run_beside_another() {
+    let mut story = Story::new();
+    story.call("node-3.1", "#3", 2, None);
+    let (process, from) = (Some("node-3.1".to_owned()), story.now);
+    story.account.frozen.push(Interruption { process, seat: None, from, to: from + S * 2 });
+    assert_eq!(story.wrong(), []);
+    story.account.frozen[0].to = from + S;
+    assert_eq!(story.wrong(), [("beside", 1)]);
 }
 
 #[test]

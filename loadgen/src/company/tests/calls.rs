@@ -9,7 +9,7 @@ use crate::tool::{Entry, Work};
 
 fn entry(id: &str, messages: &[usize], step: usize, ended: bool) -> Entry {
     let work = Work { messages: messages.to_vec(), step };
-    Entry { process: "node-1.1".to_owned(), id: id.to_owned(), work, ended }
+    Entry { process: "node-1.1".to_owned(), id: id.to_owned(), work, ended, fence: None }
 }
 
 fn outcome(calls: &[(&str, CallResult)]) -> Outcome {
@@ -26,7 +26,8 @@ struct Killed {
 }
 
 fn found(plant: impl Fn(&mut Killed)) -> Vec<(&'static str, u64)> {
-    let deliveries = [0, 0].map(|seat| Delivery { seat, accepted: true, started: None }).into();
+    let deliveries =
+        [0, 0].map(|seat| Delivery { seat, sent: Env::seeded(1).now(), accepted: true, started: None }).into();
     let account = Account { deliveries, results: ["a".to_owned()].into(), ..Account::default() };
     let mut calls = Calls::default();
     for (id, step, ended) in [("a", 0, false), ("a", 0, true), ("b", 1, false)] {

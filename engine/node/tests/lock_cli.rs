@@ -115,6 +115,34 @@ async fn command_in_a_terminal_behaves_as_without_the_lock() {
     in_terminal("behaves").await;
 }
 
+/// A terminal whose job and session began outside the namespace of process ids, as in a sandbox.
+#[tokio::test]
+async fn lock_runs_in_a_terminal_from_another_namespace() {
+    in_terminal("namespace").await;
+}
+
+/// A command that starts a session, and then gets SIGTERM through `crewlet lock`.
+#[tokio::test]
+async fn command_that_starts_a_session_is_awaited_and_gets_signals() {
+    let t = Locks::start().await;
+    let mark = (1_000_006 + u64::from(std::process::id()) * 10).to_string();
+    assert_eq!(t.ended(&["session"], "exec setsid sh -c 'sleep 0.2; exit 5'").await.0, Some(5));
+    let mut lock = t.lock(&["session"], &format!("exec setsid sh -c 'exec sleep {mark}'")).spawn().unwrap();
+    t.until("it runs", || runs(&mark)).await;
+    kill_process(Pid::from_raw(lock.id().unwrap().cast_signed()).unwrap(), Signal::TERM).unwrap();
+    t.until("it has ended", || !runs(&mark)).await;
+    assert_eq!(lock.wait().await.unwrap().code(), Some(143));
+}
+
+/// `nohup crewlet lock`, and a command that sends itself SIGHUP.
+#[tokio::test]
+async fn ignored_hang_up_stays_ignored_for_the_command() {
+    let t = Locks::start().await;
+    let mut lock = Command::new("nohup");
+    lock.args([env!("CARGO_BIN_EXE_crewlet"), "lock", "nohup", "--", "sh", "-c", "kill -HUP $$; exit 7"]);
+    assert_eq!(lock.env("CREWLET_URL", &t.url).output().await.unwrap().status.code(), Some(7));
+}
+
 /// Ctrl-Z in an interactive shell, and `fg` after the next owner has run.
 #[tokio::test]
 async fn job_stopped_by_ctrl_z_does_not_work_beyond_its_lease() {

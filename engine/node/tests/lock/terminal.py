@@ -99,6 +99,12 @@ def behaves(t, lock):
     t.type(CTRL_C)
     t.ends_with(130)
 
+    # `timeout` makes a process group of its own.
+    t.type(f"{lock} timeout 600 python3 sleep.py\n")
+    t.expect("sleeps")
+    t.type(CTRL_C)
+    t.ends_with(130)
+
     # A command that handles the keys gets each once, and goes on.
     write(
         "keys.py",
@@ -153,6 +159,9 @@ try:
         behaves(terminal, "")
         os.remove("read")
         behaves(terminal, "$C lock job --")
+    elif case == "namespace":
+        terminal.type("unshare --user --map-root-user --pid --fork --mount-proc $C lock job -- sh -c 'exit 7'\n")
+        terminal.ends_with(7)
     elif case == "ctrl-z":
         outlasts(terminal, lambda: terminal.type(CTRL_Z))
     else:

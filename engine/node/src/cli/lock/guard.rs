@@ -13,12 +13,12 @@ use std::time::Duration;
 use engine::env::{Env, Instant};
 use jiff::Timestamp;
 use rustix::io::{FdFlags, fcntl_setfd};
-use rustix::process::{Pid, Signal, WaitOptions, getppid, getsid, kill_process, setsid, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getppid, kill_process, setsid, wait};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::link::{Grant, Link, Report};
 use super::signals::Signals;
-use super::tree::{Reach, Tree};
+use super::tree::{self, Reach, Tree};
 use crate::cli::output::tell;
 
 /// The hidden subcommand.
@@ -79,9 +79,12 @@ async fn guard(env: &Env, args: &Args, link: &mut Link) -> io::Result<Option<i32
     command.args(&args.command[1..]);
     if !args.in_terminal {
         setsid()?;
+    }
+    // Only where it must: the leader of a group cannot start a session, so `setsid` would fork and end at once.
+    if !tree::can_list() {
         command.process_group(0);
     }
-    let session = getsid(None)?.as_raw_pid();
+    let session = tree::session();
     let mut bound = Bound::new(env);
     while !bound.may_work(env) {
         bound.ask(env, link).await;

@@ -125,9 +125,8 @@ impl Job {
                     None => return Ok(None),
                 },
                 received = signals.next(), if self.command.is_some() => {
-                    if !(received.is_key && self.in_terminal) {
-                        self.tree.signal(received.signal, Reach::Group);
-                    }
+                    let reach = if received.is_key && self.in_terminal { Reach::OwnGroup } else { Reach::Group };
+                    self.tree.signal(received.signal, reach);
                 }
                 () = env.sleep(every) => {}
             }

@@ -69,17 +69,19 @@ impl Drop for Signals {
     }
 }
 
-#[expect(unsafe_code, reason = "no safe call reads a signal's action")]
+/// Reads the mask in `proc_pid_status(5)`. Without `/proc`, no signal counts as ignored.
 fn is_ignored(signal: Signal) -> bool {
-    // SAFETY: zeroes are a valid `sigaction`, and without a new action the call only writes to it.
-    unsafe {
-        let mut action: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(signal.as_raw(), std::ptr::null(), &mut action) == 0 && action.sa_sigaction == libc::SIG_IGN
-    }
+    let status = std::fs::read("/proc/self/status").unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 /// Lets a signal stop or end this process, so that the shell sees what happened to the command. Returns after SIGCONT.
-#[expect(unsafe_code, reason = "no safe call suspends a signal's handler")]
+#[expect(
+    unsafe_code,
+    reason = "no safe call suspends a handler, and signal-hook would stop with SIGSTOP, another status"
+)]
 pub(super) fn suffer(signal: Signal) {
     // SAFETY: zeroes are a valid `sigaction`, with the default action. The last call puts back what the first one found.
     unsafe {

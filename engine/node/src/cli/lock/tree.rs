@@ -8,7 +8,7 @@ use std::fs;
 use std::time::Duration;
 
 use engine::env::Env;
-use rustix::process::{Pid, Signal, getpgrp, getpid, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
 /// How long killed processes may take to end. One that waits for a disk runs no more of its code.
 const KILL_WITHIN: Duration = Duration::from_secs(2);
@@ -16,18 +16,20 @@ const KILL_WITHIN: Duration = Duration::from_secs(2);
 /// Which of the processes get a signal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// Those in the command's process group.
+    /// Those in the process group that the command started in, and in one that it has made.
     Group,
+    /// Those in a process group that the command has made, as `timeout` does. The terminal's keys miss them.
+    OwnGroup,
     /// Those in this session: all but daemons.
     Session(i32),
     All,
 }
 
 pub(super) struct Tree {
-    /// Whether the command is in the caller's process group.
-    in_terminal: bool,
-    /// The command's process group. `None` until the command has started.
-    group: Option<Pid>,
+    /// The caller's process group, if the command starts in it. Otherwise it starts in the guard's.
+    job: Option<i32>,
+    /// `None` until the command has started.
+    command: Option<Pid>,
     /// The children from before the command, such as the reader in `> >(tee log)`.
     earlier: Vec<i32>,
     /// The guard is no part of the command.
@@ -43,30 +45,30 @@ impl Tree {
         }
         let own = getpid().as_raw_pid();
         let earlier = processes().into_iter().filter(|process| process.parent == own).map(|process| process.id);
-        Tree { in_terminal, group: in_terminal.then(getpgrp), earlier: earlier.collect(), guard: None }
+        // The id is 0 if the group's leader is outside this namespace, and rustix has no `Pid` for that.
+        let job = read(own).filter(|_| in_terminal).map(|process| process.group);
+        Tree { job, command: None, earlier: earlier.collect(), guard: None }
     }
 
     pub(super) fn started(&mut self, command: Pid) {
-        self.group.get_or_insert(command);
+        self.command = Some(command);
     }
 
     /// Sends a signal, once to each process. Returns whether one of them was alive.
     pub(super) fn signal(&self, signal: Signal, reach: Reach) -> bool {
-        let own_group = self.group.filter(|_| !self.in_terminal);
-        let has_group = own_group.is_some_and(|group| kill_process_group(group, signal).is_ok());
         if !can_list() {
-            return has_group;
+            return self.command.is_some_and(|command| kill_process_group(command, signal).is_ok());
         }
         let mut is_alive = false;
         for process in self.descendants() {
-            let is_in_group = Some(process.group) == self.group.map(Pid::as_raw_pid);
+            let is_in_own_group = Some(process.group) == self.command.map(Pid::as_raw_pid);
             let is_reached = match reach {
-                Reach::Group => is_in_group,
+                Reach::Group => is_in_own_group || Some(process.group) == self.job.or(self.guard),
+                Reach::OwnGroup => is_in_own_group,
                 Reach::Session(session) => process.session == session,
                 Reach::All => true,
             };
-            let send = || Pid::from_raw(process.id).is_some_and(|id| kill_process(id, signal).is_ok());
-            let is_sent = if is_in_group && own_group.is_some() { has_group } else { is_reached && send() };
+            let is_sent = is_reached && Pid::from_raw(process.id).is_some_and(|id| kill_process(id, signal).is_ok());
             is_alive |= is_sent && process.state != 'Z';
         }
         is_alive
@@ -106,6 +108,11 @@ impl Tree {
 pub(super) fn can_list() -> bool {
     let own = getpid().as_raw_pid().to_string();
     cfg!(target_os = "linux") && fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
+}
+
+/// The session of this process. 0 if its leader is outside this namespace, or without `/proc`.
+pub(super) fn session() -> i32 {
+    read(getpid().as_raw_pid()).map_or(0, |process| process.session)
 }
 
 pub(super) fn is_stopped(process: Pid) -> bool {

@@ -5,8 +5,11 @@
 //!
 //! Tests: `engine/tests/broker_access.rs` and in this file.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
+use async_nats::rustls::pki_types::pem::{self, PemObject};
+use async_nats::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use async_nats::{ConnectOptions, ServerAddr};
 use coordproto::answer::BadArgument;
 use percent_encoding::percent_decode_str;
@@ -125,7 +128,7 @@ impl Access {
     /// The client library's options with the credentials and TLS settings. All other options keep their defaults.
     ///
     /// # Errors
-    /// A file that cannot be read.
+    /// A file that cannot be read, or lacks its certificate or key.
     pub async fn connect_options(&self) -> Result<ConnectOptions, AccessError> {
         let mut options = ConnectOptions::new();
         match &self.auth {
@@ -145,14 +148,14 @@ impl Access {
         if self.account.tls_first {
             options = options.tls_first();
         }
-        // Check the files now: the library opens them later, and its error does not name the file.
+        // Check the files now: the library opens them later, and its error does not name the file, and can quote a key.
         if let Some(ca) = &self.tls.ca {
-            readable("authority file", ca).await?;
+            has_pem::<CertificateDer<'static>>("authority file", ca, "certificate").await?;
             options = options.add_root_certificates(ca.clone());
         }
         if let Some(ClientCertificate { certificate, key }) = &self.tls.client {
-            readable("client certificate", certificate).await?;
-            readable("client key", key).await?;
+            has_pem::<CertificateDer<'static>>("client certificate", certificate, "certificate").await?;
+            has_pem::<PrivateKeyDer<'static>>("client key", key, "unencrypted key").await?;
             options = options.add_client_certificate(certificate.clone(), key.clone());
         }
         // Require TLS, so that a server without it cannot pass unchecked. Servers that a cluster announces have no scheme.
@@ -170,6 +173,20 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Acc
 pub(super) async fn readable(what: &'static str, path: &Path) -> Result<(), AccessError> {
     let opened = path.to_owned();
     crate::tasks::blocking(move || std::fs::File::open(opened).map(drop)).await.map_err(failed(what, path))
+}
+
+/// Checks that a PEM file is whole, and has a `T`. The error never quotes the file.
+async fn has_pem<T: PemObject>(what: &'static str, path: &Path, item: &'static str) -> Result<(), AccessError> {
+    let file = path.to_owned();
+    let check = move || {
+        let why = match T::pem_slice_iter(&std::fs::read(file)?).collect::<Result<Vec<_>, pem::Error>>() {
+            Ok(found) if !found.is_empty() => return Ok(()),
+            Ok(_) => format!("it has no {item} in PEM format"),
+            Err(_) => "its PEM text is damaged, incomplete or encrypted".to_owned(),
+        };
+        Err(io::Error::new(io::ErrorKind::InvalidData, why))
+    };
+    crate::tasks::blocking(check).await.map_err(failed(what, path))
 }
 
 /// Splits a URL into the address and the credentials.
@@ -197,7 +214,10 @@ fn parse(given: &str) -> Result<(String, Option<Auth>), BadArgument> {
     let auth = match (url.username(), url.password()) {
         ("", None) => None,
         ("", Some(_)) | (_, None) => {
-            return Err(bad(given, "a user comes with a password, and a password with a user"));
+            return Err(bad(
+                given,
+                "a user comes with a password, and a password with a user; a token has its own setting",
+            ));
         }
         (user, Some(password)) => {
             Some(Auth::Password { user: decoded(user)?, password: Secret::new(decoded(password)?) })

@@ -132,6 +132,27 @@ async fn mutual_tls_logs_in() {
     lock(&server, &["--ca", text(&authority.file), "--certificate", text(&certificate), "--key", text(&key)]).await;
 }
 
+/// A key has lost its line breaks on its way through a variable. The PEM parser's own error would list its bytes.
+#[tokio::test]
+async fn unusable_pem_file_is_named_and_not_quoted() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ca");
+    let (_, (_, key)) = (authority.issue("server"), authority.issue("node"));
+    let server = server(dir.path(), "tls { cert_file: server.pem, key_file: server.key, timeout: 60 }").await;
+    fs::write(dir.path().join("flat"), fs::read_to_string(key).unwrap().replace('\n', " ")).unwrap();
+    for (setting, file, words) in [
+        ("key", "../flat", "flat: its PEM text is damaged"),
+        ("certificate", "../flat", "flat: its PEM text is damaged"),
+        ("key", "../node.pem", "node.pem: it has no unencrypted key"),
+        ("ca", "../node.key", "node.key: it has no certificate"),
+    ] {
+        let mut tls = json!({"ca": "../ca.pem", "certificate": "../node.pem", "key": "../node.key"});
+        tls[setting] = file.into();
+        let log = client_of(dir.path(), &server.url, json!({"tls": tls})).start(0, &[]).fails_with(1).await;
+        assert!(log.contains(words) && !log.contains("PRIVATE KEY") && !log.contains("80, 82, 73"), "{log}");
+    }
+}
+
 #[tokio::test]
 async fn mistakes_in_the_file_are_named_with_their_keys() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,7 +1,7 @@
 //! Refusals that no retry changes: the limits of an account or a stream, and settings that a server rejects.
 //!
-//! The error code decides. The server's text is only passed on to the operator. Tests: in this file, and
-//! `engine/node/tests/external.rs`.
+//! The error code decides. Only a cluster's failed placement has one code for all causes, so there the text decides too.
+//! Tests: in this file, and `engine/node/tests/external.rs`.
 
 use std::fmt;
 
@@ -11,6 +11,9 @@ use super::requests::StreamConfig;
 
 /// "JetStream not enabled for account". Every request of the account gets it.
 pub const NO_JETSTREAM: u16 = 10039;
+
+/// A failed placement whose only cause is storage. The server appends each further cause, such as a peer that is offline.
+const NO_ROOM_IN_CLUSTER: &str = "no suitable peers for placement, insufficient storage";
 
 /// A refusal to create or update a stream, which lasts until an operator acts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +47,14 @@ struct Error {
 /// The lasting refusal in the reply to the creation or update of `config`. [`super::verdict`] judges every other reply.
 pub fn refusal(config: &StreamConfig, payload: &[u8]) -> Option<Lasting> {
     let Ok(Refused { error: Error { err_code, description } }) = serde_json::from_slice(payload) else { return None };
+    let lacks_room = matches!(err_code, 10028 | 10047) || (err_code == 10005 && description == NO_ROOM_IN_CLUSTER);
     let remedy = match err_code {
         10027 => "Raise max_streams of the account: a fleet has 24 buckets",
         10113 => "Give the buckets a size (stream.bucket_mib)",
         10122 => "Lower the size of the bucket (stream.bucket_mib), or raise the limit of the account",
         10002 => "Raise the storage limit of the account",
         // Without a size, the stream reserves nothing. The member's disk is then full, and that can pass.
-        10028 | 10047 if config.max_bytes > 0 => {
+        _ if lacks_room && config.max_bytes > 0 => {
             "Lower the sizes of the buckets (stream.bucket_mib), or raise the storage limit"
         }
         NO_JETSTREAM => "Enable JetStream for the account",
@@ -77,8 +81,12 @@ mod tests {
     use crate::api::requests::Storage;
 
     fn refused(err_code: u16, max_bytes: i64) -> Option<Lasting> {
+        refused_with(err_code, "words", max_bytes)
+    }
+
+    fn refused_with(err_code: u16, words: &str, max_bytes: i64) -> Option<Lasting> {
         let config = StreamConfig { max_bytes, ..StreamConfig::bucket("b", Duration::ZERO, Storage::File, 1) };
-        let reply = format!(r#"{{"type":"t","error":{{"code":400,"err_code":{err_code},"description":"words"}}}}"#);
+        let reply = format!(r#"{{"type":"t","error":{{"code":400,"err_code":{err_code},"description":"{words}"}}}}"#);
         refusal(&config, reply.as_bytes())
     }
 
@@ -93,6 +101,13 @@ mod tests {
     fn lack_of_storage_lasts_only_for_a_bucket_with_a_size() {
         assert!(refused(10047, 1 << 20).is_some());
         assert_eq!(refused(10047, -1), None);
+    }
+
+    #[test]
+    fn failed_placement_lasts_only_if_storage_is_its_one_cause() {
+        let lasts = |causes| refused_with(10005, &format!("no suitable peers for placement, {causes}"), 1).is_some();
+        assert!(lasts("insufficient storage"));
+        assert!(!lasts("peer offline, insufficient storage") && !lasts("insufficient storage, miscellaneous issue"));
     }
 
     #[test]

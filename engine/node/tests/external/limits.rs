@@ -4,10 +4,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use coordproto::api::Put;
+use engine::env::Env;
 use engine::jetstream::Write;
 use serde_json::{Value, json};
 
 use crate::common::SOON;
+use crate::support::free_port;
 use crate::{JETSTREAM, Server, client_of, connect, serving};
 
 /// A server whose one account has these settings.
@@ -69,6 +71,23 @@ async fn account_that_requires_sizes_serves_with_sized_buckets() {
         stop(node).await;
     }
     refused(dir.path(), &server, json!({"bucket_mib": {"default": 1, "inbox": 100}}), &["insufficient storage"]).await;
+}
+
+/// Each of three clustered servers has less storage than one bucket's size.
+#[tokio::test]
+async fn cluster_without_room_ends_the_start() {
+    let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port(&env)));
+    let routes = json!(addresses.each_ref().map(|address| format!("nats://{address}")));
+    let mut servers = Vec::new();
+    for (n, address) in addresses.iter().enumerate() {
+        let cluster = format!("cluster {{ name: c, listen: \"{address}\", routes: {routes} }}");
+        let settings = format!("jetstream {{ store_dir: s{n}, max_file_store: 50MB }}\n{cluster}");
+        servers.push(Server::start(dir.path(), &format!("s{n}"), &settings).await);
+    }
+    let fleet = client_of(dir.path(), &servers[0].url, json!({"bucket_mib": {"default": 100}}));
+    let log = fleet.start(0, &[]).fails_with(1).await;
+    assert!(log.contains("insufficient storage (error 10005). Lower the sizes"), "{log}");
 }
 
 async fn stop(mut node: crate::Node) {

@@ -56,10 +56,12 @@ impl Certificate {
 fn configure(chain_file: &Path, key_file: &Path) -> Result<Arc<ServerConfig>, BadPair> {
     let bad_chain = |why| BadPair { setting: "api.tls.certificate", path: chain_file.to_owned(), why };
     let bad_key = |why| BadPair { setting: "api.tls.key", path: key_file.to_owned(), why };
-    let chain = CertificateDer::pem_file_iter(chain_file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain =
+        pem_text(chain_file).and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>());
     let chain = chain.and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) });
     let chain = chain.map_err(|error| bad_chain(unreadable(error, "certificate")))?;
-    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| bad_key(unreadable(error, "unencrypted key")))?;
+    let key = pem_text(key_file).and_then(|text| PrivateKeyDer::from_pem_slice(&text));
+    let key = key.map_err(|error| bad_key(unreadable(error, "unencrypted key")))?;
     let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(|error| match error {
@@ -67,10 +69,19 @@ fn configure(chain_file: &Path, key_file: &Path) -> Result<Arc<ServerConfig>, Ba
             bad_key(format!("it is not the key of the first certificate in {}", chain_file.display()))
         }
         rustls::Error::InvalidCertificate(why) => bad_chain(format!("its first certificate is invalid: {why}")),
+        rustls::Error::General(_) => {
+            bad_key("it is not a key of these kinds: RSA of 2048 to 4096 bits, P-256, P-384, Ed25519".to_owned())
+        }
         error => bad_key(error.to_string()),
     })?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+/// A file without its byte order mark. The parser would skip the first section after one.
+fn pem_text(file: &Path) -> Result<Vec<u8>, pem::Error> {
+    let text = std::fs::read(file).map_err(pem::Error::Io)?;
+    Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())
 }
 
 fn unreadable(error: pem::Error, what: &str) -> String {
@@ -78,7 +89,7 @@ fn unreadable(error: pem::Error, what: &str) -> String {
         pem::Error::Io(error) => error.to_string(),
         pem::Error::NoItemsFound => format!("it has no {what} in PEM format"),
         // The parser's text can quote a line of the key.
-        _ => "its PEM text is damaged or incomplete".to_owned(),
+        _ => "its PEM text is damaged, incomplete or encrypted".to_owned(),
     }
 }
 

@@ -97,6 +97,7 @@ impl Control {
         match names(about, BROKERS) {
             None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
             Some(brokers) if brokers.contains(node) => {
+                let brokers = Box::pin(self.0.after_replacement(brokers, &present)).await;
                 reasons.extend(brokers_left(node, &brokers, &present));
                 let links = Box::pin(self.0.links_left(node, &brokers, &present));
                 let (replicas, links) = tokio::join!(self.0.replicas_left(node), links);
@@ -265,6 +266,18 @@ impl Shared {
             }
         };
         lost.map(reason).collect()
+    }
+
+    /// The members. A node's file names a retired one until its restart, and the buckets then show its successor.
+    async fn after_replacement(&self, listed: BTreeSet<String>, present: &Presence) -> BTreeSet<String> {
+        let Plane::Nats(store) = &self.deps.plane else { return listed };
+        if listed.iter().all(|member| present.contains_key(member)) {
+            return listed;
+        }
+        // `replicas_left` reports an unknown answer.
+        let Ok(buckets) = store.replicas().await else { return listed };
+        let actual: BTreeSet<String> = buckets.into_iter().flat_map(|(_, all)| all).map(|it| it.name).collect();
+        if actual.len() == listed.len() { actual } else { listed }
     }
 
     /// Whether the members that stay reach each other. A request crosses one link at most.

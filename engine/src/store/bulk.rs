@@ -111,12 +111,24 @@ async fn put<B: Bucket>(bucket: &B, key: &Key, write: &Write, until: Instant) ->
     }
 }
 
-/// Purges all records of a bucket. Every later revision is above `floor`.
+/// A sequence above all present records, and below those written after `until`. A purge up to it may arrive at any time.
+///
+/// # Errors
+/// Unknown, also when the answer comes after `until`.
+pub async fn end<B: Bucket>(bucket: &B, until: Instant) -> Result<u64, Unknown> {
+    let end = bucket.barrier(bucket.deadline()).await?.revision;
+    if bucket.env().now() > until {
+        return Err(Unknown::settled("empty", bucket.name(), Cause::Timeout));
+    }
+    Ok(end)
+}
+
+/// Purges all records of a bucket, but none that was written after `until`. Every later revision is above `floor`.
 ///
 /// # Errors
 /// Unknown, also when the broker has not moved the sequence. A late copy of the purge spares later records.
-pub async fn empty<B: Bucket>(bucket: &B, floor: u64) -> Result<(), Unknown> {
-    let through = bucket.barrier(bucket.deadline()).await?.revision.max(floor);
+pub async fn empty<B: Bucket>(bucket: &B, floor: u64, until: Instant) -> Result<(), Unknown> {
+    let through = end(bucket, until).await?.max(floor);
     bucket.purge_all(&Filter::every(), through).await?;
     let next = bucket.barrier(bucket.deadline()).await?.revision;
     if next <= through {
@@ -178,7 +190,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn emptied_bucket_goes_on_above_the_floor() {
         let bucket = filled(3).await;
-        empty(&bucket, 1 << 50).await.unwrap();
+        empty(&bucket, 1 << 50, bucket.deadline()).await.unwrap();
         assert_eq!(page(&bucket, Cursor::default()).await.unwrap(), (Vec::new(), None));
         assert!(bucket.barrier(bucket.deadline()).await.unwrap().revision > 1 << 50);
     }

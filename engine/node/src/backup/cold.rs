@@ -14,6 +14,7 @@ use coordproto::backup::marker::{self, Marker, Phase};
 use coordproto::backup::{Cursor, floor, records};
 use coordproto::key::{Filter, Key};
 use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, Slot};
+use engine::env::Instant;
 use engine::store::{Bucket, Write, bulk};
 use jiff::Timestamp;
 
@@ -63,7 +64,7 @@ pub(super) async fn raise<B: Bucket>(buckets: &Buckets<B>, found: &Found, run: u
     let mut hold = Hold::over(buckets, found, marker);
     hold.save().await?;
     if hold.marker.phase == Phase::Preparing {
-        clear(objects).await?;
+        clear(objects, hold.renew().await?).await?;
         match set_aside(&mut hold).await {
             Ok(floor) => (hold.marker.floor, hold.marker.phase) = (floor, Phase::Filling),
             // A node with a right clock may take over.
@@ -99,8 +100,8 @@ fn prefix(slot: &Slot) -> String {
 }
 
 /// Purges what an earlier attempt has set aside.
-async fn clear<B: Bucket>(objects: &B) -> Result<(), Error> {
-    let through = objects.barrier(objects.deadline()).await?.revision;
+async fn clear<B: Bucket>(objects: &B, until: Instant) -> Result<(), Error> {
+    let through = bulk::end(objects, until).await?;
     Ok(objects.purge_all(&Filter::below(&marker::key()), through).await?)
 }
 

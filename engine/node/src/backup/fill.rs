@@ -129,8 +129,8 @@ async fn wipe<B: Bucket>(hold: &mut Hold<'_, B>, slot: &Slot) -> Result<(), Erro
     let bucket = bucket(hold.buckets, slot);
     // `objects` has the marker. Nodes watch the pauses, and a watch does not deliver a purge.
     if ![OBJECTS.name, POSITIONS.name].contains(&slot.name) {
-        hold.renew().await?;
-        return Ok(bulk::empty(bucket, 0).await?);
+        let until = hold.renew().await?;
+        return Ok(bulk::empty(bucket, 0, until).await?);
     }
     let mut next = Some(Cursor::default());
     while let Some(cursor) = next {

@@ -166,8 +166,8 @@ impl<'a, B: Bucket> Hold<'a, B> {
     /// Empties `config` and `epochs`, and lifts their sequences above the floor.
     pub(super) async fn lift(&mut self) -> Result<(), Error> {
         for slot in [&CONFIG, &EPOCHS] {
-            self.renew().await?;
-            bulk::empty(bucket(self.buckets, slot), self.marker.floor + SLACK).await?;
+            let until = self.renew().await?;
+            bulk::empty(bucket(self.buckets, slot), self.marker.floor + SLACK, until).await?;
         }
         // The clock must pass the lifted sequences, because the next restore takes its floor from the clock.
         bucket(self.buckets, &OBJECTS).env().sleep(Duration::from_micros(SLACK)).await;

@@ -81,7 +81,7 @@ async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
     (dead.run, dead.phase, dead.floor) = (1, Phase::Filling, 1 << 50);
     let writes: Vec<_> = aside.chain([(marker::key(), Write::Value(dead.encode()))]).collect();
     bulk::fill(bucket("objects"), &writes, bucket("objects").deadline()).await.unwrap();
-    bulk::empty(bucket("config"), dead.floor).await.unwrap();
+    bulk::empty(bucket("config"), dead.floor, bucket("config").deadline()).await.unwrap();
 
     let node = fleet.files.start(0, &[]);
     assert!(epoch(&node).await > dead.floor);

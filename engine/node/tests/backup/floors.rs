@@ -3,9 +3,9 @@
 use coordproto::backup::floor::SLACK;
 use coordproto::slot::EPOCHS;
 use engine::coordination::Options;
-use engine::store::bulk;
 use engine::store::counting::Counting;
 use engine::store::memory::Memory;
+use engine::store::{Bucket, bulk};
 
 use super::*;
 
@@ -58,7 +58,7 @@ async fn claim_in_a_lifted_store_costs_more_only_the_first_time() {
         claim(name(class, 0)).await;
         let (_, usual) = claim(name(class, 1)).await;
         for floor in floors {
-            bulk::empty(epochs, floor + SLACK).await.unwrap();
+            bulk::empty(epochs, floor + SLACK, epochs.deadline()).await.unwrap();
             assert!(claim(name(class, floor)).await.0 > floor);
             claim(name(class, floor + 1)).await;
             let (token, requests) = claim(name(class, floor + 2)).await;

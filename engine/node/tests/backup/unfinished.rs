@@ -128,3 +128,23 @@ async fn restores_at_once_fill_the_store_once_and_lose_no_confirmed_write() {
         }
     }
 }
+
+/// A node freezes after it has renewed the marker, and goes on when another restore has filled the bucket.
+#[tokio::test(start_paused = true)]
+async fn frozen_attempt_purges_no_record_of_a_later_one() {
+    use coordproto::key::Key;
+    use engine::coordination::Options;
+    use engine::store::memory::Memory;
+    use engine::store::{Bucket, Write, bulk};
+
+    let env = Env::seeded(1);
+    let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };
+    let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
+    let (_, secrets) = store.buckets().iter().find(|(slot, _)| slot.name == "secrets").unwrap();
+    let (until, key) = (env.now() + Duration::from_secs(4), Key::parse("KEY").unwrap());
+    env.sleep(Duration::from_secs(11)).await;
+    bulk::fill(secrets, &[(key.clone(), Write::Value("restored".into()))], secrets.deadline()).await.unwrap();
+
+    bulk::empty(secrets, 0, until).await.unwrap_err();
+    assert_eq!(secrets.get(&key).await.unwrap().and_then(|version| version.value), Some("restored".into()));
+}

@@ -128,6 +128,9 @@ pub struct Keys {
     pub fleet: Option<String>,
     /// For people: where the keys are.
     pub needs: String,
+    /// For people: the keys of stored records that the node lacked during the backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacked: Option<String>,
 }
 
 /// How far the copy of a part has come. A node keeps nothing between two pages.

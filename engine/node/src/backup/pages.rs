@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{Buckets, Error, Site, bucket, gate, slot_of};
 use crate::local::{Local, Revision};
 use crate::plane::on;
-use crate::seal::sealed_with;
+use crate::seal::{fleet, sealed_with};
 
 /// What the proof of a key is sealed for.
 pub(super) const PROOF: &str = "backup";
@@ -119,8 +119,13 @@ pub(super) fn revision((id, value): frame::Frame) -> Result<Revision, Error> {
 pub(super) async fn keys(site: &Site, ids: &BTreeSet<String>) -> Result<Keys, Error> {
     let mut keys = Keys::default();
     keys.fleet = on!(&site.plane, store => fleet_keys(bucket(store.buckets(), &OBJECTS)).await)?;
-    keys.needs = site.keyring.needed_for_restore();
-    // A key that the fleet has lost already must not keep the other records from a restore.
+    keys.lacked = fleet::check(&site.keyring, keys.fleet.as_deref().map(str::as_bytes), ids.iter().cloned()).err();
+    keys.needs = if keys.lacked.is_some() && site.keyring.active().is_none() {
+        "A restore needs the missing key.".to_owned()
+    } else {
+        site.keyring.needed_for_restore()
+    };
+    // Only a key that the node has can seal a proof.
     for (id, keyring) in ids.iter().filter_map(|id| Some((id, site.keyring.sealing_with(id)?))) {
         keys.proofs.insert(id.clone(), STANDARD.encode_to_string(keyring.seal(PROOF, b"")?));
     }

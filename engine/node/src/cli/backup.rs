@@ -69,6 +69,12 @@ pub(crate) async fn backup(BackupArgs { dir, verify, connection }: BackupArgs) -
     } else {
         transfer::take(&Remote::new(&connection)?, &dir).await?
     };
+    if let Some(lacked) = &manifest.keys.lacked {
+        tell!(
+            "crewlet: warning: this backup restores only with a key that was missing (key_missing): {}",
+            plain(lacked)
+        );
+    }
     print(connection.output, &Answer::from(manifest), |manifest| describe(&dir, manifest));
     Ok(Exit::Done)
 }

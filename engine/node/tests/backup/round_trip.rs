@@ -152,3 +152,24 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     must(&nodes[4], &["seats", "send", "alpha", "hello", "--wait"], "").await;
     assert!(seat_token(&nodes[4], "alpha").await > 1 << 48);
 }
+
+/// A lone node with a secret starts again without its key file.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_its_check_warn_of_a_missing_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let (files, [whole, lacking]) =
+        (Fleet::new(&dir.path().join("lone"), 1), ["whole", "lacking"].map(|name| dir.path().join(name)));
+    let mut node = files.start_all().await.remove(0);
+    must(&node, &["secrets", "set", "KEY"], "a value").await;
+    let key = until(&node, "/secrets", |all| all["secrets"][0]["key_id"].as_str().map(str::to_owned)).await;
+    assert!(!must(&node, &["backup", text(&whole)], "").await.contains("warning"));
+    stop(&mut node).await;
+
+    fs::remove_file(files.home(0).join("node.db.key")).unwrap();
+    let node = files.start(0, &[]);
+    node.until("it names the key", ROUTED, |health| health["faults"].to_string().contains("key_missing")).await;
+    for args in [&["backup", text(&lacking)][..], &["backup", "--verify", text(&lacking)]] {
+        let told = must(&node, args, "").await;
+        assert!(told.contains("warning") && told.contains(&key) && !told.contains("seals nothing"), "{told}");
+    }
+}

@@ -116,6 +116,8 @@ pub struct Survey {
     /// What the listed members announce. A member that does not run is absent.
     announced: BTreeMap<String, Listed>,
     peers: Vec<Peer>,
+    /// The peer ids of the members that joined after this node had read its file.
+    newcomers: BTreeSet<String>,
     streams: Vec<Stream>,
 }
 
@@ -128,7 +130,18 @@ impl Survey {
             peers.iter_mut().filter(|peer| peer.id == id).for_each(|peer| peer.name.clone_from(name));
         }
         announced.retain(|node, _| own.brokers.contains(node));
-        Survey { own, announced, peers, streams }
+        Survey { own, announced, peers, newcomers: BTreeSet::new(), streams }
+    }
+
+    /// The peer ids of the brokers' members.
+    pub fn peer_ids(&self) -> BTreeSet<String> {
+        self.peers.iter().map(|peer| peer.id.clone()).collect()
+    }
+
+    /// Makes [`next_step`](Self::next_step) keep every member that is not in `first`, the peer ids of the node's first survey.
+    /// The node's file is older than such a member, so it does not ask for its removal.
+    pub fn keep_newer_than(&mut self, first: &BTreeSet<String>) {
+        self.newcomers = &self.peer_ids() - first;
     }
 
     /// Every difference: its subject, and what mends it.
@@ -189,7 +202,7 @@ impl Survey {
         if let Some(fewer) = resize(&|replicas| replicas > members, members) {
             return Some(fewer);
         }
-        match self.unlisted().next() {
+        match self.unlisted().find(|peer| !self.newcomers.contains(&peer.id)) {
             Some(peer) if self.obstacle(peer).is_some() => None,
             Some(peer) => Some(Step::Remove { member: peer.name.clone(), peer: peer.id.clone() }),
             // A running node reads a bucket with one replica in a way that is wrong for several.

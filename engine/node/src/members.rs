@@ -46,11 +46,13 @@ pub(crate) enum Error {
 impl Members {
     /// Surveys the cluster and takes the safe steps, until the future is dropped.
     pub(crate) async fn run(self, faults: Faults) {
-        let mut before = BTreeMap::new();
+        let (mut before, mut first) = (BTreeMap::new(), None);
         loop {
             let mut wait = WHILE_DIFFERENT;
             match Box::pin(self.survey()).await {
-                Ok(survey) => {
+                Ok(mut survey) => {
+                    let first = first.get_or_insert_with(|| survey.peer_ids());
+                    survey.keep_newer_than(first);
                     let (differences, step) = (survey.differences(), survey.next_step());
                     if differences.is_empty() && step.is_none() {
                         wait = AT_REST;

@@ -69,6 +69,15 @@ impl LoneData {
         Ok(Some(LoneData { directory: directory.clone(), member: of(&settings.name, Some(cluster)), alone }))
     }
 
+    /// Whether a node has used [`ASIDE`](Self::ASIDE) in this directory as its own. Only that leaves a lock file there.
+    ///
+    /// # Errors
+    /// A directory that cannot be read.
+    pub fn was_used_aside(directory: &Path) -> Result<bool, BrokerError> {
+        let lock = directory.join(Self::ASIDE).join("lock");
+        lock.try_exists().map_err(failed("find", &lock))
+    }
+
     /// The settings of a server that reads the data. `None` if an earlier [`set_aside`](Self::set_aside) was interrupted.
     pub fn settings(&self) -> Option<&NodeSettings> {
         self.alone.as_ref()

@@ -46,14 +46,28 @@ impl Fleet<'_> {
             data.set_aside(self.env).await?;
             tracing::info!(kept = %directory.join(LoneData::ASIDE).display(), "lone_records_exported");
         }
-        Ok(export.try_exists().map_err(|error| failed(directory, &error))?.then_some(export))
+        if !export.try_exists().map_err(|error| failed(directory, &error))? {
+            return Ok(None);
+        }
+        if LoneData::was_used_aside(directory)? {
+            let aside = directory.join(LoneData::ASIDE);
+            let (aside, export) = (aside.display(), export.display());
+            let why = format!(
+                "a node has run on {aside} since the export. To bring its records, set stream.store_dir to {aside}. \
+                 To join without them, delete {export}"
+            );
+            return Err(failed(directory, &why));
+        }
+        Ok(Some(export))
     }
 
     /// Waits until the node may open the buckets: no other member brings records, and the cluster is complete or in use.
+    /// `export` has this node's own records.
     pub(super) async fn await_members(
         &self,
         brokers: &Membership,
         members: &[String],
+        export: Option<&Path>,
         api: &Api,
     ) -> Result<(), RunError> {
         let (began, mut within, mut told) = (self.env.now(), CALL_STEP, String::new());
@@ -66,6 +80,14 @@ impl Fleet<'_> {
                 found.map(|(member, _)| *member).collect::<Vec<_>>().join(", ")
             };
             let (bringing, silent) = (those(|answer| *answer == Ok(true)), those(Result::is_err));
+            // Each of two such members would wait for the other.
+            if let Some(export) = export.filter(|_| !bringing.is_empty()) {
+                let why = format!(
+                    "{bringing} also ran alone, and a cluster takes the records of one node. On each node whose records you \
+                     do not need, delete {EXPORT}/ in its stream.store_dir. Then start the nodes again"
+                );
+                return Err(failed(export.parent().unwrap_or(export), &why));
+            }
             let last = if !bringing.is_empty() {
                 format!("{bringing} brings the records that it kept alone")
             } else if silent.is_empty() || in_use == Ok(true) {
@@ -125,6 +147,21 @@ impl Fleet<'_> {
 
     fn site(&self, plane: Plane) -> Site {
         Site { env: self.env.clone(), plane, local: None, keyring: self.keyring.clone() }
+    }
+}
+
+/// Replaces the advice to use another directory, if this one has records that no cluster has yet.
+pub(super) fn name_unfinished(error: RunError) -> RunError {
+    match &error {
+        RunError::Broker(BrokerError::OtherOwner { path, written, asked }) if path.join(EXPORT).is_dir() => {
+            let why = format!(
+                "it began to join as {written}, and is now {asked}. Undo that change of the node file, or set \
+                 stream.store_dir to {}, which has the records",
+                path.join(LoneData::ASIDE).display()
+            );
+            failed(path, &why)
+        }
+        _ => error,
     }
 }
 

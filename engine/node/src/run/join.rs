@@ -9,7 +9,7 @@ use engine::env::{Env, Instant};
 use engine::store::memory::Memory;
 use engine::{Coordination, coordination};
 
-use super::{RETRY_MAX, RunError, wait_for};
+use super::{RETRY_MAX, RunError, grow, wait_for};
 use crate::config::Broker;
 use crate::http::Api;
 use crate::monitor::Monitor;
@@ -54,12 +54,12 @@ impl Fleet<'_> {
         let export = Box::pin(self.pack(&settings, api)).await?;
         let (in_cluster, mut joining) = (settings.cluster.is_some(), Joining::default());
         (joining.previous_secret, joining.brings_data) = (self.previous_secret.clone(), export.is_some());
-        let server = self.start(settings, joining, api).await?;
+        let server = self.start(settings, joining, api).await.map_err(grow::name_unfinished)?;
         api.watch_broker(server.state());
         let mut replicas = self.replicas;
         if in_cluster {
             wait_for(api, "the fleet's broker");
-            Box::pin(self.await_members(&server.membership(), &members, api)).await?;
+            Box::pin(self.await_members(&server.membership(), &members, export.as_deref(), api)).await?;
             replicas = replicas.map(|replicas| if replicas == 5 { REPLICAS_AT_START } else { replicas });
         }
         let plane = self.connect(server.access(), replicas, api).await?;

@@ -117,6 +117,29 @@ async fn retire_moves_the_records_to_the_new_member_and_is_refused_before() {
     has_the_records(&n4).await;
 }
 
+/// n4 starts with the new list, and is away for a while before the operator stops n3. The others keep their old files.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: waits for a survey at rest"]
+async fn new_member_that_is_away_is_not_retired_by_the_older_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fleet, addresses) = five_files(dir.path());
+    let mut nodes = start_three(&mut fleet, &addresses).await;
+    for node in &nodes {
+        works(node).await;
+    }
+    list(&mut fleet, &addresses, &["n1", "n2", "n4"]);
+    let mut n4 = fleet.start(3, &[]);
+    n4.until("it is a member", ROUTED, |health| differences(health).contains("stop n3 and")).await;
+    stop(&mut n4, Signal::INT).await;
+    for node in &nodes {
+        node.until("it misses n4", ROUTED, |health| differences(health).contains(": run `crewlet retire n4`")).await;
+    }
+    let n4 = fleet.start(3, &[]);
+    stop(&mut nodes[2], Signal::INT).await;
+    succeeds(&nodes[0], &["retire", "n3"], "").await;
+    replicated(&n4, 3, &["n1", "n2", "n4"]).await;
+}
+
 /// n3 is replaced by n4 in every `peers` list, and no command is run. Then one more member is lost.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: two restarts without a quorum"]

@@ -140,3 +140,69 @@ async fn growth_into_a_cluster_with_data_is_refused_and_loses_nothing() {
     joined(&n1).await;
     lone.is_all_in(&n1).await;
 }
+
+/// Starts a node that ends with status 3, and finds the advice in its log.
+async fn is_refused(fleet: &Fleet, index: usize, advice: &str) {
+    let mut node = fleet.start(index, &[]);
+    assert_eq!(node.ended().await, Some(3), "{}", node.read("log"));
+    assert!(node.read("log").contains(advice), "{}", node.read("log"));
+}
+
+/// Starts a node that exports its records, and then waits for members that do not run.
+async fn waits_with_its_export(fleet: &Fleet, index: usize) -> Node {
+    let node = fleet.start(index, &[]);
+    let waits = |health: &Value| health["waiting_for"].as_str().is_some_and(|what| what.contains("no answer from"));
+    node.until("it waits for the others", ROUTED, waits).await;
+    node
+}
+
+/// n2 was tried alone too, before both files got `[stream.cluster]`.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: two lone nodes, and then their cluster"]
+async fn two_lone_nodes_are_told_to_choose_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut lone = Lone::new(dir.path()).await;
+    let cluster = lone.fleet.files[1]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
+    let mut n2 = lone.fleet.start(1, &[]);
+    joined(&n2).await;
+    stop(&mut n2, Signal::INT).await;
+    lone.fleet.files[1]["stream"]["cluster"] = cluster;
+
+    let mut both = [waits_with_its_export(&lone.fleet, 0).await, lone.fleet.start(1, &[])];
+    let is_told = |node: &Node| node.read("log").contains("also ran alone");
+    let told = eventually(&both[1], async || both.iter().position(is_told).ok_or_else(String::new)).await;
+    assert_eq!(both[told].ended().await, Some(3));
+    if both[1 - told].child.try_wait().unwrap().is_none() {
+        stop(&mut both[1 - told], Signal::INT).await;
+    }
+
+    std::fs::remove_dir_all(n2.home.join("broker/growing")).unwrap();
+    let nodes = lone.fleet.start_all().await;
+    lone.is_all_in(&nodes[1]).await;
+}
+
+/// The cluster's name has a typing error. The operator corrects it, runs the node alone on `alone/` for a while, and then goes
+/// back to the first directory, whose export is now outdated.
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_growth_names_the_directory_with_the_latest_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut lone = Lone::new(dir.path()).await;
+    let corrected = lone.fleet.files[0].clone();
+    lone.fleet.files[0]["stream"]["cluster"]["name"] = json!("flet");
+    let mistyped = lone.fleet.files[0].clone();
+    let mut n1 = waits_with_its_export(&lone.fleet, 0).await;
+    stop(&mut n1, Signal::INT).await;
+    let aside = n1.home.join("broker/alone");
+
+    lone.fleet.files[0] = corrected;
+    is_refused(&lone.fleet, 0, &format!("set stream.store_dir to {}, which has the records", aside.display())).await;
+
+    lone.fleet.files[0]["stream"] = json!({"store_dir": aside});
+    let mut n1 = lone.fleet.start(0, &[]);
+    joined(&n1).await;
+    assert_eq!(budgets(&n1).await, lone.budgets);
+    stop(&mut n1, Signal::INT).await;
+
+    lone.fleet.files[0] = mistyped;
+    is_refused(&lone.fleet, 0, "since the export. To bring its records").await;
+}

@@ -149,7 +149,11 @@ impl<'a> Trial<'a> {
         let places = self.cluster.places();
         let up = async {
             self.activate().await?;
-            self.until("the start", async |_| self.api.serving(&places).await.and(self.api.sound().await)).await
+            let is_up = async |_| {
+                self.api.serving(&places).await?;
+                self.api.sound().await
+            };
+            self.until("the start", is_up).await
         };
         let ended = async {
             loop {

@@ -64,9 +64,13 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
+    /// Earlier times than `origin` count as `origin`.
+    pub(crate) fn since(env: &Env, origin: Instant) -> Clock {
+        Clock { origin, wall: env.wall() - env.now().since(origin) }
+    }
+
     pub(crate) fn of(run: &Run) -> Clock {
-        let origin = run.recorder.origin();
-        Clock { origin, wall: run.env.wall() - run.env.now().since(origin) }
+        Clock::since(&run.env, run.recorder.origin())
     }
 
     pub(crate) fn instant(&self, at: Timestamp) -> Instant {

@@ -102,9 +102,9 @@ fn chaos_finds_a_fault_that_no_probe_names() {
 }
 
 #[test]
-#[ignore = "slow: waits a minute for a fleet that stays cut"]
+#[ignore = "slow: waits two minutes for a fleet that stays cut"]
 fn chaos_finds_a_fleet_that_does_not_become_whole() {
-    let ended = chaos("--faults partition --duration 10s --plant unhealed --whole-within 1m").end();
+    let ended = chaos("--faults partition --duration 10s --plant unhealed --whole-within 2m").end();
     assert_eq!(wrong(&ended), ["whole".to_owned()].into());
 }
 

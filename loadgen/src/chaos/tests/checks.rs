@@ -12,7 +12,6 @@ use crate::chaos::timeline::{Entry, Figures, Recovery};
 use crate::company::account::{Account, Check, Delivery, Interruption};
 use crate::company::load::Clock;
 use crate::provider::Call;
-use crate::run::tests::run;
 use crate::tool::{Entry as ToolCall, Fence, Work};
 
 const S: Duration = Duration::from_secs(1);
@@ -29,9 +28,10 @@ struct Story {
 
 impl Story {
     fn new() -> Story {
-        let run = run(&Env::seeded(1), &[], S);
+        let env = Env::seeded(1);
+        let origin = env.now();
         let (account, calls, logs, seen) = Default::default();
-        let mut story = Story { origin: run.recorder.origin(), clock: Clock::of(&run), account, calls, logs, seen };
+        let mut story = Story { origin, clock: Clock::since(&env, origin), account, calls, logs, seen };
         story.seen.activations =
             [(5, 1), (9, 2)].map(|(epoch, company)| Activation { epoch, company: Some(company) }).into();
         story.seen.listed = [(0, 1, "n1".to_owned()), (0, 2, "n2".to_owned())].into();

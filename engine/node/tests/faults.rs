@@ -4,12 +4,16 @@
 
 #[path = "faults/damage.rs"]
 mod damage;
+#[path = "faults/database.rs"]
+mod database;
 #[path = "faults/disk.rs"]
 mod disk;
 #[path = "faults/links.rs"]
 mod links;
 #[path = "faults/members.rs"]
 mod members;
+#[path = "faults/sound.rs"]
+mod sound;
 mod support;
 
 use std::path::Path;

@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 use highway::{HighwayHash, HighwayHasher, Key};
 use sha2::{Digest, Sha256};
 
+use super::wheel;
+
 /// The streams of the fleet, below the server's directory.
 pub(super) const STREAMS: &str = "data/jetstream/CREWLET/streams";
 /// The Raft logs of a member.
@@ -23,6 +25,8 @@ const SUM: usize = 8;
 const HAS_HEADERS: u32 = 1 << 31;
 /// The bits of the sequence that mark an erased record or a tombstone.
 const FLAGS: u64 = 0b11 << 62;
+/// The one that marks a tombstone, which names a deleted record.
+const IS_TOMBSTONE: u64 = 1 << 62;
 /// A write that a crash or a full disk interrupts ends at a multiple of this.
 const SECTOR: usize = 512;
 
@@ -40,7 +44,8 @@ pub(super) struct Block {
 /// What a block contains.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
-    /// The highest sequence of its sound records. `None` for a compressed block, which is not read.
+    /// The highest sequence of its sound records. `None` if the block does not tell how far its stream was: it is compressed,
+    /// or has only tombstones. The server may then have compacted the newest record away.
     pub(super) last_seq: Option<u64>,
     pub(super) flaw: Option<Flaw>,
 }
@@ -56,13 +61,21 @@ pub(super) enum Flaw {
     Changed(usize),
 }
 
+/// Whether a server of this version writes the files that this module reads. The tests cover one minor version.
+pub(super) fn knows_format(version: &str) -> bool {
+    version.split('.').take(2).eq(wheel::VERSION.split('.').take(2))
+}
+
 /// Every block of the store, stream by stream.
 pub(super) fn list(home: &Path) -> io::Result<Vec<Block>> {
     let mut blocks = Vec::new();
     for parent in [STREAMS, LOGS].map(Path::new) {
         // The server renames a stream's directory to a hidden one before it deletes it.
         for stream in names(&home.join(parent))?.into_iter().filter(|name| !name.starts_with('.')) {
-            let directory = parent.join(&stream).join("msgs");
+            // A purge moves its last block here first. After a crash, the server finishes the purge.
+            let purged = parent.join(&stream).join("__new_msgs__");
+            let is_purged = names(&home.join(&purged))?.iter().any(|name| name.strip_suffix(".blk").is_some());
+            let directory = if is_purged { purged } else { parent.join(&stream).join("msgs") };
             let files = names(&home.join(&directory))?;
             let mut indexes: Vec<u32> =
                 files.iter().filter_map(|name| name.strip_suffix(".blk")?.parse().ok()).collect();
@@ -102,6 +115,16 @@ impl Block {
         let content = verify(&bytes, &hasher(&format!("{}-{}", self.stream, self.index)));
         Ok(if content.flaw.is_some() && bytes.starts_with(b"cmp") { Content::default() } else { content })
     }
+
+    /// Cuts the block off before its first flaw. The server must not run.
+    pub(super) fn cut_at_flaw(&self, home: &Path) -> io::Result<()> {
+        let Some(Flaw::Interrupted(at) | Flaw::Cut(at) | Flaw::Changed(at)) = self.read(home)?.flaw else {
+            return Ok(());
+        };
+        let file = fs::File::options().write(true).open(home.join(&self.path))?;
+        file.set_len(at as u64)?;
+        file.sync_all()
+    }
 }
 
 /// Whether a stream's `meta.inf` has the checksum in `meta.sum`. The server ignores the stream otherwise.
@@ -122,7 +145,8 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
-    let (mut at, mut last_seq) = (0, 0);
+    let (mut at, mut last_seq, mut has_records) = (0, 0, false);
+    let told = |last_seq: u64, has_records: bool| (has_records || last_seq == 0).then_some(last_seq);
     while at < bytes.len() {
         let rest = &bytes[at..];
         let length = rest.get(..4).map_or(usize::MAX, |length| (number(length) & !u64::from(HAS_HEADERS)) as usize);
@@ -138,14 +162,15 @@ fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
                 None if bytes.len().is_multiple_of(SECTOR) || bytes.len() < HEAD => Flaw::Interrupted(at),
                 None => Flaw::Cut(at),
             };
-            return Content { last_seq: Some(last_seq), flaw: Some(flaw) };
+            return Content { last_seq: told(last_seq, has_records), flaw: Some(flaw) };
         };
-        (at, last_seq) = (at + length, last_seq.max(seq));
+        (at, last_seq) = (at + length, last_seq.max(seq & !FLAGS));
+        has_records |= seq & IS_TOMBSTONE == 0;
     }
-    Content { last_seq: Some(last_seq), flaw: None }
+    Content { last_seq: told(last_seq, has_records), flaw: None }
 }
 
-/// The sequence of a record with the right checksum.
+/// The sequence and the flags of a record with the right checksum.
 fn sequence(record: &[u8], mut hasher: HighwayHasher) -> Option<u64> {
     let (head, rest) = record.split_at_checked(HEAD)?;
     let (rest, sum) = rest.split_at_checked(rest.len().checked_sub(SUM)?)?;
@@ -154,7 +179,7 @@ fn sequence(record: &[u8], mut hasher: HighwayHasher) -> Option<u64> {
     for part in [&head[4..20], subject, body] {
         hasher.append(part);
     }
-    (hasher.finalize64() == number(sum)).then(|| number(&head[4..12]) & !FLAGS)
+    (hasher.finalize64() == number(sum)).then(|| number(&head[4..12]))
 }
 
 #[cfg(test)]
@@ -169,7 +194,7 @@ mod tests {
     fn verify_tells_a_crash_from_damage() {
         let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2")).flaw;
         let many = TOMBSTONE.repeat(20);
-        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: Some(3), flaw: None });
+        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: None, flaw: None });
         assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
         assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));
         assert_eq!(flaw(&[&many[..512], &[0; 88]].concat()), Some(Flaw::Interrupted(510)));

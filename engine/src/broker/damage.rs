@@ -77,7 +77,7 @@ impl fmt::Display for Damage {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Notes {
-    /// A sequence that each stream has reached. Only a server outside a cluster has these: a member refills its streams.
+    /// A sequence that each bucket of the fleet has reached. Only a server outside a cluster has these: a member refills its streams.
     pub(super) reached: BTreeMap<String, u64>,
     /// Whether a write failed, which can leave a part of a record behind.
     pub(super) write_failed: bool,
@@ -90,13 +90,13 @@ impl Notes {
         read(home, NOTES)
     }
 
-    /// Writes without a sync. After a power failure an older note is still true.
+    /// If the write fails, the older note stays, and is still true.
     pub(super) fn write(&self, home: &Path) {
         write(home, NOTES, self);
     }
 }
 
-/// A power failure can leave an unsynced file empty. It then proves nothing.
+/// A file that cannot be parsed proves nothing.
 fn read<T: DeserializeOwned + Default>(home: &Path, name: &str) -> Result<T, BrokerError> {
     let path = home.join(name);
     let bytes = if_present(fs::read(&path)).map_err(directory::failed("read", &path))?;
@@ -124,13 +124,17 @@ fn sizes(blocks: &[Block]) -> BTreeMap<&Path, u64> {
 }
 
 /// Verifies the store of a server that does not run. Blocks for as long as it takes to read all of it.
-pub(super) fn check(home: &Path) -> Result<(), BrokerError> {
+///
+/// Unless the node `knows_format`, only the sizes of the files count.
+pub(super) fn check(home: &Path, knows_format: bool) -> Result<(), BrokerError> {
     let (notes, stopped) = (Notes::read(home)?, read(home, SIZES)?);
     let blocks = blocks::list(home).map_err(directory::failed("read the store in", home))?;
     let is_member = home.join(LOGS).exists();
-    let mut found = verify(home, &blocks, &notes, is_member).map_err(directory::failed("read the store in", home))?;
+    let found = if knows_format { verify(home, &blocks, &notes, is_member) } else { Ok(Findings::new()) };
+    let mut found = found.map_err(directory::failed("read the store in", home))?;
     // A member without any data is refilled. For a single server, the notes show the loss.
-    if home.join("data").exists() {
+    let has_data = home.join("data").exists();
+    if has_data {
         found.extend(shrunk(&stopped, &blocks));
         found.extend(notes.found);
     }
@@ -152,6 +156,12 @@ pub(super) fn check(home: &Path) -> Result<(), BrokerError> {
         for path in found.keys() {
             stale_files(path, &blocks).iter().try_for_each(|file| remove(file))?;
         }
+        // The server keeps a changed record if its block still ends as the index says. The next round would find it again.
+        for block in blocks.iter().filter(|block| knows_format && found.contains_key(&block.path)) {
+            block.cut_at_flaw(home).map_err(directory::failed("cut off", &home.join(&block.path)))?;
+        }
+    }
+    if !found.is_empty() || !has_data {
         remove(Path::new(NOTES))?;
     }
     [SIZES, ACCEPT].into_iter().try_for_each(|name| remove(Path::new(name)))
@@ -172,8 +182,10 @@ fn verify(home: &Path, blocks: &[Block], notes: &Notes, is_member: bool) -> io::
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
     for block in blocks {
         let content = block.read(home)?;
-        let last_seq = reached.entry(&block.stream).or_default();
-        *last_seq = content.last_seq.unwrap_or(u64::MAX).max(*last_seq);
+        // The last block that is not empty decides. One that cannot tell shows no loss.
+        if content.last_seq != Some(0) {
+            reached.insert(&block.stream, content.last_seq.unwrap_or(u64::MAX));
+        }
         // A member syncs its Raft log only, and repairs every block of a stream from it.
         let was_written = block.is_last || is_member;
         let what = match content.flaw {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::access::Access;
+use super::blocks;
 use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER};
 use super::damage;
 use super::directory::Directory;
@@ -93,6 +94,10 @@ impl NodeBroker {
         settings.check()?;
         let NodeSettings { name, directory, port, sync, lookup, cluster } = settings;
         let binary = resolve(&lookup, &env).await?;
+        let knows_format = blocks::knows_format(&binary.version);
+        if !knows_format {
+            tracing::warn!(version = binary.version, "broker_store_not_verified");
+        }
         let (directory, sync) = match &directory {
             Some(path) => (Directory::kept(path, 1, &env).await?, sync),
             None => {
@@ -146,13 +151,19 @@ impl NodeBroker {
             env: env.clone(),
         });
         let (sender, state) = watch::channel(ServerState::Running);
-        restart::start(&server).await?;
+        restart::start(&server, knows_format).await?;
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
         tracing::info!(server = server.name(), took_ms, jetstream, directory = %path, "broker_server_ready");
         let (system, (reports, troubles)) = (System::new(&server), watch::channel(Troubles::default()));
-        let supervisor =
-            Supervisor { server: server.clone(), system: system.clone(), exits, state: sender, troubles: reports };
+        let supervisor = Supervisor {
+            server: server.clone(),
+            system: system.clone(),
+            knows_format,
+            exits,
+            state: sender,
+            troubles: reports,
+        };
         let restarts = tasks::spawn(supervisor.run());
         let (brings_data, delivered) = watch::channel(brings_data);
         let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));

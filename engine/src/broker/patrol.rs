@@ -21,6 +21,9 @@ const ROUND_BYTES: u64 = 4 << 20;
 /// The wait before a flaw is read again. The server may have been writing.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
+/// What the names of the fleet's streams begin with. Another client may delete its own streams, or keep them in memory.
+const OWN_STREAMS: &str = "KV_crewlet_";
+
 /// Runs until it finds damage.
 pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes) -> Findings {
     let (env, home) = (&server.env, &server.directory);
@@ -52,7 +55,8 @@ async fn note_sequences(home: &Path, system: &System, notes: &mut Notes) -> Find
     let mut fresh = Notes::default();
     if home.join(STREAMS).exists() && !home.join(LOGS).exists() {
         let Ok(view) = system.view().await else { return Findings::new() };
-        fresh.reached = view.streams().map(|stream| (stream.name.clone(), stream.last_seq())).collect();
+        let own = view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS));
+        fresh.reached = own.map(|stream| (stream.name.clone(), stream.last_seq())).collect();
     }
     let lost = |(stream, left): (&String, &u64)| {
         let noted = notes.reached.get(stream).filter(|noted| *noted > left)?;

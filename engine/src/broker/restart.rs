@@ -59,9 +59,9 @@ pub struct Troubles {
 
 /// Verifies the store, starts the server, and waits until it answers. While it runs without an answer, this only logs: it may
 /// be loading a large store.
-pub(super) async fn start(server: &Member) -> Result<(), BrokerError> {
+pub(super) async fn start(server: &Member, knows_format: bool) -> Result<(), BrokerError> {
     let home = server.directory.clone();
-    tasks::blocking(move || damage::check(&home)).await?;
+    tasks::blocking(move || damage::check(&home, knows_format)).await?;
     let since = server.exits().borrow().len();
     server.launch()?;
     let mut prober = Prober::new(std::slice::from_ref(server), &server.env, since);
@@ -79,6 +79,8 @@ pub(super) async fn start(server: &Member) -> Result<(), BrokerError> {
 pub(super) struct Supervisor {
     pub(super) server: Arc<Member>,
     pub(super) system: System,
+    /// Whether the node can read the server's records.
+    pub(super) knows_format: bool,
     /// The unhandled exits.
     pub(super) exits: watch::Sender<Vec<Exit>>,
     pub(super) state: watch::Sender<ServerState>,
@@ -142,7 +144,7 @@ impl Supervisor {
                 Alarm::Damage(file) => End::Damage([(file, "the broker found a broken record".to_owned())].into()),
             },
             Some(exit) = exit => End::Exit(exit),
-            found = patrol::run(&self.server, &self.system, notes) => End::Damage(found),
+            found = patrol::run(&self.server, &self.system, notes), if self.knows_format => End::Damage(found),
             never = healed => never,
         }
     }
@@ -183,7 +185,7 @@ impl Supervisor {
             }
             // Forget the handled exits, so that they do not fill the memory. A stop may wait for the last one.
             exits.send_modify(|exits| *exits = exits.pop().filter(|exit| exit.expected).into_iter().collect());
-            why = match start(server).await {
+            why = match start(server, self.knows_format).await {
                 Ok(()) => break,
                 Err(BrokerError::Exited { exit }) => ended(&exit),
                 Err(BrokerError::Damaged(damage)) => {

@@ -5,7 +5,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
 use super::*;
 
 /// Sets the size beyond which a process cannot write to a file. `None` restores the limit of this process.
-fn limit_files(pid: Pid, bytes: Option<u64>) {
+pub(super) fn limit_files(pid: Pid, bytes: Option<u64>) {
     let own = getrlimit(Resource::Fsize);
     prlimit(Some(pid), Resource::Fsize, Rlimit { current: bytes.or(own.current), ..own }).unwrap();
 }

@@ -1,0 +1,37 @@
+//! A node whose own database fails.
+
+use std::process::Stdio;
+
+use tokio::process::Command;
+
+use super::disk::limit_files;
+use super::*;
+
+/// The node's file size limit is lowered, so that its database takes no write. Its broker keeps the old limit.
+#[tokio::test]
+async fn database_that_cannot_write_is_named_until_it_can() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = fleet(dir.path(), 1, 15).start(0, &[]);
+    activate(&node).await;
+    end(&mut node, Signal::KILL).await;
+    // A process that ignores SIGXFSZ gets an error in its place. The limit would stop a log file too.
+    let mut command = Command::new("sh");
+    command.args(["-c", "trap '' XFSZ; exec \"$0\" run \"$1\"", env!("CARGO_BIN_EXE_crewlet")]);
+    command.arg(node.home.join("node.yaml")).stdout(Stdio::null()).stderr(Stdio::null());
+    node.child = command.kill_on_drop(true).spawn().unwrap();
+    well(&node).await;
+    let own = Pid::from_raw(node.child.id().unwrap().cast_signed()).unwrap();
+    limit_files(own, Some(1));
+
+    let provider = json!({"base_url": "http://127.0.0.1:1", "model": "m", "api_keys": ["k"]});
+    let company = json!({"name": "Other", "providers": {"main": provider}, "roles": {"ada": {}}});
+    let (exit, told) = node.config(&["apply", "-", "--force"], &company.to_string()).await;
+    assert_ne!(exit, 0, "{told}");
+    let fault = named(&node, "database").await;
+    assert!(fault["detail"].as_str().unwrap().contains("I/O error"), "{fault}");
+    assert_eq!(metric(&node, "crewlet_faults{kind=\"database\"}").await, "1");
+    fleet_says(&node, "n1: database since").await;
+
+    limit_files(own, None);
+    well(&node).await;
+}

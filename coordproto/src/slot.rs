@@ -355,7 +355,7 @@ table! {
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Holds("a node that wrote the batch keeps its copy, and asks again"),
     }
-    OBJECTS: "Which store the company's files are in, and what the collector found last" {
+    OBJECTS: "Which store the company's files are in, and what the collector found last. The fleet's keys, wrapped" {
         name: "objects",
         age: Age::None,
         because: "without the record, the next node could choose another store and split the files",

@@ -474,6 +474,10 @@ contract! {
         history_of_an_earlier_holder_does_not_replace_a_newer_one
         unread_history_is_unknown
     }
+    keys {
+        second_first_key_finds_the_stored_one
+        unread_keys_are_unknown
+    }
     brakes {
         process_that_ended_is_counted_once
         unread_brake_lets_a_seat_start
@@ -527,6 +531,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("budgets", include_str!("../src/cases/budgets.rs")),
         ("size_limits", include_str!("../src/cases/size_limits.rs")),
         ("histories", include_str!("../src/cases/histories.rs")),
+        ("keys", include_str!("../src/cases/keys.rs")),
         ("brakes", include_str!("../src/cases/brakes.rs")),
         ("changes", include_str!("../src/cases/changes.rs")),
     ];

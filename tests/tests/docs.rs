@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 13] = [
+const FOREIGN_FLAGS: [&str; 14] = [
+    "--foreground",
     "--git",
     "--no-default-features",
     "--example",
@@ -27,7 +28,7 @@ const FOREIGN_FLAGS: [&str; 13] = [
 ];
 
 /// NATS's own names, which appear in no source here.
-const FOREIGN_NAMES: [&str; 1] = ["subject_delete_marker_ttl"];
+const FOREIGN_NAMES: [&str; 2] = ["subject_delete_marker_ttl", "client_advertise"];
 
 /// Text that no file may contain. Names of private notes are concatenated, so that this file passes too.
 fn forbidden() -> Vec<String> {

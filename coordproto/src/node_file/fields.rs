@@ -13,7 +13,7 @@ const PORT: Shape = Shape::Count(1, 65_535);
 /// The whole file.
 pub(super) const FILE: Shape = Shape::Fields(&[
     field("node", NODE, "What the node is."),
-    field("coordination", COORDINATION, "Where leases, budgets and the configuration are."),
+    field("coordination", COORDINATION, "How leases work."),
     field("stream", STREAM, "The broker."),
     field("store", STORE, "The node's own database."),
     field("secrets", SECRETS, "The keys that seal documents, secrets and conversations."),
@@ -67,12 +67,20 @@ const STREAM: Shape = Shape::Fields(&[
         Shape::Text(Format::Empty),
         "Where the embedded broker keeps its data. `\"\"`: in a temporary directory, until the node stops.",
     ),
-    field("replicas", Shape::Count(1, 5), "The replicas of each bucket. By default one on each member, or 3 in an external cluster."),
+    field(
+        "replicas",
+        Shape::Count(1, 5),
+        "The replicas of each bucket. By default one on each member, or 3 in an external cluster.",
+    ),
     field("cluster", CLUSTER, "The cluster that the embedded brokers of the fleet form."),
     field("auth", NATS_AUTH, "The login for `nats`: one kind, and only if the addresses have no user."),
     field("tls", NATS_TLS, "The certificates for `nats`. With them, the node refuses a server without TLS."),
     field("domain", FREE, "The JetStream domain for `nats`, for example that of the hub behind a leaf node."),
-    field("prefix", Shape::Text(Format::Name), "The first part of every bucket's name in `nats`. `crewlet` by default."),
+    field(
+        "prefix",
+        Shape::Text(Format::Name),
+        "The first part of every bucket's name in `nats`. `crewlet` by default.",
+    ),
     field(
         "bucket_mib",
         Shape::Named(Format::Name, &Shape::Count(1, 1 << 30)),
@@ -134,8 +142,12 @@ const STORE: Shape = Shape::Fields(&[field("path", FREE, "The file of the node's
 const SECRETS: Shape = Shape::Fields(&[
     field("keys", Shape::List(&KEY), "All keys that open. Without any, a lone node and a cluster make their own."),
     field("active_key_id", FREE, "The id of the key that seals. Needed with several keys."),
-    field("previous_cluster_secret", SECRET, "The secret of the cluster that a backup comes from. It opens the backup's keys.")
-        .secret(),
+    field(
+        "previous_cluster_secret",
+        SECRET,
+        "The secret of the cluster that a backup comes from. It opens the backup's keys.",
+    )
+    .secret(),
     field("previous_cluster_secret_file", FREE, "A file with that secret."),
     field(
         "keep_old_format",

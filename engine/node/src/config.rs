@@ -59,6 +59,7 @@ pub(crate) struct Additions {
 }
 
 /// Where a node finds the fleet's records.
+#[expect(clippy::large_enum_variant, reason = "a node has one, and the variants are released")]
 pub enum Broker {
     /// In its own memory.
     None,

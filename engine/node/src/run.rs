@@ -187,7 +187,8 @@ async fn work(
         lease_ttl,
         faults: api.faults().clone(),
     });
-    let fleet = Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, previous_secret, by };
+    let fleet =
+        Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, previous_secret, by };
     let boot = async {
         let (server, plane) = Box::pin(fleet.join(broker, api)).await?;
         if additions.local_leases {

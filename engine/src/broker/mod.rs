@@ -60,8 +60,8 @@ pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, is_supported, resol
 pub use restart::{ServerState, Troubles};
 pub use routes::{Route, Routes};
 pub use secret::Secret;
-pub use system::System;
 pub use server_file::Joining;
+pub use system::System;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]

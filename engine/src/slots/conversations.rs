@@ -1,4 +1,4 @@
-//! The records with the text of conversations, as one family: deliveries, webhooks, journals, outcomes and histories.
+//! Seals the records with the text of conversations: deliveries, webhooks, journals, outcomes and histories.
 //!
 //! Without a [`Sealer`] they are written as plain JSON, and a sealed one is unknown. Uses [`crate::store::sealing`]. Tests:
 //! `engine/node/tests/sealed.rs`.

@@ -2,12 +2,17 @@
 //!
 //! Tests: `loadgen/tests/scenarios/chaos.rs`.
 
+use std::path::Path;
+use std::{fs, io};
+
 use clap::ValueEnum;
+use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::api::Api;
 use super::checks::model;
+use super::schedule::Way;
 use super::trial::{Failure, Trial};
 use crate::company::account::handle;
 use crate::company::node::{self, Node};
@@ -25,6 +30,10 @@ pub(super) enum Plant {
     Unnamed,
     /// A partition never ends.
     Unhealed,
+    /// A node ends, and no fault is recorded.
+    Crash,
+    /// Each backup loses its files.
+    Damaged,
 }
 
 impl Trial<'_> {
@@ -44,6 +53,9 @@ impl Trial<'_> {
             ask("drop", json!({"waiting": true})).await?;
             ask("resume", json!({})).await?;
         }
+        if self.has_plant(Plant::Crash) {
+            self.cluster.signal(0, Way::Node, Signal::KILL)?;
+        }
         if !self.has_plant(Plant::Twin) {
             return Ok(None);
         }
@@ -55,6 +67,14 @@ impl Trial<'_> {
         self.until("the twin's company", async |_| api.activate(0, &self.company(0)).await).await?;
         self.until("the twin's start", async |_| api.serving(&[0]).await).await?;
         Ok(Some(twin))
+    }
+
+    /// Plants what follows a backup.
+    pub(super) fn plant_in(&self, backup: &Path) -> io::Result<()> {
+        if !self.has_plant(Plant::Damaged) {
+            return Ok(());
+        }
+        fs::read_dir(backup)?.try_for_each(|file| fs::write(file?.path(), ""))
     }
 
     /// Sends the twin a copy of a message.

@@ -54,6 +54,7 @@ impl Trial<'_> {
             self.crewlet(place, &["backup", &dir.to_string_lossy()]).await.map(|()| dir)
         };
         let dir = self.until("a backup", attempt).await?;
+        self.plant_in(&dir)?;
         self.crewlet(0, &["backup", "--verify", &dir.to_string_lossy()]).await.map_err(Failure::Step)?;
         Ok(dir)
     }

@@ -108,6 +108,13 @@ fn chaos_finds_a_fleet_that_does_not_become_whole() {
     assert_eq!(wrong(&ended), ["whole".to_owned()].into());
 }
 
+#[test]
+#[ignore = "slow: waits for a node that crashed"]
+fn chaos_finds_a_crash_and_a_backup_that_does_not_verify() {
+    let ended = chaos("--faults backup --duration 10s --plant crash,damaged").end();
+    assert_eq!(wrong(&ended), ["ends".to_owned(), "steps".to_owned()].into());
+}
+
 /// After `crewlet retire`, the other nodes' files still name the retired member. `ok-to-stop` must allow their restart.
 #[test]
 #[ignore = "slow: replaces a member, and restarts the others"]

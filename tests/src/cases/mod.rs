@@ -19,6 +19,7 @@ pub mod histories;
 pub mod inbox;
 pub mod integrations;
 pub mod journal;
+pub mod keys;
 pub mod lease_claim;
 pub mod lease_faults;
 pub mod lease_renew;

@@ -18,7 +18,7 @@ use crate::tidy::tree;
 const REWRITE: &str = "UPDATE=1 cargo test -p tests --test docs slots::";
 
 /// Files in the families' folder that contain no family.
-const NO_FAMILY: [&str; 3] = ["buckets", "mod", "table"];
+const NO_FAMILY: [&str; 4] = ["buckets", "conversations", "mod", "table"];
 
 /// A record family: its file in the engine, and what it uses.
 struct Family {
@@ -131,7 +131,7 @@ fn every_family_has_its_files_and_its_lines() {
             );
         }
     }
-    assert_eq!(families.len(), 24, "a page that names every family's places has looked at every family");
+    assert_eq!(families.len(), 25, "a page that names every family's places has looked at every family");
 }
 
 /// The example family passes its own case.

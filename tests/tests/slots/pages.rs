@@ -24,8 +24,9 @@ A node opens all buckets at boot, or does not start (`engine/src/slots/buckets.r
 force, and the node logs a difference. It refuses a bucket with too few replicas. To add one, see
 [adding a family](../internals/adding-a-family.md).
 
-A node stores nothing in `rate`, `rebases`, `sandbox_runs`, `integrations`, `follows`, `custody` and `objects`. It opens no
-channel, and keeps only pauses in `positions`. Those records are for programs that use [the library](../library.md).
+A node stores nothing in `rate`, `rebases`, `sandbox_runs`, `integrations`, `follows` and `custody`, and opens no channel. Those
+records are for programs that use [the library](../library.md). In `positions` it keeps only pauses, and in `objects` only the fleet's
+keys and the marker of a restore.
 
 ## What they hold, and for how long
 

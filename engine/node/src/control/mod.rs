@@ -44,7 +44,6 @@ use engine::slots::config::Target;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-pub(crate) use self::reconcile::ACTIVATED;
 pub use self::activate::{ActivateError, Activated, Author, AuthorKind, COMPANY_VERSION, Change, Expect};
 pub(crate) use self::apply::start_schedules;
 pub use self::boot::{BootError, Seed};
@@ -56,6 +55,7 @@ pub use self::history::RedactedRevision;
 pub(crate) use self::margin::Margin;
 pub use self::offline::Offline;
 pub use self::placement::{Eligibility, SeatPlacement, UnplaceableView};
+pub(crate) use self::reconcile::ACTIVATED;
 pub use self::rehearse::{Outcome, Rehearsal, Verdict};
 pub use self::rekey::{KEY_IDS, NotResealed, Rekeyed};
 pub use self::rollout::{NodeProgress, Progress, Rollout};

@@ -78,8 +78,10 @@ impl Owner {
             Some(connection) => transact(connection, access, work),
             None => Err(self.fault.borrow().clone().unwrap_or(Fault::Closed)),
         };
+        // A write to a sound page says nothing about a damaged one.
+        let is_damaged = matches!(*self.fault.borrow(), Some(Fault::Corrupt(_)));
         match &done {
-            Ok(_) if access == Access::Write => self.state(None),
+            Ok(_) if access == Access::Write && !is_damaged => self.state(None),
             Err(fault) if fault.lasts() => self.state(Some(fault.clone())),
             Ok(_) | Err(_) => {}
         }

@@ -302,6 +302,8 @@ async fn database_damaged_while_open_heals_once_the_file_is_moved_away() {
     let found = || Fault::Corrupt("database disk image is malformed".to_owned());
     local.read(move |_| Err::<(), _>(found())).await.unwrap_err();
     assert_eq!(local.fault(), Some(found()));
+    let written = local.write(|_| Ok(())).await;
+    assert!(matches!(local.fault(), Some(Fault::Corrupt(_))), "a write ended the fault: {written:?}");
     let mut fault = local.0.fault.clone();
     let opened_again = |fault: &Option<Fault>| matches!(fault, Some(Fault::Corrupt(_))) && *fault != Some(found());
     fault.wait_for(opened_again).await.unwrap();

@@ -5,6 +5,8 @@
 
 mod connect;
 pub mod keeper;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

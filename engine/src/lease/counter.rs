@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::floor;
@@ -94,16 +94,17 @@ impl<B: Bucket> Inner<B> {
         kept.await.map(|(kept_out, _)| kept_out)
     }
 
+    /// The highest epoch that this process knows a holder to have got.
+    pub(super) fn given(&self, resource: &Resource, last: Option<u64>) -> u64 {
+        last.max(self.tenures.epoch(resource)).unwrap_or_default()
+    }
+
     /// The epoch after `counted`. `last` is an epoch issued before. A lower counter was lost or restored from an older copy,
     /// and must not issue a token twice. After a restore, tokens follow the bucket's revisions: see [`floor`].
     pub(super) fn next_epoch(&self, resource: &Resource, counted: u64, last: Option<u64>) -> Result<u64, Cause> {
-        let given = last.max(self.tenures.epoch(resource)).unwrap_or_default();
-        if counted < given {
-            tracing::warn!(%resource, counted, given, "lease_counter_went_back");
-        }
         let lowest = floor::token_at(self.epochs.notes().newest());
         counted
-            .max(given)
+            .max(self.given(resource, last))
             .max(lowest)
             .checked_add(1)
             .ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
@@ -117,11 +118,16 @@ impl<B: Bucket> Inner<B> {
         counter: Option<Last>,
         last: Option<u64>,
     ) -> Result<(u64, Option<String>), Error> {
-        let next = |counted| self.next_epoch(&terms.resource, counted, last);
+        let (given, replaced) = (self.given(&terms.resource, last), AtomicU64::new(0));
+        let next = |counted| {
+            replaced.store(counted, Ordering::Relaxed);
+            self.next_epoch(&terms.resource, counted, last)
+        };
         let mut begin = Begin::Found(counter);
         for _ in 0..ROUNDS {
             let (epoch, preferred, revision) =
                 self.count(&terms.resource, begin, terms.preferred.as_deref(), &next).await?;
+            note_replaced(&terms.resource, replaced.load(Ordering::Relaxed), given);
             if floor::clears(epoch, revision) {
                 return Ok((epoch, preferred));
             }
@@ -194,6 +200,13 @@ impl<B: Bucket> Inner<B> {
             Ok(Step::Put(Write::Value(EpochRecord { epoch, ..record }.encode()), true))
         });
         raised.await.map(|(raised, _)| raised)
+    }
+}
+
+/// Warns of a counter below a given epoch. Call it after the bump is stored: before that, `counted` may be a guess or stale.
+pub(super) fn note_replaced(resource: &Resource, counted: u64, given: u64) {
+    if counted < given {
+        tracing::warn!(%resource, counted, given, "lease_counter_went_back");
     }
 }
 

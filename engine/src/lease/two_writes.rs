@@ -12,7 +12,7 @@ use coordproto::record::lease::{EpochRecord, LeaseRecord};
 
 use super::Found;
 use super::claim::{Attempt, Round, Seen};
-use super::counter::counter_of;
+use super::counter::{counter_of, note_replaced};
 use super::guess::Guess;
 use super::held::Sent;
 use crate::store::{Bucket, Last, Write, write_over};
@@ -35,7 +35,8 @@ impl<B: Bucket> Attempt<'_, B> {
         }
         let mut counter = counter_of(resource, before.as_ref().map(|last| &last.version)).map_err(unreadable)?;
         let (stands, last) = self.prepare(seen.found);
-        counter.epoch = inner.next_epoch(resource, counter.epoch, last).map_err(unreadable)?;
+        let (counted, given) = (counter.epoch, inner.given(resource, last));
+        counter.epoch = inner.next_epoch(resource, counted, last).map_err(unreadable)?;
         counter.preferred = terms.preferred.clone().or(counter.preferred);
         let epoch = counter.epoch;
         // No commit follows, so the gate's rule for a commit applies to the win.
@@ -57,7 +58,7 @@ impl<B: Bucket> Attempt<'_, B> {
 
         let is_plain = counter.issue_to(self.pending.record.claim.as_deref().unwrap_or_default(), won);
         let bump = write_over(&inner.epochs, resource.key(), Write::Value(counter.encode()), before.as_ref());
-        let (epoch, preferred) = match bump.await? {
+        let (epoch, preferred) = match bump.await?.inspect(|_| note_replaced(resource, counted, given)) {
             // A restore lifted the bucket since this process last wrote to it.
             Ok(bumped) if !floor::clears(epoch, bumped) => {
                 Box::pin(inner.mint(terms, inner.counter(resource).await?, last)).await?

@@ -185,6 +185,7 @@ struct State {
     period: Duration,
     /// The busy time of all cores. Only the CPU time of these samples is used.
     machine: Process,
+    ignores_machine: bool,
     /// How long at least one task of the machine waited, for each resource in [`PRESSURES`].
     pressures: [Process; 3],
     own: Process,
@@ -213,11 +214,19 @@ impl Sampler {
         self.state.lock().servers.entry(server.to_owned()).or_default().set_pid(pid, at);
     }
 
+    /// Leaves the machine's load unknown. On a simulated clock, it would depend on the work beside the test.
+    #[cfg(test)]
+    pub(crate) fn ignore_machine(&self) {
+        self.state.lock().ignores_machine = true;
+    }
+
     /// Samples every process now.
     pub fn sample(&self) {
         let at = self.now();
         let state = &mut *self.state.lock();
-        if let Some(busy) = fs::read_to_string("/proc/stat").ok().and_then(|stat| busy_ticks(&stat)) {
+        if !state.ignores_machine
+            && let Some(busy) = fs::read_to_string("/proc/stat").ok().and_then(|stat| busy_ticks(&stat))
+        {
             state.machine.samples.push(Sample::total(at, cpu_time(busy)));
         }
         for (resource, process) in PRESSURES.into_iter().zip(&mut state.pressures) {

@@ -25,7 +25,7 @@ async fn run_with<St: Store>(
 ) -> (Size, Answer) {
     let env = Env::seeded(42);
     let store = store(Memory::new(env.clone()), env.clone());
-    let mut size = Size::new(parse(args).unwrap(), crate::run::tests::run(&env, &Size::ops(), S * 60));
+    let mut size = Size::new(parse(args).unwrap(), simulated_run(&env));
     size.expect(&[slo.parse().unwrap()]);
     let run = size.run.clone();
     let _signal = ends_after.map(|after| {
@@ -54,6 +54,12 @@ async fn a_size_on_a_fast_store_fits_and_every_answer_is_right() {
     assert!(size.run.recorder.totals().scheduled > 1_600, "the results of the run are those of the proof");
 }
 
+fn simulated_run(env: &Env) -> Arc<Run> {
+    let run = crate::run::tests::run(env, &Size::ops(), S * 60);
+    run.sampler.ignore_machine();
+    run
+}
+
 fn slow(call: &Call<'_>) -> Fault {
     match call.verb {
         Verb::Put if call.about.starts_with("seat.s") => Fault::Delay(S / 10),
@@ -65,7 +71,7 @@ fn slow(call: &Call<'_>) -> Fault {
 async fn tries(stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVerdict, u64)>) {
     let env = Env::seeded(42);
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-    let run = crate::run::tests::run(&env, &Size::ops(), S * 60);
+    let run = simulated_run(&env);
     let mut size = Size::new(parse("--load heartbeats").unwrap(), run.clone());
     size.expect(&["renew.p99<50ms".parse().unwrap()]);
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
@@ -146,7 +152,7 @@ async fn slow_answers_within_their_level_count_as_answered() {
     };
     let env = Env::seeded(42);
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-    let run = crate::run::tests::run(&env, &Size::ops(), S * 60);
+    let run = simulated_run(&env);
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
     assert!(fleet.resize(3_000).await.unwrap());
     store.choose(delayed);
@@ -216,7 +222,7 @@ async fn a_search_ends_below_the_limit_of_the_store() {
 #[tokio::test(start_paused = true)]
 async fn fleet_that_shrinks_claims_no_seat_anew() {
     let env = Env::seeded(42);
-    let (store, run) = (Memory::new(env.clone()), crate::run::tests::run(&env, &Size::ops(), S * 60));
+    let (store, run) = (Memory::new(env.clone()), simulated_run(&env));
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
     assert!(fleet.resize(3_000).await.unwrap());
     let claims = run.recorder.all().scheduled;

@@ -46,8 +46,9 @@ use self::auth::Tokens;
 pub use self::error::ApiError;
 use self::metrics::Render;
 use crate::activity::Activity;
-use crate::control::Control;
+use crate::backup::Site;
 use crate::control::document::TEXT_BYTES_MAX;
+use crate::control::{Control, Dependencies};
 use crate::faults::Faults;
 use crate::members::Members;
 use crate::seats;
@@ -105,7 +106,7 @@ struct Inner {
     members: Mutex<Option<Members>>,
     faults: Faults,
     /// What backups are taken from. `None` while the node has no store.
-    site: Mutex<Option<crate::backup::Site>>,
+    site: Mutex<Option<Site>>,
     metrics: Option<Render>,
 }
 
@@ -148,6 +149,9 @@ impl Api {
 
     /// Answers with the control plane from now on.
     pub fn connect(&self, control: Control) {
+        let Dependencies { env, plane, local, keyring, .. } = control.deps();
+        let (env, plane, keyring) = (env.clone(), plane.clone(), keyring.clone());
+        self.serve_backups(Some(Site { env, plane, local: Some(local.clone()), keyring }));
         self.0.control.send_replace(Some(control));
     }
 

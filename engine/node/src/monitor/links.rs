@@ -16,7 +16,7 @@ use crate::retry::Retry;
 
 /// How long the members may take to answer. Each waits 2 s for a silent broker.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// How long an answer serves further questions. All nodes ask at once when a member fails.
+/// How long an answer with a missing link serves further questions. It is slow, and all nodes ask when a member fails.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
 /// Collects answers until they are complete, or the time is over. A link without an answer is unknown.
@@ -65,7 +65,8 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
                 _ => {
                     let mut reach = Reach::default();
                     (reach.node, reach.reached) = (options.node.clone(), system.reached(&options.others()).await?);
-                    last = Some((env.now(), reach.clone()));
+                    // An old yes would let a member stop after a link has failed.
+                    last = reach.reached.values().any(|reached| !reached).then(|| (env.now(), reach.clone()));
                     reach
                 }
             };

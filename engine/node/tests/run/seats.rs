@@ -80,7 +80,7 @@ async fn message_becomes_one_turn_also_after_its_node_was_killed() {
 
     // The node has recorded the turn when the inbox is empty.
     let by = env.now() + SOON;
-    while !fleet.inbox().waiting("alpha", 1).await.unwrap().is_empty() {
+    while !fleet.inbox().waiting_ids("alpha").await.unwrap().is_empty() {
         assert!(env.now() < by, "the message stays");
         env.sleep(Duration::from_millis(50)).await;
     }

@@ -4,7 +4,7 @@
 mod fleet;
 
 use std::fs::{self, File};
-use std::net::TcpListener;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use reqwest::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
+use tokio::net::TcpSocket;
 use tokio::process::{Child, Command};
 
 pub(crate) use self::fleet::{Fleet, ROUTED, TOKEN};
@@ -128,7 +129,13 @@ impl Node {
 pub(crate) fn free_port(env: &Env) -> u16 {
     loop {
         let port = 10_000 + u16::try_from(env.below(20_000)).unwrap();
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        // The UDP port stays bound, so that no other test gets this number.
+        let Ok(mark) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
+        // It never listens: a child that another test forks would keep a listener until its `exec`.
+        let probe = TcpSocket::new_v4().unwrap();
+        probe.set_reuseaddr(true).unwrap();
+        if probe.bind(([127, 0, 0, 1], port).into()).is_ok() {
+            std::mem::forget(mark);
             return port;
         }
     }

@@ -108,6 +108,8 @@ pub enum Step {
         /// Its id among the brokers.
         peer: String,
     },
+    /// Elects another leader of the members, which then fills every bucket that lacks a replica.
+    Refill,
 }
 
 /// The files and the brokers at one moment.
@@ -184,8 +186,15 @@ impl Survey {
         found
     }
 
-    /// The change that a node makes by itself. Every listed member must run, and announce the same members.
+    /// The change that a node makes by itself. Except for a refill, every listed member must run, and announce the same members.
     pub fn next_step(&self) -> Option<Step> {
+        // A removal leaves this gap if the successor had only just connected. The brokers do not close it later.
+        let has_gap = |Stream { config, cluster }: &Stream| {
+            cluster.replicas.len() + 1 < config.replicas && config.replicas <= self.peers.len()
+        };
+        if self.streams.iter().any(has_gap) && self.peers.iter().all(|peer| peer.runs) {
+            return Some(Step::Refill);
+        }
         let agrees = |name: &String| {
             self.announced.get(name).is_some_and(|listed| listed.brokers == self.own.brokers)
                 && self.peer(name).is_some_and(|peer| peer.runs)
@@ -242,8 +251,14 @@ impl Survey {
             let holders = cluster.peers();
             let current = holders.iter().filter(|holder| holder.is_current && holder.id != *id).count();
             let is_held = holders.iter().any(|holder| holder.id == *id);
-            (is_held && current <= holders.len() / 2)
-                .then(|| format!("only {current} other replicas of {} are current: try again later", config.name))
+            if is_held && current <= holders.len() / 2 {
+                return Some(format!("only {current} other replicas of {} are current: try again later", config.name));
+            }
+            // The brokers choose the successor once, among the members that run.
+            let is_successor = |peer: &Peer| peer.runs && holders.iter().all(|holder| holder.id != peer.id);
+            (is_held && !self.peers.iter().any(is_successor)).then(|| {
+                format!("no running member can take over {}: start the node that replaces {name}", config.name)
+            })
         })
     }
 

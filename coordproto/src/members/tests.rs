@@ -38,7 +38,7 @@ fn survey(files: &str, meta: &str, holders: &str) -> Survey {
 fn resized_to(survey: &Survey) -> Option<usize> {
     match survey.next_step()? {
         Step::Resize(streams) => Some(streams[0].replicas),
-        step @ Step::Remove { .. } => panic!("{step:?}"),
+        step @ (Step::Remove { .. } | Step::Refill) => panic!("{step:?}"),
     }
 }
 
@@ -108,6 +108,15 @@ fn unlisted_member_is_removed_only_when_it_is_gone_and_all_agree() {
 }
 
 #[test]
+fn bucket_that_lacks_a_replica_is_refilled_before_the_files_agree() {
+    for (meta, step) in [("n1 n2 n4", Some(Step::Refill)), ("n1 n2 -n4", None), ("n1 n2", None)] {
+        let mut retired = survey("n1 n2 n3", meta, "n1 n2");
+        retired.streams[0].config.replicas = 3;
+        assert_eq!(retired.next_step(), step, "{meta}");
+    }
+}
+
+#[test]
 fn five_members_become_three_by_fewer_replicas_first() {
     let meta = "n1 n2 n3 -n4 -n5";
     assert_eq!(resized_to(&survey("n1 n2 n3", meta, meta)), Some(3));
@@ -121,6 +130,7 @@ fn retire_that_would_weaken_the_cluster_is_refused_with_the_reason() {
         ("n1 n2 n3", "n1 n2 -n3", "n1 n2 -n3", "2 of 3 members would remain"),
         (FIVE, "n1 n2 -n3 n4 n5", "n1 n2 -n3", "4 of 5 members would remain"),
         ("n1 n2 n3", "n1 n2 -n3 -n4", "n1 n2 -n3", "most of the members"),
+        (FIVE, "n1 n2 -n3 n4 n5 -n6", "n1 n2 -n3 n4 n5", "no running member can take over KV_b"),
         ("n1 n2 n3", "n1 n2 -n3 n4", "n1 ~n2 -n3", "only 1 other replicas of KV_b"),
     ] {
         let refusal = survey(files, meta, holders).retire("n3").unwrap_err();

@@ -24,6 +24,9 @@ const AT_REST: Duration = Duration::from_secs(30);
 /// The time between two surveys while they differ, or the answer is unknown.
 const WHILE_DIFFERENT: Duration = Duration::from_secs(3);
 
+/// How long a bucket lacks a replica before a node causes an election. It also spaces the elections.
+const REFILL_AFTER: Duration = Duration::from_secs(20);
+
 /// The members of this node's cluster. Clones are equal.
 #[derive(Clone)]
 pub(crate) struct Members {
@@ -46,7 +49,7 @@ pub(crate) enum Error {
 impl Members {
     /// Surveys the cluster and takes the safe steps, until the future is dropped.
     pub(crate) async fn run(self, faults: Faults) {
-        let (mut before, mut first) = (BTreeMap::new(), None);
+        let (mut before, mut first, mut refill_at) = (BTreeMap::new(), None, None);
         loop {
             let mut wait = WHILE_DIFFERENT;
             match Box::pin(self.survey()).await {
@@ -61,7 +64,11 @@ impl Members {
                     let lasting = differences.clone().into_iter().filter(|(subject, _)| before.contains_key(subject));
                     faults.set(Kind::MembersDiffer, lasting);
                     before = differences;
+                    let (now, is_refill) = (self.env.now(), step == Some(Step::Refill));
+                    refill_at =
+                        is_refill.then(|| refill_at.unwrap_or_else(|| now + REFILL_AFTER)).filter(|at| now < *at);
                     if let Some(step) = step
+                        && refill_at.is_none()
                         && let Err(error) = self.take(step).await
                     {
                         tracing::warn!(%error, "members_not_changed");
@@ -117,6 +124,10 @@ impl Members {
             Step::Remove { member, peer } => {
                 self.brokers.remove(&peer).await?;
                 tracing::info!(member, by = "the node files", "member_retired");
+            }
+            Step::Refill => {
+                self.brokers.elect().await?;
+                tracing::info!("bucket_refill_requested");
             }
             other => unreachable!("this build plans no such step: {other:?}"),
         }

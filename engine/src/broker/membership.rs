@@ -117,6 +117,16 @@ impl Membership {
         reply.map(drop).map_err(|unknown| Unknown::in_flight("resize", &*stream.name, unknown.cause))
     }
 
+    /// Makes the members elect another leader. A new leader adds the replicas that streams lack.
+    ///
+    /// # Errors
+    /// Unknown. The election may still happen.
+    pub async fn elect(&self) -> Result<(), Unknown> {
+        let request = serde_json::Map::new();
+        let reply = self.ask::<IgnoredAny>(&self.system, "$JS.API.META.LEADER.STEPDOWN", &request, ASK_WITHIN).await;
+        reply.map(drop).map_err(|unknown| Unknown::in_flight("elect", "members", unknown.cause))
+    }
+
     /// Removes a member from the meta group. The brokers then move its replicas to other members.
     ///
     /// # Errors

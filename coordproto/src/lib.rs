@@ -15,6 +15,7 @@
 //! - [`company`]: the company document, its rules, and the changes between two of them.
 //! - [`chat`]: what a provider answered, and whose fault its failure is.
 //! - [`wait`]: why the deliveries of a seat wait.
+//! - [`input`]: texts, durations, counts and sizes as people save and type them.
 //! - [`node_file`]: the file that describes one node to itself.
 //! - [`fault`]: the faults that a node knows of.
 //! - [`placement`]: which node holds which seat.
@@ -33,6 +34,7 @@ pub mod chat;
 pub mod cluster;
 pub mod company;
 pub mod fault;
+pub mod input;
 pub mod key;
 pub mod lease;
 pub mod listing;

@@ -42,6 +42,7 @@
 //! - [`bursts`]: gathers the requests that no caller waits for.
 //! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
 //! - [`mod@env`] and [`tasks`]: the only clock and randomness, and the only place that starts tasks and threads.
+//! - [`input`]: reads files, standard input and variables, each up to a limit.
 //! - [`hangup`]: whether the process ends when its terminal closes.
 
 pub mod broadcast;
@@ -50,6 +51,7 @@ pub mod bursts;
 pub mod coordination;
 pub mod env;
 pub mod hangup;
+pub mod input;
 pub mod jetstream;
 pub mod lease;
 #[cfg(test)]

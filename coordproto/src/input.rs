@@ -1,0 +1,42 @@
+//! Reads texts, durations, counts and sizes as people save and type them.
+//!
+//! Every file, variable and flag of both programs passes these functions. `engine::input` does the I/O.
+//! Tests: in each file of `input/`.
+
+mod duration;
+mod number;
+mod text;
+
+pub use duration::duration;
+pub use number::{bytes, count, size};
+pub use text::{Unreadable, text, trimmed, value};
+
+/// Why a text is no duration, count or size, and how to write it. Of the text, it quotes only digits.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{rule}")]
+#[non_exhaustive]
+pub struct Invalid {
+    /// The cause and the mend.
+    pub rule: String,
+    /// Whether the text has two readings, as `500.000` has.
+    pub ambiguous: bool,
+}
+
+impl Invalid {
+    fn new(rule: impl Into<String>) -> Invalid {
+        Invalid { rule: rule.into(), ambiguous: false }
+    }
+
+    /// The question for a mark that separates either thousands or a fraction.
+    fn ask(whole: &str, mark: char, rest: &str) -> Invalid {
+        let fraction = format!("{whole}.{rest}");
+        let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+        let rule = format!("{whole}{mark}{rest} is ambiguous: is it {whole}{rest} or {fraction}? Write one of these");
+        Invalid { rule, ambiguous: true }
+    }
+}
+
+/// Whether a mark between these digits may separate thousands.
+fn may_be_thousands(whole: &str, rest: &str) -> bool {
+    (1..=3).contains(&whole.len()) && !whole.starts_with('0') && rest.len() == 3
+}

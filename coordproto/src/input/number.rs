@@ -1,0 +1,161 @@
+//! Reads counts such as `10_000` and `1.5M`, and sizes such as `4MiB`.
+//!
+//! The arithmetic is exact: no float is involved. Tests: in this file.
+
+use super::{Invalid, may_be_thousands, trimmed};
+
+/// Marks that separate thousands and never a fraction.
+const GROUPS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
+
+const COUNT: &str = "write a whole number, such as 2500, 2_500 or 2.5k";
+const SIZE: &str = "write a size in bytes, or with a unit such as kB, MB, KiB, MiB or GiB";
+
+/// Reads a whole number of zero or more. `k`, `M` and `G` are powers of 1,000.
+///
+/// # Errors
+/// An ambiguous spelling such as `500.000`, a fraction, an unknown unit, or more than 64 bits.
+pub fn count(text: &str) -> Result<u64, Invalid> {
+    let (number, unit) = split(text);
+    let factor = match unit {
+        "" => 1,
+        "k" | "K" => 1_000,
+        "M" => 1_000_000,
+        "G" => 1_000_000_000,
+        _ => return Err(Invalid::new(COUNT)),
+    };
+    match times(number, factor, COUNT)? {
+        (count, true) => Ok(count),
+        (_, false) => Err(Invalid::new(format!("the number has a fraction; {COUNT}"))),
+    }
+}
+
+/// Reads a size in bytes. `k` and `kB` are 1,000, `Ki` and `KiB` are 1,024, in any letter case. A part of a byte is dropped.
+///
+/// # Errors
+/// As [`count`].
+pub fn size(text: &str) -> Result<u64, Invalid> {
+    let (number, unit) = split(text);
+    let unit = unit.to_ascii_lowercase();
+    let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+    let (letter, base) =
+        prefix.strip_suffix('i').filter(|rest| !rest.is_empty()).map_or((prefix, 1_000), |l| (l, 1_024));
+    let power = (0..).zip(["", "k", "m", "g", "t"]).find(|(_, known)| *known == letter);
+    match times(number, u128::pow(base, power.ok_or_else(|| Invalid::new(SIZE))?.0), SIZE)? {
+        (_, false) if letter.is_empty() => Err(Invalid::new(format!("the number has a fraction; {SIZE}"))),
+        (size, _) => Ok(size),
+    }
+}
+
+/// Prints a size for people, such as `4 MiB` or `2.2 MiB`. It rounds up, so a size above a limit never prints as that limit.
+pub fn bytes(size: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size >> shift > 0) else {
+        return format!("{size} bytes");
+    };
+    match (u128::from(size) * 10).div_ceil(1 << shift) {
+        tenths if tenths % 10 == 0 => format!("{} {unit}", tenths / 10),
+        tenths => format!("{}.{} {unit}", tenths / 10, tenths % 10),
+    }
+}
+
+/// The number, and the letters after it.
+fn split(text: &str) -> (&str, &str) {
+    let text = trimmed(text).trim();
+    let (number, unit) = text.split_at(text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic()).len());
+    (number.trim_end(), unit)
+}
+
+/// The whole part of `number` times `factor`, and whether that is exact.
+fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid> {
+    if number.starts_with('-') {
+        return Err(Invalid::new(format!("the number is negative; {form}")));
+    }
+    let number = number.strip_prefix('+').unwrap_or(number);
+    let (mantissa, exponent) = number.split_once(['e', 'E']).map_or((number, None), |(m, e)| (m, Some(e)));
+    let (whole, fraction) = parts(mantissa).ok_or_else(|| Invalid::new(form))?;
+    let is_bare = exponent.is_none() && mantissa.len() == whole.len() + 1 + fraction.len();
+    if is_bare && may_be_thousands(&whole, fraction) {
+        return Err(Invalid::ask(&whole, if mantissa.contains(',') { ',' } else { '.' }, fraction));
+    }
+    let exponent = exponent.map_or(Ok(0), str::parse::<i16>).map_err(|_| Invalid::new(form))?;
+    let fraction = fraction.trim_end_matches('0');
+    let product = || {
+        let digits = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor)?;
+        let shift = i32::from(exponent) - i32::from(i16::try_from(fraction.len()).ok()?);
+        let scale = 10_u128.checked_pow(shift.unsigned_abs())?;
+        let (product, rest) =
+            if shift < 0 { (digits / scale, digits % scale) } else { (digits.checked_mul(scale)?, 0) };
+        Some((u64::try_from(product).ok()?, rest == 0))
+    };
+    product().ok_or_else(|| Invalid::new(format!("the number has too many digits; the limit is {}", u64::MAX)))
+}
+
+/// The digits before and after the decimal mark. A point or a comma that repeats separates thousands.
+fn parts(mantissa: &str) -> Option<(String, &str)> {
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let (whole, fraction) = match mantissa.rfind(['.', ',']) {
+        Some(at) if !mantissa[..at].contains(&mantissa[at..=at]) => (&mantissa[..at], Some(&mantissa[at + 1..])),
+        _ => (mantissa, None),
+    };
+    let mark = whole.chars().find(|letter| !letter.is_ascii_digit()).unwrap_or('_');
+    let groups: Vec<&str> = whole.split(mark).collect();
+    let in_thousands = || groups[1..].iter().all(|group| may_be_thousands(groups[0], group));
+    let grouped = mark == '_' || ((GROUPS.contains(&mark) || matches!(mark, '.' | ',')) && in_thousands());
+    let sound = grouped && groups.iter().copied().all(is_digits) && fraction.is_none_or(is_digits);
+    sound.then(|| (groups.concat(), fraction.unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn count_is_read_in_each_spelling() {
+        let spellings = ["1500000", "+1500000", "01500000", "1_500_000", "1 500 000", "1\u{202f}500\u{202f}000"];
+        let more = ["1'500'000", "1,500,000", "1.500.000", "1,500,000.00", "1500000.0", "1500k", "1.5M", "1,5 M"];
+        for text in spellings.into_iter().chain(more).chain(["1.5e6", "1.500E+06", " 1500000\r\n"]) {
+            assert_eq!(count(text), Ok(1_500_000), "{text}");
+        }
+        assert_eq!(count("18446744073709551615"), Ok(u64::MAX));
+    }
+
+    #[test]
+    fn count_with_two_readings_is_a_question() {
+        for (text, question) in [("500.000", "is it 500000 or 500?"), ("1,500", "1500 or 1.5?"), ("2.250k", "or 2.25?")]
+        {
+            let error = count(text).unwrap_err();
+            assert!(error.ambiguous && error.rule.contains(question), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn count_refusal_names_its_cause() {
+        for (text, cause) in [
+            ("", "whole number"),
+            ("1.5", "fraction"),
+            ("-1", "negative"),
+            ("10m", "whole number"),
+            ("1 2", "whole number"),
+            ("1,2,3", "whole number"),
+            ("0x10", "whole number"),
+            ("18446744073709551616", "limit"),
+            ("1e999", "limit"),
+        ] {
+            let error = count(text).unwrap_err();
+            assert!(!error.ambiguous && error.rule.contains(cause), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn size_is_read_and_printed() {
+        for (text, want) in
+            [("512", 512), ("512k", 512_000), ("4 MB", 4_000_000), ("4mib", 4 << 20), ("1.5Gi", 3 << 29)]
+        {
+            assert_eq!(size(text), Ok(want), "{text}");
+        }
+        for wrong in ["4 iB", "4 bits", "1.5", "MiB"] {
+            assert!(size(wrong).unwrap_err().rule.contains(SIZE), "{wrong}");
+        }
+        assert_eq!([7, 4 << 20, (4 << 20) + 1].map(bytes), ["7 bytes", "4 MiB", "4.1 MiB"]);
+    }
+}

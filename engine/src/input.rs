@@ -1,0 +1,108 @@
+//! Reads what a user gives to a program: files, standard input and variables, each up to a limit.
+//!
+//! Uses [`coordproto::input`] to decode them. The caller adds the file's name to an error. Tests: in this file.
+
+use std::env::VarError;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+use coordproto::input::{self, Unreadable, bytes};
+
+/// The largest file with one value, such as a secret, a key or a certificate.
+pub const VALUE_BYTES_MAX: usize = 1 << 20;
+
+/// The bytes of a file, a pipe or a device.
+///
+/// # Errors
+/// The system's error, or [`ErrorKind::FileTooLarge`] for more than `limit` bytes.
+pub fn read(path: impl AsRef<Path>, limit: usize) -> io::Result<Vec<u8>> {
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    if metadata.is_file() && metadata.len() > limit as u64 {
+        let rule = format!("the file has {}, and the limit is {}", bytes(metadata.len()), bytes(limit as u64));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, rule));
+    }
+    bounded(file, limit)
+}
+
+/// The bytes of standard input.
+///
+/// # Errors
+/// As [`read`].
+pub fn stdin(limit: usize) -> io::Result<Vec<u8>> {
+    bounded(io::stdin().lock(), limit)
+}
+
+/// The text of a file, as [`input::text`] decodes it.
+///
+/// # Errors
+/// As [`read`], or [`ErrorKind::InvalidData`] with the place that is no text.
+pub fn text(path: impl AsRef<Path>, limit: usize) -> io::Result<String> {
+    Ok(input::text(&read(path, limit)?).map_err(invalid)?.into_owned())
+}
+
+/// The one value of a file, as [`input::value`] decodes it.
+///
+/// # Errors
+/// As [`text`], with the limit [`VALUE_BYTES_MAX`].
+pub fn value(path: impl AsRef<Path>) -> io::Result<String> {
+    Ok(input::value(&read(path, VALUE_BYTES_MAX)?).map_err(invalid)?.into_owned())
+}
+
+/// A variable of this process, [`input::trimmed`]. `None`: it is not set.
+///
+/// # Errors
+/// [`ErrorKind::InvalidData`] for bytes that are not UTF-8. The error names the variable.
+pub fn variable(name: &str) -> io::Result<Option<String>> {
+    match std::env::var(name) {
+        Ok(text) => Ok(Some(input::trimmed(&text).to_owned())),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => {
+            Err(io::Error::new(ErrorKind::InvalidData, format!("the variable {name} is not UTF-8; set it again")))
+        }
+    }
+}
+
+fn bounded(source: impl Read, limit: usize) -> io::Result<Vec<u8>> {
+    let mut content = Vec::new();
+    source.take((limit as u64).saturating_add(1)).read_to_end(&mut content)?;
+    if content.len() > limit {
+        let rule = format!("the input is larger than the limit of {}", bytes(limit as u64));
+        return Err(io::Error::new(ErrorKind::FileTooLarge, rule));
+    }
+    Ok(content)
+}
+
+fn invalid(error: Unreadable) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_past_the_limit_is_refused_with_both_sizes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1_024).unwrap();
+        assert_eq!(read(file.path(), 1_024).unwrap().len(), 1_024);
+        file.as_file().set_len(600 << 20).unwrap();
+        let error = read(file.path(), 1_024).unwrap_err();
+        assert_eq!(error.to_string(), "the file has 600 MiB, and the limit is 1 KiB");
+    }
+
+    #[test]
+    fn endless_input_is_refused_at_the_limit() {
+        let error = value("/dev/zero").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::FileTooLarge);
+        assert_eq!(error.to_string(), "the input is larger than the limit of 1 MiB");
+    }
+
+    #[test]
+    fn file_saved_on_windows_reads_as_a_clean_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"\xff\xfek\0\r\0\n\0").unwrap();
+        assert_eq!((value(&file).unwrap(), text(&file, 8).unwrap()), ("k".to_owned(), "k\n".to_owned()));
+    }
+}

@@ -1,21 +1,45 @@
-//! Reads the text of a company document, and packs it into the body of a revision.
+//! Reads the text of a company document or a node file, and packs a document into the body of a revision.
 //!
-//! The reader refuses what parsers usually forgive: a duplicate key, text after the end, endless depth. No error quotes
-//! a value, because a value can be a credential. Tests: in this file.
+//! A parser fills a `tree`, and `typing` makes a value of it by the table of fields. No error quotes a value, because a value
+//! can be a credential. `docs/decisions/0042-the-table-types-the-text.md` has the reasons. Tests: `document/tests.rs`,
+//! `engine/node/tests/documents.rs`.
+
+mod from_json;
+mod from_toml;
+mod from_yaml;
+mod mend;
+mod parsed;
+mod places;
+mod stored;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod typing;
 
 use std::fmt;
 
 use bytes::Bytes;
 use coordproto::record::status::cut;
-use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Map, Number, Value};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use zeroize::Zeroizing;
 
+pub(crate) use self::parsed::{Kind, Parsed, parse};
+pub(crate) use self::places::Finding;
+pub(crate) use self::syntax::Syntax;
 use crate::seal::{Keyring, SealError};
 
 /// The largest text of a document, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;
+
+/// The most levels of lists and objects. The reader of a stored revision takes no more.
+const DEPTH_MAX: usize = 127;
+
+/// The most problems and the most warnings that the reader collects in one text.
+const FLAWS_MAX: usize = 1_000;
+
+const DUPLICATE: &str = "duplicate key";
 
 /// The longest summary of a revision, in bytes.
 const SUMMARY_BYTES_MAX: usize = 1_000;
@@ -39,133 +63,28 @@ pub struct TextError {
     pub rule: String,
 }
 
-/// Reads the text of a document.
+/// Reads the text of a company document, in UTF-8, UTF-16 or UTF-32. A scalar gets the type that its field has.
 ///
 /// # Errors
-/// The first place that breaks the format, or a duplicate key.
+/// The first place that breaks the format or a limit, or has a duplicate key, an unknown tag or an ambiguous value.
 pub fn read(text: &[u8], format: Format) -> Result<Value, TextError> {
-    let text = std::str::from_utf8(text).map_err(|error| TextError {
-        place: format!("byte {}", error.valid_up_to()),
-        rule: "the text is not UTF-8".to_owned(),
-    })?;
-    match format {
-        Format::Json => json(text),
-        Format::Yaml => yaml(text),
+    let error = |finding| TextError::of(finding, format);
+    let parsed = parse(text, format.into(), Kind::Company).map_err(error)?;
+    match parsed.findings(&[]).into_iter().next() {
+        Some(first) if !parsed.value.is_null() => Err(error(first)),
+        // An empty text is `null`, which the document's rules refuse.
+        _ => Ok(parsed.value),
     }
 }
 
-fn json(text: &str) -> Result<Value, TextError> {
-    let mut reader = serde_json::Deserializer::from_str(text);
-    let at = |error: &serde_json::Error| format!("line {}, column {}", error.line(), error.column());
-    let Strict(value) = serde_path_to_error::deserialize(&mut reader).map_err(|error| {
-        let duplicate = error.inner().is_data();
-        let place = if duplicate { error.path().to_string() } else { at(error.inner()) };
-        TextError { place, rule: if duplicate { DUPLICATE.to_owned() } else { "the text is no valid JSON".to_owned() } }
-    })?;
-    let rest = reader.end();
-    rest.map_err(|error| TextError { place: at(&error), rule: "unexpected text after the document".to_owned() })?;
-    Ok(value)
-}
-
-fn yaml(text: &str) -> Result<Value, TextError> {
-    let Strict(value) = serde_saphyr::from_str(text).map_err(|error: serde_saphyr::Error| {
-        let place = error.location().map_or_else(
-            || "the document".to_owned(),
-            |location| format!("line {}, column {}", location.line(), location.column()),
-        );
-        let duplicate = matches!(error.without_snippet(), serde_saphyr::Error::DuplicateMappingKey { .. });
-        let rule = if duplicate { DUPLICATE } else { "the text is no valid YAML, or nests too deep" };
-        TextError { place, rule: rule.to_owned() }
-    })?;
-    Ok(value)
-}
-
-const DUPLICATE: &str = "duplicate key";
-
-/// A JSON value whose objects name each key once.
-struct Strict(Value);
-
-impl<'de> Deserialize<'de> for Strict {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Strict, D::Error> {
-        deserializer.deserialize_any(StrictVisitor).map(Strict)
-    }
-}
-
-struct StrictVisitor;
-
-impl<'de> Visitor<'de> for StrictVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a value")
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("not a finite number"))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::String(value.to_owned()))
-    }
-
-    fn visit_string<E>(self, value: String) -> Result<Value, E> {
-        Ok(Value::String(value))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut list = Vec::new();
-        while let Some(Strict(item)) = items.next_element()? {
-            list.push(item);
-        }
-        Ok(Value::Array(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some(key) = entries.next_key::<String>()? {
-            if object.contains_key(&key) {
-                // The value's place in the error is the key's path.
-                entries.next_value_seed(Duplicate)?;
-            }
-            let Strict(value) = entries.next_value()?;
-            object.insert(key, value);
-        }
-        Ok(Value::Object(object))
-    }
-}
-
-/// Fails in place of a value.
-struct Duplicate;
-
-impl<'de> DeserializeSeed<'de> for Duplicate {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, _: D) -> Result<(), D::Error> {
-        Err(D::Error::custom(DUPLICATE))
+impl TextError {
+    fn of(Finding { line, column, path, rule, .. }: Finding, format: Format) -> TextError {
+        let place = match format {
+            _ if path.is_empty() => format!("line {line}, column {column}"),
+            Format::Json if rule == DUPLICATE => path,
+            Format::Json | Format::Yaml => format!("line {line}, column {column}: {path}"),
+        };
+        TextError { place, rule }
     }
 }
 
@@ -218,7 +137,7 @@ impl Content {
     /// # Errors
     /// A text that is no JSON document.
     pub fn document(&self) -> Result<Value, TextError> {
-        read(&self.text, Format::Json)
+        stored::read(&self.text)
     }
 }
 
@@ -226,67 +145,5 @@ impl Content {
 impl fmt::Debug for Content {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Content").field("summary", &self.summary).field("bytes", &self.text.len()).finish()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn json_and_yaml_read_alike() {
-        let want = json!({"name": "acme", "cap": 100, "rate": 0.5, "on": true, "list": ["a", null, {"b": -1}]});
-        let yaml = "name: acme\ncap: 100\nrate: 0.5\non: true\nlist:\n  - a\n  - null\n  - b: -1\n";
-        assert_eq!(read(want.to_string().as_bytes(), Format::Json).unwrap(), want);
-        assert_eq!(read(yaml.as_bytes(), Format::Yaml).unwrap(), want);
-        assert_eq!(read(want.to_string().as_bytes(), Format::Yaml).unwrap(), want);
-    }
-
-    #[test]
-    fn duplicate_key_is_refused_with_its_path() {
-        for (text, path) in [
-            (r#"{"cap":100,"cap":1}"#, "cap"),
-            (r#"{"a":{"b":[{"c":{"cap":100,"x":{},"cap":"TOK_SECRET123"}}]}}"#, "a.b[0].c.cap"),
-        ] {
-            let error = read(text.as_bytes(), Format::Json).unwrap_err();
-            assert_eq!((&*error.place, &*error.rule), (path, DUPLICATE));
-        }
-        let error = read(b"cap: 100\nname: x\ncap: 1\n", Format::Yaml).unwrap_err();
-        assert_eq!(error.rule, DUPLICATE);
-        assert!(error.place.starts_with("line 3"), "{error}");
-    }
-
-    #[test]
-    fn broken_text_is_refused_without_quoting_it() {
-        let deep = "[".repeat(100_000);
-        let bomb = "a: &a [x, x]\nb: &b [*a, *a]\n".to_owned()
-            + &(0..40)
-                .map(|n| {
-                    format!("c{n}: &c{n} [*{p}, *{p}]\n", p = if n == 0 { "b".into() } else { format!("c{}", n - 1) })
-                })
-                .collect::<String>();
-        for text in
-            ["", "{", "{}{}", "{\"a\":TOK_SECRET123}", "{\"a\":\"TOK_SECRET123}", "[1e999]", "{\"a\":1,}", &deep]
-        {
-            let error = read(text.as_bytes(), Format::Json).unwrap_err();
-            assert!(!error.to_string().contains("TOK"), "{error}");
-        }
-        for text in ["a: b: TOK_SECRET123", "a: [TOK_SECRET123", "- a\nb: 1", "? [x]\n: 1", &deep, &bomb] {
-            let error = read(text.as_bytes(), Format::Yaml).unwrap_err();
-            assert!(!error.to_string().contains("TOK"), "{error}");
-        }
-        assert_eq!(read(b"{\"a\":\"\xff\"}", Format::Json).unwrap_err().place, "byte 6");
-    }
-
-    #[test]
-    fn body_keeps_the_document_byte_for_byte() {
-        let keyring = Keyring::default();
-        let content =
-            Content { summary: "ünï\ncode".into(), text: Zeroizing::new(b"{\"b\": 1,\n \"a\": 2}".to_vec()) };
-        assert_eq!(Content::open(&keyring, &content.seal(&keyring).unwrap()).unwrap(), content);
-        assert!(matches!(Content::open(&keyring, b"{}"), Err(SealError::Format)));
-        assert!(!format!("{content:?}").contains("\"b\""));
     }
 }

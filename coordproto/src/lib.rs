@@ -17,12 +17,14 @@
 //! - [`wait`]: why the deliveries of a seat wait.
 //! - [`input`]: texts, durations, counts and sizes as people save and type them.
 //! - [`node_file`]: the file that describes one node to itself.
+//! - [`expected`]: which type belongs at each place of a company document or a node file.
 //! - [`fault`]: the faults that a node knows of.
 //! - [`placement`]: which node holds which seat.
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
 //! - [`cluster`]: what the brokers of a cluster report, and how many of them may fail.
 //! - [`batch`]: counts the charges of several processes in one write, each once.
 //! - [`backup`]: the files of a backup, the marker of a restore, and its floor.
+//! - [`terminal`]: escapes what a terminal would obey.
 //! - [`api`]: JetStream's requests and replies, and the table from error codes to the three answers.
 
 pub mod answer;
@@ -33,6 +35,7 @@ pub mod batch;
 pub mod chat;
 pub mod cluster;
 pub mod company;
+pub mod expected;
 pub mod fault;
 pub mod input;
 pub mod key;
@@ -45,5 +48,6 @@ pub mod posture;
 pub mod record;
 pub mod slot;
 pub mod tally;
+pub mod terminal;
 pub mod wait;
 pub mod window;

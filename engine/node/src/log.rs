@@ -10,14 +10,20 @@ use std::sync::{OnceLock, mpsc};
 use std::time::Duration;
 
 use coordproto::fault::Kind;
+use coordproto::terminal;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::{Condvar, Mutex};
 use rustix::io::Errno;
 use tokio::sync::Notify;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use crate::faults::Faults;
+
+/// The filter of a node without `logging.level`.
+pub(crate) const NODE_FILTER: &str = "info,async_nats=warn,rmcp=off";
 
 /// How many bytes may wait for the reader.
 const WAITING_MAX: usize = 1 << 20;
@@ -53,11 +59,16 @@ struct Queue {
 /// # Errors
 /// An invalid filter, with the name of its setting.
 pub(crate) fn start(default: &str) -> Result<(), String> {
-    let given = std::env::var("RUST_LOG").ok().filter(|given| !given.is_empty());
-    let (name, filter) = given.as_deref().map_or(("logging.level", default), |given| ("RUST_LOG", given));
-    let filter = EnvFilter::builder().parse(filter).map_err(|error| format!("{name}: {error}"))?;
+    let given = engine::input::variable("RUST_LOG").map_err(|error| error.to_string())?;
+    let given = given.filter(|given| !given.is_empty()).map(|given| coordproto::input::log_filter(&given, default));
+    let (name, filter) = given.as_ref().map_or(("logging.level", default), |given| ("RUST_LOG", &*given.filter));
+    let filter = parse(filter).map_err(|error| format!("{name}: {error}"))?;
     let ansi = io::stderr().is_terminal();
-    tracing_subscriber::fmt().with_env_filter(filter).with_ansi(ansi).with_writer(|| Event).init();
+    tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_ansi(ansi).with_writer(|| Event).init();
+    // The filter itself could hide these.
+    for note in given.iter().flat_map(|given| &given.warnings) {
+        say(&format!("crewlet: warning: RUST_LOG: {note}"));
+    }
     // The standard hook writes to standard error itself.
     std::panic::set_hook(Box::new(|panic| {
         let (thread, trace) = (std::thread::current(), Backtrace::capture());
@@ -70,9 +81,14 @@ pub(crate) fn start(default: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Reads a filter.
+pub(crate) fn parse(filter: &str) -> Result<EnvFilter, String> {
+    EnvFilter::builder().parse(filter).map_err(|error| error.to_string())
+}
+
 /// Writes a line after those that wait, at every level. It says why the process ends, so it may exceed the queue's limit.
 pub(crate) fn say(text: &str) {
-    push(format!("{text}\n").into_bytes(), 2 * WAITING_MAX);
+    push(format!("{}\n", terminal::message(text)).into_bytes(), 2 * WAITING_MAX);
 }
 
 /// Waits until every line is written, but not for a reader that stalls.
@@ -86,7 +102,8 @@ pub(crate) fn flush() {
 /// Prints a text to standard output, which may be the same full pipe. Waits for it only briefly.
 pub(crate) fn print(text: String) {
     let (written, is_written) = mpsc::channel();
-    if tasks::thread("output", move || written.send(write_all(io::stdout(), text.as_bytes()))).is_ok() {
+    if tasks::thread("output", move || written.send(write_all(io::stdout(), terminal::lines(&text).as_bytes()))).is_ok()
+    {
         // The node works as well without a reader.
         let _unheard = is_written.recv_timeout(REPORT_EVERY);
     }
@@ -110,6 +127,17 @@ pub(crate) async fn report(env: Env, faults: Faults) {
         }
         env.sleep(REPORT_EVERY).await;
         COUNTED.notified().await;
+    }
+}
+
+/// Writes the fields of an event on one line, so that no text can forge another event or command a terminal.
+struct OneLine;
+
+impl<'a> FormatFields<'a> for OneLine {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'a>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        writer.write_str(&terminal::line(&text))
     }
 }
 
@@ -186,4 +214,20 @@ fn write_all(to: impl std::os::fd::AsFd, mut bytes: &[u8]) -> Result<(), Errno> 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// ESC, CR and a line end in a provider's error.
+    #[test]
+    fn event_with_any_text_is_one_line() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_ansi(false).with_writer(file.reopen().unwrap());
+        let error = "a\u{1b}[2J\r\nERROR forged\u{202e}";
+        tracing::subscriber::with_default(log.finish(), || tracing::warn!(%error, seat = "ada", "turn_failed"));
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        assert!(text.ends_with("turn_failed error=a\\u{1b}[2J\\r\\nERROR forged\\u{202e} seat=\"ada\"\n"), "{text}");
+    }
 }

@@ -132,7 +132,10 @@ impl Config<'_> {
     pub(super) fn render(&self) -> String {
         let sync = match self.sync {
             SyncInterval::Always => "always".to_owned(),
-            SyncInterval::Every(interval) => format!("\"{}ms\"", interval.as_millis()),
+            SyncInterval::Every(interval) if interval.subsec_nanos().is_multiple_of(1_000_000) => {
+                format!("\"{}ms\"", interval.as_millis())
+            }
+            SyncInterval::Every(interval) => format!("\"{}ns\"", interval.as_nanos()),
         };
         let jetstream = if self.jetstream {
             format!("jetstream {{ store_dir: \"data\", sync_interval: {sync} }}\n")
@@ -188,6 +191,16 @@ mod tests {
 
     fn ports(from: u16) -> Vec<SocketAddr> {
         (from..from + 5).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
+    }
+
+    #[test]
+    fn sync_interval_is_not_cut_to_milliseconds() {
+        let (passwords, client) = (Passwords::random().unwrap(), ports(4222)[0]);
+        for (micros, written) in [(2_000, "2ms"), (1_500, "1500000ns")] {
+            let sync = SyncInterval::Every(std::time::Duration::from_micros(micros));
+            let config = Config { name: "n", client, jetstream: true, routes: None, sync, passwords: &passwords };
+            assert!(config.render().contains(&format!("sync_interval: \"{written}\"")), "{written}");
+        }
     }
 
     /// The file of member `own`, and its route lines.

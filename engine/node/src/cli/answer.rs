@@ -8,9 +8,9 @@ use coordproto::record::outcome::{CallResult, End};
 use engine::env::Env;
 
 use super::client::{Client, CommandResult, SeatArg, segment};
-use super::config::duration;
 use super::exit::Exit;
-use super::output::{Answer, Output, cell, plain, print, tell};
+use super::output::{Answer, Output, print_text, tell};
+use super::values::duration;
 use crate::http::messages::why::RUNNING;
 use crate::http::messages::{MessageState, OutcomeView};
 
@@ -40,7 +40,7 @@ pub(super) async fn show(
     args: &WaitArgs,
 ) -> CommandResult<Exit> {
     let path = seat.path(&format!("messages/{}", segment(id)));
-    let names = format!("{} {}", seat.handle, cell(id));
+    let names = format!("{} {id}", seat.handle);
     let later = || tell!("  `crewlet seats show {names} --wait` prints its reply.");
     let answer = if args.wait {
         let ended = follow(client, &path, args.wait_within).await;
@@ -52,9 +52,9 @@ pub(super) async fn show(
     } else {
         client.get(&path, &[]).await?
     };
-    print(output, &answer, reply);
+    print_text(output, &answer, reply);
     let Some(outcome) = &answer.read.outcome else {
-        let why = answer.read.waiting.as_ref().map(|waiting| cell(&waiting.why)).unwrap_or_default();
+        let why = answer.read.waiting.as_ref().map(|waiting| &*waiting.why).unwrap_or_default();
         tell!("crewlet: the message has not ended: {why}");
         later();
         return Ok(Exit::Unknown);
@@ -79,7 +79,7 @@ async fn follow(client: &Client, path: &str, within: Duration) -> CommandResult<
         };
         let Some(waiting) = answer.read.waiting.as_ref().filter(|_| !left().is_zero()) else { return Ok(answer) };
         if waiting.reason != RUNNING && told.as_ref() != Some(&waiting.why) {
-            tell!("The message waits: {}", cell(&waiting.why));
+            tell!("The message waits: {}", waiting.why);
             told = Some(waiting.why.clone());
         }
         (answered, ask_for) = (env.now(), ASK_FOR.1);
@@ -88,17 +88,17 @@ async fn follow(client: &Client, path: &str, within: Duration) -> CommandResult<
 
 fn reply(message: &MessageState) -> String {
     let reply = message.outcome.as_ref().and_then(|outcome| outcome.reply.as_deref());
-    let text = plain(reply.unwrap_or_default());
+    let text = reply.unwrap_or_default().to_owned();
     if text.is_empty() || text.ends_with('\n') { text } else { text + "\n" }
 }
 
 /// Prints what the reader of the reply has to know, and returns the status of the end.
 fn judge(outcome: &OutcomeView, names: &str) -> Exit {
     for call in outcome.calls.iter().filter(|call| call.result == CallResult::Unknown) {
-        tell!("The call {} of {} has no known result. It may have had its effect.", cell(&call.id), cell(&call.tool));
+        tell!("The call {} of {} has no known result. It may have had its effect.", call.id, call.tool);
     }
     if !outcome.missing_servers.is_empty() {
-        tell!("The turn ran without the tools of: {}", cell(&outcome.missing_servers.join(", ")));
+        tell!("The turn ran without the tools of: {}", outcome.missing_servers.join(", "));
     }
     if let (Some(whole), Some(kept)) = (outcome.reply_bytes, &outcome.reply) {
         tell!("The reply had {whole} bytes. Only the first {} were kept.", kept.len());
@@ -120,7 +120,7 @@ fn judge(outcome: &OutcomeView, names: &str) -> Exit {
         End::Dropped => (Exit::Dropped, "the message was dropped"),
         _ => (Exit::Failed, "the message ended in a way that this build does not know"),
     };
-    let error = outcome.error.as_ref().map(|error| format!(": {}", cell(error)));
+    let error = outcome.error.as_ref().map(|error| format!(": {error}"));
     tell!("crewlet: {what}{}", error.unwrap_or_default());
     if exit == Exit::DeadLetter {
         tell!("  Correct the cause. `crewlet seats replay {names}` then tries it again.");

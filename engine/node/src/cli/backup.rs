@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::client::{Client, CommandResult, Connection, Request, usage};
 use super::exit::Exit;
-use super::output::{Answer, plain, print, table, tell, time};
+use super::output::{Answer, cell, print, table, tell, time};
 use crate::backup::transfer::{self, Steps};
 use crate::backup::{self, Error, cold};
 use crate::config;
@@ -70,10 +70,7 @@ pub(crate) async fn backup(BackupArgs { dir, verify, connection }: BackupArgs) -
         transfer::take(&Remote::new(&connection)?, &dir).await?
     };
     if let Some(lacked) = &manifest.keys.lacked {
-        tell!(
-            "crewlet: warning: this backup restores only with a key that was missing (key_missing): {}",
-            plain(lacked)
-        );
+        tell!("crewlet: warning: this backup restores only with a key that was missing (key_missing): {lacked}");
     }
     print(connection.output, &Answer::from(manifest), |manifest| describe(&dir, manifest));
     Ok(Exit::Done)
@@ -83,7 +80,7 @@ fn describe(dir: &Path, manifest: &Manifest) -> String {
     let parts = manifest.parts.iter().filter(|part| part.records > 0);
     let rows = parts.map(|part| [part.name.clone(), part.records.to_string(), part.bytes.to_string()]);
     let (parts, at) = (table(["PART", "RECORDS", "BYTES"], rows), time(manifest.began_at));
-    let (dir, needs) = (dir.display(), plain(&manifest.keys.needs));
+    let (dir, needs) = (cell(&dir.to_string_lossy()), &manifest.keys.needs);
     format!(
         "{parts}\n{dir} is a complete backup of {at}.\n{needs}\n\
          A restore takes back the spend and the work since {at}.\n"
@@ -102,7 +99,7 @@ pub(crate) async fn restore(RestoreArgs { dir, cold, connection }: RestoreArgs) 
     print(connection.output, &Answer::from(restored), |Restored { floor, revision, epoch, .. }| {
         let (at, records) = (time(manifest.began_at), manifest.parts.iter().map(|part| part.records).sum::<u64>());
         let active = match revision.as_ref().zip(*epoch) {
-            Some((revision, epoch)) => format!("Revision {} is active at epoch {epoch}.", plain(revision)),
+            Some((revision, epoch)) => format!("Revision {revision} is active at epoch {epoch}."),
             None => "It has no company.".to_owned(),
         };
         format!(
@@ -116,15 +113,15 @@ pub(crate) async fn restore(RestoreArgs { dir, cold, connection }: RestoreArgs) 
 
 /// Leaves the note that makes a node set the floors.
 fn note(file: Option<&Path>, connection: &Connection) -> CommandResult<Exit> {
-    let loaded = config::load_all(file, &|name| std::env::var(name).ok());
-    let (settings, _) = loaded.map_err(|error| usage(&error.to_string()))?;
+    let (settings, additions) = config::load_all(file).map_err(|error| usage(&error.to_string()))?;
+    additions.warn();
     let note = cold::note_of(&settings.store);
     cold::write_note(&note, Env::system().wall())?;
     print(connection.output, &Answer::from(json!({"note": note.to_string_lossy()})), |_| {
         format!(
             "Wrote {}. At its next start, the node raises all fencing tokens and the configuration's epoch.\n\
              Run this for every node before you start the first one.\n",
-            note.display()
+            cell(&note.to_string_lossy())
         )
     });
     Ok(Exit::Done)

@@ -53,13 +53,12 @@ pub(crate) struct Args {
 
 /// Reads `always` or a duration.
 fn sync_interval(text: &str) -> Result<SyncInterval, String> {
-    if text == "always" {
+    if text.trim().eq_ignore_ascii_case("always") {
         return Ok(SyncInterval::Always);
     }
     let rule = |why: String| format!("{why}; give `always` or a duration with its unit, `10s` for instance");
-    let parsed = text.parse::<jiff::SignedDuration>().map_err(|error| rule(error.to_string()))?;
-    match Duration::try_from(parsed) {
-        Ok(interval) if interval >= Duration::from_millis(1) => Ok(SyncInterval::Every(interval)),
+    match super::values::duration(text).map_err(|error| rule(error.rule))? {
+        interval if interval >= Duration::from_millis(1) => Ok(SyncInterval::Every(interval)),
         _ => Err(rule("at least 1ms".to_owned())),
     }
 }

@@ -8,14 +8,17 @@ use coordproto::record::change::{Change, Kind};
 use engine::env::Env;
 
 use super::client::{Client, CommandResult, Connection};
-use super::config::duration;
 use super::exit::Exit;
-use super::output::{cell, print, table, time};
+use super::output::{print, table, tell, time};
+use super::values::duration;
 use crate::http::fleet::Changes;
+
+/// How far the journals go back at most.
+const RECORDED_FOR: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// How far to look back. A week is recorded at most
+    /// How far to look back, such as 90m, 1d or 1w. A week is recorded at most
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = duration)]
     since: Duration,
     #[command(flatten)]
@@ -24,6 +27,9 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) async fn run(Args { since, connection }: Args) -> CommandResult<Exit> {
+    if since > RECORDED_FOR {
+        tell!("crewlet: warning: --since: changes are recorded for a week at most");
+    }
     let since = Env::system().wall().saturating_sub(since).unwrap_or(jiff::Timestamp::MIN);
     let changes = Client::new(&connection)?.get("/query/changes", &[("since", since.to_string())]).await?;
     print(connection.output, &changes, describe);
@@ -31,7 +37,7 @@ pub(crate) async fn run(Args { since, connection }: Args) -> CommandResult<Exit>
 }
 
 fn describe(answer: &Changes) -> String {
-    let lines = answer.changes.iter().map(|one| [time(one.change.at), cell(&one.node), cell(&sentence(&one.change))]);
+    let lines = answer.changes.iter().map(|one| [time(one.change.at), one.node.clone(), sentence(&one.change)]);
     table(["TIME", "NODE", "CHANGE"], lines)
 }
 

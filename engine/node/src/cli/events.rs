@@ -4,8 +4,10 @@
 
 use super::client::{Client, CommandResult, Connection, segment};
 use super::exit::Exit;
-use super::output::{cell, pretty, print, table, time};
+use super::output::{Answer, cell, print, print_data, table, time};
+use super::values::count;
 use crate::http::events::{Event, Rows};
+use crate::local::EventQuery;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -18,8 +20,8 @@ pub(crate) struct Args {
     /// Only events of this node
     #[arg(long, value_name = "NODE")]
     source: Option<String>,
-    /// How many, at most 400
-    #[arg(long, default_value_t = 50)]
+    /// How many
+    #[arg(long, default_value_t = 50, value_parser = count::<u32, 0, { u32::MAX as u64 }>)]
     limit: u32,
     /// Only events older than this one
     #[arg(long, value_name = "ID")]
@@ -33,13 +35,26 @@ pub(crate) async fn run(args: Args) -> CommandResult<Exit> {
     let Args { id, kind, source, limit, before, connection } = args;
     let client = Client::new(&connection)?;
     if let Some(id) = id {
-        print(connection.output, &client.get(&format!("/events/{}", segment(&id)), &[]).await?, pretty::<Event>);
+        print_data::<Event>(connection.output, &client.get(&format!("/events/{}", segment(&id)), &[]).await?);
         return Ok(Exit::Done);
     }
-    let mut query = vec![("limit", limit.to_string())];
-    let filters = [("type", kind), ("source", source), ("before", before)];
-    query.extend(filters.into_iter().filter_map(|(name, value)| Some((name, value?))));
-    print(connection.output, &client.get("/query/events", &query).await?, describe);
+    let page = async |limit: u32, before: Option<String>| {
+        let mut query = vec![("limit", limit.min(EventQuery::LIMIT_MAX).to_string())];
+        let filters = [("type", kind.clone()), ("source", source.clone()), ("before", before)];
+        query.extend(filters.into_iter().filter_map(|(name, value)| Some((name, value?))));
+        client.get::<Rows>("/query/events", &query).await
+    };
+    let mut all = page(limit, before).await?;
+    for listed in (1..limit.div_ceil(EventQuery::LIMIT_MAX)).map(|pages| pages * EventQuery::LIMIT_MAX) {
+        // A short page is the last one.
+        let Some(last) = all.read.events.get(listed as usize - 1) else { break };
+        let Answer { mut written, read } = page(limit - listed, Some(last.id.clone())).await?;
+        all.read.events.extend(read.events);
+        if let Some((events, more)) = all.written["events"].as_array_mut().zip(written["events"].as_array_mut()) {
+            events.append(more);
+        }
+    }
+    print(connection.output, &all, describe);
     Ok(Exit::Done)
 }
 

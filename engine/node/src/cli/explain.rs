@@ -4,7 +4,7 @@
 
 use super::client::{Client, CommandResult, Connection, segment, usage};
 use super::exit::Exit;
-use super::output::{cell, print, table, time};
+use super::output::{print, table, time};
 use crate::control::Explained;
 use crate::http::messages::why::SeatState;
 
@@ -38,14 +38,14 @@ fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
     let nodes = answer
         .nodes
         .iter()
-        .map(|node| [cell(&node.node), if node.may_hold { "yes" } else { "no" }.to_owned(), cell(&node.why)]);
+        .map(|node| [node.node.clone(), if node.may_hold { "yes" } else { "no" }.to_owned(), node.why.clone()]);
     let mut text = table(["NODE", "MAY HOLD IT", "WHY"], nodes);
     text += &match &answer.holder {
         Some(holder) => format!("{holder} holds the seat.\n"),
         None => "No node holds the seat.\n".to_owned(),
     };
     if let Some(pause) = &answer.paused {
-        text += &format!("{} paused it at {}: {}\n", pause.by, time(pause.at), cell(&pause.why));
+        text += &format!("{} paused it at {}: {}\n", pause.by, time(pause.at), pause.why);
     }
     if let Some(brake) = &answer.braked {
         let (until, ended) = (time(brake.until), brake.ended.join(", "));
@@ -55,12 +55,12 @@ fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
     match work {
         Some(work) => {
             if !work.running.is_empty() {
-                text += &format!("Its turn works {}.\n", cell(&work.running.join(", ")));
+                text += &format!("Its turn works {}.\n", work.running.join(", "));
             } else if let Some(why) = &work.held_back {
-                text += &format!("Its holder starts no turn: {}\n", cell(why));
+                text += &format!("Its holder starts no turn: {why}\n");
             }
             if let Some(wait) = &work.wait {
-                text += &format!("It waits since {} ({}): {}\n", time(wait.since), wait.reason.name(), cell(&wait.why));
+                text += &format!("It waits since {} ({}): {}\n", time(wait.since), wait.reason.name(), wait.why);
             }
         }
         None if answer.holder.is_some() => text += "What it does is unknown: its holder does not answer.\n",

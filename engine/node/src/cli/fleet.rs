@@ -9,10 +9,10 @@ use coordproto::wait::Group;
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
-use super::output::{cell, or_dash, print, table, time};
-use crate::control::{FleetReport, Margin, NodeView, ServerState};
+use super::output::{or_dash, print, table, time};
+use crate::control::{FleetReport, Margin, NodeView, ServerState, UnplaceableView};
 
-/// How many free seats are named.
+/// How many free seats are named, and how many that no node may hold for one reason.
 const NAMED_MAX: usize = 20;
 
 /// How many seats and nodes of one cause are named.
@@ -37,7 +37,7 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
         [
-            cell(&node.id),
+            node.id.clone(),
             state(node, silent_seconds.as_ref().and_then(|silent| silent.get(&node.id))),
             epoch,
             seats,
@@ -49,7 +49,7 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
     let mut text = table(heads, nodes) + &describe_faults(faults);
     for node in &fleet.nodes {
         if let Some(error) = &node.config_error {
-            text += &format!("{}: epoch {} failed: {}\n", node.id, or_dash(node.config_epoch), cell(error));
+            text += &format!("{}: epoch {} failed: {error}\n", node.id, or_dash(node.config_epoch));
         }
         for server in node.mcp.iter().flatten().filter(|server| server.state == ServerState::Failed) {
             let (since, error) = (time(server.since), or_dash(server.error.as_ref()));
@@ -60,9 +60,7 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
     for full in fleet.inbox_full.iter().flatten() {
         text += &format!("Senders get 429: {full}.\n");
     }
-    for seat in fleet.unplaceable.iter().flatten() {
-        text += &format!("No node may hold the seat {}: {}\n", seat.name, seat.why);
-    }
+    text += &unplaceable(fleet.unplaceable.as_deref().unwrap_or_default());
     for seat in fleet.braked.iter().flatten() {
         let (until, ended) = (time(seat.until), seat.ended.join(", "));
         text += &format!(
@@ -71,7 +69,7 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
         );
     }
     for pause in fleet.paused.iter().flatten() {
-        text += &format!("{} paused the seat {} at {}: {}\n", pause.by, pause.seat, time(pause.at), cell(&pause.why));
+        text += &format!("{} paused the seat {} at {}: {}\n", pause.by, pause.seat, time(pause.at), pause.why);
     }
     if let Some(free) = fleet.free.as_ref().filter(|free| !free.is_empty()) {
         let more = if free.len() > NAMED_MAX { " and others" } else { "" };
@@ -80,6 +78,22 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
     }
     text.extend(margin.iter().map(describe_margin));
     format!("{text}The current epoch is {}.\n", or_dash(fleet.target_epoch))
+}
+
+/// One line for each seat that no node may hold. Many seats with the same reason share a line.
+fn unplaceable(seats: &[UnplaceableView]) -> String {
+    let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    seats.iter().for_each(|seat| reasons.entry(&seat.why).or_default().push(&seat.name));
+    let mut text = String::new();
+    for (why, names) in reasons {
+        let count = names.len();
+        if count > NAMED_MAX {
+            text += &format!("No node may hold {count} seats ({}): {why}\n", some(names.into_iter(), count));
+        } else {
+            text.extend(names.iter().map(|name| format!("No node may hold the seat {name}: {why}\n")));
+        }
+    }
+    text
 }
 
 /// One line for each fault. Nodes with the same words share a line.
@@ -92,8 +106,8 @@ fn describe_faults(faults: &BTreeMap<String, Vec<Fault>>) -> String {
     for ((kind, subject, detail), seen) in same {
         let since = or_dash(seen.iter().map(|(_, fault)| fault.since).min().map(time));
         let nodes = some(seen.iter().map(|(node, _)| *node), seen.len());
-        let what = format!("{} {}", kind.name(), cell(subject));
-        text += &format!("{nodes}: {} since {since}: {}\n", what.trim_end(), cell(detail));
+        let what = format!("{} {subject}", kind.name());
+        text += &format!("{nodes}: {} since {since}: {detail}\n", what.trim_end());
     }
     text
 }
@@ -104,7 +118,7 @@ fn describe_margin(Margin { members, may_fail, reasons }: &Margin) -> String {
         (_, Some(1)) => "One broker has all records, and must not fail".to_owned(),
         (Some(may_fail), Some(members)) => format!("{may_fail} more of {members} members may fail"),
     };
-    if reasons.is_empty() { format!("{result}.\n") } else { format!("{result}: {}.\n", cell(&reasons.join("; "))) }
+    if reasons.is_empty() { format!("{result}.\n") } else { format!("{result}: {}.\n", reasons.join("; ")) }
 }
 
 /// One line for each cause that seats wait for, the gravest first. Nodes with the same words share a line.
@@ -122,7 +136,7 @@ fn waits(nodes: &[NodeView]) -> String {
         let seats = some(groups.iter().flat_map(|(_, group)| &group.seats).map(String::as_str), count);
         let nodes = some(groups.iter().map(|(node, _)| *node), groups.len());
         let who = if count == 1 { format!("The seat {seats} waits") } else { format!("{count} seats ({seats}) wait") };
-        text += &format!("{who} on {nodes} since {since} ({}): {}\n", reason.name(), cell(why));
+        text += &format!("{who} on {nodes} since {since} ({}): {why}\n", reason.name());
     }
     text
 }
@@ -130,7 +144,7 @@ fn waits(nodes: &[NodeView]) -> String {
 /// The first few of `count` names.
 fn some<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
     let named: Vec<&str> = names.take(WAITING_NAMED_MAX).collect();
-    format!("{}{}", cell(&named.join(", ")), if count > named.len() { " and others" } else { "" })
+    format!("{}{}", named.join(", "), if count > named.len() { " and others" } else { "" })
 }
 
 /// What a node does, or for how many seconds it has been silent.
@@ -141,5 +155,19 @@ fn state(node: &NodeView, silent: Option<&u64>) -> String {
         (_, Some(seconds), ..) => format!("silent {seconds} s"),
         (.., Some(true), _) => "drains".to_owned(),
         (.., posture) => or_dash(posture),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_unplaceable_seats_with_one_reason_share_a_line() {
+        let seat = |number: usize, why: &str| UnplaceableView { name: format!("s{number}"), why: why.to_owned() };
+        let seats: Vec<_> = (0..100).map(|number| seat(number, if number == 1 { "pinned" } else { "label" })).collect();
+        let expected =
+            "No node may hold 99 seats (s0, s2, s3, s4, s5 and others): label\nNo node may hold the seat s1: pinned\n";
+        assert_eq!(unplaceable(&seats), expected);
     }
 }

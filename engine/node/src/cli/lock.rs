@@ -20,6 +20,8 @@ use rustix::process::Signal;
 use self::signals::Signals;
 use super::USAGE;
 use super::exit::{self, Exit, OF_LOCK};
+use super::output::cell;
+use super::values::duration;
 use crate::log;
 
 /// The brokers gave no trustworthy answer.
@@ -56,7 +58,7 @@ pub(crate) struct Args {
     /// The name of the lease, for example `worker:report`. A name without a class gets the class `lock`.
     name: String,
     /// The URL of the NATS servers, as `crewlet broker` prints it.
-    #[arg(long, env = "CREWLET_URL", hide_env_values = true)]
+    #[arg(long, env = "CREWLET_URL", hide_env_values = true, value_parser = super::variables::Text)]
     url: String,
     /// How long the lease stays held after this program dies or loses its connection.
     #[arg(long, default_value = "30s", value_parser = duration)]
@@ -69,12 +71,6 @@ pub(crate) struct Args {
     command: Vec<String>,
     #[command(flatten)]
     nats: super::nats::Args,
-}
-
-fn duration(text: &str) -> Result<Duration, String> {
-    let rule = |why: String| format!("{why}; give a duration with its unit, `30s` for instance");
-    let parsed = text.parse::<jiff::SignedDuration>().map_err(|error| rule(error.to_string()))?;
-    Duration::try_from(parsed).map_err(|_| rule("it is negative".to_owned()))
 }
 
 /// Runs the command and returns its exit code.
@@ -130,7 +126,7 @@ async fn locked(args: Args, in_terminal: bool) -> Result<ExitStatus, Failed> {
     };
     let lease = match lease {
         Acquire::Held(lease) => lease,
-        Acquire::Refused(by) => return Err(Failed { status: HELD, why: format!("{name}: {by}") }),
+        Acquire::Refused(by) => return Err(Failed { status: HELD, why: cell(&format!("{name}: {by}")) }),
     };
     let ended = Box::pin(job::run(&env, &command, (&lease, ttl), &mut signals, in_terminal)).await;
     if lease.is_held()

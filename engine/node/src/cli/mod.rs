@@ -10,8 +10,10 @@ mod backup;
 mod broker;
 mod budgets;
 mod changes;
+mod check;
 mod client;
 mod config;
+mod document;
 mod events;
 mod exit;
 mod explain;
@@ -26,17 +28,19 @@ mod reload;
 mod retire;
 mod run;
 mod seat_drop;
+mod seat_letters;
 mod seat_log;
 mod seat_pauses;
 mod seats;
 mod secrets;
 mod signals;
 mod stop;
+mod values;
+mod variables;
 
-use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use self::client::Asks;
@@ -68,6 +72,9 @@ enum Command {
     /// Lists what changed in the fleet, including the changes of nodes that have crashed since.
     #[command(after_help = EXIT_CODES)]
     Changes(changes::Args),
+    /// Checks company documents and node files, without a node.
+    #[command(after_help = check::AFTER_HELP)]
+    Check(check::Args),
     /// Shows and changes the company's configuration.
     #[command(after_help = EXIT_CODES)]
     Config(Asks<config::Command>),
@@ -120,14 +127,29 @@ enum Command {
 
 /// Runs the command of this process, and returns its exit code.
 pub async fn run() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = arguments();
     // These commands have children, whose orphans come to process 1.
     if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {
         return init::run();
     }
+    // The parent of a guard has warned.
+    if !matches!(cli.command, Command::Guard | Command::LockGuard(_)) {
+        variables::slips().iter().for_each(|slip| log::say(&format!("crewlet: warning: {slip}")));
+    }
     let exit = Box::pin(dispatch(cli)).await;
     log::flush();
     exit
+}
+
+/// Reads the command line, or ends the process with its error.
+fn arguments() -> Cli {
+    let matches = Cli::command().try_get_matches().unwrap_or_else(|error| {
+        // An error quotes its argument, so take the error of the escaped arguments.
+        let escaped = std::env::args_os().map(|argument| output::cell(&argument.to_string_lossy()));
+        Cli::command().try_get_matches_from(escaped).err().unwrap_or(error).exit()
+    });
+    values::warn_of_void_flags(&matches);
+    Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
 async fn dispatch(cli: Cli) -> ExitCode {
@@ -149,12 +171,12 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Broker(args) => broker::run(args).await,
         Command::Budgets(args) => ended(budgets::run(args)).await,
         Command::Changes(args) => ended(changes::run(args)).await,
+        Command::Check(args) => ended(check::run(args)).await,
         Command::Config(args) => ended(config::run(args)).await,
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "crewlet", &mut script);
-            // A reader such as `head` may have ended.
-            let _closed = std::io::stdout().write_all(&script);
+            output::write(&String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
         Command::Drain(args) => ended(stop::drain(args)).await,

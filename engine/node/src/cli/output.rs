@@ -1,14 +1,19 @@
 //! Prints answers: as tables for people, or as the node's JSON for programs.
 //!
-//! A reader such as `head` may end before the output does. That is no error. Tests: in this file, and
-//! `engine/node/tests/http/cli.rs`.
+//! Every command prints through this file, which escapes what a terminal would obey. A reader such as `head` may end before
+//! the output does. That is no error. Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/terminal.rs`.
 
 use std::io::Write;
 
 use clap::ValueEnum;
+use coordproto::terminal;
 use jiff::Timestamp;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+/// The widest cell that widens its column. A wider one shifts only its own row.
+const COLUMN_CHARS_MAX: usize = 64;
 
 /// The format of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -31,58 +36,45 @@ impl<T: Serialize> From<T> for Answer<T> {
     }
 }
 
-/// Prints an answer to standard output.
-pub(crate) fn print<T>(output: Output, answer: &Answer<T>, describe: impl FnOnce(&T) -> String) {
-    let text = match output {
-        Output::Json => json_line(&answer.written),
-        Output::Text => describe(&answer.read),
-    };
-    let _closed = std::io::stdout().write_all(text.as_bytes());
+/// Prints an answer to standard output. `describe` gets every text of it on one line, so that no field can forge a row.
+pub(crate) fn print<T: DeserializeOwned>(output: Output, answer: &Answer<T>, describe: impl FnOnce(&T) -> String) {
+    print_text(output, answer, |read| describe(terminal::fields(&answer.written).as_ref().unwrap_or(read)));
 }
 
-/// JSON escapes the control characters below the space only. A terminal obeys the others too.
-fn json_line(value: &Value) -> String {
-    let mut line = String::new();
-    for letter in value.to_string().chars() {
-        if letter.is_control() {
-            line += &format!("\\u{:04x}", u32::from(letter));
-        } else {
-            line.push(letter);
-        }
+/// As [`print()`], for an answer with texts of several lines. `describe` passes its other texts through [`cell`].
+pub(crate) fn print_text<T>(output: Output, answer: &Answer<T>, describe: impl FnOnce(&T) -> String) {
+    match output {
+        Output::Json => write(&terminal::json(&format!("{}\n", answer.written))),
+        Output::Text => write(&describe(&answer.read)),
     }
-    line + "\n"
 }
 
-/// A text of a model or a sender, with its control characters spelled out. Only line ends and tabs stay.
-pub(crate) fn plain(text: &str) -> String {
-    let mut plain = String::new();
-    for letter in text.replace("\r\n", "\n").chars() {
-        if letter.is_control() && !matches!(letter, '\n' | '\t') {
-            plain.extend(letter.escape_default());
-        } else {
-            plain.push(letter);
-        }
-    }
-    plain
+/// Prints an answer as JSON in both formats, so that a program can read it back. For people it has several lines.
+pub(crate) fn print_data<T: Serialize>(output: Output, answer: &Answer<T>) {
+    print_text(output, answer, |read| terminal::json(&format!("{:#}\n", json!(read))).into_owned());
 }
 
-/// Prints a message for people to standard error. `eprintln!` would panic when it is closed.
+/// Writes lines to standard output.
+pub(crate) fn write(text: &str) {
+    let _closed = std::io::stdout().write_all(terminal::lines(text).as_bytes());
+}
+
+/// Prints one line for people to standard error. A line end in it is escaped.
 macro_rules! tell {
-    ($($message:tt)*) => {{
-        use std::io::Write as _;
-        let _closed = writeln!(std::io::stderr(), $($message)*);
-    }};
+    ($($message:tt)*) => {
+        $crate::cli::output::tell_lines(&coordproto::terminal::line(&format!($($message)*)))
+    };
 }
 pub(crate) use tell;
 
-/// The JSON form on several lines.
-pub(crate) fn pretty<T: Serialize>(value: &T) -> String {
-    format!("{:#}\n", json!(value))
+/// Prints a message of several lines to standard error. `eprintln!` would panic when it is closed.
+pub(crate) fn tell_lines(text: &str) {
+    let _closed = writeln!(std::io::stderr(), "{}", terminal::message(text));
 }
 
-/// A text in a table, on one line.
+/// A text on one line, such as an argument or a file's name.
 pub(crate) fn cell(text: &str) -> String {
-    plain(text).lines().collect::<Vec<_>>().join(" ")
+    terminal::line(text).into_owned()
 }
 
 /// A value in a table. What is unknown stays visible.
@@ -95,10 +87,14 @@ pub(crate) fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M:%SZ").to_string()
 }
 
-/// Aligns columns below their heads.
+/// Aligns columns below their heads. A huge cell is cut.
 pub(crate) fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = std::iter::once(heads.map(str::to_owned)).chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
+    let rows = std::iter::once(heads.map(str::to_owned)).chain(rows);
+    let rows: Vec<[String; N]> = rows.map(|row| row.map(|text| terminal::cell(&text).into_owned())).collect();
+    let width = |column: usize| {
+        let widths = rows.iter().map(|row| row[column].chars().count());
+        widths.filter(|width| *width <= COLUMN_CHARS_MAX).max().unwrap_or_default()
+    };
     let widths: Vec<usize> = (0..N).map(width).collect();
     let line = |row: &[String; N]| {
         let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
@@ -114,8 +110,17 @@ mod tests {
     #[test]
     fn table_shows_what_is_unknown() {
         let cells = [cell("n1"), or_dash(None::<u64>), or_dash(Some(0)), cell("a\nb")];
-        let expected = "NODE  EPOCH  SEATS  WHY\nn1    -      0      a b\n";
+        let expected = "NODE  EPOCH  SEATS  WHY\nn1    -      0      a\\nb\n";
         assert_eq!(table(["NODE", "EPOCH", "SEATS", "WHY"], [cells]), expected);
         assert_eq!(time("2026-01-02T03:04:05.678Z".parse().unwrap()), "2026-01-02 03:04:05Z");
+    }
+
+    #[test]
+    fn table_with_a_huge_cell_cuts_it_and_pads_no_other_row() {
+        let row = |name: String| [name, "x".to_owned()];
+        let rows = std::iter::once(row("L".repeat(70_000))).chain(vec![row("seat".to_owned()); 25_000]);
+        let text = table(["NAME", "WHY"], rows);
+        let huge = format!("{}… (69000 more characters)  x\n", "L".repeat(terminal::CELL_CHARS_MAX));
+        assert_eq!(text, format!("NAME  WHY\n{huge}{}", "seat  x\n".repeat(25_000)));
     }
 }

@@ -24,7 +24,7 @@ pub(crate) async fn run(Args { member, connection }: Args) -> CommandResult<Exit
     print(connection.output, &answer, |Retired { removed, members, .. }: &Retired| {
         let result = if *removed { "is retired" } else { "is not a member" };
         let members = members.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
-        format!("{member} {result}. The members are {}.\n", cell(&members))
+        format!("{} {result}. The members are {members}.\n", cell(&member))
     });
     Ok(Exit::Done)
 }

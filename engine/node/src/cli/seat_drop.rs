@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::client::{Client, CommandResult, Request, SeatArg};
 use super::exit::Exit;
-use super::output::{Answer, Output, cell, print, tell};
+use super::output::{Answer, Output, print, tell};
 use crate::http::messages::discard::{Dropped, Selection};
 
 /// The most ids of one further request. The longest ids then still fit its body.
@@ -56,11 +56,12 @@ pub(super) async fn run(client: &Client, output: Output, args: DropArgs) -> Comm
     print(output, &all, |all| format!("Dropped: {}\n", all.dropped));
     let Dropped { absent, left, error, .. } = all.read;
     for id in &absent {
-        tell!("crewlet: {} neither waits nor is a dead letter", cell(id));
+        tell!("crewlet: {id} neither waits nor is a dead letter");
     }
     if !left.is_empty() {
-        let error = error.map(|error| format!(": {}", cell(&error))).unwrap_or_default();
-        tell!("crewlet: {} may still be there{error}\n  Run the command again.", left.len());
+        let error = error.map(|error| format!(": {error}")).unwrap_or_default();
+        tell!("crewlet: {} may still be there{error}", left.len());
+        tell!("  Run the command again.");
         return Ok(Exit::Unknown);
     }
     Ok(if absent.is_empty() { Exit::Done } else { Exit::Failed })

@@ -4,7 +4,8 @@
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
-use super::output::{Output, cell, or_dash, plain, print, table, time};
+use super::output::{Output, cell, or_dash, print_text, table, time};
+use super::values::count;
 use crate::http::messages::log::SeatLog;
 
 /// How many characters of a waiting text the table shows.
@@ -15,26 +16,25 @@ pub(crate) struct LogArgs {
     #[command(flatten)]
     seat: SeatArg,
     /// How many waiting deliveries and dead letters to list, at most 100
-    #[arg(long, default_value_t = 20, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=100))]
+    #[arg(long, default_value_t = 20, value_name = "N", value_parser = count::<u8, 1, 100>)]
     limit: u8,
 }
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, output: Output, LogArgs { seat, limit }: LogArgs) -> CommandResult<Exit> {
-    print(output, &client.get(&seat.path("log"), &[("limit", limit.to_string())]).await?, describe);
+    print_text(output, &client.get(&seat.path("log"), &[("limit", limit.to_string())]).await?, describe);
     Ok(Exit::Done)
 }
 
 fn describe(log: &SeatLog) -> String {
     // Every line has its mark, so that a text cannot pass for another speaker.
-    let marked =
-        |mark: &str, text: &str| plain(text).lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
+    let marked = |mark: &str, text: &str| text.lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
     let mut text = String::new();
     for exchange in &log.exchanges {
         text += &format!("{}\n{}{}\n", time(exchange.at), marked(">", &exchange.asked), marked("<", &exchange.replied));
     }
     if log.exchanges.is_empty() {
-        text += &format!("{} has no conversation yet.\n", log.seat);
+        text += &format!("{} has no conversation yet.\n", cell(&log.seat));
     }
     if log.waiting.is_empty() {
         text += "No delivery waits.\n";

@@ -3,15 +3,18 @@
 //! Uses `client`. Tests: `engine/node/tests/http/deliveries.rs` and `pauses.rs`.
 
 use clap::Subcommand;
+use coordproto::input;
 
 use super::answer::{self, WaitArgs};
-use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment};
+use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment, usage};
 use super::exit::{ANSWER_CODES, Exit};
-use super::output::{Answer, cell, print, table, tell, time};
+use super::output::{Answer, print, tell};
 use super::seat_drop::{self, DropArgs};
+use super::seat_letters::{self, LetterArgs};
 use super::seat_log::{self, LogArgs};
 use super::seat_pauses::{self, PauseArgs};
-use crate::http::deliveries::{Accepted, DeadLetters};
+use crate::control::document::TEXT_BYTES_MAX;
+use crate::http::deliveries::Accepted;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -20,7 +23,7 @@ pub(crate) enum Command {
     Send {
         #[command(flatten)]
         seat: SeatArg,
-        /// The message
+        /// The message; `-` reads it from standard input. `echo - | crewlet seats send HANDLE -` sends a hyphen
         text: String,
         #[command(flatten)]
         wait: WaitArgs,
@@ -46,7 +49,7 @@ pub(crate) enum Command {
     /// Starts a seat that waits because it ended several nodes
     Retry(SeatArg),
     /// Lists the dead letters: deliveries that a node gave up
-    DeadLetters,
+    DeadLetters(LetterArgs),
     /// Puts a dead letter back into the inbox of its seat
     Replay {
         #[command(flatten)]
@@ -61,6 +64,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
     let (client, output) = (Client::new(&connection)?, connection.output);
     match command {
         Command::Send { seat, text, wait } => {
+            let text = if text == "-" { piped()? } else { text };
             let request = Request { body: text.into_bytes(), ..Request::default() };
             let accepted: Answer<Accepted> = client.ask(reqwest::Method::POST, &seat.path("messages"), request).await?;
             if wait.wait {
@@ -85,7 +89,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
             client.post::<()>(&seat.path("retry")).await?;
             tell!("{} starts again, and its crashes are forgotten.", seat.handle);
         }
-        Command::DeadLetters => print(output, &client.get("/dead-letters", &[]).await?, describe),
+        Command::DeadLetters(args) => seat_letters::run(&client, output, args).await?,
         Command::Replay { seat, id } => {
             let path = format!("/dead-letters/{}/{}/replay", segment(&seat.handle), segment(&id));
             client.post::<()>(&path).await?;
@@ -95,11 +99,13 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
     Ok(Exit::Done)
 }
 
-fn describe(answer: &DeadLetters) -> String {
-    let lines = answer.dead_letters.iter().map(|letter| {
-        let [seat, id, from, error] =
-            [&letter.seat, &letter.delivery.id, &letter.delivery.from, &letter.error].map(|text| cell(text));
-        [seat, id, from, time(letter.given_up_at), error]
-    });
-    table(["SEAT", "ID", "FROM", "GIVEN UP AT", "ERROR"], lines)
+/// The message on standard input, without its last line end.
+fn piped() -> CommandResult<String> {
+    let unusable = |why: &dyn std::fmt::Display| usage(&format!("standard input: {why}"));
+    let bytes = engine::input::stdin(TEXT_BYTES_MAX).map_err(|error| unusable(&error))?;
+    match input::trimmed(&input::text(&bytes).map_err(|error| unusable(&error))?) {
+        // The command before the pipe has probably failed.
+        "" => Err(unusable(&"it is empty, and nothing was sent")),
+        text => Ok(text.to_owned()),
+    }
 }

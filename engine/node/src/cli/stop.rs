@@ -6,7 +6,7 @@ use reqwest::Method;
 
 use super::client::{Client, CommandResult, Connection, Request, segment};
 use super::exit::Exit;
-use super::output::{cell, print, tell};
+use super::output::{print, tell};
 use crate::control::{MayStop, StopCheck};
 
 #[derive(clap::Args)]
@@ -46,7 +46,7 @@ fn describe(StopCheck { node, may_stop, reasons }: &StopCheck) -> String {
         MayStop::No => format!("no: {node} must not stop now\n"),
         MayStop::Unknown => format!("unknown whether {node} may stop now\n"),
     };
-    reasons.iter().fold(result, |text, reason| text + &format!("  {}\n", cell(&reason.why)))
+    reasons.iter().fold(result, |text, reason| text + &format!("  {}\n", reason.why))
 }
 
 /// Runs `crewlet drain`.

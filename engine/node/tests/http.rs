@@ -7,6 +7,10 @@ mod cli;
 mod config;
 #[path = "http/deliveries.rs"]
 mod deliveries;
+#[path = "http/flags.rs"]
+mod flags;
+#[path = "http/documents.rs"]
+mod documents;
 #[path = "http/fuzz.rs"]
 mod fuzz;
 #[path = "http/limits.rs"]
@@ -19,6 +23,8 @@ mod offline;
 mod operate;
 #[path = "http/pauses.rs"]
 mod pauses;
+#[path = "http/plans.rs"]
+mod plans;
 #[path = "http/secrets.rs"]
 mod secrets;
 

@@ -12,11 +12,15 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::stage::Stage;
-use super::{Dependencies, Shared};
-use crate::local::{Event, EventQuery, EventRow};
+use super::{Dependencies, Shared, reload, secrets, trial};
+use crate::local::{Event, EventQuery, EventRow, TURN_ENDED};
 
 /// The event after each apply.
 const APPLIED: &str = "config_revision_applied";
+
+/// The types of the events that this build records.
+pub(crate) const EVENT_TYPES: [&str; 7] =
+    [APPLIED, trial::CONFIRMED, trial::UNDONE, reload::RELOADED, secrets::REVEALED, secrets::UNSET, TURN_ENDED];
 
 /// The subject that events are sent on.
 const EVENTS: &str = "events";

@@ -9,7 +9,7 @@ use super::activate::{ActivateError, Activated, Author};
 use super::{Control, Shared};
 
 /// The event after a reload.
-const RELOADED: &str = "config_reloaded";
+pub(super) const RELOADED: &str = "config_reloaded";
 
 impl Control {
     /// Activates the current revision again.

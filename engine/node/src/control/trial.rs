@@ -21,8 +21,8 @@ use crate::plane::on;
 pub(super) const PURPOSE: &str = "config-digest";
 
 /// The events after an undo and after a confirmation.
-const UNDONE: &str = "config_revision_undone";
-const CONFIRMED: &str = "config_revision_confirmed";
+pub(super) const UNDONE: &str = "config_revision_undone";
+pub(super) const CONFIRMED: &str = "config_revision_confirmed";
 
 /// For how long a deposed leader may still answer reads.
 const DEPOSED_FOR: Duration = Duration::from_secs(30);
@@ -136,7 +136,7 @@ impl Shared {
         let content = self.content(current).await?.1.unwrap_or_else(|_| Content::new("", &Value::Null));
         let earlier = fetch::revision(&was.revision, &was.origin, &summary, body.clone());
         // The next apply adopts it. A full disk must not keep the fleet on a bad revision.
-        if let Err(error) = self.deps.local.put_revision(earlier).await {
+        if let Err(error) = self.deps.local.add_revision(earlier).await {
             tracing::warn!(%error, revision = was.revision, "revision_not_adopted");
         }
         let proposal = Proposal { expect: Some(undone.clone()), ..Proposal::new(&*was.revision, was.origin.clone()) };

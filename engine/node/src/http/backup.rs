@@ -17,6 +17,7 @@ use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 
 use super::auth::Operator;
 use super::error::ApiError;
+use super::extract::JsonBody;
 use super::{Api, draining};
 use crate::backup::transfer::Steps;
 use crate::backup::{Error, Site, gate};
@@ -91,7 +92,7 @@ pub(super) async fn page(
 pub(super) async fn keys(
     _: Operator,
     State(api): State<Api>,
-    Json(ids): Json<BTreeSet<String>>,
+    JsonBody(ids): JsonBody<BTreeSet<String>>,
 ) -> Result<Json<Keys>, ApiError> {
     Ok(Json(api.site()?.keys(&ids).await?))
 }
@@ -103,7 +104,7 @@ pub(super) async fn begin(
     _: Operator,
     State(api): State<Api>,
     Path(run): Path<u64>,
-    Json(manifest): Json<Manifest>,
+    JsonBody(manifest): JsonBody<Manifest>,
 ) -> Result<StatusCode, ApiError> {
     api.site()?.begin(run, &manifest).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -9,12 +9,16 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use coordproto::record::status::cut;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use crate::control::ActivateError;
 use crate::local::LocalError;
+
+/// The longest text of a refusal by the framework. It may quote the request.
+const REFUSAL_BYTES_MAX: usize = 500;
 
 /// An error response.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -105,7 +109,7 @@ impl From<ActivateError> for ApiError {
         let new = |status, code| ApiError::new(status, code).detail(&*text);
         match error {
             ActivateError::Problems(problems) => ApiError {
-                problems: problems.all().iter().map(|problem| json!(problem)).collect(),
+                problems: problems.shown().iter().map(|problem| json!(problem)).collect(),
                 ..new(StatusCode::UNPROCESSABLE_ENTITY, "invalid_company")
             },
             ActivateError::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
@@ -129,7 +133,8 @@ impl From<ActivateError> for ApiError {
                 stored_revision_id: Some(stored.into()),
                 ..new(StatusCode::CONFLICT, "activation_lost")
             },
-            ActivateError::TooLarge { .. } => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            ActivateError::TooLarge { .. } => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large")
+                .hint("shorten the longest texts. Each use of a YAML anchor counts in full"),
             ActivateError::Undone { .. } => {
                 new(StatusCode::CONFLICT, "content_undone").hint("activate it with `--again` if you mean it")
             }
@@ -166,8 +171,16 @@ pub(super) async fn as_json(response: Response) -> Response {
         status if status.is_client_error() => "bad_request",
         _ => "internal_error",
     };
-    let (mut parts, _) = response.into_parts();
-    let body = serde_json::to_vec(&ApiError::new(status, code)).expect("it has a JSON form");
+    let (mut parts, text) = response.into_parts();
+    let mut error = ApiError::new(status, code);
+    // The framework's text names the parameter or the field that it refused.
+    if code == "bad_request"
+        && let Ok(text) = axum::body::to_bytes(text, usize::MAX).await
+        && !text.is_empty()
+    {
+        error = error.detail(cut(&String::from_utf8_lossy(&text), REFUSAL_BYTES_MAX));
+    }
+    let body = serde_json::to_vec(&error).expect("it has a JSON form");
     parts.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     parts.headers.remove(axum::http::header::CONTENT_LENGTH);
     Response::from_parts(parts, Body::from(body))

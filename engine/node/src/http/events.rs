@@ -13,6 +13,8 @@ use utoipa::{IntoParams, ToSchema};
 use super::Plane;
 use super::auth::Reader;
 use super::error::ApiError;
+use super::extract::{self, Warnings};
+use crate::control::EVENT_TYPES;
 use crate::local::{EventQuery, EventRow};
 
 /// An event without its payload.
@@ -48,6 +50,7 @@ pub(super) struct Filter {
     /// Only events of this node.
     source: Option<String>,
     /// How many, at most 400.
+    #[serde(default, deserialize_with = "extract::count")]
     limit: Option<u32>,
     /// Only events after this one in the list: the last id of the page before.
     before: Option<String>,
@@ -68,18 +71,34 @@ pub(super) async fn events(
     _reader: Reader,
     Plane(control): Plane,
     Query(filter): Query<Filter>,
-) -> Result<Json<Rows>, ApiError> {
+) -> Result<(Warnings, Json<Rows>), ApiError> {
     let Filter { kind, source, limit, before } = filter;
-    let limit = limit.unwrap_or(100).min(EventQuery::LIMIT_MAX);
+    let mut warnings = Warnings::default();
+    let limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
     let local = &control.deps().local;
-    let rows = local.events(&EventQuery { kind, source, before: before.clone(), without_turns: false, limit }).await?;
+    let query = EventQuery { kind, source, before: before.clone(), without_turns: false, limit };
+    let rows = local.events(&query).await?;
+    // A misspelled filter finds nothing too. It is no error, because a newer node may have other types.
+    if rows.is_empty() && limit > 0 {
+        if let Some(kind) = query.kind.filter(|kind| !EVENT_TYPES.contains(&&**kind)) {
+            warnings.add(format!("this node knows no event type `{kind}`. The types are {}", EVENT_TYPES.join(", ")));
+        }
+        if let Some(source) = query.source
+            && local
+                .events(&EventQuery { source: Some(source.clone()), limit: 1, ..EventQuery::default() })
+                .await?
+                .is_empty()
+        {
+            warnings.add(format!("this node has no event of a node `{source}`"));
+        }
+    }
     if let Some(before) = before.filter(|_| rows.is_empty())
         && local.event(&before).await?.is_none()
     {
         let why = format!("this node has no event {before}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_event").detail(why));
     }
-    Ok(Json(Rows { events: rows.into_iter().map(Row::from).collect() }))
+    Ok((warnings, Json(Rows { events: rows.into_iter().map(Row::from).collect() })))
 }
 
 /// An event with its payload.

@@ -165,9 +165,8 @@ pub(super) async fn drain(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Since {
-    /// Only changes since this time. Journals go back a week at most.
-    #[param(value_type = Option<String>)]
-    since: Option<Timestamp>,
+    /// Only changes since this time, or within this duration, such as `1d`. Journals go back a week at most.
+    since: Option<String>,
 }
 
 /// What changed in the fleet.
@@ -183,9 +182,11 @@ pub(crate) struct Changes {
 ))]
 pub(super) async fn changes(
     _reader: Reader,
+    State(api): State<Api>,
     Plane(control): Plane,
     Query(Since { since }): Query<Since>,
 ) -> Result<Json<Changes>, ApiError> {
+    let since = since.map(|text| super::extract::past("since", &text, api.0.env.wall())).transpose()?;
     let changes = control.changes().list(since.unwrap_or(Timestamp::MIN)).await.map_err(ApiError::unavailable)?;
     Ok(Json(Changes { changes }))
 }

@@ -3,6 +3,7 @@
 //! Every route here needs a token: replies, errors and causes can quote a message. Uses [`crate::inbox`].
 //! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/run/answers.rs`.
 
+pub(super) mod body;
 pub(crate) mod discard;
 pub(crate) mod log;
 pub(crate) mod why;
@@ -20,6 +21,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use self::why::{SeatState, Why};
 use super::auth::Follower;
+use super::extract::{self, Warnings};
 use super::{Api, ApiError, Plane};
 use crate::control::Control;
 use crate::inbox::{self, Found};
@@ -38,8 +40,10 @@ const POLL_AFTER: (Duration, Duration) = (Duration::from_millis(20), Duration::f
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Patience {
-    /// Waits up to this many seconds for the outcome. More than 20 counts as 20: ask again.
-    wait: Option<u64>,
+    /// Waits up to this many seconds for the outcome. More than 20 counts as 20: ask again. A unit may follow, as in `500ms`.
+    #[serde(default, deserialize_with = "extract::seconds")]
+    #[param(value_type = Option<u64>)]
+    wait: Option<Duration>,
 }
 
 /// A delivery: its outcome, or why it has none yet.
@@ -100,10 +104,14 @@ pub(super) async fn show(
     Plane(control): Plane,
     Path((seat, id)): Path<(String, String)>,
     Query(Patience { wait }): Query<Patience>,
-) -> Result<Json<MessageState>, ApiError> {
-    let wait = Duration::from_secs(wait.unwrap_or(0)).min(WAIT_MAX);
+) -> Result<(Warnings, Json<MessageState>), ApiError> {
+    let (asked, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
+    if asked > WAIT_MAX {
+        warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
+    }
+    let wait = asked.min(WAIT_MAX);
     let (outcome, waiting) = api.while_connected(Box::pin(follow(&control, &seat, &id, wait))).await??;
-    Ok(Json(MessageState { seat, id, outcome, waiting }))
+    Ok((warnings, Json(MessageState { seat, id, outcome, waiting })))
 }
 
 async fn follow(

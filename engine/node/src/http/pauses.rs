@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use super::Plane;
 use super::auth::Operator;
 use super::error::ApiError;
+use super::extract::JsonBody;
 use crate::brake;
 use crate::control::Control;
 use crate::seats::{self, PauseError, Paused};
@@ -50,7 +51,7 @@ pub(super) async fn pause(
     operator: Operator,
     Plane(control): Plane,
     Path(handle): Path<String>,
-    Json(Pause { why, stop_turn }): Json<Pause>,
+    JsonBody(Pause { why, stop_turn }): JsonBody<Pause>,
 ) -> Result<Json<Paused>, ApiError> {
     check(&control, &handle)?;
     let deps = control.deps();

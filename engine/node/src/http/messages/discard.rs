@@ -19,6 +19,7 @@ use utoipa::ToSchema;
 use super::{check_seat, refused};
 use crate::control::Control;
 use crate::http::auth::Operator;
+use crate::http::extract::JsonBody;
 use crate::http::{Api, ApiError, Plane};
 use crate::inbox;
 use crate::plane::on;
@@ -65,7 +66,7 @@ pub(in crate::http) async fn discard(
     State(api): State<Api>,
     Plane(control): Plane,
     Path(handle): Path<String>,
-    Json(selection): Json<Selection>,
+    JsonBody(selection): JsonBody<Selection>,
 ) -> Result<Json<Dropped>, ApiError> {
     if selection.ids.is_empty() && !selection.waiting && !selection.dead_letters {
         let why = "name `ids`, or set `waiting` or `dead_letters`";

@@ -18,6 +18,7 @@ use super::why::{SeatState, Why};
 use super::{check_seat, refused};
 use crate::control::Control;
 use crate::http::auth::Viewer;
+use crate::http::extract::{self, Warnings};
 use crate::http::{Api, ApiError, Plane};
 use crate::inbox::{self, Found};
 use crate::plane::on;
@@ -34,6 +35,7 @@ const TEXT_BYTES_MAX: usize = 200;
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct Limit {
     /// How many waiting deliveries and dead letters to list: 20 by default, from 1 to 100.
+    #[serde(default, deserialize_with = "extract::count")]
     limit: Option<usize>,
 }
 
@@ -85,13 +87,14 @@ pub(in crate::http) async fn log(
     Plane(control): Plane,
     Path(handle): Path<String>,
     Query(Limit { limit }): Query<Limit>,
-) -> Result<Json<SeatLog>, ApiError> {
-    let limit = limit.unwrap_or(LISTED.0).clamp(1, LISTED.1);
+) -> Result<(Warnings, Json<SeatLog>), ApiError> {
+    let mut warnings = Warnings::default();
+    let limit = warnings.within("limit", limit.unwrap_or(LISTED.0), 1..=LISTED.1);
     let log = api.while_connected(Box::pin(read(&control, &handle, limit))).await?.map_err(refused)?;
     if log.exchanges.is_empty() && log.waiting.is_empty() && log.dead_letter_count == 0 {
         check_seat(&control, &handle)?;
     }
-    Ok(Json(log))
+    Ok((warnings, Json(log)))
 }
 
 async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {

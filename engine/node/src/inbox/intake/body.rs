@@ -1,9 +1,10 @@
-//! The text of a webhook's body, which may be compressed with gzip, and UTF-8 or Latin-1.
+//! The text of a webhook's body, which may be compressed with gzip, and UTF-8, UTF-16 with a BOM, or Latin-1.
 //!
 //! The bytes alone decide how they are read, so the node that verifies needs no header. Uses `miniz_oxide`. Tests: in this file.
 
 use std::borrow::Cow;
 
+use coordproto::input;
 use miniz_oxide::inflate::TINFLStatus;
 use miniz_oxide::inflate::core::inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
 use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
@@ -19,7 +20,7 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 pub(crate) enum BadBody {
     #[error("the body begins as gzip, but is not one whole gzip member")]
     Damaged,
-    #[error("the body has more than {BYTES_MAX} bytes after it is inflated")]
+    #[error("the body is above the limit of {} KiB after it is inflated", BYTES_MAX >> 10)]
     TooLarge,
     #[error("the body has the Content-Encoding {0:?}; send it plain or with gzip")]
     Encoding(String),
@@ -51,17 +52,22 @@ impl<'a> Body<'a> {
         self.inflated.as_deref().unwrap_or(self.sent)
     }
 
-    /// The text. What is not UTF-8 is read as Latin-1.
+    /// The text, without a BOM. What is not Unicode is read as Latin-1.
     pub(crate) fn text(&self) -> Cow<'_, str> {
-        match std::str::from_utf8(self.plain()) {
-            Ok(text) => Cow::Borrowed(text),
-            Err(_) => Cow::Owned(self.plain().iter().copied().map(char::from).collect()),
+        self.unicode().unwrap_or_else(|| self.plain().iter().copied().map(char::from).collect())
+    }
+
+    fn unicode(&self) -> Option<Cow<'_, str>> {
+        match (std::str::from_utf8(self.plain()), self.plain()) {
+            (Ok(text), _) => Some(Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text))),
+            (Err(_), marked @ ([0xff, 0xfe, ..] | [0xfe, 0xff, ..])) => input::text(marked).ok(),
+            (Err(_), _) => None,
         }
     }
 
-    /// Refuses bytes that are not UTF-8, if these headers say that they are not Latin-1 either.
+    /// Refuses bytes that are not Unicode, if these headers say that they are not Latin-1 either.
     pub(crate) fn check(&self, content_encoding: &str, content_type: &str) -> Result<(), BadBody> {
-        if std::str::from_utf8(self.plain()).is_ok() {
+        if self.unicode().is_some() {
             return Ok(());
         }
         let encoding = content_encoding.to_ascii_lowercase();
@@ -135,6 +141,19 @@ mod tests {
         let every_field =
             [&[0x1f, 0x8b, 8, 30, 0, 0, 0, 0, 0, 3][..], b"\x02\0x\0name\0comment\0cc", &gzip(b"a")[10..]];
         assert_eq!(text(&every_field.concat()).as_deref(), Ok("a"));
+    }
+
+    /// JSON as PowerShell and .NET send it: with a BOM, and as UTF-16.
+    #[test]
+    fn bom_is_signed_and_is_no_part_of_the_text() {
+        let marked = "\u{feff}{\"n\":\"Müller\"}";
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for sent in [marked.as_bytes(), &utf16] {
+            let body = Body::read(sent).unwrap();
+            assert_eq!(body.text(), r#"{"n":"Müller"}"#);
+            assert_eq!(body.signed().collect::<Vec<_>>(), [sent]);
+            assert_eq!(body.check("", "Application/JSON; charset=UTF-16"), Ok(()));
+        }
     }
 
     #[test]

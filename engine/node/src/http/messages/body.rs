@@ -1,0 +1,42 @@
+//! Reads the body of a message for a seat: JSON, or the text itself.
+//!
+//! Uses [`coordproto::input`]. Tests: `engine/node/tests/http/flags.rs`.
+
+use std::borrow::Cow;
+
+use axum::http::HeaderMap;
+use coordproto::input;
+
+use crate::http::ApiError;
+use crate::http::deliveries::Message;
+use crate::http::extract::{Warnings, bad_body, is_json, media_type};
+
+/// The message of a request. A body that may be meant otherwise gets a warning.
+pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message, Warnings), ApiError> {
+    let (text, kind, mut warnings) = (decode(body)?, media_type(headers), Warnings::default());
+    // curl names this type for `-d`, unless it is given another.
+    let is_unnamed = kind == "application/x-www-form-urlencoded";
+    if is_json(headers) || is_unnamed {
+        match serde_json::from_str::<Message>(&text) {
+            Ok(_) if is_unnamed => {
+                warnings.add("the whole body is the text. Send Content-Type: application/json for JSON".to_owned());
+            }
+            Ok(message) => return Ok((message, warnings)),
+            Err(_) if is_unnamed => {}
+            Err(error) if kind.starts_with("application/json") => return Err(bad_body(error)),
+            // Programs pass on documents such as CloudEvents, for the seat to read.
+            Err(error) => warnings.add(format!("the whole body is the text, because it is no message: {error}")),
+        }
+    }
+    Ok((Message { text: text.into_owned(), id: None }, warnings))
+}
+
+/// UTF-8 loses only its BOM, because the line ends of a message are data.
+fn decode(body: &[u8]) -> Result<Cow<'_, str>, ApiError> {
+    match std::str::from_utf8(body).map(|text| text.strip_prefix('\u{feff}').unwrap_or(text)) {
+        // UTF-16 without a BOM can be valid UTF-8.
+        Ok(text) if text.contains('\0') => Ok(input::text(body).unwrap_or(Cow::Borrowed(text))),
+        Ok(text) => Ok(Cow::Borrowed(text)),
+        Err(_) => input::text(body).map_err(bad_body),
+    }
+}

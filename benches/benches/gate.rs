@@ -44,7 +44,7 @@ fn gate(arguments: &[String]) -> Result<Vec<String>, String> {
     }
     check_clock()?;
     let tree = std::env::current_exe().map_err(|error| format!("this program's own path: {error}"))?;
-    let named = std::env::var_os(BASE).map(|named| named.to_string_lossy().into_owned());
+    let named = engine::input::variable(BASE).map_err(|error| error.to_string())?;
     let base: PathBuf = if planted.is_some() && named.is_none() {
         // A gain since the release would hide the planted loss.
         println!("gate: the base is the working tree without the plant");
@@ -53,7 +53,7 @@ fn gate(arguments: &[String]) -> Result<Vec<String>, String> {
         let base = Base::find(named.as_deref())?;
         println!("gate: the base is {}, commit {}", base.name, base.commit);
         let program = base.worker(&tree)?;
-        if is_written() {
+        if is_written()? {
             return calibrate(&base, &program, layout(&tree)?.1, &rows).map(|()| Vec::new());
         }
         program

@@ -80,7 +80,7 @@ fn gate() -> Result<(), Vec<String>> {
     let mut baseline = INSTRUCTIONS.read().map_err(one)?;
     let counted = count().map_err(one)?;
     let here = here();
-    if is_written() {
+    if is_written().map_err(one)? {
         baseline.made_on = here;
         baseline.rows = counted.iter().map(|&(name, count)| (name.to_owned(), vec![count as f64])).collect();
         return INSTRUCTIONS.write(&baseline).map_err(one);

@@ -14,7 +14,18 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use engine::input;
+
 use crate::verdict::Wrong;
+
+/// The largest table that is read.
+const TABLE_BYTES_MAX: usize = 1 << 20;
+
+/// The longest name that widens its column.
+const NAME_CHARS_MAX: usize = 100;
+
+/// The environment variable that makes a run write its table.
+const MODE: &str = "CREWLET_BASELINE";
 
 /// A checked-in table.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -46,7 +57,7 @@ impl Table {
     /// If it cannot be read, with its path.
     pub fn read(&self) -> Result<Baseline, String> {
         let path = self.path();
-        let text = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let text = input::text(&path, TABLE_BYTES_MAX).map_err(|error| format!("{}: {error}", path.display()))?;
         Baseline::parse(&text, self.each).map_err(|why| format!("{}: {why}", path.display()))
     }
 
@@ -72,7 +83,7 @@ impl Baseline {
     pub fn parse(text: &str, each: usize) -> Result<Baseline, String> {
         let mut baseline = Baseline::default();
         for (number, line) in (1..).zip(text.lines()) {
-            if line.is_empty() || line.starts_with('#') {
+            if line.trim().is_empty() || line.starts_with('#') {
                 baseline.head += line;
                 baseline.head.push('\n');
                 continue;
@@ -116,6 +127,7 @@ impl Baseline {
     /// Formats the table. Whole numbers have no decimals.
     pub fn render(&self) -> String {
         let width = self.rows.iter().map(|(name, _)| name.chars().count()).max().unwrap_or_default();
+        let width = width.min(NAME_CHARS_MAX);
         let mut text = self.head.clone();
         for (fact, value) in &self.made_on {
             let _ = writeln!(text, "@ {fact} | {value}");
@@ -139,8 +151,19 @@ impl Baseline {
 }
 
 /// Whether this run writes a new baseline.
-pub fn is_written() -> bool {
-    std::env::var_os("CREWLET_BASELINE").is_some_and(|what| what == "write")
+///
+/// # Errors
+/// `CREWLET_BASELINE` has another value than `write`.
+pub fn is_written() -> Result<bool, String> {
+    means_write(&input::variable(MODE).map_err(|error| error.to_string())?.unwrap_or_default())
+}
+
+fn means_write(mode: &str) -> Result<bool, String> {
+    match &*mode.trim().to_ascii_lowercase() {
+        "" => Ok(false),
+        "write" => Ok(true),
+        _ => Err(format!("{MODE} is {mode:?}: set it to `write`, or unset it to compare")),
+    }
 }
 
 /// The first line that a program prints, or the error if it cannot be run.
@@ -167,6 +190,12 @@ mod tests {
         assert_eq!(baseline.of("leader read"), Some(&[1893.0][..]));
         assert_eq!(baseline.of("leader"), None);
         assert_eq!(baseline.render(), TEXT);
+    }
+
+    #[test]
+    fn mode_is_write_or_empty_or_refused() {
+        assert_eq!(["", "write", " Write"].map(means_write), [Ok(false), Ok(true), Ok(true)]);
+        assert!(means_write("1").unwrap_err().starts_with("CREWLET_BASELINE is \"1\""));
     }
 
     #[test]

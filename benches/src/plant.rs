@@ -16,11 +16,12 @@ pub const PLANT: &str = "CREWLET_PLANT";
 /// The name of the slowed benchmark, if any.
 ///
 /// # Errors
-/// An unknown name, a path that is too long to repeat ten times, or a run that writes a baseline.
+/// An unknown name, a path that is too long to repeat ten times, a run that writes a baseline, or an invalid
+/// `CREWLET_BASELINE`.
 pub fn planted() -> Result<Option<String>, String> {
-    let Some(name) = std::env::var_os(PLANT) else { return Ok(None) };
-    let name = name.into_string().map_err(|name| format!("{PLANT}: {name:?} is no text"))?;
-    if is_written() {
+    let is_written = is_written()?;
+    let Some(name) = engine::input::variable(PLANT).map_err(|error| error.to_string())? else { return Ok(None) };
+    if is_written {
         return Err(format!("{PLANT} is set: what is planted is not written down"));
     }
     checked(name).map(Some)

@@ -3,10 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use coordproto::{input, terminal};
 
 use crate::budgets::BudgetsArgs;
 use crate::compare::CompareArgs;
+use crate::console::warn;
 use crate::duration;
 use crate::fleet::FleetArgs;
 use crate::floor::FloorArgs;
@@ -33,6 +36,22 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Reads the arguments of this process, and warns of those without an effect. An error ends the process.
+    pub fn of_process() -> Cli {
+        let matches = Cli::command().try_get_matches().unwrap_or_else(|error| {
+            // An error quotes its argument, so take the error of the escaped arguments.
+            let escaped = std::env::args_os().map(|argument| terminal::line(&argument.to_string_lossy()).into_owned());
+            Cli::command().try_get_matches_from(escaped).err().unwrap_or(error).exit()
+        });
+        void_flags(&matches).into_iter().for_each(warn);
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Whether `--verbose` is given.
+    pub(crate) fn is_verbose(&self) -> bool {
+        self.verbose
+    }
+
     /// The log events to show, in the syntax of `RUST_LOG`.
     pub fn log_filter(&self) -> &'static str {
         match self.command {
@@ -49,6 +68,19 @@ impl Cli {
     pub fn is_quiet(&self) -> bool {
         self.quiet
     }
+}
+
+/// The shared options that this command line leaves without an effect. Scripts may pass them, so none is refused.
+fn void_flags(matches: &ArgMatches) -> Vec<&'static str> {
+    let Some((command, matches)) = matches.subcommand() else { return Vec::new() };
+    let is_given =
+        |name: &str| matches.ids().any(|id| id == name) && matches.value_source(name) == Some(ValueSource::CommandLine);
+    let is_json = is_given("output") && matches.get_one("output") == Some(&Output::Json);
+    let all = [
+        (command == "size" && is_given("duration"), "--duration has no effect: a search runs until it has its answer"),
+        (is_json && is_given("table") && !is_given("baseline"), "--table has no effect with --output json"),
+    ];
+    all.into_iter().filter_map(|(is_void, text)| is_void.then_some(text)).collect()
 }
 
 const EXITS: &str = "\
@@ -158,7 +190,7 @@ pub(crate) struct Common {
     #[arg(long, value_name = "FILE", requires = "url")]
     pub(crate) tls_ca: Option<PathBuf>,
     /// Seed for all random choices; defaults to the seed of the --baseline report, or to 42.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = input::count)]
     pub(crate) seed: Option<u64>,
     /// Directory for report.json, report.html and the latency distributions (*.hgrm).
     #[arg(short, long, value_name = "DIR")]
@@ -261,7 +293,7 @@ pub(crate) mod tests {
 
     #[test]
     fn each_command_has_a_help_text_of_its_own() {
-        let cli = <Cli as clap::CommandFactory>::command();
+        let cli = Cli::command();
         let texts = cli.get_subcommands().map(|command| command.get_about().map(ToString::to_string));
         let distinct: BTreeSet<Option<String>> = texts.collect();
         assert_eq!(distinct.len(), cli.get_subcommands().count(), "{distinct:?}");
@@ -274,6 +306,26 @@ pub(crate) mod tests {
         assert_eq!(order.common.duration, Duration::from_secs(1800));
         let error = soak("loadgen soak --url nats://10.0.0.1:4222").unwrap_err().to_string();
         assert!(error.contains("nats://10.0.0.1:4222") && error.contains("brokers that it starts itself"), "{error}");
+    }
+
+    #[test]
+    fn flag_without_an_effect_is_named() {
+        let void = |line: &str| void_flags(&Cli::command().try_get_matches_from(line.split(' ')).unwrap()).concat();
+        assert!(void("loadgen size --duration 10s").starts_with("--duration has no effect"));
+        assert!(void("loadgen fleet --table --output json").starts_with("--table has no effect"));
+        for line in [
+            "loadgen size",
+            "loadgen fleet --duration 1s --table",
+            "loadgen floor --output json",
+            "loadgen compare a b",
+        ] {
+            assert_eq!(void(line), "", "{line}");
+        }
+    }
+
+    #[test]
+    fn seed_keeps_all_its_bits() {
+        assert_eq!(common("loadgen --seed 18446744073709551615").seed, Some(u64::MAX));
     }
 
     #[test]

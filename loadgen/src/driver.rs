@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::terminal;
 use engine::broker::{Access, Tls};
 use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
@@ -16,7 +17,7 @@ use crate::baseline::{self, BaselinePlan};
 use crate::budgets::Charging;
 use crate::cli::{Cli, Command, Common, Order, Output};
 use crate::compare::{self, Comparison};
-use crate::console::{Progress, clear_progress, fail, print, progress, say, show_progress};
+use crate::console::{Progress, clear_progress, fail, print, progress, say, show_progress, warn};
 use crate::environment::{Environment, Store};
 use crate::exit::Exit;
 use crate::fleet::Fleet;
@@ -119,6 +120,7 @@ async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signals) -> Resu
         let why = format!("--slo: `{unknown}` is no operation of {}, which has {}", S::NAME, known.join(", "));
         return Err(fail(Exit::Usage, why));
     }
+    S::warnings(args).into_iter().for_each(warn);
     let brokers = if common.url.is_none() { common.brokers } else { 0 };
     let clients = (S::clients(args), S::CLIENTS, S::FILES);
     limits::ensure(clients, brokers).map_err(|error| fail(Exit::Failed, error))?;
@@ -353,7 +355,7 @@ impl<S: Scenario> Session<'_, S> {
         if let Some(dir) = &self.common.out {
             let distributions = write_distributions(dir, &self.run.recorder.snapshot());
             match distributions.and_then(|()| report.write(dir)) {
-                Ok(path) => say(format_args!("report: {}", path.display())),
+                Ok(path) => say(format_args!("report: {}", terminal::line(&path.to_string_lossy()))),
                 Err(error) => exit = fail(Exit::Failed, error),
             }
         }
@@ -365,6 +367,7 @@ impl<S: Scenario> Session<'_, S> {
         }
         let text = match self.common.output {
             Output::Text => {
+                let report = report.escaped();
                 let remarks = [S::remarks(&report), baseline::remarks(&report)].concat();
                 let style = Style::of_stdout();
                 let text = match S::summary(&report, &style) {
@@ -377,8 +380,9 @@ impl<S: Scenario> Session<'_, S> {
             }
             Output::Json => {
                 // Stdout contains the report only.
-                compared.iter().for_each(say);
-                serde_json::to_string_pretty(&report).expect("a report always serialises") + "\n"
+                compared.iter().flat_map(|text| text.lines()).for_each(say);
+                let text = serde_json::to_string_pretty(&report).expect("a report always serialises");
+                format!("{}\n", terminal::json(&text))
             }
         };
         (exit, text)
@@ -415,7 +419,7 @@ impl<S: Scenario> Session<'_, S> {
             started_at: self.started_at,
             duration_ns: nanos(to.since(from)),
             interrupted,
-            command: command_line(std::env::args()),
+            command: command_line(std::env::args_os().map(|argument| argument.to_string_lossy().into_owned())),
             seed: self.run.seed,
             environment: self.environment.clone(),
             findings,

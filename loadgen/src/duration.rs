@@ -1,22 +1,28 @@
 //! Values on the command line: counts, and durations such as `500ms`, `1m30s`, `1.5h`.
 //!
-//! A duration always needs a unit, so that `30` cannot mean nanoseconds in one flag and seconds in another.
+//! A duration always needs a unit, so that `30` cannot mean nanoseconds in one flag and seconds in another. Uses
+//! [`coordproto::input`]. Tests: in this file.
 
 use std::time::Duration;
 
-use jiff::SignedDuration;
+use coordproto::input;
 use jiff::fmt::friendly::{Designator, Spacing, SpanPrinter};
 use serde::Serializer;
 
-/// Keeps sums below 2^63 nanoseconds, so that a start plus a duration cannot overflow.
-const MOST: Duration = Duration::from_secs(100 * 365 * 86_400);
-
 /// Parses a duration longer than zero, as a clap value parser.
-pub(crate) fn parse(input: &str) -> Result<Duration, String> {
-    let wrong = |rule: &str| format!("`{input}` is not a duration: {rule}");
-    let parsed: SignedDuration = input.parse().map_err(|error: jiff::Error| wrong(&error.to_string()))?;
-    let duration = Duration::try_from(parsed).ok().filter(|duration| !duration.is_zero() && *duration <= MOST);
-    duration.ok_or_else(|| wrong("it must be longer than zero, and at most 100 years"))
+pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+    let wrong = |rule: &str| format!("`{text}` is not a duration: {rule}");
+    let duration = input::duration(text).map_err(|error| wrong(&error.rule))?;
+    if duration.is_zero() { Err(wrong("it must be longer than zero")) } else { Ok(duration) }
+}
+
+/// Parses a duration that a node's file takes in seconds.
+#[cfg(feature = "rollout")]
+pub(crate) fn whole_seconds(text: &str) -> Result<Duration, String> {
+    match parse(text)? {
+        whole if whole.subsec_nanos() == 0 => Ok(whole),
+        part => Err(format!("this time counts in whole seconds; write {}s", part.as_secs() + 1)),
+    }
 }
 
 /// Formats a duration so that [`parse`] returns the same value: `90s` becomes `1m30s`.
@@ -29,16 +35,14 @@ pub(crate) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Re
     serializer.serialize_str(&format(*duration))
 }
 
-/// Parses a number within bounds: digits, or thousands and millions like `10k` and `1M`.
-pub(crate) fn count<const LEAST: usize, const MOST: usize>(input: &str) -> Result<usize, String> {
-    let rule = || format!("a whole number from {LEAST} to {MOST} is expected");
-    let (digits, unit) = match (input.strip_suffix('k'), input.strip_suffix('M')) {
-        (Some(thousands), _) => (thousands, 1_000),
-        (None, Some(millions)) => (millions, 1_000_000),
-        (None, None) => (input, 1),
-    };
-    let number = digits.parse::<usize>().ok().and_then(|number| number.checked_mul(unit)).ok_or_else(rule)?;
-    if (LEAST..=MOST).contains(&number) { Ok(number) } else { Err(rule()) }
+/// Parses a count within bounds, like `2500`, `10k` or `1.5M`.
+pub(crate) fn count<const LEAST: usize, const MOST: usize>(text: &str) -> Result<usize, String> {
+    let rule = format!("a whole number from {LEAST} to {MOST} is expected");
+    match input::count(text).map(usize::try_from) {
+        Ok(Ok(number)) if (LEAST..=MOST).contains(&number) => Ok(number),
+        Ok(_) => Err(rule),
+        Err(error) => Err(format!("{rule}: {error}")),
+    }
 }
 
 #[cfg(test)]
@@ -52,6 +56,7 @@ mod tests {
             ("1m30s", 90_000_000_000, "1m30s"),
             ("90s", 90_000_000_000, "1m30s"),
             ("1.5h", 5_400_000_000_000, "1h30m"),
+            ("1d", 86_400_000_000_000, "24h"),
             ("90us", 90_000, "90µs"),
             ("1h0.25s", 3_600_250_000_000, "1h250ms"),
         ] {
@@ -65,21 +70,23 @@ mod tests {
     fn number_may_be_in_thousands_or_millions() {
         let count = count::<1, 2_000_000>;
         assert_eq!(["7", "10k", "2M"].map(|input| count(input).ok()), [Some(7), Some(10_000), Some(2_000_000)]);
-        for wrong in ["0", "3M", "k", "1.5k", "10K", "-1k", "99999999999999999k"] {
-            assert_eq!(count(wrong).unwrap_err(), "a whole number from 1 to 2000000 is expected", "{wrong}");
+        assert_eq!(["1.5k", "10K", "10_000", "+07"].map(|input| count(input).unwrap()), [1_500, 10_000, 10_000, 7]);
+        for wrong in ["0", "3M", "k", "-1k", "99999999999999999k"] {
+            assert!(count(wrong).unwrap_err().starts_with("a whole number from 1 to 2000000 is expected"), "{wrong}");
         }
+        assert!(count("10.000").unwrap_err().contains("is it 10000 or 10?"));
     }
 
     #[test]
     fn refusal_names_the_input_and_the_rule() {
         for (input, rule) in [
             ("30", "unit"),
-            ("0", "unit"),
+            ("0", "longer than zero"),
             ("", "empty"),
-            ("1d", "days"),
-            ("0.5ns", "fractional nanoseconds"),
+            ("1mo", "no fixed length"),
+            ("0.5ns", "write a number and a unit"),
             ("0s", "longer than zero"),
-            ("-5s", "longer than zero"),
+            ("-5s", "negative"),
             ("9999999999h", "at most 100 years"),
         ] {
             let error = parse(input).unwrap_err();

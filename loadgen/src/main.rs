@@ -1,12 +1,8 @@
 //! `loadgen`: puts load on the coordination store and checks its answers.
 
-use std::io::Write;
 use std::process::ExitCode;
 
-use clap::Parser;
-use loadgen::{Cli, clear_progress, hide_progress, may_colour};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::ParseError;
+use loadgen::{Cli, hide_progress, start_log};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -16,11 +12,9 @@ fn main() -> ExitCode {
     if loadgen::is_node() {
         return run(crewlet::cli::run());
     }
-    let cli = Cli::parse();
-    if let Err(error) = log_to_stderr(&cli) {
-        // A failed write to stderr is ignored: its reader has closed it.
-        let _closed = writeln!(std::io::stderr(), "loadgen: RUST_LOG: {error}");
-        return ExitCode::from(2);
+    let cli = Cli::of_process();
+    if let Err(exit) = start_log(&cli) {
+        return exit;
     }
     if cli.is_quiet() {
         hide_progress();
@@ -40,21 +34,4 @@ fn run(command: impl Future<Output = ExitCode>) -> ExitCode {
     // The run has ended, so its remaining tasks are dropped.
     runtime.shutdown_background();
     exit
-}
-
-/// Logs to stderr at the level in `RUST_LOG`, or as the arguments say.
-fn log_to_stderr(cli: &Cli) -> Result<(), ParseError> {
-    let filter = match std::env::var("RUST_LOG") {
-        Ok(given) if !given.is_empty() => EnvFilter::builder().parse(given)?,
-        _ => EnvFilter::new(cli.log_filter()),
-    };
-    let writer = || {
-        clear_progress();
-        std::io::stderr()
-    };
-    let colour = may_colour(&std::io::stderr());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).with_ansi(colour);
-    // Errors of the log itself would go to the same closed stderr.
-    log.log_internal_errors(false).init();
-    Ok(())
 }

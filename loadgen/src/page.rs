@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use coordproto::terminal::line;
 use serde_json::{Value, json};
 
 use crate::compare::Comparison;
@@ -45,7 +46,7 @@ pub(crate) fn command(args: &PageArgs) -> Result<Exit, Exit> {
 /// Writes the page of these runs, and says where.
 pub(crate) fn write(path: &Path, runs: &[&Report]) -> Result<(), FileError> {
     write_file(path, html(runs).as_bytes())?;
-    say(format_args!("page: {}", path.display()));
+    say(format_args!("page: {}", line(&path.to_string_lossy())));
     Ok(())
 }
 

@@ -69,6 +69,12 @@ impl Answers {
     pub(crate) fn after(latency: Duration) -> Answers {
         Answers { latency, failing: 0, limited: 0 }
     }
+
+    /// Says so if the shares add up to more than all calls.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let left = 100 - self.failing;
+        (self.limited > left).then(|| format!("--limited counts as {left}: --failing takes the other calls"))
+    }
 }
 
 /// The ended calls by their outcome, and the tokens of all answers.
@@ -230,6 +236,7 @@ fn tool_calls(tool: &str, asked: &str) -> Vec<Value> {
 /// Runs the command.
 pub(crate) async fn command(args: ProviderArgs, mut signals: Signals) -> Result<Exit, Exit> {
     let started = Provider::start(Env::system(), args.port, args.answers, false, |_| {}).await;
+    args.answers.warning().into_iter().for_each(crate::console::warn);
     let provider = started.map_err(|error| fail(Exit::Failed, format_args!("--port {}: {error}", args.port)))?;
     print(&format!("{}\n", provider.url))?;
     signals.first().await;

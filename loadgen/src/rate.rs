@@ -51,12 +51,12 @@ impl FromStr for Rate {
         let wrong = |rule: &str| format!("`{input}` is not a rate: {rule}");
         let period = || wrong("it needs a period, like `667/s`, `40000/m` or `10000/15s`");
         let (count, period) = input.split_once('/').ok_or_else(period)?;
-        let digits = count.bytes().all(|byte| byte.is_ascii_digit());
-        let count = count.parse().ok().filter(|_| digits);
-        let count =
-            count.ok_or_else(|| wrong("the count before the slash is a whole number from 1 in plain digits"))?;
+        let rule = "the count before the slash is a whole number from 1";
+        let count = coordproto::input::count(count).map_err(|error| wrong(&format!("{rule}: {error}")))?;
+        let count = NonZeroU64::new(count).ok_or_else(|| wrong(rule))?;
         // A bare unit means one of it.
-        let spelled = if matches!(period, "s" | "m" | "h") { format!("1{period}") } else { period.to_owned() };
+        let is_unit = !period.is_empty() && period.chars().all(char::is_alphabetic);
+        let spelled = if is_unit { format!("1{period}") } else { period.to_owned() };
         Ok(Rate { count, per: duration::parse(&spelled).map_err(|error| wrong(&error))? })
     }
 }
@@ -91,6 +91,9 @@ mod tests {
         {
             assert_eq!(input.parse::<Rate>().unwrap().to_string(), repeated);
         }
+        for (input, repeated) in [("1.5k/s", "1500/s"), ("40_000/min", "40000/m"), ("3/d", "3/24h")] {
+            assert_eq!(input.parse::<Rate>().unwrap().to_string(), repeated);
+        }
     }
 
     #[test]
@@ -100,7 +103,7 @@ mod tests {
             assert!(error.contains(&format!("`{input}`")) && error.contains(rule), "{error}");
         };
         ["0", "-1", "1.5", "1k", "667", ""].into_iter().for_each(|input| refused(input, "needs a period"));
-        for input in ["0/s", "-1/s", "+1/s", "1.5/s", "/s", "99999999999999999999/s"] {
+        for input in ["0/s", "-1/s", "1.5/s", "/s", "99999999999999999999/s"] {
             refused(input, "a whole number from 1");
         }
         ["1/", "1/15", "1/0s", "1/ s", "1/s/s"].into_iter().for_each(|input| refused(input, "is not a duration"));

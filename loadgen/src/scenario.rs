@@ -47,6 +47,11 @@ pub(crate) trait Scenario: Sized {
         BaselinePlan::default()
     }
 
+    /// The arguments that the others leave without their full effect.
+    fn warnings(_args: &Self::Args) -> Option<String> {
+        None
+    }
+
     fn new(args: Self::Args, run: Arc<Run>) -> Self;
 
     /// Takes the service levels of the command line, when the scenario checks them itself.

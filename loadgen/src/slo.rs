@@ -37,6 +37,7 @@ impl FromStr for Slo {
         let wrong = |rule: &str| format!("`{input}` is no service level: {rule}");
         let (asked, bound) = input.split_once('<').ok_or_else(|| wrong(SHAPE))?;
         let (or_equal, bound) = bound.strip_prefix('=').map_or((false, bound), |bound| (true, bound));
+        let (asked, bound) = (asked.trim(), bound.trim());
         let (operation, figure) = asked.split_once('.').ok_or_else(|| wrong(SHAPE))?;
         if operation.is_empty() || bound.is_empty() {
             return Err(wrong(SHAPE));
@@ -44,10 +45,10 @@ impl FromStr for Slo {
         let (pointer, unit) = figure_of(figure, bound.ends_with('%')).ok_or_else(|| wrong(FIGURE))?;
         let bound = match unit {
             Unit::Ns => nanos(duration::parse(bound).map_err(|error| wrong(&error))?) as f64,
-            _ => {
-                let number = if unit == Unit::Percent { bound.trim_end_matches('%') } else { bound };
-                let fraction = if unit == Unit::Operations { "" } else { "." };
-                let plain = number.chars().all(|c| c.is_ascii_digit() || fraction.contains(c));
+            Unit::Operations => coordproto::input::count(bound).map_err(|error| wrong(&error.rule))? as f64,
+            Unit::Requests | Unit::Percent => {
+                let number = if unit == Unit::Percent { bound.trim_end_matches('%').trim_end() } else { bound };
+                let plain = number.chars().all(|c| c.is_ascii_digit() || c == '.');
                 number.parse().ok().filter(|_| plain).ok_or_else(|| wrong(NUMBER))?
             }
         };
@@ -179,6 +180,7 @@ mod tests {
             ("renew.requests<1", false),
             ("claim.requests<2.5", true),
             ("renew.unknown<38", true),
+            ("renew.unknown < 1k", true),
             ("renew.unknown<37", false),
             ("renew.unknown<0.7%", true),
             ("renew.unknown<0.6%", false),
@@ -260,11 +262,11 @@ mod tests {
             ("renew.requests<1ms", "plain digits"),
             ("renew.requests<1%", "plain digits"),
             ("renew.requests<NaN", "plain digits"),
-            ("renew.unknown<inf", "plain digits"),
-            ("renew.unknown<-1", "plain digits"),
-            ("renew.unknown<1.5", "plain digits"),
+            ("renew.unknown<inf", "whole number"),
+            ("renew.unknown<-1", "negative"),
+            ("renew.unknown<1.5", "fraction"),
             ("renew.unknown<%", "plain digits"),
-            ("renew.unknown<1e3", "plain digits"),
+            ("renew.unknown<1.000", "ambiguous"),
         ] {
             let error = input.parse::<Slo>().unwrap_err().to_string();
             assert!(error.contains(&format!("`{input}`")) && error.contains(rule), "{input}: {error}");

@@ -9,7 +9,8 @@ mod summary;
 use std::io::IsTerminal;
 
 use comfy_table::presets::NOTHING;
-use comfy_table::{CellAlignment, Table};
+use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
+use coordproto::terminal;
 
 use crate::console::may_colour;
 use crate::histogram::{Percentile, Percentiles};
@@ -21,6 +22,9 @@ pub(crate) use summary::summary;
 
 /// The largest share of the machine that other work may take.
 const OTHER_MOST: f64 = 0.1;
+
+/// The widest column. A wider cell is wrapped, so that it does not pad every other row.
+const COLUMN_CHARS_MAX: u16 = 64;
 
 /// The format of the text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -193,10 +197,11 @@ pub(crate) fn table<'a>(
     header: impl Iterator<Item = &'a &'static str>,
     rows: impl Iterator<Item = Vec<String>>,
 ) -> String {
+    let rows = rows.map(|row| row.iter().map(|text| terminal::cell(text).into_owned()).collect::<Vec<_>>());
     let mut table = Table::new();
     table.load_style(NOTHING).set_header(header).add_rows(rows);
     for (index, column) in table.column_iter_mut().enumerate() {
-        column.set_padding((0, 2));
+        column.set_padding((0, 2)).set_constraint(ColumnConstraint::UpperBoundary(Width::Fixed(COLUMN_CHARS_MAX)));
         column.set_cell_alignment(if index == 0 { CellAlignment::Left } else { CellAlignment::Right });
     }
     table.trim_fmt()

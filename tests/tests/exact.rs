@@ -321,7 +321,12 @@ async fn every_operation_costs_what_the_table_says() {
     let (brokers, store, config) = brokers().await;
     let found = Box::pin(count(&brokers.env, Watched::new(store.clone()), store.jetstream().clone(), config)).await;
     let (path, text) = table();
-    if std::env::var_os("CREWLET_BASELINE").is_some_and(|what| what == "write") {
+    let mode = engine::input::variable("CREWLET_BASELINE").expect("a text").unwrap_or_default();
+    if !mode.trim().is_empty() {
+        assert!(
+            mode.trim().eq_ignore_ascii_case("write"),
+            "CREWLET_BASELINE is {mode:?}: set it to `write`, or unset it"
+        );
         std::fs::write(path, render(&text, &found)).expect("the table is written");
         return;
     }

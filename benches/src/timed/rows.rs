@@ -57,11 +57,13 @@ pub const ROWS: [Row; 15] = [
 /// The rows whose names contain one of `parts`. Without parts, every row.
 ///
 /// # Errors
-/// No row matches.
+/// A part that matches no row.
 pub fn chosen(parts: &[String]) -> Result<Vec<Row>, String> {
     let matches = |row: &Row| parts.is_empty() || parts.iter().any(|part| row.name.contains(part));
-    let rows: Vec<Row> = ROWS.into_iter().filter(matches).collect();
-    if rows.is_empty() { Err(format!("no row has {} in its name", parts.join(" or "))) } else { Ok(rows) }
+    match parts.iter().find(|part| ROWS.iter().all(|row| !row.name.contains(*part))) {
+        Some(part) => Err(format!("no row has {part} in its name")),
+        None => Ok(ROWS.into_iter().filter(matches).collect()),
+    }
 }
 
 #[cfg(test)]
@@ -79,5 +81,6 @@ mod tests {
         assert_eq!(chosen(&[]).unwrap(), ROWS);
         assert_eq!(chosen(&["charge".into(), "repeated".into()]).unwrap(), ROWS[8..10]);
         assert_eq!(chosen(&["leader read".into()]), Err("no row has leader read in its name".into()));
+        assert_eq!(chosen(&["charge".into(), "repaeted".into()]), Err("no row has repaeted in its name".into()));
     }
 }

@@ -352,6 +352,11 @@ impl Scenario for Charging {
         Way::ALL.map(Way::op).to_vec()
     }
 
+    fn warnings(args: &BudgetsArgs) -> Option<String> {
+        let fewest = args.chargers().into_iter().min()?;
+        (fewest < args.nodes).then(|| format!("--nodes counts as {fewest} while there are {fewest} chargers"))
+    }
+
     fn clients(args: &BudgetsArgs) -> usize {
         args.chargers().into_iter().map(|chargers| args.nodes_of(chargers)).max().unwrap_or(1)
     }

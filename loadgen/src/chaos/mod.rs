@@ -74,7 +74,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "RATE", default_value = "3/s")]
     rate: Rate,
     /// How long the lease of a seat lasts without a renewal.
-    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::parse)]
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::whole_seconds)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
     /// The run fails if the fleet is not whole this long after a fault, or if a step such as a backup fails for this long.
@@ -162,6 +162,10 @@ impl Scenario for Chaos {
 
     fn ops() -> Vec<&'static str> {
         vec!["send", "deliver"]
+    }
+
+    fn warnings(args: &ChaosArgs) -> Option<String> {
+        args.answers.warning()
     }
 
     fn clients(args: &ChaosArgs) -> usize {

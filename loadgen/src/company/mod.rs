@@ -78,7 +78,7 @@ pub(crate) struct CompanyArgs {
     #[arg(long, value_name = "RATE", default_value = "200/s")]
     rate: Rate,
     /// How long the lease of a seat lasts without a renewal.
-    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = duration::parse)]
+    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = duration::whole_seconds)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
     /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes about three minutes or more, even with a shorter --duration.
@@ -268,6 +268,10 @@ impl Scenario for Company {
 
     fn ops() -> Vec<&'static str> {
         vec!["send", "deliver"]
+    }
+
+    fn warnings(args: &CompanyArgs) -> Option<String> {
+        args.answers.warning()
     }
 
     fn clients(args: &CompanyArgs) -> usize {

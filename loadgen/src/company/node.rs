@@ -43,7 +43,7 @@ pub fn is_node() -> bool {
     let is_node = std::env::args_os().next().is_some_and(|name| name == CREWLET);
     #[cfg(target_os = "linux")]
     if is_node && let Err(error) = rustix::process::set_parent_process_death_signal(Some(Signal::KILL)) {
-        eprintln!("{CREWLET}: this node will outlive its load generator: {error}");
+        crate::console::say(format_args!("{CREWLET}: this node will outlive its load generator: {error}"));
     }
     is_node
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use coordproto::terminal::line;
 
 use crate::console::{fail, print};
 use crate::exit::Exit;
@@ -218,14 +219,14 @@ impl Comparison {
 
     /// The sentence, and why it is only advice.
     pub(crate) fn summary(&self) -> String {
-        let why = self.only_advice.iter().map(|why| format!("advice only: {why}\n"));
-        format!("{}\n{}", self.sentence(), why.collect::<String>())
+        let why = self.only_advice.iter().map(|why| format!("advice only: {}\n", line(why)));
+        format!("{}\n{}", line(&self.sentence()), why.collect::<String>())
     }
 
     /// The text for a person.
     pub(crate) fn render(&self) -> String {
         let mut text = self.summary();
-        self.remarks.iter().for_each(|remark| text.push_str(&format!("not compared: {remark}\n")));
+        self.remarks.iter().for_each(|remark| text.push_str(&format!("not compared: {}\n", line(remark))));
         let rows = self.rows.iter().map(|row| {
             let [ratio, between] = row.ratio.map_or_else(
                 || ["-".to_owned(), "exact".to_owned()],

@@ -220,6 +220,10 @@ impl Scenario for Listing {
         [&Strategy::ALL.map(Strategy::op)[..], &["barrier", "write", "create", "remove"]].concat()
     }
 
+    fn warnings(args: &ListingArgs) -> Option<String> {
+        (args.churned == 0 && args.churn != Churn::Tight).then(|| "--churn has no effect with --churned 0".to_owned())
+    }
+
     fn clients(args: &ListingArgs) -> usize {
         args.readers + args.churned().min(WRITING)
     }

@@ -4,13 +4,18 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use coordproto::terminal::{self, line};
+
 use super::Report;
 use crate::hgrm;
 use crate::recorder::{Outcome, Snapshot};
 
+/// The largest report that is read. A run thins out its series, so its report stays far smaller.
+const REPORT_BYTES_MAX: usize = 256 << 20;
+
 /// A report file was not written or read.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot {what} {}: {source}", path.display())]
+#[error("cannot {what} {}: {}", line(&path.to_string_lossy()), line(&source.to_string()))]
 pub struct FileError {
     what: &'static str,
     path: PathBuf,
@@ -24,8 +29,17 @@ impl Report {
     /// When the file is missing or has another format.
     pub(crate) fn read(path: &Path) -> Result<Report, FileError> {
         let path = &if path.is_dir() { path.join("report.json") } else { path.to_owned() };
-        let read = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        let read = engine::input::text(path, REPORT_BYTES_MAX).and_then(|text| {
+            let mend = "give the report.json of a run, or its directory";
+            serde_json::from_str(&text)
+                .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, format!("{error}; {mend}")))
+        });
         read.map_err(|source| FileError { what: "read the report", path: path.to_owned(), source })
+    }
+
+    /// This report with every text on one line, for a terminal.
+    pub(crate) fn escaped(self) -> Report {
+        terminal::fields(&serde_json::to_value(&self).expect("a report always serialises")).unwrap_or(self)
     }
 
     /// Writes `DIR/report.json`, creates `dir` if needed, and returns the path.

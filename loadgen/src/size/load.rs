@@ -6,7 +6,7 @@ use clap::ValueEnum;
 use coordproto::answer::BadArgument;
 use serde::Serialize;
 
-use super::Load;
+use super::{Load, SizeArgs};
 use crate::slo::Slo;
 
 /// The operations that real nodes let the generator measure.
@@ -43,6 +43,15 @@ impl Work {
         }
     }
 
+    /// The flags that this load does not read.
+    pub(super) fn void_flags(self, args: &SizeArgs) -> impl Iterator<Item = &'static str> {
+        let nodes =
+            (args.nodes.is_some() && self != Work::Nodes).then_some("--nodes has an effect only with --load nodes");
+        let turns = (args.turns.is_some() && self == Work::Heartbeats)
+            .then_some("--turns has no effect with --load heartbeats");
+        nodes.into_iter().chain(turns)
+    }
+
     /// Whether seats have turns, for [`super::Sizing`].
     pub(super) fn load(self) -> Load {
         if self == Work::Heartbeats { Load::Heartbeats } else { Load::Mix }
@@ -64,6 +73,13 @@ mod tests {
 
     fn choose(asked: Option<Work>, has_own_brokers: bool, slo: &str) -> Result<(Work, bool), BadArgument> {
         Work::choose(asked, has_own_brokers, &[slo.parse().unwrap()]).map(|(work, why)| (work, why.is_some()))
+    }
+
+    #[test]
+    fn flag_that_a_load_does_not_read_is_named() {
+        let args = crate::cli::tests::parse::<SizeArgs>("--nodes 5 --turns 1/m").unwrap();
+        let void = |work: Work| work.void_flags(&args).map(|text| &text[..7]).collect::<Vec<_>>().join(" ");
+        assert_eq!([Work::Nodes, Work::Mix, Work::Heartbeats].map(void), ["", "--nodes", "--nodes --turns"]);
     }
 
     #[test]

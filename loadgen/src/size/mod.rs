@@ -512,6 +512,7 @@ impl Scenario for Size {
         if let Some(obstacle) = obstacle {
             say(format_args!("loadgen: {obstacle}, so this run simulates the turns (--load mix)"));
         }
+        work.void_flags(&self.args).for_each(crate::console::warn);
         let mut brokers = None;
         if let Some((members, system)) = target.members() {
             let asked = Members::connect(&self.run.env, system).await?;

@@ -9,6 +9,7 @@ mod compare;
 mod fleet;
 mod floor;
 mod idle;
+mod input;
 mod listing;
 mod mix;
 #[cfg(feature = "peers")]

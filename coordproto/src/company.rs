@@ -7,27 +7,34 @@
 
 use serde_json::Value;
 
+mod cron;
 mod document;
-mod fields;
+pub(crate) mod fields;
 pub(crate) mod format;
+mod limits;
 mod plan;
+mod preview;
 pub(crate) mod problem;
 mod redact;
 mod requests;
 mod rules;
-mod schema;
+pub(crate) mod schema;
 pub(crate) mod shape;
+mod sound;
 mod template;
 #[cfg(test)]
 pub(crate) mod tests;
+mod warnings;
 
+pub use cron::Times;
 pub use document::{
     Agent, Company, Integration, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role, Schedule,
     Scheme,
 };
 pub use plan::{BudgetChange, Change, ChildChange, Plan, REMOVED_PERCENT_MAX, SeatMove, plan};
+pub use preview::{FieldChange, Preview};
 pub use problem::{Problem, Problems, nearest};
-pub use redact::{may_have_masks, redact, restore};
+pub use redact::{may_have_masks, redact, redact_both, restore};
 pub use schema::schema;
 pub use template::{Template, Unset};
 
@@ -39,11 +46,11 @@ pub const VERSION: u32 = 2;
 
 /// Reads a schedule's pattern as [`Company::read`] does. `None` for a pattern that it refuses.
 pub fn cron(pattern: &str) -> Option<croner::Cron> {
-    format::cron(pattern)
+    cron::read(pattern)
 }
 
 impl Company {
-    /// Reads a document that an operator wrote. An unknown key is a problem.
+    /// Reads a document that an operator wrote. An unknown key is a problem, and so is an exceeded limit.
     ///
     /// # Errors
     /// All problems at once.
@@ -52,6 +59,7 @@ impl Company {
     }
 
     /// Reads a document that the fleet has activated. A newer build may have written it, so unknown keys are ignored.
+    /// An older build may have written it, so no limit applies.
     ///
     /// # Errors
     /// All problems at once.
@@ -67,15 +75,16 @@ pub fn version(value: &Value) -> u32 {
 
 fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
     let mut problems = Vec::new();
-    let sound = fields::COMPANY.check(value, &At::Root, unknown, &mut problems);
-    if let Some(sound) = &sound {
+    let is_small = unknown == Unknown::Ignore || limits::check(value, &mut problems);
+    let sound = is_small.then(|| sound::parts(&fields::COMPANY, value, unknown, &mut problems)).flatten();
+    if let Some(sound) = sound.as_deref() {
         match Company::typed(sound) {
             Ok(mut company) => {
                 rules::check(&company, &mut problems);
                 requests::check(&company, &mut problems);
                 if problems.is_empty() {
-                    company.warnings = rules::warnings(&company);
-                    collect(&fields::COMPANY, sound, false, &At::Root, &mut company);
+                    company.warnings = warnings::of(&company, sound);
+                    collect(&fields::COMPANY, sound, &At::Root, &mut company);
                     return Ok(company);
                 }
             }
@@ -83,33 +92,21 @@ fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
             Err(_) => problems.push(At::Root.problem("this build cannot read it")),
         }
     }
+    warnings::explain_templates(value, &mut problems);
     Err(Problems::some(problems).expect("a document that was not returned has a problem"))
 }
 
-/// Collects the references, and warns of secrets that the document states itself.
-fn collect(shape: &Shape, value: &Value, secret: bool, at: &At, company: &mut Company) {
-    match (shape, value) {
-        (Shape::Text(format::Format::Template | format::Format::UrlTemplate), Value::String(text)) => {
-            let path = at.to_string();
-            for name in template::references(text) {
-                let paths = company.references.entry(name.to_owned()).or_default();
-                if paths.last() != Some(&path) {
-                    paths.push(path.clone());
-                }
-            }
-            if secret && template::references(text).next().is_none() {
-                let rule =
-                    "the document states this value itself; `crewlet secrets set` keeps it out of every revision";
-                company.warnings.push(at.problem(rule));
+/// Collects the references.
+fn collect(shape: &Shape, value: &Value, at: &At, company: &mut Company) {
+    if let (Shape::Text(format::Format::Template | format::Format::UrlTemplate), Value::String(text)) = (shape, value) {
+        for name in template::references(text) {
+            let (path, paths) = (at.to_string(), company.references.entry(name.to_owned()).or_default());
+            if paths.last() != Some(&path) {
+                paths.push(path);
             }
         }
-        (Shape::Object(_), _) if template::references(&value.to_string()).next().is_some() => {
-            company.warnings.push(at.problem("sent verbatim; a reference is not resolved here"));
-        }
-        _ => each_part(shape, value, at, &mut |part, value, inner, at| {
-            collect(part, value, secret || inner, at, company);
-        }),
     }
+    each_part(shape, value, at, &mut |part, value, _, at| collect(part, value, at, company));
 }
 
 fn version_of(shape: &Shape, value: &Value) -> u32 {

@@ -1,9 +1,31 @@
 //! The fields of the company document, in one table.
 //!
+//! Every text, list and map that its format does not bound states a limit with `most`, which only a new document has to keep.
 //! Every field of a later version states it with `since`, so that a fleet of mixed builds refuses it by name.
 
+use super::cron;
 use super::format::Format;
 use super::shape::{COUNT_MAX, Shape, field};
+
+/// The most seats, and the most integrations.
+pub(super) const SEATS_MAX: usize = 100_000;
+/// The most providers, the most MCP servers, and the most tools that a seat names.
+const PARTS_MAX: usize = 10_000;
+/// The most keys, arguments, variables, headers or labels, and the most schedules or own servers of a seat.
+const ITEMS_MAX: usize = 1_000;
+
+/// The longest name, title, model, tool or label, in characters.
+pub(super) const LINE_CHARS_MAX: usize = 1_000;
+/// The longest URL or command.
+const URL_CHARS_MAX: usize = 8_192;
+/// The longest secret, header, argument or variable. Linux passes no longer one to a program.
+const VALUE_CHARS_MAX: usize = 131_072;
+/// The longest message of a schedule. Its delivery fits into a record, also if JSON takes six bytes for each character.
+pub(super) const MESSAGE_CHARS_MAX: usize = 150_000;
+/// The longest instructions: about a million tokens.
+const INSTRUCTIONS_CHARS_MAX: usize = 4_000_000;
+/// The largest `body`, in bytes of JSON.
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 const FREE: Shape = Shape::Text(Format::Free);
 const NAME: Shape = Shape::Text(Format::Name);
@@ -14,23 +36,26 @@ const BODY: Shape =
     Shape::Object(&["function_call", "functions", "messages", "n", "stream", "stream_options", "tools"]);
 
 /// The whole document.
-pub(super) const COMPANY: Shape = Shape::Fields(&[
-    field("name", FREE, "The company's name.").required(),
+pub(crate) const COMPANY: Shape = Shape::Fields(&[
+    field("name", FREE, "The company's name.").most(LINE_CHARS_MAX).required(),
     field(
         "time_zone",
         Shape::Text(Format::TimeZone),
         "The clock of budgets and schedules, such as Europe/Berlin. UTC by default.",
     ),
-    field("public_url", Shape::Text(Format::Url), "Where third parties reach the fleet's /webhooks."),
+    field("public_url", Shape::Text(Format::Url), "Where third parties reach the fleet's /webhooks.")
+        .most(URL_CHARS_MAX),
     field("budget", BUDGET, "Ceilings of the whole company, in tokens."),
-    field("providers", Shape::Named(Format::Name, &PROVIDER), "The chat-completions providers, by name."),
-    field("mcp_servers", Shape::Named(Format::Name, &MCP_SERVER), "The MCP servers, by name."),
+    field("providers", Shape::Named(Format::Name, &PROVIDER), "The chat-completions providers, by name.")
+        .most(PARTS_MAX),
+    field("mcp_servers", Shape::Named(Format::Name, &MCP_SERVER), "The MCP servers, by name.").most(PARTS_MAX),
     field(
         "integrations",
         Shape::Named(Format::Name, &INTEGRATION),
         "The senders of webhooks, by name. Each posts to /webhooks/NAME.",
-    ),
-    field("roles", Shape::Named(Format::Name, &ROLE), "The seats, by handle."),
+    )
+    .most(SEATS_MAX),
+    field("roles", Shape::Named(Format::Name, &ROLE), "The seats, by handle.").most(SEATS_MAX),
 ]);
 
 const BUDGET: Shape = Shape::Fields(&[
@@ -40,36 +65,36 @@ const BUDGET: Shape = Shape::Fields(&[
 ]);
 
 const PROVIDER: Shape = Shape::Fields(&[
-    field("base_url", Shape::Text(Format::UrlTemplate), "The URL before /chat/completions, or with it. A query is kept.").required(),
-    field("model", TEMPLATE, "The model's name at the provider.").required(),
+    field("base_url", Shape::Text(Format::UrlTemplate), "The URL before /chat/completions, or with it. A query is kept.").most(URL_CHARS_MAX).required(),
+    field("model", TEMPLATE, "The model's name at the provider.").most(LINE_CHARS_MAX).required(),
     field(
         "api_keys",
         Shape::List(&TEMPLATE),
         "The API keys. A key that the provider refuses cools down, and the next one is used.",
-    )
+    ).most(ITEMS_MAX).each(VALUE_CHARS_MAX)
     .secret(),
     field("timeout_seconds", Shape::Count(1, 3600), "The longest wait for one reply. 120 by default."),
-    field("body", BODY, "Fields that are merged into each request, such as temperature. null removes a field. They are sent verbatim, and shown in answers.").since(2),
-    field("headers", HEADERS, "Headers of each request.").secret().since(2),
-    field("api_key_header", Shape::Text(Format::Header), "The header that takes the bare key, such as api-key. By default, Authorization takes it as a bearer token.").since(2),
+    field("body", BODY, "Fields that are merged into each request, such as temperature. null removes a field. They are sent verbatim, and shown in answers.").most(BODY_BYTES_MAX).since(2),
+    field("headers", HEADERS, "Headers of each request.").most(ITEMS_MAX).each(VALUE_CHARS_MAX).secret().since(2),
+    field("api_key_header", Shape::Text(Format::Header), "The header that takes the bare key, such as api-key. By default, Authorization takes it as a bearer token.").most(LINE_CHARS_MAX).since(2),
 ]);
 
 const MCP_SERVER: Shape = Shape::Fields(&[
-    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output. State command or url."),
-    field("args", Shape::List(&TEMPLATE), "Its arguments. They are shown in answers: put secrets into env."),
+    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output. State command or url.").most(URL_CHARS_MAX),
+    field("args", Shape::List(&TEMPLATE), "Its arguments. They are shown in answers: put secrets into env.").most(ITEMS_MAX).each(VALUE_CHARS_MAX),
     field(
         "env",
         ENV,
         "Its environment variables. From the node's environment it gets only HOME, LANG, LOGNAME, PATH, SHELL, TMPDIR, TZ and USER.",
-    )
+    ).most(ITEMS_MAX).each(VALUE_CHARS_MAX)
     .secret(),
     field(
         "shared",
         Shape::Flag,
         "true, the default: one process on each node, for all its seats. false: one process for each seat that lists the server.",
     ),
-    field("url", Shape::Text(Format::UrlTemplate), "Where it speaks MCP over Streamable HTTP. It is shown in answers: use a reference for a secret part.").since(2),
-    field("headers", HEADERS, "Headers of each request to url.").secret().since(2),
+    field("url", Shape::Text(Format::UrlTemplate), "Where it speaks MCP over Streamable HTTP. It is shown in answers: use a reference for a secret part.").most(URL_CHARS_MAX).since(2),
+    field("headers", HEADERS, "Headers of each request to url.").most(ITEMS_MAX).each(VALUE_CHARS_MAX).secret().since(2),
     field("timeout_seconds", Shape::Count(1, 86_400), "The longest wait for one call of a tool. 120 by default.").since(2),
 ]);
 
@@ -77,7 +102,10 @@ const ENV: Shape = Shape::Named(Format::Variable, &TEMPLATE);
 
 const INTEGRATION: Shape = Shape::Fields(&[
     field("seat", NAME, "The seat that receives its deliveries.").required(),
-    field("signing_secret", TEMPLATE, "The key of the HMAC signature of each delivery.").required().secret(),
+    field("signing_secret", TEMPLATE, "The key of the HMAC signature of each delivery.")
+        .most(VALUE_CHARS_MAX)
+        .required()
+        .secret(),
     field(
         "previous_signing_secret",
         PREVIOUS_SECRET,
@@ -90,52 +118,76 @@ const INTEGRATION: Shape = Shape::Fields(&[
 const SCHEME: Shape = Shape::OneOf(&["github", "jira", "gitlab", "shopify", "stripe", "slack", "standard_webhooks"]);
 
 const PREVIOUS_SECRET: Shape = Shape::Fields(&[
-    field("secret", TEMPLATE, "The key.").required().secret(),
-    field("until", Shape::Text(Format::Instant), "When it stops being accepted.").required(),
+    field("secret", TEMPLATE, "The key.").most(VALUE_CHARS_MAX).required().secret(),
+    field("until", Shape::Text(Format::Instant), "When it stops being accepted.").most(LINE_CHARS_MAX).required(),
 ]);
 
 const REGISTER: Shape = Shape::Fields(&[
     field("url", Shape::Text(Format::UrlTemplate), "The sender's address for registrations. Not used.")
+        .most(URL_CHARS_MAX)
         .required()
         .secret(),
-    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers for that address. Not used.").secret(),
+    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers for that address. Not used.")
+        .most(ITEMS_MAX)
+        .each(VALUE_CHARS_MAX)
+        .secret(),
 ]);
 
 const ROLE: Shape = Shape::Fields(&[
-    field("title", FREE, "What people call it."),
-    field("instructions", FREE, "What the agent is to do. It is passed on verbatim."),
+    field("title", FREE, "What people call it.").most(LINE_CHARS_MAX),
+    field("instructions", FREE, "What the agent is to do. It is passed on verbatim.").most(INSTRUCTIONS_CHARS_MAX),
     field("provider", NAME, "The provider. The only one by default."),
     field("max_rounds", Shape::Count(1, 1000), "Calls of the provider in one turn. 20 by default."),
     field("budget", BUDGET, "Ceilings of this seat, in tokens."),
     field("placement", PLACEMENT, "The nodes that may hold the seat. All by default."),
-    field("schedules", Shape::Named(Format::Name, &SCHEDULE), "Messages to the seat at fixed times, by name."),
+    field("schedules", Shape::Named(Format::Name, &SCHEDULE), "Messages to the seat at fixed times, by name.")
+        .most(ITEMS_MAX),
     field(
         "mcp_servers",
         Shape::Named(Format::Name, &OWN_SERVER),
         "The servers of which the seat gets a child of its own.",
-    ),
+    )
+    .most(ITEMS_MAX),
     field(
         "tools",
         Shape::List(&Shape::Text(Format::Tool)),
         "The tools that the agent gets. SERVER stands for all tools of a server. All by default.",
     )
+    .most(PARTS_MAX)
+    .each(LINE_CHARS_MAX)
     .since(2),
-    field("body", BODY, "Fields that are merged into each request, after those of the provider.").since(2),
-    field("headers", HEADERS, "Headers of each request, over those of the provider.").secret().since(2),
+    field("body", BODY, "Fields that are merged into each request, after those of the provider.")
+        .most(BODY_BYTES_MAX)
+        .since(2),
+    field("headers", HEADERS, "Headers of each request, over those of the provider.")
+        .most(ITEMS_MAX)
+        .each(VALUE_CHARS_MAX)
+        .secret()
+        .since(2),
 ]);
 
 const PLACEMENT: Shape = Shape::Fields(&[
     field("node", Shape::Text(Format::Id), "The id of the only node."),
-    field("labels", Shape::Named(Format::Id, &FREE), "Labels that a node must have, with these values."),
+    field("labels", Shape::Named(Format::Id, &FREE), "Labels that a node must have, with these values.")
+        .most(ITEMS_MAX)
+        .each(LINE_CHARS_MAX),
 ]);
 
 const SCHEDULE: Shape = Shape::Fields(&[
     field("cron", Shape::Text(Format::Cron), "Minute, hour, day of month, month, day of week, on the company's clock.")
+        .most(cron::CHARS_MAX)
         .required(),
-    field("message", FREE, "The delivery's text.").required(),
+    field("message", FREE, "The delivery's text.").most(MESSAGE_CHARS_MAX).required(),
 ]);
 
 const OWN_SERVER: Shape = Shape::Fields(&[
-    field("env", ENV, "Environment variables of this child, over those of the server.").secret(),
-    field("headers", HEADERS, "Headers of this seat's requests to url, over those of the server.").secret().since(2),
+    field("env", ENV, "Environment variables of this child, over those of the server.")
+        .most(ITEMS_MAX)
+        .each(VALUE_CHARS_MAX)
+        .secret(),
+    field("headers", HEADERS, "Headers of this seat's requests to url, over those of the server.")
+        .most(ITEMS_MAX)
+        .each(VALUE_CHARS_MAX)
+        .secret()
+        .since(2),
 ]);

@@ -2,9 +2,7 @@
 //!
 //! Each rule has a pattern for the schema, except where only a database or a parser knows. Tests: `company/tests.rs`.
 
-use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
-
-use super::template;
+use super::{cron, template};
 use crate::window::Zone;
 
 /// The longest name in bytes. It leaves room for the rest of a key or a subject.
@@ -61,9 +59,9 @@ impl Format {
             Format::Header => "letters, digits and -",
             Format::Tool if is_tool(text) => return None,
             Format::Tool => "SERVER or SERVER/TOOL",
+            Format::TimeZone | Format::Instant if text.trim() != text => "without a space before or after it",
             Format::TimeZone => return Zone::parse("time_zone", text).err().map(|error| error.rule.to_string()),
-            Format::Cron if cron(text).is_some() => return None,
-            Format::Cron => "a cron pattern of five fields: minute, hour, day of month, month, day of week",
+            Format::Cron => return cron::read(text).is_none().then(|| cron::refusal(text)),
             Format::Instant if text.parse::<jiff::Timestamp>().is_ok() => return None,
             Format::Instant => "an instant such as 2026-09-23T18:00:00Z",
             Format::Url if is_url(text) => return None,
@@ -73,6 +71,12 @@ impl Format {
             Format::Template => return None,
             // A reference may hold the scheme and the host.
             Format::UrlTemplate if text.starts_with("${") || is_url(text) => return None,
+            Format::Url | Format::UrlTemplate if !text.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                "a URL in ASCII and without spaces: remove them, or write them with %, as in %20"
+            }
+            Format::Url | Format::UrlTemplate if is_url(&text.to_ascii_lowercase()) => {
+                "a URL that begins with http:// or https:// in lower case"
+            }
             Format::Url | Format::UrlTemplate => "a URL that begins with http:// or https://, without a user name",
         };
         Some(rule.to_owned())
@@ -107,15 +111,4 @@ fn is_url(text: &str) -> bool {
     let Some(rest) = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")) else { return false };
     let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
     !host.is_empty() && !host.contains('@') && text.bytes().all(|byte| byte.is_ascii_graphic())
-}
-
-/// Reads a cron pattern as the scheduler understands it. When clocks go back, a fixed time fires once.
-pub(super) fn cron(text: &str) -> Option<croner::Cron> {
-    let parser = CronParser::builder()
-        .seconds(Seconds::Disallowed)
-        .year(Year::Disallowed)
-        .fixed_time_rule(FixedTimeRule::NoWildcard)
-        .build();
-    // The parser also takes nicknames such as @daily, which hide the time.
-    (!text.starts_with('@')).then(|| parser.parse(text).ok()).flatten()
 }

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::document::{Company, McpServer, Placement, Role};
+use super::document::{Company, McpServer, Placement, Provider};
 use crate::tally::Ceilings;
 use crate::window::Period;
 
@@ -110,10 +110,15 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
     let before = from.map_or(&none, |company| &company.roles);
     plan.seats_before = before.len();
     plan.seats_removed = before.keys().filter(|handle| !to.roles.contains_key(*handle)).cloned().collect();
+    // Many seats share a server or a provider, which may be large. Each is compared once.
+    let server = |company: &Company, name: &str| company.mcp_servers.get(name).map(started_from);
+    let is_other = |name: &&String| from.is_some_and(|from| server(from, name) != server(to, name));
+    let other_servers: BTreeSet<&String> = to.mcp_servers.keys().filter(is_other).collect();
+    let mut other_additions = BTreeMap::new();
     for (handle, role) in &to.roles {
         let earlier = before.get(handle);
         budgets(Some(handle), earlier.map(|role| &role.budget), &role.budget, &mut plan.budgets);
-        let Some(earlier) = earlier else {
+        let Some((from, earlier)) = from.zip(earlier) else {
             plan.seats_added.push(handle.clone());
             continue;
         };
@@ -122,26 +127,24 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
             plan.seats_moved.push(SeatMove { seat: handle.clone(), from, to });
         }
         let mut kept = role.mcp_servers.keys().filter(|name| earlier.mcp_servers.contains_key(*name));
-        if kept.any(|name| from.map(|from| own_child(from, earlier, name)) != Some(own_child(to, role, name))) {
+        if kept.any(|name| other_servers.contains(name) || earlier.mcp_servers[name] != role.mcp_servers[name]) {
             plan.own_children_outdated.push(handle.clone());
         }
-        if from.map(|from| agent(from, handle, earlier)) != Some(agent(to, handle, role)) {
+        let ((old_name, old), (new_name, new)) = (from.provider(earlier).unzip(), to.provider(role).unzip());
+        if *other_additions.entry((old_name, new_name)).or_insert_with(|| additions(old) != additions(new))
+            || from.agent(handle) != to.agent(handle)
+            || earlier.mcp_servers.keys().ne(role.mcp_servers.keys())
+        {
             plan.agents_changed.push(handle.clone());
         }
     }
     plan
 }
 
-/// A seat's choice of tools, and all that is added to its requests.
-fn agent<'a>(company: &'a Company, handle: &str, role: &'a Role) -> impl PartialEq + use<'a> {
-    let added = company.provider(role).map(|(_, provider)| (&provider.body, &provider.headers));
-    let own: Vec<_> = role.mcp_servers.keys().collect();
-    (company.agent(handle), own, added.filter(|(body, headers)| !body.is_empty() || !headers.is_empty()))
-}
-
-/// All that a seat's own child is started from.
-fn own_child<'a>(company: &Company, role: &'a Role, name: &str) -> impl PartialEq + use<'a> {
-    (role.mcp_servers.get(name), company.mcp_servers.get(name).map(started_from))
+/// All that a provider adds to a seat's requests.
+fn additions(provider: Option<&Provider>) -> impl PartialEq {
+    let added = provider.map(|provider| (&provider.body, &provider.headers));
+    added.filter(|(body, headers)| !body.is_empty() || !headers.is_empty())
 }
 
 /// A new timeout restarts nothing: the next turn reads it.

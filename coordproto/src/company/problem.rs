@@ -6,6 +6,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+/// How many problems a reply or a message carries.
+pub(super) const SHOWN_MAX: usize = 100;
+
 /// One broken rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Problem {
@@ -24,7 +27,7 @@ impl fmt::Display for Problem {
 
 /// All broken rules of a document, sorted by path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{}", join(.0))]
+#[error("{}", join(&self.shown()))]
 pub struct Problems(Vec<Problem>);
 
 impl Problems {
@@ -38,6 +41,13 @@ impl Problems {
     /// Every problem. There is at least one.
     pub fn all(&self) -> &[Problem] {
         &self.0
+    }
+
+    /// The problems for a reply: the first hundred, and then one that counts the others.
+    pub fn shown(&self) -> Vec<Problem> {
+        let more = self.0.len().saturating_sub(SHOWN_MAX);
+        let rest = (more > 0).then(|| At::Root.problem(format!("{more} more problems are not shown")));
+        self.0.iter().take(SHOWN_MAX).cloned().chain(rest).collect()
     }
 }
 
@@ -76,7 +86,8 @@ impl fmt::Display for At<'_> {
             At::Key(parent, key) => {
                 let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
                 let dot = if matches!(parent, At::Root) { "" } else { "." };
-                match key.bytes().all(is_plain) && !key.is_empty() {
+                // A huge key would be copied into the path of every problem below it.
+                match (1..=256).contains(&key.len()) && key.bytes().all(is_plain) {
                     true => write!(f, "{parent}{dot}{key}"),
                     false => write!(f, "{parent}[{:?}]", crate::key::shortened(key)),
                 }

@@ -23,6 +23,61 @@ pub fn redact(document: &mut Value) {
     });
 }
 
+/// Masks two documents for a comparison. Where equal masks would hide a difference, the one in `to` says `changed`.
+pub fn redact_both(from: &mut Value, to: &mut Value) {
+    let differences = Differences::between(from, to);
+    redact(from);
+    redact(to);
+    if let Some(differences) = differences {
+        differences.mark(from, to);
+    }
+}
+
+/// The parts in which two values differ, by key or index.
+struct Differences(Vec<(Step, Differences)>);
+
+enum Step {
+    Key(String),
+    Item(usize),
+}
+
+impl Differences {
+    fn between(from: &Value, to: &Value) -> Option<Differences> {
+        if from == to {
+            return None;
+        }
+        let parts = match (from, to) {
+            (Value::Object(from), Value::Object(to)) => {
+                let found = from.iter().filter_map(|(key, from)| Some((key, Self::between(from, to.get(key)?)?)));
+                found.map(|(key, inner)| (Step::Key(key.clone()), inner)).collect()
+            }
+            (Value::Array(from), Value::Array(to)) => {
+                let pairs = from.iter().zip(to).enumerate();
+                pairs.filter_map(|(index, (from, to))| Some((Step::Item(index), Self::between(from, to)?))).collect()
+            }
+            _ => Vec::new(),
+        };
+        Some(Differences(parts))
+    }
+
+    fn mark(&self, from: &Value, to: &mut Value) {
+        if let (Value::String(from), Value::String(mask)) = (from, &mut *to)
+            && from == mask
+        {
+            *mask = mask.replace('>', ", changed>");
+        }
+        for (step, inner) in &self.0 {
+            let pair = match step {
+                Step::Key(key) => from.get(key).zip(to.get_mut(key)),
+                Step::Item(index) => from.get(index).zip(to.get_mut(index)),
+            };
+            if let Some((from, to)) = pair {
+                inner.mark(from, to);
+            }
+        }
+    }
+}
+
 /// Whether any text could be a mask. Without one, [`restore`] changes nothing and needs no earlier revision.
 pub fn may_have_masks(document: &Value) -> bool {
     match document {

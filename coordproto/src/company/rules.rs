@@ -2,17 +2,23 @@
 //!
 //! Tests: `company/tests.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::Company;
 use super::problem::{At, Problem, nearest};
 
 /// How many problems get a hint. Thousands of wrong names among thousands of seats must not take seconds.
 const HINTS_MAX: usize = 50;
+/// How many names all hints may be compared with, after the first one.
+const COMPARISONS_MAX: usize = 100_000;
+
+/// How many providers a problem lists.
+const LISTED_MAX: usize = 10;
 
 /// Adds every broken rule. Parts with problems of their own are missing from `company`, so their container is not judged.
 pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
-    let readable = |path: &str| !problems.iter().any(|problem| problem.path == path);
+    let broken: BTreeSet<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
+    let readable = |path: &str| !broken.contains(path);
     let (providers, servers, roles) = (readable("providers"), readable("mcp_servers"), readable("roles"));
     let mut found = Vec::new();
     let all_roles = At::Root.key("roles");
@@ -22,8 +28,9 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
         match &role.provider {
             Some(name) if providers => check_name(&mut found, &at_provider, "provider", &company.providers, name),
             None if company.providers.len() > 1 && readable(&at_provider.to_string()) => {
-                let names: Vec<&str> = company.providers.keys().map(String::as_str).collect();
-                found.push(at_provider.problem(format!("missing; name one of {}", names.join(", "))));
+                let names: Vec<&str> = company.providers.keys().take(LISTED_MAX).map(String::as_str).collect();
+                let more = if company.providers.len() > LISTED_MAX { ", …" } else { "" };
+                found.push(at_provider.problem(format!("missing; name one of {}{more}", names.join(", "))));
             }
             _ => {}
         }
@@ -53,14 +60,8 @@ pub(super) fn check_name<T>(found: &mut Vec<Problem>, at: &At, what: &str, known
     if known.contains_key(name) {
         return;
     }
-    let near = if found.len() < HINTS_MAX { nearest(name, known.keys().map(String::as_str)) } else { None };
+    let has_time = found.len() < HINTS_MAX && found.len() * known.len() <= COMPARISONS_MAX;
+    let near = if has_time { nearest(name, known.keys().map(String::as_str)) } else { None };
     let hint = near.map(|near| format!("; did you mean {near}?")).unwrap_or_default();
     found.push(at.problem(format!("no {what} has this name{hint}")));
-}
-
-/// What is accepted and probably not meant.
-pub(super) fn warnings(company: &Company) -> Vec<Problem> {
-    let roles = At::Root.key("roles");
-    let without = company.roles.iter().filter(|(_, role)| company.provider(role).is_none());
-    without.map(|(handle, _)| roles.key(handle).problem("no provider: the seat cannot work its deliveries")).collect()
 }

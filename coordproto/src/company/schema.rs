@@ -6,6 +6,7 @@
 use serde_json::{Map, Value, json};
 
 use super::fields::COMPANY;
+use super::limits::KEY_CHARS_MAX;
 use super::shape::{Field, Shape};
 
 /// The JSON Schema (draft 2020-12) of the company document.
@@ -13,10 +14,12 @@ pub fn schema() -> Value {
     let mut schema = of(&COMPANY);
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
     schema["title"] = "Company".into();
+    schema["properties"]["$schema"] =
+        json!({"type": "string", "description": "This schema, for editors. It is not stored."});
     schema
 }
 
-fn of(shape: &Shape) -> Value {
+pub(crate) fn of(shape: &Shape) -> Value {
     match shape {
         Shape::Text(format) => match format.pattern() {
             Some(pattern) => json!({"type": "string", "pattern": pattern}),
@@ -49,5 +52,20 @@ fn of(shape: &Shape) -> Value {
 fn property(field: &Field) -> (String, Value) {
     let mut schema = of(&field.shape);
     schema["description"] = field.about.into();
+    match (&field.shape, field.most) {
+        (Shape::Text(_), Some(most)) => schema["maxLength"] = most.into(),
+        (Shape::List(_), Some(most)) => schema["maxItems"] = most.into(),
+        (Shape::Named(..), Some(most)) => {
+            schema["maxProperties"] = most.into();
+            schema["propertyNames"]["maxLength"] = KEY_CHARS_MAX.into();
+        }
+        // No keyword counts the bytes of an object.
+        (_, Some(most)) => schema["description"] = format!("{} At most {most} bytes as JSON.", field.about).into(),
+        (_, None) => {}
+    }
+    if let Some(each) = field.each {
+        let parts = if matches!(field.shape, Shape::List(_)) { "items" } else { "additionalProperties" };
+        schema[parts]["maxLength"] = each.into();
+    }
     (field.name.to_owned(), schema)
 }

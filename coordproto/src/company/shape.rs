@@ -40,10 +40,14 @@ pub(crate) struct Field {
     pub(crate) secret: bool,
     /// The first version of the document that has it.
     pub(crate) since: u32,
+    /// The limit in a new document: characters of a text, items of a list, entries of a map, or bytes of a free object.
+    pub(crate) most: Option<usize>,
+    /// The most characters of each text in a list or a map.
+    pub(crate) each: Option<usize>,
 }
 
 pub(crate) const fn field(name: &'static str, shape: Shape, about: &'static str) -> Field {
-    Field { name, about, shape, required: false, secret: false, since: 1 }
+    Field { name, about, shape, required: false, secret: false, since: 1, most: None, each: None }
 }
 
 impl Field {
@@ -57,6 +61,14 @@ impl Field {
 
     pub(crate) const fn since(self, since: u32) -> Field {
         Field { since, ..self }
+    }
+
+    pub(crate) const fn most(self, most: usize) -> Field {
+        Field { most: Some(most), ..self }
+    }
+
+    pub(crate) const fn each(self, each: usize) -> Field {
+        Field { each: Some(each), ..self }
     }
 }
 
@@ -148,7 +160,9 @@ fn check_fields(
             let value = field.shape.check(value, &at.key(key), unknown, problems);
             sound.extend(value.map(|value| (key.clone(), value)));
         } else if unknown == Unknown::Refuse && !is_note(key) {
-            let hint = match nearest(key, fields.iter().map(|field| field.name)) {
+            // A hint takes time, and a reply carries only the first problems.
+            let names = fields.iter().map(|field| field.name).filter(|_| problems.len() < 1_000);
+            let hint = match nearest(key, names) {
                 Some(known) => format!("unknown key; did you mean {known}?"),
                 None => {
                     let known: Vec<_> = fields.iter().map(|field| field.name).collect();

@@ -6,8 +6,12 @@ use super::*;
 
 mod additions;
 mod changes;
+mod cron;
 pub(crate) mod generated;
+mod limits;
 pub(crate) mod page;
+mod previews;
+mod warnings;
 
 const SECRET: &str = "TOK_SECRET123";
 
@@ -137,7 +141,7 @@ fn all_problems_are_reported_at_once() {
         "roles.ada.mcp_servers.wiki: every seat has this server already; set shared to false for a child of its own",
         "roles.ada.provider: no provider has this name; did you mean fast?",
         "roles.bob.provider: missing; name one of fast, smart",
-        "roles.bob.schedules.a.cron: a cron pattern of five fields: minute, hour, day of month, month, day of week",
+        "roles.bob.schedules.a.cron: a nickname with @ is not read; write \"0 0 * * *\"",
         "roles.bob.schedules.a.message: null; it is a text. Leave the field out for its default",
         "roles[\"a.b\"]: a name here is a letter or digit, then letters, digits, _ and -, at most 64 in all",
         "roles[\"a.b\"].placement.lables: unknown key; did you mean labels?",

@@ -19,7 +19,9 @@ One document describes a company to every node: its seats, providers, MCP server
 
 - `${NAME}` in a value stands for a secret or an environment variable. Every revision keeps it verbatim, and a node resolves it
   where the value is used. `$${` stands for `${` itself.
-- An unknown key is refused. Keys that begin with `x-` are free for notes and YAML anchors.
+- An unknown key is refused. Keys that begin with `x-` are free for notes and YAML anchors, beside the fields of an object. In a map of
+  names, such as `roles`, an `x-` key is an ordinary name. Put templates at the top of the document.
+- The limits in the tables hold for a new document. A stored revision stays valid. [Limits](limits.md) has the others.
 - The API masks secrets in its replies. If a new document contains the mask, the secret stays unchanged.
 - A field of version 2 needs nodes newer than release 0.1.0. A fleet with an older node refuses the document, and names the node.
 
@@ -61,6 +63,8 @@ fn the_page_is_written_from_the_table() {
     yaml(&COMPANY, &example(), 0, &mut page);
     page.push_str("```\n");
     tables(&COMPANY, "", &mut page);
+    page.push_str(include_str!("rules.md"));
+    page.push_str(include_str!("syntax.md"));
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(PAGE, &page).unwrap();
     }
@@ -100,11 +104,11 @@ fn part<'a>(shape: &'a Shape, key: &str) -> Option<&'a Shape> {
 fn tables(shape: &Shape, path: &str, page: &mut String) {
     let Shape::Fields(fields) = shape else { return };
     let title = if path.is_empty() { "The document".to_owned() } else { format!("`{path}`") };
-    write!(page, "\n## {title}\n| field | value | |\n| --- | --- | --- |\n").unwrap();
-    for Field { name, about, shape, required, since, .. } in *fields {
+    write!(page, "\n## {title}\n| field | value | at most | |\n| --- | --- | --- | --- |\n").unwrap();
+    for field @ Field { name, about, shape, required, since, .. } in *fields {
         let required = if *required { ", required" } else { "" };
         let since = if *since > 1 { format!("; version {since}") } else { String::new() };
-        writeln!(page, "| `{name}` | {}{required}{since} | {about} |", kind(shape)).unwrap();
+        writeln!(page, "| `{name}` | {}{required}{since} | {} | {about} |", kind(shape), limit(field)).unwrap();
     }
     for field in *fields {
         let path = if path.is_empty() { field.name.to_owned() } else { format!("{path}.{}", field.name) };
@@ -113,6 +117,16 @@ fn tables(shape: &Shape, path: &str, page: &mut String) {
             of => tables(of, &path, page),
         }
     }
+}
+
+fn limit(field: &Field) -> String {
+    let unit = match field.shape {
+        Shape::Text(_) => " characters",
+        Shape::Object(_) => " bytes as JSON",
+        _ => "",
+    };
+    let each = field.each.map(|each| format!(", each of {each} characters")).unwrap_or_default();
+    field.most.map(|most| format!("{most}{unit}{each}")).unwrap_or_default()
 }
 
 pub(crate) fn kind(shape: &Shape) -> String {

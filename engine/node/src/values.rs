@@ -8,6 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use coordproto::company::{Company, Template, Unset};
+use coordproto::input::{self, trimmed};
 use zeroize::Zeroizing;
 
 /// The variables of this process.
@@ -27,11 +28,11 @@ impl Values {
         Values { secrets: Arc::new(secrets), environment }
     }
 
-    /// The value of a name. An empty one counts as none.
+    /// The value of a name. An empty one counts as none. A variable loses a byte order mark and one final line end.
     pub fn get(&self, name: &str) -> Option<Zeroizing<String>> {
         let value = match self.secrets.get(name) {
             Some(secret) => secret.as_ref().ok().cloned(),
-            None => (self.environment)(name).map(Zeroizing::new),
+            None => (self.environment)(name).map(Zeroizing::new).map(|text| trimmed(&text).to_owned().into()),
         };
         value.filter(|value| !value.is_empty())
     }
@@ -50,13 +51,54 @@ impl Values {
         let fault = |(name, paths): (&String, &Vec<String>)| {
             let why = match self.secrets.get(name) {
                 Some(Err(why)) => why,
+                None if engine::input::variable(name).is_err() => "is a variable that is not UTF-8",
                 Some(Ok(_)) | None => "is not set",
             };
-            format!("${{{name}}} {why} ({})", paths.join(", "))
+            let (named, others) = paths.split_at(paths.len().min(PATHS_MAX));
+            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+            format!("${{{name}}} {why} ({}{more})", named.join(", "))
         };
         unset.map(fault).collect()
     }
+
+    /// Logs the secrets of a company that were probably saved with more than their value. They keep their bytes.
+    pub(crate) fn warn_of_stray_bytes(&self, company: &Company) {
+        let note = "it has a byte order mark or a final line end; if that is not meant, set the secret again";
+        for name in self.with_stray_bytes(company) {
+            tracing::warn!(setting = %format_args!("the secret {name}"), note, "setting_warning");
+        }
+    }
+
+    fn with_stray_bytes<'a>(&'a self, company: &'a Company) -> impl Iterator<Item = &'a String> {
+        // A text of several lines, such as a PEM key, ends with a line end.
+        let is_stray =
+            |text: &str| text.starts_with('\u{feff}') || (trimmed(text) != text && !trimmed(text).contains('\n'));
+        company
+            .references()
+            .keys()
+            .filter(move |name| matches!(self.secrets.get(*name), Some(Ok(text)) if is_stray(text)))
+    }
 }
+
+/// The [`Environment`] of this process. [`Values::missing`] names a variable that is not UTF-8.
+pub(crate) fn of_process(name: &str) -> Option<String> {
+    engine::input::exact_variable(name).ok().flatten()
+}
+
+/// The secret that an operator means by these bytes.
+///
+/// # Errors
+/// Why they are no value. It quotes none of them.
+pub(crate) fn entered(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
+    match input::value(bytes) {
+        Ok(text) if text.is_empty() => Err("the value is empty, and an empty secret counts as not set".to_owned()),
+        Ok(text) => Ok(Zeroizing::new(text.into_owned())),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// How many uses of a reference a fault names.
+const PATHS_MAX: usize = 10;
 
 /// Shows the names only.
 impl fmt::Debug for Values {
@@ -108,6 +150,23 @@ mod tests {
                 "${SEALED} cannot be opened (providers.main.api_keys[2])",
             ]
         );
+    }
+
+    /// Variables from a file with CRLF, and secrets that release 0.1.0 stored from such files.
+    #[test]
+    fn variable_loses_its_line_end_and_stored_secret_is_named() {
+        let stored = [("CR", "k\r"), ("BOM", "\u{feff}k"), ("LF", "k\n"), ("PEM", "a\nb\n"), ("UNUSED", "k\r")];
+        let stored = stored.map(|(name, value)| (name.to_owned(), Ok(Zeroizing::new(value.to_owned()))));
+        let variables: Environment =
+            Arc::new(|name| Some(if name == "TWO" { "k\n\n" } else { "\u{feff}k\r\n" }.into()));
+        let values = Values::new(stored.into(), variables);
+        let got = ["ONE", "TWO", "CR"].map(|name| values.get(name).unwrap().to_string());
+        assert_eq!(got, ["k", "k\n", "k\r"]);
+        let keys = ["${CR}", "${BOM}", "${LF}", "${PEM}", "${ONE}"];
+        let document =
+            json!({"name": "a", "providers": {"main": {"base_url": "https://a/", "model": "m", "api_keys": keys}}});
+        let company = Company::adopt(&document).unwrap();
+        assert_eq!(values.with_stray_bytes(&company).collect::<Vec<_>>(), ["BOM", "CR", "LF"]);
     }
 
     #[test]

@@ -94,7 +94,8 @@ async fn of_revisions(local: &Local, mut cursor: Cursor, page: &mut Page, frames
             None => local.revisions(1, 0).await?.pop().map(|row| row.id),
         };
         let Some(next) = next else { return Ok(()) };
-        let revision = local.revision(&next).await?.ok_or_else(|| Error::Invalid(format!("no revision {next}")))?;
+        // An activation may have deleted it since, as the oldest one.
+        let Some(revision) = local.revision(&next).await? else { continue };
         let Revision { id, author, author_kind, source, summary, parent, created_at, body } = revision;
         let line = RevisionLine { origin: Origin { author, author_kind, source, created_at }, summary, parent };
         let line = serde_json::to_vec(&line).expect("it has a JSON form");

@@ -2,26 +2,29 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/cli.rs`.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
-use coordproto::company::Plan;
+use coordproto::company::{FieldChange, Plan, Preview};
 use engine::env::Env;
 use reqwest::Method;
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, IF_MATCH};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue, IF_MATCH};
 use serde_json::Value;
 
-use super::client::{Asks, Client, CommandResult, Request, read, segment, usage};
+use super::client::{Asks, Client, CommandResult, Request, segment, usage};
+use super::document::Document;
 use super::exit::{EXIT_CODES, Exit};
 use super::offline::Stopped;
-use super::output::{Output, cell, pretty, print, table, tell, time};
-use crate::control::document::Format;
+use super::output::{Output, cell, print, print_data, print_text, table, tell, time};
+use super::values::{count, duration, whole_seconds};
 use crate::control::{Progress, Rollout};
 use crate::http::config::{Active, Confirmed, Revision, Rows};
 
 /// How often `--wait` asks for the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(300);
+
+const PLAN: (Method, &str) = (Method::POST, "/config/plan");
 
 const UNREADABLE: &str = "the node cannot read the active document, so it does not know which seats go";
 
@@ -54,10 +57,10 @@ pub(crate) enum Command {
     /// Lists the revisions that the node knows
     Revisions {
         /// How many
-        #[arg(long, default_value_t = 20)]
+        #[arg(long, default_value_t = 20, value_parser = count::<u32, 0, { u32::MAX as u64 }>)]
         limit: u32,
         /// How many to skip
-        #[arg(long, default_value_t = 0)]
+        #[arg(long, default_value_t = 0, value_parser = count::<u32, 0, { u32::MAX as u64 }>)]
         offset: u32,
     },
     /// Shows what a revision changed
@@ -77,7 +80,11 @@ pub(crate) enum Command {
         wait: Wait,
     },
     /// Prints the JSON Schema of a document
-    Schema,
+    Schema {
+        /// Prints that of the node file
+        #[arg(long)]
+        node: bool,
+    },
 }
 
 #[derive(ClapArgs)]
@@ -97,8 +104,8 @@ pub(crate) struct Apply {
     /// What the change is for
     #[arg(long, short)]
     summary: Option<String>,
-    /// Undoes the change after this time, unless `crewlet config confirm` keeps it
-    #[arg(long, value_name = "TIME", value_parser = duration)]
+    /// Undoes the change after this time in whole seconds, unless `crewlet config confirm` keeps it
+    #[arg(long, value_name = "TIME", value_parser = whole_seconds)]
     confirm_within: Option<Duration>,
     /// Activates the document even if some node cannot apply it, or does not answer
     #[arg(long)]
@@ -118,25 +125,19 @@ pub(crate) struct Apply {
     stopped: Stopped,
 }
 
-/// Reads a time span.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let parsed: jiff::SignedDuration = text.parse().map_err(|_| "a time such as 90s or 10m".to_owned())?;
-    Duration::try_from(parsed).map_err(|_| "a time in the future".to_owned())
-}
-
 /// Runs the command.
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
     let (client, output) = (Client::new(&connection)?, connection.output);
     match command {
         Command::Apply(args) => return apply(&client, output, args).await,
         Command::Plan { file } => {
-            let plan = client.ask(Method::POST, "/config/plan", document(&file)?.0).await?;
-            print(output, &plan, describe_plan);
+            let plan = Document::read(&file)?.send(&client, PLAN, &[], HeaderMap::new()).await?;
+            print(output, &plan, describe_preview);
         }
-        Command::Show { revision: None } => print(output, &client.get("/config", &[]).await?, pretty::<Value>),
+        Command::Show { revision: None } => print_data::<Value>(output, &client.get("/config", &[]).await?),
         Command::Show { revision: Some(id) } => {
             let revision = client.get::<Revision>(&format!("/config/revisions/{}", segment(&id)), &[]).await?;
-            print(output, &revision.read.document.into(), pretty::<Value>);
+            print_data::<Value>(output, &revision.read.document.into());
         }
         Command::Undo(wait) => return change(&client, output, "/config/undo", &wait).await,
         Command::Reload(wait) => return change(&client, output, "/config/reload", &wait).await,
@@ -151,22 +152,28 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         }
         Command::Revisions { limit, offset } => {
             let query = [("limit", limit.to_string()), ("offset", offset.to_string())];
-            print(output, &client.get("/config/revisions", &query).await?, describe_revisions);
+            let page = client.get::<Rows>("/config/revisions", &query).await?;
+            print(output, &page, describe_revisions);
+            let next = u64::from(offset) + page.read.revisions.len() as u64;
+            if let Some(total) = page.read.total.filter(|total| next < u64::from(*total)) {
+                tell!("The node has {total} revisions. `--offset {next}` lists the next page.");
+            }
         }
         Command::Diff { revision, against } => {
             let query: Vec<_> = against.into_iter().map(|against| ("against", against)).collect();
             let path = format!("/config/revisions/{}/diff", segment(&revision));
             let diff = client.ask_text(Method::GET, &path, Request { query: &query, ..Request::default() }).await?;
-            print(output, &diff.into(), String::clone);
+            print_text(output, &diff.into(), String::clone);
         }
-        Command::Schema => print(output, &coordproto::company::schema().into(), pretty::<Value>),
+        Command::Schema { node: false } => print_data::<Value>(output, &coordproto::company::schema().into()),
+        Command::Schema { node: true } => print_data::<Value>(output, &coordproto::node_file::schema().into()),
     }
     Ok(Exit::Done)
 }
 
 async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Exit> {
-    let (request, format) = document(&args.file)?;
-    let summary = args.summary.unwrap_or_else(|| format!("apply {}", args.file.display()));
+    let document = Document::read(&args.file)?;
+    let summary = args.summary.unwrap_or_else(|| format!("apply {}", cell(&args.file.to_string_lossy())));
     let allowed = |plan: &Plan| {
         if !plan.needs_consent() || args.allow_removal {
             return Ok(());
@@ -182,13 +189,13 @@ async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Ex
     // The other options need an answer from the fleet.
     let can_wait = !args.wait.wait && args.confirm_within.is_none() && args.if_revision.is_none();
     if can_wait && client.is_stopped_here().await {
-        return args.stopped.import(output, (&request.body, format), &summary, allowed).await;
+        return args.stopped.import(output, &document, &summary, allowed).await;
     }
-    let plan = Request { body: request.body.clone(), headers: request.headers.clone(), ..Request::default() };
-    allowed(&client.ask(Method::POST, "/config/plan", plan).await?.read)?;
+    args.stopped.warn_of_no_effect();
+    allowed(&document.send(client, PLAN, &[], HeaderMap::new()).await?.read)?;
     let mut query = vec![("rehearse", (!args.force).to_string()), ("again", args.again.to_string())];
     query.extend(args.confirm_within.map(|within| ("confirm_within", within.as_secs().to_string())));
-    let mut headers = request.headers;
+    let mut headers = HeaderMap::new();
     let summary = HeaderValue::from_bytes(summary.as_bytes()).map_err(|_| usage("--summary is one line of text"))?;
     headers.insert(HeaderName::from_static("x-summary"), summary);
     if let Some(revision) = args.if_revision {
@@ -196,7 +203,7 @@ async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Ex
             HeaderValue::from_str(&format!("\"{revision}\"")).map_err(|_| usage("--if-revision is a revision's id"))?;
         headers.insert(IF_MATCH, tag);
     }
-    let activated = client.ask(Method::PUT, "/config", Request { query: &query, headers, body: request.body }).await?;
+    let activated = document.send(client, (Method::PUT, "/config"), &query, headers).await?;
     print(output, &activated, describe_activation);
     if let Some(within) = args.confirm_within {
         tell!("It is undone in {} s, unless you run `crewlet config confirm`.", within.as_secs());
@@ -254,14 +261,6 @@ async fn follow(client: &Client, output: Output, activated: &Active, wait: &Wait
     }
 }
 
-/// A request with the document of a file, and its format.
-fn document(file: &Path) -> CommandResult<(Request<'static>, Format)> {
-    let json = file.extension().is_some_and(|extension| extension == "json");
-    let (kind, format) = if json { ("application/json", Format::Json) } else { ("application/yaml", Format::Yaml) };
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(kind))]);
-    Ok((Request { headers, body: read(file)?, ..Request::default() }, format))
-}
-
 fn describe_activation(activated: &Active) -> String {
     for warning in &activated.warnings {
         tell!("warning: {warning}");
@@ -277,8 +276,12 @@ fn describe_revisions(answer: &Rows) -> String {
     table(["REVISION", "WRITTEN AT", "BY", "THROUGH", "SUMMARY"], lines)
 }
 
-fn describe_plan(plan: &Plan) -> String {
-    if plan.is_empty() {
+fn describe_preview(preview: &Preview) -> String {
+    let Preview { plan, fields, fields_more, warnings, .. } = preview;
+    for warning in warnings {
+        tell!("warning: {warning}");
+    }
+    if plan.is_empty() && fields.is_empty() {
         return "no seat, child or budget changes\n".to_owned();
     }
     let mut lines = Vec::new();
@@ -300,6 +303,10 @@ fn describe_plan(plan: &Plan) -> String {
         format!("{who} per {}: {} → {}", budget.period, tokens(budget.from), tokens(budget.to))
     });
     list("budgets", &budgets.collect::<Vec<_>>());
+    lines.extend(fields.iter().map(describe_field));
+    if *fields_more > 0 {
+        lines.push(format!("{fields_more} more fields change\n"));
+    }
     if plan.before_unreadable {
         lines.push(format!("`crewlet config apply` needs --allow-removal: {UNREADABLE}\n"));
     } else if plan.needs_consent() {
@@ -309,4 +316,13 @@ fn describe_plan(plan: &Plan) -> String {
         ));
     }
     lines.concat()
+}
+
+fn describe_field(field: &FieldChange) -> String {
+    let FieldChange { path, change, from, to, .. } = field;
+    match (from, to) {
+        (Some(from), Some(to)) => format!("{path}: {from} → {to}\n"),
+        (_, Some(to)) if change == "added" => format!("{path}: added: {to}\n"),
+        _ => format!("{path}: {change}\n"),
+    }
 }

@@ -4,14 +4,14 @@
 
 use std::path::{Path, PathBuf};
 
-use coordproto::company::Plan;
+use coordproto::company::{Plan, Preview};
 use engine::env::Env;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::client::{CommandResult, usage};
+use super::document::Document;
 use super::exit::Exit;
-use super::output::{Output, print, tell};
-use crate::control::document::{self, Format};
+use super::output::{Output, cell, print, tell};
 use crate::control::{ActivateError, Author, AuthorKind, Offline, SecretError};
 use crate::local::{Fault, Local};
 
@@ -24,9 +24,16 @@ pub(crate) struct Stopped {
 }
 
 impl Stopped {
+    /// Says that the change goes to a running node, if the arguments name a stopped one.
+    pub(crate) fn warn_of_no_effect(&self) {
+        if self.node_file.is_some() {
+            tell!("crewlet: warning: --node-file has no effect: the change goes to the node at --api");
+        }
+    }
+
     /// Refuses to create the default database. The node at hand may run at another address, with another database.
     fn check_is_meant(&self) -> CommandResult<()> {
-        let default = || Some(crate::config::data_dir(&|name| std::env::var(name).ok())?.join("node.db"));
+        let default = || Some(crate::config::own_data_dir()?.join("node.db"));
         if self.node_file.is_some() || default().is_some_and(|path| path.is_file()) {
             return Ok(());
         }
@@ -37,9 +44,9 @@ impl Stopped {
 
     async fn open(&self) -> CommandResult<(Offline, PathBuf)> {
         self.check_is_meant()?;
-        let loaded = crate::config::load_all(self.node_file.as_deref(), &|name| std::env::var(name).ok());
-        let settings = loaded.map(|(settings, _)| settings);
-        let settings = settings.map_err(|error| usage(&error.to_string()))?;
+        let loaded = crate::config::load_all(self.node_file.as_deref());
+        let loaded = loaded.inspect(|(_, additions)| additions.warn()).map(|(settings, _)| settings);
+        let settings = loaded.map_err(|error| usage(&error.to_string()))?;
         let (env, path) = (Env::system(), settings.store);
         let local = Local::open(&path, env.clone()).await.map_err(|error| {
             tell!("crewlet: {error}");
@@ -59,17 +66,22 @@ impl Stopped {
     pub(crate) async fn import(
         &self,
         output: Output,
-        (text, format): (&[u8], Format),
+        document: &Document,
         summary: &str,
         allowed: impl Fn(&Plan) -> CommandResult<()>,
     ) -> CommandResult<Exit> {
-        let document: Value = document::read(text, format).map_err(|error| usage(&error.to_string()))?;
+        let refused = |error| refused(document, error);
         let (node, path) = self.open().await?;
-        allowed(&node.plan(&document).await.map_err(refused)?)?;
-        let imported = node.import(document, summary, login()).await.map_err(refused)?;
+        let Preview { plan, warnings, .. } = node.preview(document.value()).await.map_err(refused)?;
+        allowed(&plan)?;
+        let imported = node.import(document.value().clone(), summary, login()).await.map_err(refused)?;
         node.local.close().await;
-        print(output, &json!({"revision_id": imported, "stored_in": path}).into(), |_| match &imported {
-            Some(id) => format!("{id} is stored in {}\n", path.display()),
+        for warning in warnings.iter().filter(|_| output == Output::Text) {
+            tell!("warning: {warning}");
+        }
+        let stored = json!({"revision_id": imported, "stored_in": path, "warnings": warnings});
+        print(output, &stored.into(), |_| match &imported {
+            Some(id) => format!("{id} is stored in {}\n", cell(&path.to_string_lossy())),
             None => "unchanged: nothing was written\n".to_owned(),
         });
         if imported.is_some() {
@@ -103,9 +115,10 @@ fn next(node_file: Option<&Path>, what: &str) {
     tell!("No node answers. The node {what} at its next start: `crewlet run{file}`.");
 }
 
-fn refused(error: ActivateError) -> Exit {
+fn refused(document: &Document, error: ActivateError) -> Exit {
     match &error {
-        ActivateError::Problems(_) | ActivateError::TooLarge { .. } => usage(&error.to_string()),
+        ActivateError::Problems(problems) => document.refuse(problems.all()),
+        ActivateError::TooLarge { .. } => usage(&error.to_string()),
         _ => {
             tell!("crewlet: {error}");
             Exit::Failed
@@ -115,7 +128,9 @@ fn refused(error: ActivateError) -> Exit {
 
 /// The login of this process, which is the author of what it writes.
 fn login() -> Author {
-    let name = ["LOGNAME", "USER"].iter().find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
+    // The user's number names the author as well as an unreadable name.
+    let set = |name: &&str| engine::input::variable(name).ok().flatten().filter(|name| !name.is_empty());
+    let name = ["LOGNAME", "USER"].iter().find_map(set);
     let name = name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
     Author { name, kind: AuthorKind::Operator }
 }

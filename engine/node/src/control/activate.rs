@@ -14,6 +14,7 @@ use coordproto::record::kept::{EarlierActivation, Keep, KeptRecord, Trial, Trial
 use engine::slots::config::{Activation, Payload, Target};
 use serde_json::{Value, json};
 
+use super::accept::accept;
 use super::document::{Content, TEXT_BYTES_MAX, TextError};
 use super::reconcile::ACTIVATED;
 use super::{Control, Shared, fetch};
@@ -221,9 +222,13 @@ impl Shared {
     }
 
     pub(super) async fn write(&self, change: Change) -> Result<Activated, ActivateError> {
-        let read = if change.known { Company::adopt } else { Company::read };
-        let company = read(&change.document)?;
+        let company = if change.known { Company::adopt(&change.document)? } else { accept(&change.document)? };
+        let mut warnings: Vec<String> = company.warnings().iter().map(ToString::to_string).collect();
+        drop(company);
         let content = Content::new(&change.summary, &change.document);
+        let version = company::version(&change.document);
+        // The parsed form is many times larger than the text, and the apply parses the text again.
+        drop(change.document);
         let mut current = self.pointer().await?;
         match (&change.expect, &current) {
             (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
@@ -241,7 +246,7 @@ impl Shared {
             && self.content(active).await.is_ok_and(|(_, there)| is_same(there))
         {
             let warning = format!("the content is that of revision {}, which is active again", active.revision);
-            match self.again(active, vec![warning], &change.author).await {
+            match self.again(active, [&[warning], &warnings[..]].concat(), &change.author).await {
                 Err(ActivateError::Lost { .. } | ActivateError::Advanced { .. }) if change.expect == Expect::Any => {
                     current = self.pointer().await?;
                 }
@@ -251,8 +256,7 @@ impl Shared {
         if change.confirm_within.is_some() && current.is_none() {
             return Err(ActivateError::NotFound("there is no earlier revision to return to".to_owned()));
         }
-        self.check_builds(company::version(&change.document)).await?;
-        let mut warnings: Vec<String> = company.warnings().iter().map(ToString::to_string).collect();
+        self.check_builds(version).await?;
         if !change.again
             && let Some(revision) = self.undone(&content).await?
         {
@@ -269,11 +273,11 @@ impl Shared {
             created_at: env.wall(),
             body: seal_document(&self.deps.keyring, &content)?,
         };
-        self.deps.local.put_revision(revision.clone()).await?;
+        self.deps.local.add_revision(revision.clone()).await?;
         loop {
             // Each attempt writes both anew, because another activation deletes older ones.
             if let Some(within) = change.confirm_within {
-                let seconds = u32::try_from(within.as_secs()).unwrap_or(u32::MAX);
+                let seconds = u32::try_from(within.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX);
                 self.arm(&id, &content, Trial::Armed(seconds)).await?;
             }
             if let Some(current) = &current

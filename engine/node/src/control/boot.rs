@@ -160,7 +160,10 @@ impl Shared {
             known: false,
         };
         match self.write(change).await {
-            Ok(_) => Ok(()),
+            Ok(activated) => {
+                activated.warnings.iter().for_each(|note| tracing::warn!(note, "company_seed_warning"));
+                Ok(())
+            }
             Err(
                 ActivateError::Lost { current, .. }
                 | ActivateError::Advanced { current }

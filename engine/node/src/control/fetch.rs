@@ -71,7 +71,7 @@ impl Shared {
     }
 
     async fn adopt(&self, target: &Target, content: &Content, body: Bytes) -> Result<(), LocalError> {
-        self.deps.local.put_revision(revision(&target.revision, &target.origin, &content.summary, body)).await
+        self.deps.local.add_revision(revision(&target.revision, &target.origin, &content.summary, body)).await
     }
 }
 

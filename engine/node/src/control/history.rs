@@ -2,10 +2,12 @@
 //!
 //! Uses [`crate::local`]. Tests: `control/tests`.
 
-use coordproto::company::{Company, Plan, may_have_masks, plan, redact, restore};
+use coordproto::company::{self, Plan, Preview, may_have_masks, redact, redact_both, restore};
 use serde_json::Value;
 
+use super::accept::accept;
 use super::activate::{ActivateError, Activated, Author, Change, Expect};
+use super::document::Content;
 use super::{Control, Shared};
 use crate::local::RevisionRow;
 
@@ -49,11 +51,12 @@ impl Control {
     }
 
     /// What changes from one revision to another, line by line. Without `from`, from the one before.
+    /// The mask of a secret or a note says when its value changed.
     ///
     /// # Errors
     /// As [`Control::revision`].
     pub async fn diff(&self, from: Option<&str>, to: &str) -> Result<String, ActivateError> {
-        let (row, new) = self.revision(to).await?;
+        let (row, mut new) = self.0.stored(to).await?;
         // A revision of another node names no parent.
         let parent = match (from, row.parent) {
             (Some(from), _) => Some(from.to_owned()),
@@ -61,10 +64,17 @@ impl Control {
             (None, None) => self.0.deps.local.revision_before(to).await?,
         };
         let old = match parent {
-            Some(from) => pretty(&self.revision(&from).await?.1.document),
-            None => String::new(),
+            Some(from) => {
+                let (_, mut old) = self.0.stored(&from).await?;
+                redact_both(&mut old, &mut new);
+                pretty(old)
+            }
+            None => {
+                redact(&mut new);
+                String::new()
+            }
         };
-        let new = pretty(&new.document);
+        let new = pretty(new);
         Ok(similar::TextDiff::from_lines(&old, &new).unified_diff().context_radius(3).to_string())
     }
 
@@ -120,32 +130,66 @@ impl Control {
     /// # Errors
     /// As [`Control::activate`]. Nothing is written.
     pub async fn plan(&self, document: &Value) -> Result<Plan, ActivateError> {
-        let next = Company::read(document)?;
-        let Some(current) = self.0.pointer().await? else { return Ok(plan(None, &next)) };
-        match self.0.company(&current).await {
-            Ok(before) => Ok(plan(Some(&before), &next)),
-            Err(error) if error.is_about_content() => {
-                tracing::warn!(%error, revision = current.revision, "active_revision_unreadable");
-                Ok(Plan { before_unreadable: true, ..plan(None, &next) })
-            }
-            Err(error) => Err(error),
-        }
+        Ok(self.0.compare(document).await?.plan)
     }
 }
 
+/// What activating a document would do. What the fleet's present state would refuse is among the warnings.
+pub(crate) async fn preview(control: &Control, document: &Value) -> Result<Preview, ActivateError> {
+    let mut preview = control.0.compare(document).await?;
+    match control.0.check_builds(company::version(document)).await {
+        Err(refusal @ ActivateError::OlderNodes(_)) => preview.warnings.push(format!("{refusal}; upgrade first")),
+        checked => checked?,
+    }
+    Ok(preview)
+}
+
+/// A page of this node's history, the newest first, and the number of all its revisions.
+pub(crate) async fn revision_page(
+    control: &Control,
+    limit: u32,
+    offset: u32,
+) -> Result<(Vec<RevisionRow>, u32), ActivateError> {
+    Ok(control.0.deps.local.revision_page(limit, offset).await?)
+}
+
 impl Shared {
+    async fn compare(&self, document: &Value) -> Result<Preview, ActivateError> {
+        let next = accept(document)?;
+        let Some(current) = self.pointer().await? else { return Ok(Preview::first(document, &next)) };
+        let before = self.content(&current).await.and_then(|(_, content)| Ok(content?.document()?));
+        // The applied company saves a second read of the active document, and its memory.
+        let applied = self.deps.runtime.current().filter(|applied| applied.revision == current.revision);
+        let preview = before.and_then(|before| match &applied {
+            Some(applied) => Ok(Preview::between((&before, &applied.company), (document, &next))),
+            None => Ok(Preview::after(&before, document, &next)?),
+        });
+        match preview {
+            Err(error) if error.is_about_content() => {
+                tracing::warn!(%error, revision = current.revision, "active_revision_unreadable");
+                let mut preview = Preview::first(document, &next);
+                preview.plan.before_unreadable = true;
+                Ok(preview)
+            }
+            preview => preview,
+        }
+    }
+
     async fn stored(&self, id: &str) -> Result<(RevisionRow, Value), ActivateError> {
         let Some(stored) = self.deps.local.revision(id).await? else {
-            return Err(ActivateError::NotFound(format!("this node knows no revision {id}")));
+            return Err(ActivateError::NotFound(format!(
+                "this node knows no revision {id}; it keeps only the newest ones"
+            )));
         };
-        let document = super::document::Content::open(&self.deps.keyring, &stored.body)?.document()?;
+        let document = Content::open(&self.deps.keyring, &stored.body)?.document()?;
         let crate::local::Revision { id, author, author_kind, source, summary, parent, created_at, .. } = stored;
         Ok((RevisionRow { id, author, author_kind, source, summary, parent, created_at }, document))
     }
 }
 
-fn pretty(document: &Value) -> String {
-    let mut text = serde_json::to_string_pretty(document).expect("a value has a JSON form");
+/// Takes the document, so that it is freed before the comparison.
+fn pretty(document: Value) -> String {
+    let mut text = serde_json::to_string_pretty(&document).expect("a value has a JSON form");
     text.push('\n');
     text
 }

@@ -3,6 +3,7 @@
 //! [`Reconciler`] is the service, and [`Control`] its handle. `docs/reference/behaviours.md` lists every behaviour with its test.
 //! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
 
+pub(crate) mod accept;
 mod activate;
 mod apply;
 mod boot;
@@ -48,10 +49,12 @@ pub use self::activate::{ActivateError, Activated, Author, AuthorKind, COMPANY_V
 pub(crate) use self::apply::start_schedules;
 pub use self::boot::{BootError, Seed};
 pub use self::budgets::{BudgetView, WindowView};
+pub(crate) use self::events::EVENT_TYPES;
 pub use self::explain::Explained;
 pub use self::fleet::{BrakedView, FleetView, HeldView, NodeView, PausedView, ServerState, ServerView};
 pub(crate) use self::fleet::{FleetReport, report};
 pub use self::history::RedactedRevision;
+pub(crate) use self::history::{preview, revision_page};
 pub(crate) use self::margin::Margin;
 pub use self::offline::Offline;
 pub use self::placement::{Eligibility, SeatPlacement, UnplaceableView};
@@ -59,6 +62,7 @@ pub(crate) use self::reconcile::ACTIVATED;
 pub use self::rehearse::{Outcome, Rehearsal, Verdict};
 pub use self::rekey::{KEY_IDS, NotResealed, Rekeyed};
 pub use self::rollout::{NodeProgress, Progress, Rollout};
+pub(crate) use self::secrets::SECRETS_COUNT;
 pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
 pub use self::stopping::{BROKERS, MayStop, StopCheck, StopReason};
@@ -100,7 +104,7 @@ impl Options {
             stage_within: Duration::from_secs(60),
             boot_within: Duration::from_secs(30 * 60),
             nudges: true,
-            environment: Arc::new(|name| std::env::var(name).ok()),
+            environment: Arc::new(crate::values::of_process),
             seed: None,
             starts_servers: false,
             parts: Vec::new(),
@@ -323,7 +327,7 @@ fn measure(decision: &Decision) {
         let is_this = if posture == decision.posture { 1.0 } else { 0.0 };
         metrics::gauge!("crewlet_posture", "posture" => posture.name()).set(is_this);
     }
-    // An epoch is below 2^53, so a float keeps it exactly. 0 says that there is no epoch, and NaN that it is unknown.
+    // An epoch is below 2^53, so a float keeps it exactly. 0 means no epoch, and NaN means unknown.
     let absent = if decision.rule == Rule::NothingActivated { 0.0 } else { f64::NAN };
     metrics::gauge!("crewlet_config_target_epoch").set(decision.evidence.epoch.map_or(absent, |epoch| epoch as f64));
     metrics::gauge!("crewlet_config_epoch").set(decision.evidence.applied.unwrap_or_default() as f64);

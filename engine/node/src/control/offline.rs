@@ -3,11 +3,12 @@
 //! Uses [`crate::local`] and [`crate::seal`]. Tests: `control/tests/offline.rs`.
 
 use coordproto::answer::Unknown;
-use coordproto::company::{Company, Plan, plan, restore};
+use coordproto::company::{Plan, Preview, restore};
 use coordproto::record::config::instant_after;
 use engine::env::Env;
 use serde_json::Value;
 
+use super::accept::accept;
 use super::activate::{ActivateError, Author, seal_document};
 use super::document::Content;
 use super::secrets::{SecretError, seal};
@@ -30,12 +31,16 @@ impl Offline {
     /// # Errors
     /// A document that breaks rules, or a database that cannot be read.
     pub async fn plan(&self, document: &Value) -> Result<Plan, ActivateError> {
-        let next = Company::read(document)?;
-        let before = match self.active().await? {
-            Some((_, content)) => Some(Company::adopt(&content.document()?)?),
-            None => None,
-        };
-        Ok(plan(before.as_ref(), &next))
+        Ok(self.preview(document).await?.plan)
+    }
+
+    /// The plan of a document, with its warnings.
+    pub(crate) async fn preview(&self, document: &Value) -> Result<Preview, ActivateError> {
+        let next = accept(document)?;
+        Ok(match self.active().await? {
+            Some((_, content)) => Preview::after(&content.document()?, document, &next)?,
+            None => Preview::first(document, &next),
+        })
     }
 
     /// Stores a document as the node's active revision. Returns `None` if it is that already; then nothing is written.
@@ -51,7 +56,7 @@ impl Offline {
         let active = self.active().await?;
         let before = active.as_ref().map(|(_, content)| content.document()).transpose()?;
         restore(&mut document, before.as_ref())?;
-        Company::read(&document)?;
+        accept(&document)?;
         if before.as_ref() == Some(&document) {
             return Ok(None);
         }
@@ -68,7 +73,7 @@ impl Offline {
             created_at: now,
             body: seal_document(&self.keyring, &content)?,
         };
-        self.local.put_revision(revision).await?;
+        self.local.add_revision(revision).await?;
         // A node with a faster clock may have activated the revision before.
         let activated_at = instant_after(replaced, now).map_err(|cause| Unknown::settled("import", &*id, cause))?;
         self.local.set_active(&Active { revision: id.clone(), activated_at, epoch: None }).await?;

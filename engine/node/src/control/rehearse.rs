@@ -4,24 +4,31 @@
 //! `apply` and the fleet's messages. Tests: `control/tests`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use coordproto::company::Company;
 use coordproto::record::config::Origin;
 use coordproto::record::kept::{EarlierActivation, KeptRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::accept::accept;
 use super::activate::{ActivateError, seal_document};
 use super::apply::{Candidate, Failed};
 use super::document::Content;
 use super::{Control, Shared, tools};
+use crate::runtime::Applied;
 
 const REHEARSE: &str = "config.rehearse";
 
-/// How long the nodes have to answer.
+/// How long the nodes have to answer about a small document.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+
+/// They get one more second for each of these bytes of JSON.
+const BYTES_PER_SECOND: usize = 256 << 10;
+
+/// How many faults an answer names. An answer above the broker's limit would be lost.
+const FAULTS_MAX: usize = 100;
 
 /// What a node says about a revision that it built and dropped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,21 +95,27 @@ impl Control {
     /// A document that breaks rules, or unknown when the live nodes cannot be listed.
     pub async fn rehearse(&self, document: &Value) -> Result<Rehearsal, ActivateError> {
         let shared = &self.0;
-        Company::read(document)?;
-        let body = seal_document(&shared.deps.keyring, &Content::new("", document))?;
+        let company = accept(document)?;
+        let content = Content::new("", document);
+        let (body, within) = (seal_document(&shared.deps.keyring, &content)?, answer_within(&content));
+        drop(content);
         let (env, node) = (&shared.deps.env, shared.options.node.clone());
         let mut missing: BTreeSet<String> = match shared.deps.plane.live_nodes().await {
             Ok(live) => live.into_iter().collect(),
             Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
             Err(error) => return Err(ActivateError::NotFound(error.to_string())),
         };
-        missing.insert(node.clone());
+        missing.remove(&node);
         let now = env.wall();
         let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
         let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
-        let question = KeptRecord { was, body }.encode();
+        let question = KeptRecord { was: was.clone(), body }.encode();
         let mut answers = shared.deps.plane.broadcast().ask(REHEARSE, question).await?;
-        let (mut nodes, by) = (BTreeMap::new(), env.now() + ANSWER_WITHIN);
+        let by = env.now() + within;
+        // This node has read the document already. A second read would double the memory of an apply.
+        let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
+        let own = env.within(by, Box::pin(own)).await.unwrap_or_else(|_| too_slow());
+        let mut nodes = BTreeMap::from([(shared.options.node.clone(), own)]);
         while !missing.is_empty()
             && let Ok(Some(answer)) = env.within(by, answers.next()).await
         {
@@ -111,7 +124,7 @@ impl Control {
                 nodes.insert(node, verdict);
             }
         }
-        let silent = format!("no answer within {} s", ANSWER_WITHIN.as_secs());
+        let silent = format!("no answer within {} s", within.as_secs());
         nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
         Ok(Rehearsal { nodes })
     }
@@ -120,11 +133,14 @@ impl Control {
 impl Shared {
     /// Builds what other nodes ask for, and drops it.
     pub(super) async fn answer_rehearsals(&self) {
-        let (env, broadcast) = (&self.deps.env, self.deps.plane.broadcast());
+        let broadcast = self.deps.plane.broadcast();
         let mut questions = self.listener(REHEARSE).await;
         while let Some(question) = questions.next().await {
-            let built = env.within(env.now() + ANSWER_WITHIN, Box::pin(self.try_build(&question.payload))).await;
-            let verdict = built.unwrap_or_else(|_| Verdict::Unknown("the build takes too long".to_owned()));
+            let verdict = match KeptRecord::decode(&question.payload) {
+                Ok(record) if record.was.origin.author == self.options.node => continue,
+                Ok(record) => self.try_build(record).await,
+                Err(cause) => Verdict::Unknown(format!("the question is of another build: {cause}")),
+            };
             let answer = Answer { node: self.options.node.clone(), verdict };
             let answer = serde_json::to_vec(&answer).expect("it has a JSON form");
             if let Err(unknown) = broadcast.answer(&question, answer.into()).await {
@@ -133,16 +149,19 @@ impl Shared {
         }
     }
 
-    async fn try_build(&self, question: &Bytes) -> Verdict {
-        let KeptRecord { was, body } = match KeptRecord::decode(question) {
-            Ok(record) => record,
-            Err(cause) => return Verdict::Unknown(format!("the question is of another build: {cause}")),
-        };
+    async fn try_build(&self, KeptRecord { was, body }: KeptRecord) -> Verdict {
         let content = match Content::open(&self.deps.keyring, &body) {
             Ok(content) => content,
             Err(error) => return Verdict::Faults(vec![error.to_string()]),
         };
-        let (mut faults, present) = match self.build(&Candidate { was, content }, &mut Vec::new()).await {
+        let by = self.deps.env.now() + answer_within(&content);
+        let verdict = async { self.judge(self.build(&Candidate { was, content }, &mut Vec::new()).await).await };
+        self.deps.env.within(by, Box::pin(verdict)).await.unwrap_or_else(|_| too_slow())
+    }
+
+    /// The faults of a build that are new on this node.
+    async fn judge(&self, built: Result<Arc<Applied>, Failed>) -> Verdict {
+        let (mut faults, present) = match built {
             Ok(next) if self.options.starts_servers => {
                 let present = match self.deps.runtime.current() {
                     Some(current) => tools::faults(&current).await,
@@ -154,9 +173,22 @@ impl Shared {
             Err(Failed::Undecided(unknown)) => return Verdict::Unknown(unknown.to_string()),
             Err(Failed::Refused(refusal)) => (refusal.faults, self.state.lock().faults.clone()),
         };
-        faults.retain(|fault| !present.iter().any(|present| subject(present) == subject(fault)));
+        let present: BTreeSet<&str> = present.iter().map(|fault| subject(fault)).collect();
+        faults.retain(|fault| !present.contains(subject(fault)));
+        if faults.len() > FAULTS_MAX {
+            let more = faults.drain(FAULTS_MAX..).len();
+            faults.push(format!("{more} more faults are not shown"));
+        }
         if faults.is_empty() { Verdict::Builds } else { Verdict::Faults(faults) }
     }
+}
+
+fn answer_within(content: &Content) -> Duration {
+    ANSWER_WITHIN + Duration::from_secs((content.text.len() / BYTES_PER_SECOND) as u64)
+}
+
+fn too_slow() -> Verdict {
+    Verdict::Unknown("the build takes too long".to_owned())
 }
 
 /// What two faults have to share to be the same. A variable without a value is one fault, however many places use it.

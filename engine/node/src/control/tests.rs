@@ -10,6 +10,8 @@ mod placement;
 mod posture;
 mod rehearsal;
 mod rekey;
+mod retention;
+mod scale;
 mod schedules;
 mod secrets;
 mod stopping;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
-use axum::http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
+use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::company;
@@ -18,15 +18,13 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::Plane;
 use super::auth::{Operator, Viewer};
+use super::document::Body;
 use super::error::ApiError;
-use crate::control::document::{self, Format};
 use crate::control::{
-    Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal, Rollout,
+    Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal, Rollout, preview,
+    revision_page,
 };
 use crate::local::RevisionRow;
-
-/// The longest page of a history.
-const PAGE_MAX: u32 = 200;
 
 /// An activation.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -70,8 +68,10 @@ pub(super) struct WriteOptions {
     /// Asks every live node whether it can apply the document. A fault refuses the change.
     #[serde(default)]
     rehearse: bool,
-    /// Undoes the change after this number of seconds, unless it is confirmed.
-    confirm_within: Option<u32>,
+    /// Undoes the change after this number of seconds, unless it is confirmed. A unit may follow, as in `10m`.
+    #[serde(default, deserialize_with = "super::extract::whole_seconds")]
+    #[param(value_type = Option<u32>)]
+    confirm_within: Option<Duration>,
     /// Activates content that was undone.
     #[serde(default)]
     again: bool,
@@ -98,8 +98,10 @@ pub(super) async fn put(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let (document, summary) = read(&headers, &body)?;
-    activate(&control, operator, &options, &headers, document, summary, "api").await
+    let body = Body::new(&headers, body);
+    let (document, summary) = body.read(&headers).await?;
+    let activated = activate(&control, operator, &options, &headers, document, summary, "api").await;
+    body.place(activated).await
 }
 
 /// Changes parts of the active document: a JSON merge patch (RFC 7396).
@@ -114,7 +116,7 @@ pub(super) async fn patch(
     mut headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
-    let (patch, summary) = read(&headers, &body)?;
+    let (patch, summary) = Body::new(&headers, body).read(&headers).await?;
     let active = control.active().await?;
     let RedactedRevision { revision, mut document } =
         active.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "unconfigured"))?;
@@ -152,7 +154,7 @@ pub(super) async fn confirm(operator: Operator, Plane(control): Plane) -> Result
     Ok(Json(Confirmed { confirmed: control.confirm(&author(operator)).await? }))
 }
 
-/// What activating a document would change.
+/// What activating a document would change, field by field, and its warnings.
 #[utoipa::path(post, path = "/config/plan", request_body = Object, responses(
     (status = 200, body = Object), (status = 422, body = ApiError)
 ))]
@@ -161,10 +163,14 @@ pub(super) async fn plan(
     Plane(control): Plane,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<Json<company::Plan>, ApiError> {
-    let (mut document, _) = read(&headers, &body)?;
-    control.unmask(&mut document, None).await?;
-    Ok(Json(control.plan(&document).await?))
+) -> Result<Json<company::Preview>, ApiError> {
+    let body = Body::new(&headers, body);
+    let (mut document, _) = body.read(&headers).await?;
+    let planned = async {
+        control.unmask(&mut document, None).await?;
+        Ok(Json(preview(&control, &document).await?))
+    };
+    body.place(planned.await).await
 }
 
 /// The JSON Schema of a document.
@@ -201,7 +207,8 @@ pub(super) async fn rollout(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Page {
-    /// How many, at most 200.
+    /// How many. Default: all.
+    #[serde(default, deserialize_with = "super::extract::count")]
     limit: Option<u32>,
     /// How many to skip.
     #[serde(default)]
@@ -213,6 +220,8 @@ pub(super) struct Page {
 #[schema(as = Revisions)]
 pub(crate) struct Rows {
     pub(crate) revisions: Vec<Row>,
+    /// How many the node has, on all pages. A node of release 0.1.0 does not say.
+    pub(crate) total: Option<u32>,
 }
 
 /// This node's history, the newest revision first.
@@ -222,8 +231,9 @@ pub(super) async fn revisions(
     Plane(control): Plane,
     Query(page): Query<Page>,
 ) -> Result<Json<Rows>, ApiError> {
-    let rows = control.revisions(page.limit.unwrap_or(50).min(PAGE_MAX), page.offset).await?;
-    Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect() }))
+    // The retention bounds the whole list. A client of release 0.1.0 would take a shorter page for its end.
+    let (rows, total) = revision_page(&control, page.limit.unwrap_or(u32::MAX), page.offset).await?;
+    Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total: Some(total) }))
 }
 
 /// A revision with its document.
@@ -299,7 +309,7 @@ async fn activate(
     };
     control.unmask(&mut document, from).await?;
     if options.dry_run {
-        return Ok(Json(control.plan(&document).await?).into_response());
+        return Ok(Json(preview(control, &document).await?).into_response());
     }
     if summary.is_empty() {
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "summary_required")
@@ -317,7 +327,7 @@ async fn activate(
             return Err(refused(&rehearsal, error));
         }
     }
-    let confirm_within = options.confirm_within.map(|seconds| Duration::from_secs(seconds.into()));
+    let confirm_within = options.confirm_within;
     let author = author(operator);
     let (again, known) = (options.again, false);
     let change = Change { document, summary, author, source, expect, confirm_within, again, known };
@@ -354,19 +364,6 @@ fn expect(headers: &HeaderMap) -> Result<Expect, ApiError> {
         },
         _ => refuse("give If-Match with an ETag, or If-None-Match: *, not both"),
     }
-}
-
-/// The document of a request, and its summary.
-fn read(headers: &HeaderMap, body: &Bytes) -> Result<(Value, String), ApiError> {
-    let kind = headers.get(CONTENT_TYPE).map_or(&b""[..], |kind| kind.as_bytes());
-    let format =
-        if kind.windows(4).any(|part| part.eq_ignore_ascii_case(b"yaml")) { Format::Yaml } else { Format::Json };
-    let mut document = document::read(body, format)
-        .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, "invalid_document").detail(error.to_string()))?;
-    let own = document.as_object_mut().and_then(|document| document.remove("_summary"));
-    let header = headers.get("x-summary").and_then(|summary| std::str::from_utf8(summary.as_bytes()).ok());
-    let summary = header.or_else(|| own.as_ref().and_then(Value::as_str)).unwrap_or_default().trim().to_owned();
-    Ok((document, summary))
 }
 
 /// Applies a JSON merge patch.

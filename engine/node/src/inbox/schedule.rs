@@ -4,11 +4,12 @@
 //! `worker:scheduler`, and claims each time in the slot `fires` first. A schedule ignores the times before the activation that
 //! added or changed it. Tests: `inbox/tests.rs`, `control/tests/schedules.rs`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::company;
+use coordproto::company::Times;
 use coordproto::posture::gate::Work;
 use coordproto::record::config::schedules::ScheduleStarts;
 use coordproto::record::delivery::Delivery;
@@ -42,11 +43,14 @@ pub async fn run(control: &Control) {
 async fn follow(control: &Control) {
     let deps = control.deps();
     let (mut handled, mut starts) = (HashSet::new(), Starts::default());
+    let mut known: Option<Timetable> = None;
     loop {
         let mut seen = HashSet::new();
         if let Some(applied) = deps.runtime.current() {
             starts.read(&deps.plane, &applied).await;
-            for due in due(&applied, starts.known.as_ref(), deps.env.wall()) {
+            known.take_if(|table| !Arc::ptr_eq(&table.applied, &applied));
+            let table = known.get_or_insert_with(|| Timetable::of(applied));
+            for due in table.due(starts.known.as_ref(), deps.env.wall()) {
                 let fire = format!("{}/{}@{}", due.seat, due.schedule, due.at);
                 if handled.contains(&fire) || send(control, &due, &fire).await {
                     seen.insert(fire);
@@ -91,17 +95,39 @@ struct Due<'a> {
     at: Timestamp,
 }
 
-fn due<'a>(applied: &'a Applied, starts: Option<&ScheduleStarts>, now: Timestamp) -> Vec<Due<'a>> {
-    let zone = TimeZoneDatabase::bundled().get(applied.company.time_zone.name()).expect("the document was checked");
-    let now_there = now.to_zoned_datetime(zone);
-    let last = applied.schedules().filter_map(|(seat, schedule, known, digest)| {
-        // A pattern such as 30 February has no time.
-        let at = company::cron(&known.cron)?.find_previous_occurrence(&now_there, true).ok()?.timestamp();
-        let start = starts.and_then(|starts| starts.of(&digest)).unwrap_or(applied.activated_at);
-        let is_due = now.duration_since(at) < LATE_MAX && start.duration_since(at) < BEFORE;
-        is_due.then_some(Due { seat, schedule, message: &known.message, at })
-    });
-    last.collect()
+/// The schedules of a company that have times. A tick then searches once for each pattern, and parses and hashes nothing.
+struct Timetable {
+    applied: Arc<Applied>,
+    /// Each pattern, with the seat, the name and the digest of its schedules.
+    patterns: Vec<(Times, Vec<[String; 3]>)>,
+}
+
+impl Timetable {
+    fn of(applied: Arc<Applied>) -> Timetable {
+        let mut by_pattern = BTreeMap::<&str, Vec<_>>::new();
+        for (seat, name, schedule, digest) in applied.schedules() {
+            by_pattern.entry(&schedule.cron).or_default().push([seat.to_owned(), name.to_owned(), digest]);
+        }
+        let patterns = by_pattern.into_iter().filter_map(|(pattern, schedules)| Some((Times::of(pattern)?, schedules)));
+        let patterns = patterns.collect();
+        Timetable { applied, patterns }
+    }
+
+    fn due(&self, starts: Option<&ScheduleStarts>, now: Timestamp) -> Vec<Due<'_>> {
+        let Applied { company, activated_at, .. } = &*self.applied;
+        let zone = TimeZoneDatabase::bundled().get(company.time_zone.name()).expect("the document was checked");
+        let mut due = Vec::new();
+        for (times, schedules) in &self.patterns {
+            let Some(at) = times.latest(now, &zone).filter(|at| now.duration_since(*at) < LATE_MAX) else { continue };
+            for [seat, schedule, digest] in schedules {
+                let start = starts.and_then(|starts| starts.of(digest)).unwrap_or(*activated_at);
+                if start.duration_since(at) < BEFORE {
+                    due.push(Due { seat, schedule, message: &company.roles[seat].schedules[schedule].message, at });
+                }
+            }
+        }
+        due
+    }
 }
 
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.

@@ -10,6 +10,7 @@ mod fault;
 mod file;
 mod owner;
 mod records;
+mod retention;
 mod revisions;
 mod runs;
 mod secrets;

@@ -10,30 +10,12 @@ use super::{Active, Fault, Local, LocalError, Revision, RevisionRow, instant, na
 const ROW: &str = "id, author, author_kind, source, summary, parent, created_at";
 
 impl Local {
-    /// Stores a revision. One that is stored already stays as it is, so its first author stays too.
+    /// Stores a revision. One that is stored already stays as it is, so its first author stays too. Deletes no other one.
     ///
     /// # Errors
     /// See [`Fault`].
     pub async fn put_revision(&self, revision: Revision) -> Result<(), LocalError> {
-        self.write(move |db| {
-            let mut insert = db.prepare_cached(
-                "INSERT INTO revisions (id, author, author_kind, source, summary, parent, created_at, body)
-                 VALUES (:id, :author, :author_kind, :source, :summary, :parent, :created_at, :body)
-                 ON CONFLICT (id) DO NOTHING",
-            )?;
-            insert.execute(named_params! {
-                ":id": revision.id,
-                ":author": revision.author,
-                ":author_kind": revision.author_kind,
-                ":source": revision.source,
-                ":summary": revision.summary,
-                ":parent": revision.parent,
-                ":created_at": nanos(revision.created_at),
-                ":body": &revision.body[..],
-            })?;
-            Ok(())
-        })
-        .await
+        self.write(move |db| insert(db, &revision).map(drop)).await
     }
 
     /// The first bytes of every revision's body, the newest first.
@@ -101,12 +83,14 @@ impl Local {
     /// # Errors
     /// See [`Fault`].
     pub async fn revisions(&self, limit: u32, offset: u32) -> Result<Vec<RevisionRow>, LocalError> {
+        self.read(move |db| rows(db, limit, offset)).await
+    }
+
+    /// As [`Local::revisions`], with the number of all revisions at the same moment.
+    pub(crate) async fn revision_page(&self, limit: u32, offset: u32) -> Result<(Vec<RevisionRow>, u32), LocalError> {
         self.read(move |db| {
-            let mut select = db.prepare_cached(&format!(
-                "SELECT {ROW} FROM revisions ORDER BY created_at DESC, id DESC LIMIT ?1 OFFSET ?2"
-            ))?;
-            let rows = select.query_map([limit, offset], revision_row)?;
-            Ok(rows.collect::<Result<_, _>>()?)
+            let total = db.query_row("SELECT count(*) FROM revisions", (), |row| row.get(0))?;
+            Ok((rows(db, limit, offset)?, total))
         })
         .await
     }
@@ -194,6 +178,33 @@ impl Local {
         })
         .await
     }
+}
+
+/// Returns whether the revision is new.
+pub(super) fn insert(db: &Transaction<'_>, revision: &Revision) -> Result<bool, Fault> {
+    let mut insert = db.prepare_cached(
+        "INSERT INTO revisions (id, author, author_kind, source, summary, parent, created_at, body)
+         VALUES (:id, :author, :author_kind, :source, :summary, :parent, :created_at, :body)
+         ON CONFLICT (id) DO NOTHING",
+    )?;
+    let inserted = insert.execute(named_params! {
+        ":id": revision.id,
+        ":author": revision.author,
+        ":author_kind": revision.author_kind,
+        ":source": revision.source,
+        ":summary": revision.summary,
+        ":parent": revision.parent,
+        ":created_at": nanos(revision.created_at),
+        ":body": &revision.body[..],
+    })?;
+    Ok(inserted == 1)
+}
+
+fn rows(db: &Transaction<'_>, limit: u32, offset: u32) -> Result<Vec<RevisionRow>, Fault> {
+    let mut select = db
+        .prepare_cached(&format!("SELECT {ROW} FROM revisions ORDER BY created_at DESC, id DESC LIMIT ?1 OFFSET ?2"))?;
+    let rows = select.query_map([limit, offset], revision_row)?;
+    Ok(rows.collect::<Result<_, _>>()?)
 }
 
 fn revision_row(row: &Row<'_>) -> rusqlite::Result<RevisionRow> {

@@ -187,7 +187,7 @@ async fn large_document_is_accepted_if_its_sealed_form_fits() {
     document["roles"]["ada"]["instructions"] = noise.into();
     let (status, refused) = node.put(&document).await;
     assert_eq!((status, &refused["error"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("too_large")));
-    assert!(refused["detail"].as_str().unwrap().contains("the sealed document"), "{refused}");
+    assert!(refused["detail"].as_str().unwrap().contains("the compressed document"), "{refused}");
     document["roles"]["ada"]["instructions"] = "x".repeat(4 << 20).into();
     assert_eq!(node.put(&document).await.0, StatusCode::PAYLOAD_TOO_LARGE);
 }

@@ -90,3 +90,19 @@ async fn only_new_and_changed_schedules_ignore_the_past_on_a_new_node() {
     };
     assert_eq!(tokio::join!(sent(&fleet, &next), healed).0, ["same"], "an unknown start is read again");
 }
+
+/// `0 0 31 4 *` beside two seats that share a pattern.
+#[tokio::test(start_paused = true)]
+async fn schedule_without_a_day_is_skipped_and_an_activation_replaces_the_timetable() {
+    let fleet = Fleet::new();
+    let node = node_at_eight(&fleet, "n1").await;
+    let first = node.control.activate(scheduled("one", &[("eve", "0 0 31 4 *", "a")])).await.unwrap();
+    fleet.converged(&[&node], first.epoch).await;
+    let seats = [("ada", "2 8 * * *", "a"), ("bob", "2 8 * * *", "b"), ("eve", "0 0 31 4 *", "a")];
+    let change = async {
+        fleet.env.sleep(MINUTE / 2).await;
+        node.control.activate(scheduled("two", &seats)).await.unwrap();
+        set_forward(&[&node], 2 * MINUTE);
+    };
+    assert_eq!(tokio::join!(sent(&fleet, &node), change).0, ["ada", "bob"]);
+}

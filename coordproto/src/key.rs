@@ -243,6 +243,11 @@ impl Resource {
     /// # Errors
     /// A key that no resource's name produces.
     pub fn from_key(key: &Key) -> Result<Resource, BadArgument> {
+        // Another writer may store a longer key, and `Key::parse` reads it.
+        if key.0.len() > KEY_BYTES_MAX {
+            let rule = format!("{} bytes, at most {KEY_BYTES_MAX}", key.0.len());
+            return Err(BadArgument::new("key", shortened(&key.0), rule));
+        }
         // A name is never longer than its key. On the stack it costs no allocation.
         let (mut bytes, mut len) = ([0_u8; KEY_BYTES_MAX], 0);
         for segment in key.names() {
@@ -437,6 +442,13 @@ mod tests {
     fn a_key_that_hides_a_separator_names_no_resource() {
         let key = Key::parse("seat.a=3Ab").unwrap();
         assert!(Resource::from_key(&key).is_err());
+    }
+
+    #[test]
+    fn overlong_key_names_no_resource() {
+        let key = |length: usize| Key::parse(&format!("seat.{}", "a".repeat(length - "seat.".len()))).unwrap();
+        assert_eq!(Resource::from_key(&key(KEY_BYTES_MAX)).unwrap().name().len(), KEY_BYTES_MAX);
+        assert_eq!(&*Resource::from_key(&key(KEY_BYTES_MAX + 1)).unwrap_err().rule, "1025 bytes, at most 1024");
     }
 
     #[test]

@@ -14,7 +14,10 @@ pub(super) fn error(scan: &mut Scan<'_>) -> Result<ApiError, Garbage> {
             b"code" => code = Some(small(scan.number()?)?),
             b"err_code" => err_code = small(scan.number()?)?,
             b"description" => {
-                let text = scan.string()?.text;
+                // The digits of an escape such as `\u0026` are no part of the number.
+                let raw = scan.string()?;
+                let unescaped = raw.escaped.then(|| raw.unescape().unwrap_or_default());
+                let text = unescaped.as_ref().map_or(raw.text, |text| text.as_bytes());
                 let digits = text.iter().rev().take_while(|b| b.is_ascii_digit()).count();
                 operand = decimal(&text[text.len() - digits..]);
             }
@@ -168,6 +171,14 @@ mod tests {
         assert!(consumer(b"{}").is_err());
         assert!(configured(b"{}").is_err());
         assert!(deleted(br#"{"error":{"description":"no code"}}"#).is_err());
+    }
+
+    #[test]
+    fn operand_takes_no_digits_from_an_escape() {
+        for (description, operand) in [(r"a\u0026", None), (r"a\u00267", Some(7))] {
+            let text = format!(r#"{{"error":{{"code":400,"description":"{description}"}}}}"#);
+            assert_eq!(deleted(text.as_bytes()), Ok(Reply::Refused(ApiError { code: 400, err_code: 0, operand })));
+        }
     }
 
     #[test]

@@ -111,8 +111,11 @@ fn parts(text: &str) -> impl Iterator<Item = Part<'_>> {
         let (part, after) = match rest.find("${") {
             None if rest.is_empty() => return None,
             None => (Part::Text(rest), ""),
-            Some(0) => match rest[2..].split_once('}') {
-                Some((name, after)) if is_variable(name) => (Part::Reference(name), after),
+            // The search ends at the next `$` too. Each of many open references would read to the end of the text.
+            Some(0) => match rest[2..].find(['}', '$']).map(|end| rest[2..].split_at(end)) {
+                Some((name, after)) if is_variable(name) && after.starts_with('}') => {
+                    (Part::Reference(name), &after[1..])
+                }
                 _ => (Part::Broken, &rest[2..]),
             },
             // `$${`: the first `$` is dropped, and the text goes on after the brace.
@@ -171,6 +174,21 @@ mod tests {
         for text in ["${", "${}", "${A", "${1}", "${A-B}", "${ A}", "a${é}", "$${A}${"] {
             assert!(!is_sound(text), "{text}");
         }
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "this crate has no clock, and the test compares two times")]
+    fn open_references_cost_as_much_as_closed_ones() {
+        let cost = |one: &str| {
+            let text = one.repeat(200_000);
+            let once = |_| {
+                let began = std::time::Instant::now();
+                assert_eq!(parts(&text).filter(|part| !matches!(part, Part::Text(_))).count(), 200_000);
+                began.elapsed()
+            };
+            (0..3).map(once).min().unwrap()
+        };
+        assert!(cost("${AB") < 20 * cost("${A}"));
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub fn count(text: &str) -> Result<u64, Invalid> {
 pub fn size(text: &str) -> Result<u64, Invalid> {
     let (number, unit) = split(text);
     let unit = unit.to_ascii_lowercase();
-    let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+    let prefix = if matches!(&*unit, "byte" | "bytes") { "" } else { unit.strip_suffix('b').unwrap_or(&unit) };
     let (letter, base) =
         prefix.strip_suffix('i').filter(|rest| !rest.is_empty()).map_or((prefix, 1_000), |l| (l, 1_024));
     let power = (0..).zip(["", "k", "m", "g", "t"]).find(|(_, known)| *known == letter);
@@ -74,7 +74,8 @@ fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid>
     let (mantissa, exponent) = number.split_once(['e', 'E']).map_or((number, None), |(m, e)| (m, Some(e)));
     let (whole, fraction) = parts(mantissa).ok_or_else(|| Invalid::new(form))?;
     let is_bare = exponent.is_none() && mantissa.len() == whole.len() + 1 + fraction.len();
-    if is_bare && may_be_thousands(&whole, fraction) {
+    // `1000,000` is no proper grouping, but hardly a fraction either.
+    if is_bare && (may_be_thousands(&whole, fraction) || mantissa.ends_with(",000")) {
         return Err(Invalid::ask(&whole, if mantissa.contains(',') { ',' } else { '.' }, fraction));
     }
     let exponent = exponent.map_or(Ok(0), str::parse::<i16>).map_err(|_| Invalid::new(form))?;
@@ -149,7 +150,7 @@ mod tests {
     #[test]
     fn size_is_read_and_printed() {
         for (text, want) in
-            [("512", 512), ("512k", 512_000), ("4 MB", 4_000_000), ("4mib", 4 << 20), ("1.5Gi", 3 << 29)]
+            [("7 bytes", 7), ("512k", 512_000), ("4 MB", 4_000_000), ("4mib", 4 << 20), ("1.5Gi", 3 << 29)]
         {
             assert_eq!(size(text), Ok(want), "{text}");
         }

@@ -5,17 +5,15 @@
 //!
 //! Tests: `engine/tests/broker_access.rs` and in this file.
 
-use std::io;
 use std::path::{Path, PathBuf};
 
-use async_nats::rustls::pki_types::pem::{self, PemObject};
-use async_nats::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use async_nats::{ConnectOptions, ServerAddr};
 use coordproto::answer::BadArgument;
 use percent_encoding::percent_decode_str;
 
 use super::account::{Account, Login};
 use super::secret::Secret;
+use crate::{input, tasks};
 
 /// How the client authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -137,7 +135,11 @@ impl Access {
                 options = options.user_and_password(user.clone(), password.expose().to_owned());
             }
             Auth::Credentials(path) => {
-                options = options.credentials_file(path).await.map_err(failed("credentials file", path))?;
+                let file = path.clone();
+                let text = tasks::blocking(move || input::pem(file)).await;
+                // The library needs a line end after the last line.
+                let read = text.and_then(|text| options.credentials(&format!("{}\n", String::from_utf8_lossy(&text))));
+                options = read.map_err(failed("credentials file", path))?;
             }
         }
         match &self.account.login {
@@ -148,15 +150,9 @@ impl Access {
         if self.account.tls_first {
             options = options.tls_first();
         }
-        // Check the files now: the library opens them later, and its error does not name the file, and can quote a key.
-        if let Some(ca) = &self.tls.ca {
-            has_pem::<CertificateDer<'static>>("authority file", ca, "certificate").await?;
-            options = options.add_root_certificates(ca.clone());
-        }
-        if let Some(ClientCertificate { certificate, key }) = &self.tls.client {
-            has_pem::<CertificateDer<'static>>("client certificate", certificate, "certificate").await?;
-            has_pem::<PrivateKeyDer<'static>>("client key", key, "unencrypted key").await?;
-            options = options.add_client_certificate(certificate.clone(), key.clone());
+        if self.tls != Tls::default() {
+            let tls = self.tls.clone();
+            options = tasks::blocking(move || super::pem::for_client(options, &tls)).await?;
         }
         // Require TLS, so that a server without it cannot pass unchecked. Servers that a cluster announces have no scheme.
         let needs_tls = self.tls != Tls::default() || self.urls.iter().all(|url| url.starts_with("tls://"));
@@ -164,7 +160,7 @@ impl Access {
     }
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> AccessError {
+pub(super) fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> AccessError {
     let path = path.to_owned();
     move |source| AccessError { what, path, source }
 }
@@ -172,21 +168,7 @@ fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Acc
 /// Checks that a file can be opened.
 pub(super) async fn readable(what: &'static str, path: &Path) -> Result<(), AccessError> {
     let opened = path.to_owned();
-    crate::tasks::blocking(move || std::fs::File::open(opened).map(drop)).await.map_err(failed(what, path))
-}
-
-/// Checks that a PEM file is whole, and has a `T`. The error never quotes the file.
-async fn has_pem<T: PemObject>(what: &'static str, path: &Path, item: &'static str) -> Result<(), AccessError> {
-    let file = path.to_owned();
-    let check = move || {
-        let why = match T::pem_slice_iter(&std::fs::read(file)?).collect::<Result<Vec<_>, pem::Error>>() {
-            Ok(found) if !found.is_empty() => return Ok(()),
-            Ok(_) => format!("it has no {item} in PEM format"),
-            Err(_) => "its PEM text is damaged, incomplete or encrypted".to_owned(),
-        };
-        Err(io::Error::new(io::ErrorKind::InvalidData, why))
-    };
-    crate::tasks::blocking(check).await.map_err(failed(what, path))
+    tasks::blocking(move || std::fs::File::open(opened).map(drop)).await.map_err(failed(what, path))
 }
 
 /// Splits a URL into the address and the credentials.

@@ -92,7 +92,7 @@ impl NodeBroker {
     pub async fn start_joining(settings: NodeSettings, joining: Joining, env: Env) -> Result<NodeBroker, BrokerError> {
         let began = env.now();
         settings.check()?;
-        let NodeSettings { name, directory, port, sync, lookup, cluster } = settings;
+        let NodeSettings { name, directory, port, sync, lookup, mut cluster } = settings;
         let binary = resolve(&lookup, &env).await?;
         let knows_format = blocks::knows_format(&binary.version);
         if !knows_format {
@@ -116,6 +116,9 @@ impl NodeBroker {
             passwords.route = route_password(&cluster.secret);
         }
         let home = directory.member("server")?;
+        if let Some(tls) = cluster.as_mut().and_then(|cluster| cluster.tls.as_mut()) {
+            super::pem::for_server(tls, &home)?;
+        }
         let is_new = !home.join("data").exists();
         let Joining { previous_secret, brings_data } = joining;
         let file = ServerFile {

@@ -15,7 +15,7 @@ use super::node::NodeSettings;
 use super::secret::Secret;
 
 /// The fewest bytes of the shared secret.
-const SECRET_BYTES_MIN: usize = 16;
+pub const SECRET_BYTES_MIN: usize = 16;
 
 /// How often a node redials a node that is not a member, once a second. The others learned its address from a member, which
 /// tells it only once.
@@ -47,7 +47,11 @@ impl NodeSettings {
 }
 
 impl ClusterSettings {
-    fn check(&self) -> Result<(), BadArgument> {
+    /// Checks the settings, as the start of a broker does.
+    ///
+    /// # Errors
+    /// The first broken rule. It never quotes the secret.
+    pub fn check(&self) -> Result<(), BadArgument> {
         check_name("cluster name", &self.name)?;
         let refused = |rule: &str| Err(BadArgument::new("cluster peers", self.peers.len().to_string(), rule));
         match self.peers.len() {

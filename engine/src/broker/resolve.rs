@@ -19,6 +19,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use coordproto::input::trimmed;
+
 use super::{provision, wheel};
 use crate::env::Env;
 
@@ -39,7 +41,9 @@ pub struct Lookup {
 impl Lookup {
     /// The settings from the environment: `CREWLET_NATS_SERVER`, `PATH`, and `XDG_CACHE_HOME` or the system's default.
     pub fn system() -> Lookup {
-        let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+        // A path need not be UTF-8.
+        let trimmed = |value: OsString| value.to_str().map_or_else(|| value.clone(), |text| trimmed(text).into());
+        let set = |name: &str| std::env::var_os(name).map(trimmed).filter(|value| !value.is_empty());
         let home = |below: &str| set("HOME").map(|home| PathBuf::from(home).join(below));
         let default = if cfg!(target_os = "macos") { "Library/Caches" } else { ".cache" };
         Lookup {

@@ -26,6 +26,12 @@ async fn lock(server: &Server, flags: &[&str]) {
     assert_eq!(run(CREWLET, &args, &[], "").await, (0, "locked\n".to_owned()));
 }
 
+/// Saves a file again as PowerShell does: in UTF-16 with a byte order mark and CRLF. Drops its last line ends.
+fn save_on_windows(file: &Path) {
+    let text = format!("\u{feff}{}", fs::read_to_string(file).unwrap().trim_end().replace('\n', "\r\n"));
+    fs::write(file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+}
+
 /// The server wants a user and a password. The password has characters that a URL would have to escape.
 #[tokio::test]
 async fn password_logs_in() {
@@ -45,7 +51,11 @@ async fn token_logs_in() {
     let file = dir.path().join("token");
     fs::write(&file, "hush-1\n").unwrap();
     serving(&client_of(dir.path(), &server.url, json!({"auth": {"token_file": "../token"}})), &[]).await;
+    save_on_windows(&file);
     lock(&server, &["--token-file", text(&file)]).await;
+    let [url, file] = [&*server.url, text(&file)].map(|value| format!("{value}\r"));
+    let variables = [("CREWLET_URL", &*url), ("CREWLET_NATS_TOKEN_FILE", &*file), ("CREWLET_NATS_PREFIX", "crewlet\r")];
+    assert_eq!(run(CREWLET, &["lock", "job", "--", "true"], &variables, "").await, (0, String::new()));
 }
 
 /// The server knows the public half of an nkey.
@@ -58,6 +68,7 @@ async fn nkey_logs_in() {
     let file = dir.path().join("user.nk");
     fs::write(&file, user.seed().unwrap()).unwrap();
     serving(&client_of(dir.path(), &server.url, json!({"auth": {"nkey_seed_file": "../user.nk"}})), &[]).await;
+    save_on_windows(&file);
     lock(&server, &["--nkey-seed-file", text(&file)]).await;
 }
 
@@ -100,6 +111,7 @@ async fn credentials_file_logs_in() {
     refused(dir.path(), &server, stream.clone()).await;
     write_credentials(&file, &account);
     serving(&client_of(dir.path(), &server.url, stream), &[]).await;
+    save_on_windows(&file);
     lock(&server, &["--credentials-file", text(&file)]).await;
 }
 
@@ -129,6 +141,7 @@ async fn mutual_tls_logs_in() {
     refused(dir.path(), &server, json!({"tls": {"ca": "../ca.pem"}})).await;
     let tls = json!({"ca": "../ca.pem", "certificate": "../node.pem", "key": "../node.key"});
     serving(&client_of(dir.path(), &server.url, json!({"tls": tls})), &[]).await;
+    [&authority.file, &certificate, &key].into_iter().for_each(|file| save_on_windows(file));
     lock(&server, &["--ca", text(&authority.file), "--certificate", text(&certificate), "--key", text(&key)]).await;
 }
 

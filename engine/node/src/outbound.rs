@@ -12,9 +12,11 @@ const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ff
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    let first = |names: &[&str]| names.iter().find_map(|name| std::env::var(name).ok().filter(|text| !text.is_empty()));
     let direct = reqwest::Client::builder().no_proxy();
-    match first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]).map(Proxy::https) {
+    match first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"])
+        .inspect(|url| warn_of_scheme(url))
+        .map(Proxy::https)
+    {
         None => direct,
         Some(Ok(proxy)) => {
             let others = first(&["NO_PROXY", "no_proxy"]).map(|hosts| format!(",{hosts}")).unwrap_or_default();
@@ -25,5 +27,24 @@ pub(crate) fn client() -> ClientBuilder {
             tracing::warn!(note = "HTTPS_PROXY or ALL_PROXY is not a URL", "proxy_ignored");
             direct
         }
+    }
+}
+
+/// The first of these variables that has a value.
+fn first(names: &[&str]) -> Option<String> {
+    names.iter().find_map(|name| {
+        let value = engine::input::variable(name).unwrap_or_else(|_| {
+            tracing::warn!(setting = name, note = "it is ignored, because it is not UTF-8", "setting_warning");
+            None
+        });
+        value.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
+    })
+}
+
+/// The client library takes any scheme, and then skips the proxy or fails each request.
+fn warn_of_scheme(url: &str) {
+    if url.split_once("://").is_some_and(|(scheme, _)| !["http", "https"].contains(&&*scheme.to_ascii_lowercase())) {
+        let note = "only a proxy with http:// or https:// works";
+        tracing::warn!(setting = "HTTPS_PROXY or ALL_PROXY", note, "setting_warning");
     }
 }

@@ -102,6 +102,19 @@ impl<S: Store, R: Keyed> Table<S, R> {
         Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
     }
 
+    /// Whether a write of this name leaves at most `most` records. Writers at the same moment can exceed that a little.
+    ///
+    /// It takes one request, and a listing only near the limit.
+    ///
+    /// # Errors
+    /// An invalid name. Unknown.
+    pub async fn has_room_for(&self, name: R::Name<'_>, most: usize) -> Result<bool, Error> {
+        let state = self.bucket.standing(self.bucket.deadline()).await;
+        // The leader's count includes removal markers.
+        let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
+        Ok(held < most as u64 || self.get(name).await?.is_some() || self.entries("count").await?.0.len() < most)
+    }
+
     fn rows(entries: Vec<Entry<R>>) -> Result<Vec<Row<R>>, Unknown> {
         let mut rows = entries.into_iter().map(Entry::row).collect::<Result<Vec<Row<R>>, Unknown>>()?;
         // Escaped keys sort differently from names.

@@ -3,7 +3,7 @@
 //! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/access.rs`.
 
 use std::error::Error;
-use std::io::{self, Read};
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,10 +16,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::exit::Exit;
-use super::output::{Answer, Output, tell};
+use super::output::{Answer, Output, cell, tell, tell_lines};
 use crate::config;
 use crate::control::Verdict;
 use crate::http::ApiError;
+use crate::http::extract::Warnings;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);
@@ -29,9 +30,10 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(35);
 pub(crate) struct Connection {
     /// The address of a node's API. CREWLET_API_TOKEN has the token; the node of `crewlet run` on this machine needs none
     #[arg(long, global = true, env = "CREWLET_API", default_value = "http://127.0.0.1:8080", value_name = "URL")]
+    #[arg(value_parser = super::variables::Text)]
     api: String,
     /// The PEM file of the authority that signed the node's certificate, instead of the system's authorities
-    #[arg(long, global = true, env = "CREWLET_API_CA", value_name = "FILE")]
+    #[arg(long, global = true, env = "CREWLET_API_CA", value_name = "FILE", value_parser = super::variables::path())]
     api_ca: Option<PathBuf>,
     /// The format of the answer
     #[arg(long, global = true, value_enum, default_value = "text")]
@@ -81,7 +83,11 @@ pub(crate) struct Request<'a> {
 
 impl Client {
     pub(crate) fn new(connection: &Connection) -> CommandResult<Client> {
-        let api = connection.api.trim_end_matches('/').to_owned();
+        let api = connection.api.trim().trim_end_matches('/').to_owned();
+        // `localhost:8080` is a URL too, with the scheme `localhost`.
+        if !["http:", "https:"].iter().any(|scheme| api.to_ascii_lowercase().starts_with(scheme)) {
+            return Err(usage("--api or CREWLET_API: an address begins with http:// or https://"));
+        }
         let url = Url::parse(&api).map_err(|error| usage(&format!("--api: {error}")))?;
         let is_local = match url.host_str() {
             Some("localhost") => true,
@@ -89,7 +95,7 @@ impl Client {
             None => false,
         };
         let mut headers = HeaderMap::new();
-        if let Some(token) = token(is_local) {
+        if let Some(token) = token(is_local)? {
             let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
             let mut value = value.map_err(|_| usage("CREWLET_API_TOKEN has characters that no token has"))?;
             value.set_sensitive(true);
@@ -134,6 +140,23 @@ impl Client {
         request: Request<'_>,
     ) -> CommandResult<Answer<T>> {
         self.decode(path, &self.ask_text(method, path, request).await?)
+    }
+
+    /// As [`ask`](Client::ask). `explain` may print a refusal in its own way.
+    pub(crate) async fn ask_explained<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        Request { query, headers, body }: Request<'_>,
+        explain: impl FnOnce(&ApiError) -> Option<Exit>,
+    ) -> CommandResult<Answer<T>> {
+        let answered = self.exchange(method, self.url(path, query)?, headers, body).await;
+        let (status, text) = answered.map_err(|error| self.unreachable(&error))?;
+        if status.is_success() {
+            return self.decode(path, &text);
+        }
+        let explained = serde_json::from_str(&text).ok().and_then(|error| explain(&error));
+        Err(explained.unwrap_or_else(|| refused(status, &text)))
     }
 
     /// As [`get`](Client::get), but `None` without a message where a later attempt may work.
@@ -207,6 +230,7 @@ impl Client {
         body: Vec<u8>,
     ) -> reqwest::Result<(StatusCode, String)> {
         let response = self.http.request(method, url).headers(headers).body(body).send().await?;
+        Warnings::of(response.headers()).for_each(|warning| tell!("crewlet: warning: {warning}"));
         Ok((response.status(), response.text().await?))
     }
 
@@ -250,27 +274,27 @@ fn is_not_listening(error: &reqwest::Error) -> bool {
 }
 
 fn authorities(file: &Path) -> CommandResult<Vec<Certificate>> {
-    let bad = |why: &dyn std::fmt::Display| usage(&format!("--api-ca {}: {why}", file.display()));
-    match Certificate::from_pem_bundle(&std::fs::read(file).map_err(|error| bad(&error))?) {
+    let bad = |why: &dyn std::fmt::Display| usage(&format!("--api-ca {}: {why}", cell(&file.to_string_lossy())));
+    match Certificate::from_pem_bundle(&engine::input::pem(file).map_err(|error| bad(&error))?) {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) | Err(_) => Err(bad(&"it has no certificate in PEM format")),
     }
 }
 
 /// The operator's token. That of this machine's node is sent to no other machine.
-fn token(is_local: bool) -> Option<String> {
-    let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+fn token(is_local: bool) -> CommandResult<Option<String>> {
+    let given = engine::input::variable("CREWLET_API_TOKEN").map_err(|error| usage(&error.to_string()))?;
     let own = || {
-        let data = config::data_dir(&environment).filter(|_| is_local)?;
+        let data = config::own_data_dir().filter(|_| is_local)?;
         // Without the file, the node says that it needs a token.
-        std::fs::read_to_string(config::own_token_file(&data)).ok()
+        engine::input::value(config::own_token_file(&data)).ok()
     };
-    environment("CREWLET_API_TOKEN").or_else(own)
+    Ok(given.filter(|token| !token.is_empty()).or_else(own))
 }
 
 /// Prints a mistake in the arguments.
 pub(crate) fn usage(what: &str) -> Exit {
-    tell!("crewlet: {what}");
+    tell_lines(&format!("crewlet: {what}"));
     Exit::Usage
 }
 
@@ -278,10 +302,14 @@ pub(crate) fn usage(what: &str) -> Exit {
 fn refused(status: StatusCode, text: &str) -> Exit {
     let answer: ApiError = serde_json::from_str(text).unwrap_or_else(|_| ApiError::new(status, "not a crewlet node"));
     let code = &*answer.error;
-    tell!("crewlet: {}", answer.detail.as_deref().unwrap_or(code));
+    // The detail of a document's refusal repeats its problems.
+    let has_rules = code == "invalid_company" && !answer.problems.is_empty();
+    let detail = if has_rules { Some("the document is refused") } else { answer.detail.as_deref() };
+    tell!("crewlet: {}", detail.unwrap_or(code));
     for problem in &answer.problems {
         match (problem.get("node").and_then(Value::as_str), problem.get("path").and_then(Value::as_str)) {
             (Some(node), _) => tell!("  {node}: {}", verdict(&problem["verdict"])),
+            (None, Some("")) => tell!("  {}", problem["rule"].as_str().unwrap_or_default()),
             (None, Some(path)) => tell!("  {path}: {}", problem["rule"].as_str().unwrap_or_default()),
             (None, None) => tell!("  {problem}"),
         }
@@ -302,18 +330,6 @@ fn refused(status: StatusCode, text: &str) -> Exit {
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT => Exit::Unknown,
         _ => Exit::Failed,
     }
-}
-
-/// Reads a file; `-` is standard input.
-pub(crate) fn read(file: &Path) -> CommandResult<Vec<u8>> {
-    let mut bytes = Vec::new();
-    let read = if file == Path::new("-") {
-        std::io::stdin().read_to_end(&mut bytes).map(drop)
-    } else {
-        std::fs::read(file).map(|content| bytes = content)
-    };
-    read.map_err(|error| usage(&format!("{}: {error}", file.display())))?;
-    Ok(bytes)
 }
 
 /// Makes a name safe as one segment of a path.

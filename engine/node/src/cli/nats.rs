@@ -9,43 +9,45 @@ use coordproto::answer::BadArgument;
 use engine::broker::{Access, ClientCertificate, Secret, Tls};
 use engine::coordination::Connect;
 
+use super::variables::{Text, path};
+
 /// How to log in, and where the buckets are.
 #[derive(clap::Args)]
 #[group(id = "nats")]
 #[command(next_help_heading = "External NATS")]
 pub(crate) struct Args {
     /// A file with the token of the NATS.
-    #[arg(long, env = "CREWLET_NATS_TOKEN_FILE", value_name = "FILE")]
+    #[arg(long, env = "CREWLET_NATS_TOKEN_FILE", value_name = "FILE", value_parser = path())]
     token_file: Option<PathBuf>,
     /// A file with the seed of a user's nkey.
-    #[arg(long, env = "CREWLET_NATS_NKEY_SEED_FILE", value_name = "FILE")]
+    #[arg(long, env = "CREWLET_NATS_NKEY_SEED_FILE", value_name = "FILE", value_parser = path())]
     nkey_seed_file: Option<PathBuf>,
     /// A `.creds` file.
-    #[arg(long, env = "CREWLET_NATS_CREDENTIALS_FILE", value_name = "FILE")]
+    #[arg(long, env = "CREWLET_NATS_CREDENTIALS_FILE", value_name = "FILE", value_parser = path())]
     credentials_file: Option<PathBuf>,
     /// The PEM file of the servers' authorities, instead of the system's.
-    #[arg(long, env = "CREWLET_NATS_CA", value_name = "FILE")]
+    #[arg(long, env = "CREWLET_NATS_CA", value_name = "FILE", value_parser = path())]
     ca: Option<PathBuf>,
     /// The PEM file of the client's certificate, for mutual TLS.
-    #[arg(long, env = "CREWLET_NATS_CERTIFICATE", value_name = "FILE", requires = "key")]
+    #[arg(long, env = "CREWLET_NATS_CERTIFICATE", value_name = "FILE", value_parser = path(), requires = "key")]
     certificate: Option<PathBuf>,
     /// The PEM file of its key.
-    #[arg(long, env = "CREWLET_NATS_KEY", value_name = "FILE", requires = "certificate")]
+    #[arg(long, env = "CREWLET_NATS_KEY", value_name = "FILE", value_parser = path(), requires = "certificate")]
     key: Option<PathBuf>,
     /// Starts TLS before the server's greeting.
     #[arg(long)]
     handshake_first: bool,
     /// The JetStream domain.
-    #[arg(long, env = "CREWLET_NATS_DOMAIN")]
+    #[arg(long, env = "CREWLET_NATS_DOMAIN", value_parser = Text)]
     domain: Option<String>,
     /// The first part of every bucket's name. Default: `crewlet`.
-    #[arg(long, env = "CREWLET_NATS_PREFIX")]
+    #[arg(long, env = "CREWLET_NATS_PREFIX", value_parser = Text)]
     prefix: Option<String>,
-    /// The size of each bucket in MiB. Without it, new buckets are unlimited, and existing ones keep their size.
-    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(1..=1 << 30))]
+    /// The size of each bucket in MiB, or with a unit such as `2GiB`. Without it, new buckets are unlimited, and existing ones keep their size.
+    #[arg(long, value_name = "MIB", value_parser = super::values::mebibytes)]
     bucket_mib: Option<u64>,
     /// The replicas of each bucket. Default: 3 in a cluster and in a domain, else 1.
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = super::values::count::<u8, 1, 5>)]
     replicas: Option<u8>,
 }
 
@@ -78,7 +80,7 @@ impl Args {
 
 fn secret(flag: &'static str, file: &Path) -> Result<Secret, BadArgument> {
     let bad = |rule: String| BadArgument::new(flag, file.display().to_string(), rule);
-    match std::fs::read_to_string(file).map_err(|error| bad(error.to_string()))?.trim() {
+    match engine::input::value(file).map_err(|error| bad(error.to_string()))?.trim() {
         "" => Err(bad("the file is empty".to_owned())),
         text => Ok(Secret::new(text)),
     }

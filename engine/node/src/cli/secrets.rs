@@ -3,26 +3,28 @@
 //! A value is never an argument, because every user of a machine can read those. Uses `client`, and [`crate::seal`] for a new
 //! key. Tests: `engine/node/tests/http/secrets.rs`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use engine::input::{self, VALUE_BYTES_MAX};
 use reqwest::Method;
 use secrecy::ExposeSecret;
 use serde_json::json;
 
-use super::client::{Asks, Client, CommandResult, Request, read, segment};
+use super::client::{Asks, Client, CommandResult, Request, segment, usage};
 use super::exit::Exit;
 use super::offline::Stopped;
 use super::output::{Output, cell, or_dash, print, table, tell, time};
 use crate::control::Rekeyed;
 use crate::control::lost_key::Forgotten;
 use crate::http::secrets::Rows;
+use crate::values::entered;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Prints a new key for the node file. Asks no node
     Keygen,
-    /// Sets a secret to what standard input has. One newline at its end is left out
+    /// Sets a secret to what standard input has, without a byte order mark and one final line end
     ///
     /// A new value reaches the nodes with the next `crewlet config apply` or `crewlet config reload`.
     Set {
@@ -31,6 +33,9 @@ pub(crate) enum Command {
         /// Reads the value from this file
         #[arg(long, value_name = "FILE", default_value = "-", hide_default_value = true)]
         file: PathBuf,
+        /// Stores the exact bytes
+        #[arg(long)]
+        exact: bool,
         #[command(flatten)]
         stopped: Stopped,
     },
@@ -63,15 +68,15 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
     let client = Client::new(&connection)?;
     match command {
         Command::Keygen => unreachable!("it needs no client"),
-        Command::Set { name, file, stopped } => {
-            let mut body = read(&file)?;
-            if body.ends_with(b"\n") {
-                body.pop();
-            }
+        Command::Set { name, file, exact, stopped } => {
+            let body = value(&file, exact)?;
             if client.is_stopped_here().await {
                 return stopped.set_secret(&name, &body).await;
             }
-            let request = Request { body, ..Request::default() };
+            stopped.warn_of_no_effect();
+            // The node must not drop a second line end.
+            let query = [("exact", "true".to_owned())];
+            let request = Request { query: &query, body, ..Request::default() };
             client.ask::<()>(Method::PUT, &format!("/secrets/{}", segment(&name)), request).await?;
             tell!("{name} is set. `crewlet config reload` gives it to every node.");
         }
@@ -85,6 +90,20 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         Command::ForgetKey { id } => forget_key(&client, output, &id).await?,
     }
     Ok(Exit::Done)
+}
+
+/// The value in a file. `-` is standard input.
+fn value(file: &Path, exact: bool) -> CommandResult<Vec<u8>> {
+    let (name, read) = match file == Path::new("-") {
+        true => ("standard input".to_owned(), input::stdin(VALUE_BYTES_MAX)),
+        false => (cell(&file.to_string_lossy()), input::read(file, VALUE_BYTES_MAX)),
+    };
+    let bytes = read.map_err(|error| usage(&format!("{name}: {error}")))?;
+    if exact {
+        return Ok(bytes);
+    }
+    let text = entered(&bytes).map_err(|why| usage(&format!("{name}: {why}. --exact stores the bytes as they are")))?;
+    Ok(text.as_bytes().to_vec())
 }
 
 fn keygen(output: Output) -> CommandResult<Exit> {

@@ -20,9 +20,15 @@ use crate::seal::{Keyring, SealError, sealed_with};
 /// The largest value, in bytes.
 const VALUE_BYTES_MAX: usize = 64 << 10;
 
+/// The most secrets of a fleet. Every node reads them all at each activation.
+const SECRETS_MAX: usize = 50_000;
+
+/// What the refusal of one more secret names.
+pub(crate) const SECRETS_COUNT: &str = "number of secrets";
+
 /// The events after a value was shown, and after a secret was deleted.
-const REVEALED: &str = "secret_revealed";
-const UNSET: &str = "secret_unset";
+pub(super) const REVEALED: &str = "secret_revealed";
+pub(super) const UNSET: &str = "secret_unset";
 
 /// A secret without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +116,10 @@ impl Control {
     pub async fn set_secret(&self, name: &str, value: &[u8], author: &Author) -> Result<(), SecretError> {
         let deps = &self.0.deps;
         let secret = seal(&deps.keyring, name, value, author, deps.env.wall())?;
+        if !on!(&deps.plane, store => store.secrets().has_room_for(name, SECRETS_MAX).await)? {
+            let rule = format!("a fleet has at most {SECRETS_MAX}");
+            return Err(BadArgument::new(SECRETS_COUNT, (SECRETS_MAX + 1).to_string(), rule).into());
+        }
         Ok(on!(&deps.plane, store => store.secrets().put(&secret).await)?)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! An apply goes on without them: [`crate::mcp`] shows a server that does not start, and tries it again. Tests: in this file.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use engine::tasks;
@@ -27,15 +28,15 @@ pub(super) async fn faults(next: &Applied) -> Vec<String> {
             Err(unset) => faults.push(format!("mcp_servers.{name}.command: {unset}")),
         }
     }
-    let path = std::env::var("PATH").unwrap_or_default();
+    let path = std::env::var_os("PATH").unwrap_or_default();
     // A file system that hangs must not hold up other tasks.
     faults.extend(tasks::blocking(move || missing(&programs, &path)).await);
     faults
 }
 
 /// A fault for each program that this node lacks. A resolved name may hold a secret, so no fault quotes it.
-fn missing(programs: &[(String, String)], path: &str) -> Vec<String> {
-    let lacks = programs.iter().filter(|(_, program)| !is_program(program, path));
+fn missing(programs: &[(String, String)], path: impl AsRef<OsStr>) -> Vec<String> {
+    let lacks = programs.iter().filter(|(_, program)| !is_program(program, path.as_ref()));
     lacks.map(|(name, _)| format!("mcp_servers.{name}.command: this node has no such program")).collect()
 }
 
@@ -43,7 +44,7 @@ fn is_endpoint(url: &str) -> bool {
     reqwest::Url::parse(url).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }
 
-fn is_program(program: &str, path: &str) -> bool {
+fn is_program(program: &str, path: &OsStr) -> bool {
     if program.contains('/') {
         return is_executable(Path::new(program));
     }

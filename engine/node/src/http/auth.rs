@@ -84,6 +84,8 @@ impl Tokens {
 
     /// The owner of a token. Every token is compared, and each comparison takes the same time.
     fn bearer(&self, token: &[u8]) -> Option<&Bearer> {
+        // A script may send the whole content of a token's file.
+        let token = token.strip_prefix("\u{feff}".as_bytes()).unwrap_or(token);
         let digest: [u8; 32] = Sha256::digest(token).into();
         let mut found = None;
         for (bearer, own) in &self.0 {

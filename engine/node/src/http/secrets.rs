@@ -14,7 +14,8 @@ use super::Plane;
 use super::auth::Operator;
 use super::error::ApiError;
 use crate::control::lost_key::{self, ForgetError, Forgotten};
-use crate::control::{Author, AuthorKind, Rekeyed, SecretError};
+use crate::control::{Author, AuthorKind, Rekeyed, SECRETS_COUNT, SecretError};
+use crate::values::entered;
 
 impl From<SecretError> for ApiError {
     fn from(error: SecretError) -> ApiError {
@@ -33,6 +34,9 @@ impl From<SecretError> for ApiError {
             SecretError::Local(error) => error.into(),
             SecretError::Fleet(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             SecretError::TooLarge(_) => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            SecretError::Store(Error::BadArgument(bad)) if bad.what == SECRETS_COUNT => {
+                new(StatusCode::CONFLICT, "too_many_secrets").hint("`crewlet secrets unset` deletes one")
+            }
             SecretError::Store(Error::BadArgument(_)) => new(StatusCode::BAD_REQUEST, "bad_name"),
             SecretError::Store(Error::Unknown(_)) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             SecretError::Seal(_) => new(StatusCode::SERVICE_UNAVAILABLE, "cannot_open"),
@@ -87,17 +91,35 @@ pub(super) async fn list(
     Ok(Json(Rows { secrets }))
 }
 
-/// Sets a secret to the body's bytes.
-#[utoipa::path(put, path = "/secrets/{name}", params(("name" = String, Path)), request_body = String, responses(
-    (status = 204), (status = 400, body = ApiError), (status = 413, body = ApiError), (status = 503, body = ApiError)
+/// How to read a value.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Reading {
+    /// Stores the body's exact bytes.
+    #[serde(default)]
+    exact: bool,
+}
+
+/// Sets a secret to the body's text, without a byte order mark and one final line end.
+#[utoipa::path(put, path = "/secrets/{name}", params(("name" = String, Path), Reading), request_body = String, responses(
+    (status = 204), (status = 400, body = ApiError), (status = 409, body = ApiError), (status = 413, body = ApiError),
+    (status = 503, body = ApiError)
 ))]
 pub(super) async fn put(
     operator: Operator,
     Plane(control): Plane,
     Path(name): Path<String>,
-    value: Bytes,
+    Query(reading): Query<Reading>,
+    body: Bytes,
 ) -> Result<StatusCode, ApiError> {
-    control.set_secret(&name, &value, &Author { name: operator.0, kind: AuthorKind::Operator }).await?;
+    let text = (!reading.exact).then(|| entered(&body)).transpose().map_err(|why| {
+        ApiError::new(StatusCode::BAD_REQUEST, "bad_value")
+            .detail(why)
+            .hint("`?exact=true` stores the bytes as they are")
+    })?;
+    let value = text.as_ref().map_or(&body[..], |text| text.as_bytes());
+    control.set_secret(&name, value, &Author { name: operator.0, kind: AuthorKind::Operator }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -30,6 +30,13 @@ pub(crate) struct BadPair {
     why: String,
 }
 
+impl BadPair {
+    /// Whether this process cannot open the file at all.
+    pub(crate) fn is_missing(&self) -> bool {
+        std::fs::File::open(&self.path).is_err()
+    }
+}
+
 impl Certificate {
     /// Reads both PEM files.
     pub(crate) fn read(chain: PathBuf, key: PathBuf) -> Result<Certificate, BadPair> {
@@ -78,10 +85,8 @@ fn configure(chain_file: &Path, key_file: &Path) -> Result<Arc<ServerConfig>, Ba
     Ok(Arc::new(config))
 }
 
-/// A file without its byte order mark. The parser would skip the first section after one.
 fn pem_text(file: &Path) -> Result<Vec<u8>, pem::Error> {
-    let text = std::fs::read(file).map_err(pem::Error::Io)?;
-    Ok(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).to_vec())
+    engine::input::pem(file).map_err(pem::Error::Io)
 }
 
 fn unreadable(error: pem::Error, what: &str) -> String {

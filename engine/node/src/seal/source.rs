@@ -21,6 +21,9 @@ use super::{Key, Material, generate, material};
 const WRAPPING_KEY: &str = "crewlet wrapping key 1";
 const WRAPPING_KEY_ID: &str = "crewlet wrapping key id 1";
 
+/// The largest key file or copy of the record. The store takes no record of this size.
+const FILE_BYTES_MAX: usize = 64 << 20;
+
 /// How the id of a wrapping key begins.
 const SECRET_ID: &str = "cluster-secret:";
 
@@ -97,9 +100,11 @@ impl Source {
     pub(super) fn read_key(&self) -> io::Result<Option<(String, Material)>> {
         let Some(path) = self.key_file() else { return Ok(None) };
         let Some(text) = read(&path)?.map(Zeroizing::new) else { return Ok(None) };
+        // An operator may have put the file back with an editor.
+        let text = coordproto::input::text(&text).map_err(io::Error::other)?;
         // The decoder's error would quote the key.
         let damaged = || io::Error::other("it holds no key. Put back the copy from your backup");
-        let KeyFile { secrets: Listed { keys: [key] } } = toml::from_slice(&text).map_err(|_| damaged())?;
+        let KeyFile { secrets: Listed { keys: [key] } } = toml::from_str(&text).map_err(|_| damaged())?;
         let material = material(&Zeroizing::new(key.material)).filter(|_| super::is_id(&key.id));
         Ok(Some((key.id, material.ok_or_else(damaged)?)))
     }
@@ -139,7 +144,7 @@ fn beside(file: &Path, suffix: &str) -> PathBuf {
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
+    match engine::input::read(path, FILE_BYTES_MAX) {
         Ok(text) => Ok(Some(text)),
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
         Err(error) => Err(error),

@@ -24,6 +24,70 @@ async fn secret_is_set_from_standard_input_and_listed_without_its_value() {
     assert_eq!(run(&node, &["secrets", "unset", "KEY"], "").await.0, 1);
 }
 
+/// Values with CRLF, a byte order mark, several line ends, and none at all, from standard input and by HTTP.
+#[tokio::test]
+async fn secret_loses_its_mark_and_one_line_end_unless_it_is_exact() {
+    let node = Served::start().await;
+    let stored = async || node.get("/secrets?reveal=true").await.1["secrets"][0]["value"].clone();
+    let put = async |path: &str, body: &[u8]| answer(node.request(Method::PUT, path).body(body.to_vec())).await;
+    for (given, clean) in [("k\r\n", "k"), ("\u{feff}k\n", "k"), (" a\r\nb\n\n", " a\r\nb\n")] {
+        for (flags, query, want) in [(&[][..], "", clean), (&["--exact"], "?exact=true", given)] {
+            assert_eq!(run(&node, &[&["secrets", "set", "KEY"], flags].concat(), given).await.0, 0);
+            assert_eq!(stored().await, want, "{flags:?}");
+            put("/secrets/KEY", b"other").await;
+            assert_eq!(put(&format!("/secrets/KEY{query}"), given.as_bytes()).await.0, StatusCode::NO_CONTENT);
+            assert_eq!(stored().await, want, "{query}");
+        }
+    }
+    for (body, why) in [(&b"\r\n"[..], "the value is empty"), (b"hush-\xe9", "line 1, column 6")] {
+        let (status, refused) = put("/secrets/KEY", body).await;
+        assert_eq!((status.as_u16(), &refused["error"]), (400, &json!("bad_value")));
+        assert!(
+            refused["detail"].as_str().unwrap().contains(why) && !refused.to_string().contains("hush"),
+            "{refused}"
+        );
+    }
+    let (exit, _, messages) = run(&node, &["secrets", "set", "KEY"], "\n").await;
+    assert!(exit == 2 && messages.contains("standard input: the value is empty"), "{messages}");
+}
+
+/// The largest value and the longest name, larger ones, and /dev/zero.
+#[tokio::test]
+async fn secret_has_limits_for_its_value_and_its_name() {
+    let node = Served::start().await;
+    let set = async |name: usize, value: usize| {
+        run(&node, &["secrets", "set", &"N".repeat(name)], &format!("{}\r\n", "v".repeat(value))).await
+    };
+    assert_eq!(set(1_024, 64 << 10).await.0, 0);
+    for ((exit, _, messages), limit) in [
+        (set(1, 900_000).await, "at most 65536 bytes"),
+        (set(10_000, 1).await, "at most 1024"),
+        (run(&node, &["secrets", "set", "N", "--file", "/dev/zero"], "").await, "the limit of 1 MiB"),
+    ] {
+        assert!(exit == 2 && messages.contains(limit), "{exit} {messages}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow: stores 50,000 secrets"]
+async fn fleet_has_a_limit_for_the_number_of_secrets() {
+    let node = Served::start().await;
+    let put = async |name: &str| answer(node.request(Method::PUT, &format!("/secrets/{name}")).body("v")).await;
+    put("S0").await;
+    let mut secret = node.store.secrets().get("S0").await.unwrap().unwrap().record;
+    for index in 1..49_999 {
+        secret.name = format!("S{index}");
+        node.store.secrets().put(&secret).await.unwrap();
+    }
+    assert_eq!(put("LAST").await.0, StatusCode::NO_CONTENT);
+    let (status, refused) = put("MORE").await;
+    assert_eq!((status.as_u16(), &refused["error"]), (409, &json!("too_many_secrets")));
+    assert!(refused["detail"].as_str().unwrap().contains("at most 50000"), "{refused}");
+    assert_eq!(put("S1").await.0, StatusCode::NO_CONTENT, "a secret that exists can change");
+    assert_eq!(run(&node, &["secrets", "unset", "S1"], "").await.0, 0);
+    assert_eq!(put("MORE").await.0, StatusCode::NO_CONTENT, "a deleted secret does not count");
+}
+
 #[tokio::test]
 async fn new_key_fits_the_node_file() {
     let (exit, lines, _) = run_with(&["secrets", "keygen"], &[], "").await;

@@ -4,10 +4,12 @@
 //! Tests: in each file of `input/`.
 
 mod duration;
+mod filter;
 mod number;
 mod text;
 
 pub use duration::duration;
+pub use filter::{LogFilter, log_filter};
 pub use number::{bytes, count, size};
 pub use text::{Unreadable, text, trimmed, value};
 

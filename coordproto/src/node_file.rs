@@ -3,7 +3,7 @@
 //! The tables in `node_file/fields.rs` describe every key. Pure: the caller reads the text, and resolves references and files.
 //! Tests: `node_file/tests.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -13,9 +13,19 @@ use crate::company::problem::{At, Problem, Problems};
 use crate::company::shape::{Shape, Unknown};
 use crate::company::{Template, each_part};
 
-mod fields;
+pub(crate) mod fields;
+mod limits;
+mod prepare;
+mod schema;
 #[cfg(test)]
 mod tests;
+mod warnings;
+
+pub use prepare::{Written, prepare};
+pub use schema::schema;
+
+/// With more problems than this, none quotes its value.
+const QUOTED_MAX: usize = 100;
 
 /// A node file. A key that is left out has its default.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -239,6 +249,7 @@ impl NodeFile {
         match sound.map(NodeFile::deserialize) {
             Some(Ok(file)) => {
                 check(&file, &mut problems);
+                limits::check(&file, &mut problems);
                 if problems.is_empty() {
                     return Ok(file);
                 }
@@ -247,7 +258,10 @@ impl NodeFile {
             Some(Err(_)) => problems.push(At::Root.problem("this build cannot read it")),
             None => {}
         }
-        quote(&fields::FILE, value, false, &At::Root, &mut problems);
+        // Each value is compared with each problem.
+        if problems.len() <= QUOTED_MAX {
+            quote(&fields::FILE, value, false, &At::Root, &mut problems);
+        }
         Err(Problems::some(problems).expect("a file that was not returned has a problem"))
     }
 
@@ -271,13 +285,22 @@ pub fn check_id(id: &str) -> Result<(), String> {
 
 /// The rules between the keys.
 fn check(file: &NodeFile, problems: &mut Vec<Problem>) {
+    let mut known: BTreeSet<String> = problems.iter().map(|problem| problem.path.clone()).collect();
     let mut refuse = |path: &str, rule: &str| {
         // A key with a problem of its own is missing from `file`.
-        if !problems.iter().any(|problem| problem.path.starts_with(path)) {
+        if known.range(path.to_owned()..).next().is_none_or(|known| !known.starts_with(path)) {
+            known.insert(path.to_owned());
             problems.push(Problem { path: path.to_owned(), rule: rule.to_owned() });
         }
     };
     let stream = &file.stream;
+    for (path, text) in [("store.path", &file.store.path), ("stream.store_dir", &stream.store_dir)] {
+        // The reader takes `store_dir: no` as a text, which would make a directory of that name.
+        let is_flag = |text: &str| ["true", "false", "yes", "no", "on", "off"].contains(&&*text.to_ascii_lowercase());
+        if text.as_deref().is_some_and(is_flag) {
+            refuse(path, "a path, not a switch; begin it with ./ if this is its name");
+        }
+    }
     match (file.coordination.kind, stream.kind) {
         (Some(CoordinationKind::Local), StreamKind::Nats) => {
             refuse("coordination.type", "embedded-kv beside stream.type nats: other nodes share that broker");
@@ -335,6 +358,7 @@ fn quote(shape: &Shape, value: &Value, secret: bool, at: &At, problems: &mut [Pr
     } else if !secret {
         let path = at.to_string();
         for problem in problems.iter_mut().filter(|problem| problem.path == path) {
+            let value = value.as_str().map_or_else(|| value.clone(), |text| crate::key::shortened(text).into());
             problem.path = format!("{path} = {value}");
         }
     }

@@ -11,7 +11,7 @@ const SECRET: Shape = Shape::Text(Format::Template);
 const PORT: Shape = Shape::Count(1, 65_535);
 
 /// The whole file.
-pub(super) const FILE: Shape = Shape::Fields(&[
+pub(crate) const FILE: Shape = Shape::Fields(&[
     field("node", NODE, "What the node is."),
     field("coordination", COORDINATION, "How leases work."),
     field("stream", STREAM, "The broker."),

@@ -1,4 +1,5 @@
 use std::fmt::Write;
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -80,6 +81,69 @@ proptest! {
         if let Some(sound) = fields::FILE.check(&file, &At::Root, Unknown::Refuse, &mut vec![]) {
             prop_assert!(NodeFile::deserialize(&sound).is_ok(), "{}", sound);
         }
+    }
+
+    #[test]
+    fn schema_accepts_what_the_table_accepts(file in value(&fields::FILE)) {
+        static SCHEMA: LazyLock<jsonschema::Validator> = LazyLock::new(|| jsonschema::validator_for(&schema()).unwrap());
+        let mut problems = Vec::new();
+        let sound = fields::FILE.check(&file, &At::Root, Unknown::Refuse, &mut problems);
+        // A required key with a problem is missing from the sound part.
+        let sound = sound.filter(|sound| {
+            let mut left = Vec::new();
+            fields::FILE.check(sound, &At::Root, Unknown::Refuse, &mut left);
+            left.is_empty()
+        });
+        prop_assert!(sound.is_none_or(|sound| SCHEMA.is_valid(&sound)), "{}", file);
+        prop_assert!(NodeFile::read(&file).is_err() || SCHEMA.is_valid(&file), "{}", file);
+        if problems.iter().any(|problem| problem.rule.starts_with("unknown key") || problem.rule == "missing") {
+            prop_assert!(!SCHEMA.is_valid(&file), "{}", file);
+        }
+    }
+}
+
+#[test]
+fn node_file_just_below_each_limit_is_read_and_far_above_refused() {
+    use limits::{AUTHOR_BYTES_MAX, ENTRIES_MAX, LABEL_BYTES_MAX, LABELS_MAX};
+    type Make = fn(usize) -> Value;
+    let files: [(&str, usize, Make); 7] = [
+        (
+            "node.labels",
+            LABELS_MAX,
+            |n| json!({"node": {"labels": Value::from_iter((0..n).map(|i| (format!("l{i}"), "v")))}}),
+        ),
+        ("node.labels.a", LABEL_BYTES_MAX, |n| json!({"node": {"labels": {"a": "v".repeat(n)}}})),
+        ("node.roles", ENTRIES_MAX, |n| json!({"node": {"roles": vec!["seats"; n]}})),
+        ("stream.urls", ENTRIES_MAX, |n| json!({"stream": {"type": "nats", "urls": vec!["nats://a"; n]}})),
+        ("secrets.keys", ENTRIES_MAX, |n| json!({"secrets": {"keys": vec![json!({"id": "k", "material": "m"}); n]}})),
+        (
+            "api.auth.tokens",
+            ENTRIES_MAX,
+            |n| json!({"api": {"auth": {"tokens": vec![json!({"id": "a", "token": "t"}); n]}}}),
+        ),
+        (
+            "api.auth.tokens[0].id",
+            AUTHOR_BYTES_MAX,
+            |n| json!({"api": {"auth": {"tokens": [{"id": "a".repeat(n), "token": "t"}]}}}),
+        ),
+    ];
+    for (path, most, file) in files {
+        assert!(NodeFile::read(&file(most)).is_ok(), "{path}");
+        let told = problems(file(20 * most));
+        assert!(told.starts_with(path) && told.contains(&format!("at most {most} ")) && told.len() < 250, "{told}");
+    }
+}
+
+/// `~` is expanded by a field's name, so a new path needs such a name.
+#[test]
+fn every_field_about_a_file_is_a_path() {
+    let mut rows = String::new();
+    keys(&fields::FILE, "", &mut rows);
+    for row in rows.lines() {
+        let name = row.split('`').nth(1).unwrap().rsplit('.').next().unwrap();
+        let is_about_a_file =
+            ["file with", "file of", "` file", "keeps its data"].iter().any(|words| row.contains(words));
+        assert_eq!(prepare::is_path(name), is_about_a_file, "{row}");
     }
 }
 

@@ -43,6 +43,9 @@ pub(crate) fn check(bytes: &[u8], file: Option<&Path>, kind: Option<Kind>) -> Re
         match kind.or_else(|| Kind::of(&parsed.value)) {
             Some(Kind::Company) => Ok(company(&parsed)),
             Some(Kind::Node) => as_node(),
+            None if parsed.value.is_null() => Err(Finding::whole(
+                "the file is empty; only a node file may be, so give --kind node for one".to_owned(),
+            )),
             None => {
                 let ask = "no key tells whether this is a company document or a node file; give --kind company or --kind node";
                 let mut problems = parsed.findings(&[]);
@@ -57,7 +60,12 @@ pub(crate) fn check(bytes: &[u8], file: Option<&Path>, kind: Option<Kind>) -> Re
 
 /// Reads a company document as every command does. `_summary` belongs to a request, and is no part of the document.
 pub(crate) fn read_company(bytes: &[u8], file: Option<&Path>) -> Result<Parsed, Finding> {
-    let mut parsed = document::parse(bytes, file.map_or(Format::Yaml, Format::of_name).into(), Kind::Company)?;
+    let parsed = document::parse(bytes, file.map_or(Format::Yaml, Format::of_name).into(), Kind::Company);
+    let has_keys = matches!(&parsed, Ok(parsed) if parsed.value.is_object());
+    if !has_keys && file.and_then(Syntax::of_name) == Some(Syntax::Toml) {
+        return Err(Finding::whole("a company document is YAML or JSON; only a node file may be TOML".to_owned()));
+    }
+    let mut parsed = parsed?;
     parsed.value.as_object_mut().map(|entries| entries.remove("_summary"));
     Ok(parsed)
 }

@@ -1,27 +1,43 @@
 //! Reads the node file, and turns it into the settings of a node.
 //!
-//! `${NAME}` in a secret stands for a variable of the process. A relative path begins at the file's directory. Without a file,
-//! every key has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node_file.rs`.
+//! `${NAME}` stands for a variable of the process. A relative path begins at the file's directory. Without a file, every key
+//! has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node_file.rs`, `engine/node/tests/saved.rs`.
 
 mod api;
 mod cluster;
 mod external;
 mod keys;
+mod references;
+mod report;
 
-use std::fs;
+use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coordproto::company::{Problem, Problems, Template};
+use coordproto::company::Problem;
+use coordproto::input::{log_filter, trimmed};
 use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
+use coordproto::terminal::line;
 use engine::broker::{Access, NodeSettings, Secret};
+use engine::input;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::control::document::{self, Format};
+pub(crate) use self::report::check;
+use crate::control::document::{self, Kind, Parsed, Syntax, TEXT_BYTES_MAX};
 use crate::http::auth::Tokens;
 use crate::http::tls::Certificate;
 use crate::seal::Keyring;
+
+/// The variable with the id of a node whose file has none.
+const NODE_ID: &str = "CREWLET_NODE_ID";
+
+/// The most mistakes that an error lists.
+const LISTED_MAX: usize = 100;
+
+/// The exact value of a variable. An error names one that is not UTF-8.
+type Variables<'a> = &'a dyn Fn(&str) -> io::Result<Option<String>>;
 
 /// The settings of a node.
 pub struct Settings {
@@ -56,6 +72,17 @@ pub(crate) struct Additions {
     pub(crate) local_leases: bool,
     /// The API's certificate. `None`: plain HTTP.
     pub(crate) certificate: Option<Certificate>,
+    /// The settings that have no effect, or another one than they seem to have.
+    warnings: Vec<Problem>,
+}
+
+impl Additions {
+    /// Logs the warnings. Call it once the log has started.
+    pub(crate) fn warn(&self) {
+        for Problem { path, rule } in &self.warnings {
+            tracing::warn!(setting = path, note = rule, "setting_warning");
+        }
+    }
 }
 
 /// Where a node finds the fleet's records.
@@ -98,7 +125,7 @@ pub struct Api {
 
 /// A node file cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[error("{file}:{}", lines(mistakes))]
+#[error("{}:{}", line(file), lines(mistakes))]
 pub struct ConfigError {
     /// The file.
     pub file: String,
@@ -115,84 +142,112 @@ impl ConfigError {
 
 fn lines(mistakes: &[String]) -> String {
     match mistakes {
-        [only] => format!(" {only}"),
-        all => all.iter().map(|mistake| format!("\n  {mistake}")).collect(),
+        [only] => format!(" {}", line(only)),
+        all => all.iter().map(|mistake| format!("\n  {}", line(mistake))).collect(),
     }
 }
 
-/// Reads a node file, or takes the defaults.
+/// Reads a node file, or takes the defaults. Logs each doubtful setting as `setting_warning`.
 ///
 /// # Errors
-/// All mistakes, each with its key. Never a secret. A key that [`Settings`] has no field for is a mistake here.
+/// All mistakes, each with its key and its place. Never a secret. A key that [`Settings`] has no field for is a mistake here.
 pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    let (settings, Additions { keys, .. }) = load_all(file, environment)?;
-    let mistakes: Vec<_> = keys.iter().map(|key| format!("{key}: only `crewlet run` supports this key")).collect();
+    let (settings, additions) = load_with(file, &|name| Ok(environment(name)))?;
+    additions.warn();
+    let unsupported = |key| format!("{key}: only `crewlet run` supports this key");
+    let mistakes: Vec<_> = additions.keys.iter().map(unsupported).collect();
     if mistakes.is_empty() { Ok(settings) } else { Err(ConfigError::of(file, mistakes)) }
 }
 
-/// As [`load`], with every key.
-pub(crate) fn load_all(
-    file: Option<&Path>,
-    environment: &dyn Fn(&str) -> Option<String>,
-) -> Result<(Settings, Additions), ConfigError> {
+/// As [`load`], with every key and the variables of this process. The caller logs the warnings.
+pub(crate) fn load_all(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
+    load_with(file, &input::exact_variable)
+}
+
+fn load_with(file: Option<&Path>, variables: Variables<'_>) -> Result<(Settings, Additions), ConfigError> {
     let failed = |mistakes| ConfigError::of(file, mistakes);
-    let several = |problems: Problems| failed(problems.all().iter().map(ToString::to_string).collect());
-    let value = file.map_or_else(|| Ok(Map::new().into()), read).map_err(|mistake| failed(vec![mistake]))?;
-    let written = NodeFile::read(&value).map_err(several)?;
+    let mut parsed = file.map(read).transpose().map_err(|mistake| failed(vec![mistake]))?;
     // The broker and other child processes have working directories of their own.
     let absolute = file.map(std::path::absolute).transpose().map_err(|error| failed(vec![error.to_string()]))?;
     let base = absolute.as_deref().and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
-    let mut resolver = Resolver { environment, base, value, additions: Additions::default(), problems: Vec::new() };
-    let settings = resolver.settings(written);
-    match Problems::some(resolver.problems) {
-        None => Ok((settings, resolver.additions)),
-        Some(problems) => Err(several(problems)),
+    let value = parsed.as_mut().map_or_else(|| Map::new().into(), |parsed| parsed.value.take());
+    let is_flawed = parsed.as_ref().is_some_and(|parsed| !parsed.findings(&[]).is_empty());
+    let mut resolver = Resolver::new(value, base, variables, is_flawed);
+    let settings = resolver.resolve();
+    let Resolver { problems, lacks, mut additions, .. } = resolver;
+    let problems = report::sorted([problems, lacks].concat());
+    if let Some(settings) = settings.filter(|_| problems.is_empty() && !is_flawed) {
+        let of_reader = parsed.iter().flat_map(|parsed| parsed.warnings(&[]));
+        additions.warnings.extend(of_reader.map(|finding| Problem { path: finding.path, rule: finding.rule }));
+        additions.warnings = report::sorted(additions.warnings);
+        return Ok((settings, additions));
     }
+    let (placed, others): (Vec<_>, Vec<_>) =
+        problems.into_iter().partition(|problem| parsed.is_some() && !problem.path.starts_with(NODE_ID));
+    let placed = parsed.iter().flat_map(|parsed| parsed.findings(&placed)).map(|finding| finding.to_string());
+    let mut mistakes: Vec<_> = others.iter().map(ToString::to_string).chain(placed).collect();
+    if let Some(more @ 1..) = mistakes.len().checked_sub(LISTED_MAX) {
+        mistakes.truncate(LISTED_MAX);
+        mistakes.push(format!("and {more} more"));
+    }
+    Err(failed(mistakes))
 }
 
-fn read(path: &Path) -> Result<Value, String> {
-    let text = fs::read(path).map_err(|error| error.to_string())?;
-    let format = match path.extension().and_then(|extension| extension.to_str()) {
-        Some("toml") => return toml(&text),
-        Some("yaml" | "yml") => Format::Yaml,
-        _ => return Err("the name of a node file ends with .toml or .yaml".to_owned()),
-    };
-    match document::read(&text, format).map_err(|error| error.to_string())? {
-        // A file with comments only.
-        Value::Null => Ok(Map::new().into()),
-        value => Ok(value),
-    }
-}
-
-fn toml(text: &[u8]) -> Result<Value, String> {
-    let text =
-        std::str::from_utf8(text).map_err(|error| format!("byte {}: the text is not UTF-8", error.valid_up_to()))?;
-    toml::from_str(text).map_err(|error| {
-        // The error's own text quotes the line, which may hold a secret.
-        let before = &text[..error.span().map_or(0, |span| span.start)];
-        let (line, column) =
-            (before.matches('\n').count() + 1, before.chars().rev().take_while(|c| *c != '\n').count() + 1);
-        format!("line {line}, column {column}: {}", error.message())
-    })
+fn read(path: &Path) -> Result<Parsed, String> {
+    let bytes = input::read(path, TEXT_BYTES_MAX).map_err(|error| error.to_string())?;
+    let syntax = Syntax::of_name(path).ok_or("the name of a node file ends with .toml, .yaml, .yml or .json")?;
+    document::parse(&bytes, syntax, Kind::Node).map_err(|finding| finding.to_string())
 }
 
 /// Replaces references, files and defaults by their values, and collects what is wrong with them.
 struct Resolver<'a> {
-    environment: &'a dyn Fn(&str) -> Option<String>,
+    variables: Variables<'a>,
     base: PathBuf,
+    /// Whether no node will start with the settings.
+    is_check: bool,
     /// The whole file, for the keys that [`NodeFile`] has no field for.
     value: Value,
     additions: Additions,
+    /// Other values than the cluster's secret that may wrap the fleet's keys.
+    earlier_secrets: Vec<Secret>,
     problems: Vec<Problem>,
+    /// The variables and files that this machine lacks.
+    lacks: Vec<Problem>,
+    /// The keys whose values are stand-ins.
+    unknown: BTreeSet<String>,
 }
 
-impl Resolver<'_> {
-    fn settings(&mut self, file: NodeFile) -> Settings {
-        let variable = (self.environment)("CREWLET_NODE_ID").filter(|id| !id.is_empty());
-        let node = file.node.id.clone().or(variable).unwrap_or_else(|| "node-0".to_owned());
-        if let Err(rule) = node_file::check_id(&node) {
-            self.refuse(format!("CREWLET_NODE_ID = {node:?}"), rule);
+impl<'a> Resolver<'a> {
+    fn new(value: Value, base: PathBuf, variables: Variables<'a>, is_check: bool) -> Resolver<'a> {
+        Resolver {
+            variables,
+            base,
+            is_check,
+            value,
+            additions: Additions::default(),
+            earlier_secrets: Vec::new(),
+            problems: Vec::new(),
+            lacks: Vec::new(),
+            unknown: BTreeSet::new(),
         }
+    }
+
+    /// The settings. They count only if nothing is refused or lacking.
+    fn resolve(&mut self) -> Option<Settings> {
+        let mut value = self.value.take();
+        let warnings = node_file::prepare(&mut value, &mut |written| self.expand(written));
+        self.additions.warnings.extend(warnings);
+        let file = NodeFile::read(&value).map_err(|problems| self.problems.extend_from_slice(problems.all())).ok()?;
+        self.value = value;
+        let settings = self.settings(file);
+        if self.is_check {
+            self.check_start(&settings);
+        }
+        Some(settings)
+    }
+
+    fn settings(&mut self, file: NodeFile) -> Settings {
+        let node = self.node_id(file.node.id.as_deref());
         let store = match &file.store.path {
             Some(path) => self.base.join(path),
             None => self.data("store.path").join("node.db"),
@@ -206,10 +261,36 @@ impl Resolver<'_> {
             store,
             keyring,
             api: (file.api.port != 0).then(|| self.api(&file.api)),
-            log: file.logging.level,
+            log: file.logging.level.map(|level| self.log_filter(&level)),
             about: file.node,
             node,
         }
+    }
+
+    fn node_id(&mut self, written: Option<&str>) -> String {
+        let variable = (self.variables)(NODE_ID);
+        let variable = variable.map(|id| id.map(|id| trimmed(&id).to_owned()).filter(|id| !id.is_empty()));
+        match (written, variable) {
+            (Some(id), variable) => {
+                if matches!(variable, Ok(Some(other)) if other != id) && !self.unknown.contains("node.id") {
+                    self.warn("node.id", format!("{NODE_ID} has another id, and no effect beside this key"));
+                }
+                return id.to_owned();
+            }
+            (None, Ok(Some(id))) => match node_file::check_id(&id) {
+                Ok(()) => return id,
+                Err(rule) => self.refuse(format!("{NODE_ID} = {id:?}"), rule),
+            },
+            (None, Ok(None)) => {}
+            (None, Err(error)) => self.refuse(NODE_ID, error.to_string()),
+        }
+        "node-0".to_owned()
+    }
+
+    fn log_filter(&mut self, level: &str) -> String {
+        let read = log_filter(level, crate::log::NODE_FILTER);
+        read.warnings.into_iter().for_each(|rule| self.warn("logging.level", rule));
+        read.filter
     }
 
     fn broker(&mut self, file: &NodeFile, node: &str) -> Broker {
@@ -239,48 +320,23 @@ impl Resolver<'_> {
         // The decoder's text could quote a secret.
         read.map_err(|_| self.refuse(key, "this build cannot read it")).ok()
     }
-
-    /// A secret that stands in the node file, or in a file of its own.
-    fn secret(&mut self, key: &str, text: Option<&Template>, file: Option<&str>) -> String {
-        let found = match (text, file) {
-            (Some(text), _) => {
-                text.resolve(|name| (self.environment)(name)).map_err(|unset| (key.to_owned(), unset.to_string()))
-            }
-            (None, file) => {
-                let file = file.unwrap_or_default();
-                let at = format!("{key}_file = {file:?}");
-                match fs::read_to_string(self.base.join(file)) {
-                    Ok(text) if text.trim().is_empty() => Err((at, "the file is empty".to_owned())),
-                    Ok(text) => Ok(text.trim().to_owned()),
-                    Err(error) => Err((at, error.to_string())),
-                }
-            }
-        };
-        found.unwrap_or_else(|(path, rule)| {
-            self.refuse(path, rule);
-            String::new()
-        })
-    }
-
-    /// As [`data_dir`], for a key that needs it.
-    fn data(&mut self, key: &str) -> PathBuf {
-        data_dir(self.environment).unwrap_or_else(|| {
-            self.refuse(key, "missing, and neither XDG_DATA_HOME nor HOME names a directory for its default");
-            PathBuf::new()
-        })
-    }
-
-    fn refuse(&mut self, path: impl Into<String>, rule: impl Into<String>) {
-        self.problems.push(Problem { path: path.into(), rule: rule.into() });
-    }
 }
 
 /// The user's directory for the data of `crewlet`.
 pub fn data_dir(environment: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let set = |name: &str| environment(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let below = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".local/share" };
-    let data = set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(below)))?;
-    Some(data.join("crewlet"))
+    let find = |cut: fn(&str) -> &str| {
+        let set =
+            |name: &str| environment(name).map(|path| PathBuf::from(cut(&path))).filter(|path| path.is_absolute());
+        let below = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".local/share" };
+        Some(set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(below)))?.join("crewlet"))
+    };
+    // Release 0.1.0 kept a variable's line end in the directory's name.
+    find(|exact| exact).filter(|released| released.exists()).or_else(|| find(trimmed))
+}
+
+/// As [`data_dir`], with the variables of this process. A node warns of one that is not UTF-8, and skips it too.
+pub(crate) fn own_data_dir() -> Option<PathBuf> {
+    data_dir(&|name| input::exact_variable(name).ok().flatten())
 }
 
 /// The file with the token that a node makes for itself.

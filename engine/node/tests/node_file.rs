@@ -46,25 +46,27 @@ fn each_mistake_has_its_message() {
             "[[secrets.keys]]\nid = \"a\"\nmaterial = hush\n",
             "a.toml: line 3, column 12: string values must be quoted, expected literal string",
         ),
-        ("a.yaml", "api: {port: 1, port: 2}\n", "a.yaml: line 1, column 16: duplicate key"),
-        ("a.json", "{}", "a.json: the name of a node file ends with .toml or .yaml"),
+        ("a.yaml", "api: {port: 1, port: 2}\n", "a.yaml: line 1, column 16: api.port: duplicate key"),
+        ("a.ini", "", "a.ini: the name of a node file ends with .toml, .yaml, .yml or .json"),
         (
             "a.toml",
             "nod = 1\n[stream]\ntyp = \"nats\"\n[api]\nport = 80800\n",
-            "a.toml:\n  api.port = 80800: a whole number from 0 to 65535\n  nod: unknown key; did you mean node?\n  \
-             stream.typ: unknown key; did you mean type?",
+            "a.toml:\n  line 1, column 1: nod: unknown key; did you mean node?\n  \
+             line 3, column 1: stream.typ: unknown key; did you mean type?\n  \
+             line 5, column 1: api.port = 80800: a whole number from 0 to 65535",
         ),
         (
             "a.yaml",
             "secrets: {keys: [{id: a, material: '${KEY}'}, {id: b, material: '${NONE}'}]}\napi: {auth: {tokens: [{id: a, token_file: empty}]}}\n",
-            "a.yaml:\n  api.auth.tokens[0].token_file = \"empty\": the file is empty\n  \
-             secrets.keys[0].material: 32 bytes in base64, as `crewlet secrets keygen` prints them\n  \
-             secrets.keys[1].material: ${NONE} is not set",
+            "a.yaml:\n  \
+             line 1, column 26: secrets.keys[0].material: 32 bytes in base64, as `crewlet secrets keygen` prints them\n  \
+             line 1, column 55: secrets.keys[1].material: ${NONE} is not set\n  \
+             line 2, column 31: api.auth.tokens[0].token_file = \"empty\": the file is empty",
         ),
         (
             "a.yaml",
             "stream: {type: nats, urls: ['nats://ann:${KEY}@']}\n",
-            "a.yaml: stream.urls: invalid NATS URL \"nats://***@\": NATS server URL is invalid: empty host",
+            "a.yaml: line 1, column 22: stream.urls: invalid NATS URL \"nats://***@\": NATS server URL is invalid: empty host",
         ),
     ] {
         files.write(name, text);

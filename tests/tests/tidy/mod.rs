@@ -1,5 +1,6 @@
 //! Project rules that the compiler does not check.
 
+mod inputs;
 mod layers;
 pub(crate) mod tree;
 mod words;

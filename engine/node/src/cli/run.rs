@@ -2,7 +2,7 @@
 //!
 //! When the node serves, it prints how to use its API. Uses [`crate::run`]. Tests: `engine/node/tests/run.rs`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::signals::Interrupts;
 use super::{USAGE, start_log};
 use crate::config::{self, Api};
-use crate::control::document::Format;
+use crate::control::document::{Format, Kind, TEXT_BYTES_MAX};
 use crate::control::{ActivateError, BootError, Control, Seed};
 use crate::log;
 use crate::run::{self, DRAIN_MIN, RunError};
@@ -49,7 +49,7 @@ Examples:
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// The node file, TOML or YAML
+    /// The node file: TOML, YAML or JSON
     file: Option<PathBuf>,
     /// A company document, which is activated where none is active
     #[arg(long, value_name = "FILE")]
@@ -72,16 +72,19 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         Ok(seed) => seed,
         Err(error) => return usage(&error),
     };
-    let (mut settings, additions) = match config::load_all(args.file.as_deref(), &|name| std::env::var(name).ok()) {
+    // Only the fleet's state tells whether the file is needed. A pipe cannot be read again for the lines of a refusal.
+    let company = args.company.or(args.import_company).zip(seed.as_ref().map(|seed| seed.text.clone()));
+    let (mut settings, additions) = match config::load_all(args.file.as_deref()) {
         Ok(loaded) => loaded,
         Err(error) => return usage(&error),
     };
     if !args.roles.is_empty() {
         settings.about.roles = args.roles;
     }
-    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or("info,async_nats=warn,rmcp=off")) {
+    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER)) {
         return exit;
     }
+    additions.warn();
     let has_tls = additions.certificate.is_some();
     let reload = || additions.certificate.clone().map(super::reload::on_hang_up).transpose();
     let (mut interrupts, _reloads) = match Interrupts::listen().and_then(|interrupts| Ok((interrupts, reload()?))) {
@@ -117,10 +120,21 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::say(&format!("crewlet run: {error}"));
+            let placed = company.and_then(|(file, text)| company_problems(&error, &file, &text));
+            log::say(&format!("crewlet run: {}", placed.unwrap_or_else(|| error.to_string())));
             status(&error).into()
         }
     }
+}
+
+/// The lines of `crewlet check`, if the company file ended the node.
+fn company_problems(error: &RunError, file: &Path, text: &[u8]) -> Option<String> {
+    if !matches!(error, RunError::Control(BootError::File(_) | BootError::Seed(ActivateError::Problems(_)))) {
+        return None;
+    }
+    let problems = crate::check::check(text, Some(file), Some(Kind::Company)).problems;
+    let name = super::output::cell(&file.to_string_lossy());
+    (!problems.is_empty()).then(|| super::document::lines(&name, &problems).join("\n"))
 }
 
 /// The exit code of a node that ended by itself.
@@ -155,9 +169,17 @@ fn seed(args: &Args) -> Result<Option<Seed>, String> {
         (None, Some(path)) => (path, true),
         (None, None) => return Ok(None),
     };
-    let text = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    let json = path.extension().is_some_and(|extension| extension == "json");
-    Ok(Some(Seed { text, format: if json { Format::Json } else { Format::Yaml }, import }))
+    let name = super::output::cell(&path.to_string_lossy());
+    let text = engine::input::read(path, TEXT_BYTES_MAX).map_err(|error| format!("{name}: {error}"))?;
+    // Every start needs the file of an import, so its refusal comes before a broker starts.
+    if import {
+        let parsed = crate::check::read_company(&text, Some(path));
+        let findings = parsed.map_or_else(|finding| vec![finding], |parsed| parsed.findings(&[]));
+        if !findings.is_empty() {
+            return Err(super::document::lines(&name, &findings).join("\n"));
+        }
+    }
+    Ok(Some(Seed { text, format: Format::of_name(path), import }))
 }
 
 /// What an operator has to know to use the API.

@@ -2,17 +2,19 @@
 //!
 //! Uses [`crate::http`]. Tests: `engine/node/tests/node_file.rs`, `engine/node/tests/access.rs`.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
+use coordproto::input::trimmed;
 use coordproto::node_file;
+use engine::input;
 use serde::Deserialize;
 
 use super::{Api, Resolver, own_token_file};
 use crate::http::auth::{Scope, Scopes, Tokens};
-use crate::http::tls::Certificate;
+use crate::http::tls::{BadPair, Certificate};
 
 #[derive(Deserialize)]
 struct TlsFiles {
@@ -26,18 +28,23 @@ impl Resolver<'_> {
         for (index, token) in api.auth.tokens.iter().enumerate() {
             let at = format!("api.auth.tokens[{index}].token");
             let text = self.secret(&at, token.token.as_ref(), token.token_file.as_deref());
-            let scopes = self.scopes(index);
-            let differs = |(_, other, others): &(_, String, Scopes)| *other == text && *others != scopes;
-            if let Some(first) = tokens.iter().position(differs).filter(|_| !text.is_empty()) {
-                self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes"));
+            let (text, scopes) = (self.sendable(&at, &text), self.scopes(index));
+            match tokens.iter().enumerate().find(|(_, (_, other, _))| *other == text) {
+                Some((first, (.., others))) if *others != scopes => {
+                    self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes"));
+                }
+                Some((first, (id, ..))) if *id != token.id => {
+                    self.warn(at, format!("the same as api.auth.tokens[{first}], whose id is never an author"));
+                }
+                Some(_) | None => {}
             }
             tokens.push((token.id.clone(), text, scopes));
         }
         self.additions.certificate = self.certificate();
         let mut own_token = None;
-        if tokens.is_empty() && self.problems.is_empty() {
+        if tokens.is_empty() && self.will_start() {
             let path = own_token_file(&self.data("api.auth.tokens"));
-            if self.problems.is_empty() {
+            if self.will_start() {
                 match token(&path) {
                     Ok(text) => tokens.push(("local".to_owned(), text, Scopes::ALL)),
                     Err(error) => self.refuse("api.auth.tokens", format!("missing, and {}: {error}", path.display())),
@@ -48,6 +55,16 @@ impl Resolver<'_> {
         let tokens = Tokens::scoped(tokens.iter().map(|(id, token, scopes)| (&**id, &**token, *scopes)));
         let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
         Api { host, port, tokens, anonymous_read, own_token }
+    }
+
+    /// A token as a request carries it: HTTP drops the spaces around the value of a header.
+    fn sendable(&mut self, key: &str, token: &str) -> String {
+        let sent = trimmed(token).trim_ascii();
+        if sent.is_empty() || sent.contains(|letter: char| letter.is_ascii_control() && letter != '\t') {
+            self.warn(key, "no request can carry this token: it is blank, or has several lines or a control character");
+            return token.to_owned();
+        }
+        sent.to_owned()
     }
 
     fn scopes(&mut self, index: usize) -> Scopes {
@@ -64,7 +81,11 @@ impl Resolver<'_> {
     fn certificate(&mut self) -> Option<Certificate> {
         let files: TlsFiles = self.added("api.tls")?;
         let read = Certificate::read(self.base.join(files.certificate), self.base.join(files.key));
-        read.map_err(|error| self.refuse(error.setting, error.to_string())).ok()
+        let report = |error: BadPair| match error.is_missing() {
+            true => self.lack(error.setting, error.to_string()),
+            false => self.refuse(error.setting, error.to_string()),
+        };
+        read.map_err(report).ok()
     }
 }
 
@@ -73,7 +94,7 @@ fn token(path: &Path) -> io::Result<String> {
     if let Some(parent) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
     }
-    match fs::read_to_string(path) {
+    match input::value(path) {
         Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
         // A start that was cut off leaves an empty file.
         Ok(_) => {}

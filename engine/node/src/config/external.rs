@@ -95,16 +95,17 @@ impl Resolver<'_> {
         }
     }
 
-    /// A secret of `stream.auth`. `None` if it is absent, or has a mistake.
+    /// A secret of `stream.auth`. `None` if it is absent, or given twice.
     fn login_secret(&mut self, name: &str, text: Option<&Template>, file: Option<&str>) -> Option<Secret> {
-        let (key, mistakes) = (format!("stream.auth.{name}"), self.problems.len());
+        let key = format!("stream.auth.{name}");
         match (text, file) {
-            (None, None) => return None,
-            (Some(_), Some(_)) => self.refuse(format!("{key}_file"), format!("{name} is there too; leave one out")),
-            _ => {}
+            (None, None) => None,
+            (Some(_), Some(_)) => {
+                self.refuse(format!("{key}_file"), format!("{name} is there too; leave one out"));
+                None
+            }
+            _ => Some(Secret::new(self.secret(&key, text, file))),
         }
-        let secret = Secret::new(self.secret(&key, text, file));
-        (self.problems.len() == mistakes).then_some(secret)
     }
 
     fn nats_tls(&mut self) -> (Tls, bool) {
@@ -131,7 +132,7 @@ impl Resolver<'_> {
     fn readable(&mut self, key: &str, file: Option<&str>) -> Option<PathBuf> {
         let (file, path) = (file?, self.base.join(file?));
         if let Err(error) = File::open(&path) {
-            self.refuse(format!("{key} = {file:?}"), error.to_string());
+            self.lack(format!("{key} = {file:?}"), error.to_string());
         }
         Some(path)
     }

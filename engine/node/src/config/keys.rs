@@ -25,10 +25,13 @@ impl Resolver<'_> {
         if let Broker::Embedded(settings) = broker
             && let Some(cluster) = &settings.cluster
         {
-            let previous = self.added_secret("stream.cluster.previous_secret");
-            source.secrets =
-                [cluster.secret.expose()].into_iter().chain(previous.as_deref()).map(wrapping_key).collect();
+            let secrets = [&cluster.secret].into_iter().chain(&self.earlier_secrets);
+            source.secrets = secrets.map(|secret| wrapping_key(secret.expose())).collect();
             source.shape = Shape::Cluster;
+        }
+        // The files beside the database belong to the node's user.
+        if self.is_check {
+            return listed;
         }
         listed.with_source(source).unwrap_or_else(|rule| {
             self.refuse("store.path", rule);
@@ -44,21 +47,13 @@ impl Resolver<'_> {
             keys.push(Key { id: key.id.clone(), material: material.into() });
         }
         Keyring::new(&keys, secrets.active_key_id.as_deref()).unwrap_or_else(|error| {
-            let path = format!("secrets.{}", error.field);
-            // A missing material has been reported.
-            if !self.problems.iter().any(|problem| problem.path.starts_with(&path)) {
-                self.refuse(path, error.rule);
-            }
+            self.refuse(format!("secrets.{}", error.field), error.rule);
             Keyring::default()
         })
     }
 
     /// An optional secret under `key`, or in the file that `key_file` names.
     pub(super) fn added_secret(&mut self, key: &str) -> Option<String> {
-        // Another reader of the key has reported what is wrong with it.
-        if self.problems.iter().any(|problem| problem.path.starts_with(key)) {
-            return None;
-        }
         match (self.added::<Template>(key), self.added::<String>(&format!("{key}_file"))) {
             (None, None) => None,
             (Some(_), Some(_)) => {

@@ -1,0 +1,105 @@
+//! Collects what is wrong or doubtful in a node file, and checks a file without starting its node.
+//!
+//! A value that this machine lacks stops a node, but is only a warning in a check: a CI has no secrets. Such a value gets a
+//! stand-in, and what later rules say about the stand-in is dropped. Tests: `engine/node/tests/saved/check.rs`.
+
+use std::fs::File;
+use std::path::Path;
+
+use coordproto::company::Problem;
+use serde_json::Value;
+
+use super::{Broker, Resolver, Settings};
+
+/// What a check has found.
+pub(crate) struct Checked {
+    /// What stops the node on every machine.
+    pub(crate) problems: Vec<Problem>,
+    /// What has no effect, and what this machine lacks.
+    pub(crate) warnings: Vec<Problem>,
+}
+
+/// Checks the value of a node file. It makes no directory, token or key. Relative paths begin at the directory of `file`.
+pub(crate) fn check(value: &Value, file: Option<&Path>) -> Checked {
+    let base = file.and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
+    let mut resolver = Resolver::new(value.clone(), base, &engine::input::exact_variable, true);
+    resolver.resolve();
+    let Resolver { problems, lacks, additions, .. } = resolver;
+    let lacks =
+        lacks.into_iter().map(|Problem { path, rule }| Problem { path, rule: format!("{rule}; the node needs it") });
+    Checked { problems: sorted(problems), warnings: sorted(additions.warnings.into_iter().chain(lacks).collect()) }
+}
+
+pub(super) fn sorted(mut problems: Vec<Problem>) -> Vec<Problem> {
+    problems.sort();
+    problems.dedup();
+    problems
+}
+
+/// A problem's path without the value that may follow it.
+fn key_of(path: &str) -> &str {
+    path.split_once(" = ").map_or(path, |(key, _)| key)
+}
+
+impl Resolver<'_> {
+    pub(super) fn refuse(&mut self, path: impl Into<String>, rule: impl Into<String>) {
+        let path = path.into();
+        if !self.is_unknown(key_of(&path)) {
+            self.problems.push(Problem { path, rule: rule.into() });
+        }
+    }
+
+    pub(super) fn warn(&mut self, path: impl Into<String>, rule: impl Into<String>) {
+        let path = path.into();
+        if !self.is_unknown(key_of(&path)) {
+            self.additions.warnings.push(Problem { path, rule: rule.into() });
+        }
+    }
+
+    /// Refuses a value that gets a stand-in.
+    pub(super) fn unusable(&mut self, path: impl Into<String>, rule: impl Into<String>) {
+        let path = path.into();
+        self.refuse(&*path, rule);
+        self.unknown.insert(key_of(&path).to_owned());
+    }
+
+    /// Reports a variable or a file that this machine lacks.
+    pub(super) fn lack(&mut self, path: impl Into<String>, rule: impl Into<String>) {
+        let path = path.into();
+        if self.unknown.insert(key_of(&path).to_owned()) {
+            self.lacks.push(Problem { path, rule: rule.into() });
+        }
+    }
+
+    /// Whether a key's value is a stand-in, or has one.
+    fn is_unknown(&self, key: &str) -> bool {
+        let has_part = || self.unknown.iter().any(|unknown| unknown.starts_with(key));
+        self.unknown.contains(key)
+            || self.unknown.contains(&format!("{key}_file"))
+            || (["stream.urls", "stream.cluster.peers"].contains(&key) && has_part())
+    }
+
+    /// Whether the node will start with these settings, so that it may make its files.
+    pub(super) fn will_start(&self) -> bool {
+        !self.is_check && self.problems.is_empty() && self.lacks.is_empty()
+    }
+
+    /// The rules that a node meets only later, when it starts its log and its broker.
+    pub(super) fn check_start(&mut self, settings: &Settings) {
+        if let Some(Err(rule)) = settings.log.as_deref().map(crate::log::parse) {
+            self.refuse("logging.level", rule);
+        }
+        let Broker::Embedded(broker) = &settings.broker else { return };
+        let Some(cluster) = &broker.cluster else { return };
+        if let Err(error) = cluster.check() {
+            let key = if error.what == "cluster secret" { "stream.cluster.secret" } else { "stream.cluster.peers" };
+            self.refuse(key, error.rule);
+        }
+        let Some(tls) = &cluster.tls else { return };
+        for (name, path) in [("certificate", &tls.certificate), ("key", &tls.key), ("ca", &tls.ca)] {
+            if let Err(error) = File::open(path) {
+                self.lack(format!("stream.cluster.tls.{name}"), format!("{}: {error}", path.display()));
+            }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! What a user gives to a program passes `engine::input`, which decodes it and limits its size.
+//!
+//! The test looks for the usual calls, line by line. It does not see a file that is opened and read in two steps.
+
+use super::tree;
+
+/// Calls that read a whole file, a variable or standard input.
+const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
+
+/// The files that may use them, and what they read. A line that names `/proc` needs no entry.
+const ALLOWED: [(&str, &str); 14] = [
+    ("engine/src/input.rs", "the reader itself"),
+    ("engine/src/broker/blocks.rs", "the broker's data"),
+    ("engine/src/broker/damage.rs", "the broker's data"),
+    ("engine/src/broker/directory.rs", "the broker's own notes"),
+    ("engine/src/broker/kept.rs", "the broker's own notes"),
+    ("engine/node/src/backup/cold.rs", "the node's own note"),
+    ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
+    ("loadgen/src/chaos/cluster.rs", "files below /proc"),
+    ("loadgen/src/chaos/logs.rs", "the logs of its nodes"),
+    ("loadgen/src/company/node.rs", "the logs of its nodes"),
+    ("loadgen/src/sampler.rs", "files below /proc"),
+    ("loadgen/src/sampler/nodes.rs", "files below /proc"),
+    ("loadgen/src/size/waits.rs", "files below /proc"),
+    ("loadgen/src/tool.rs", "the requests of a node"),
+];
+
+#[test]
+fn input_passes_the_one_reader() {
+    let is_program =
+        |path: &str| ["engine/src/", "engine/node/src/", "loadgen/src/"].iter().any(|top| path.starts_with(top));
+    let is_test = |path: &str| path.ends_with("/tests.rs") || path.contains("/tests/");
+    let mut readers = Vec::new();
+    for file in tree::files(&[".rs"]).into_iter().filter(|file| is_program(&file.path) && !is_test(&file.path)) {
+        let code = file.text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        let mut lines = code.lines().filter(|line| !line.trim_start().starts_with("//") && !line.contains("\"/proc/"));
+        if let Some(line) = lines.find(|line| READS.iter().any(|read| line.contains(read))) {
+            let is_allowed = ALLOWED.iter().any(|(path, _)| *path == file.path);
+            assert!(is_allowed, "{}: use engine::input for what a user gives: {}", file.path, line.trim());
+            readers.push(file.path);
+        }
+    }
+    for (path, what) in ALLOWED {
+        assert!(readers.iter().any(|reader| reader == path), "{path} no longer reads {what}: remove its entry");
+    }
+}

@@ -130,6 +130,8 @@ impl Shape {
                 problems.extend(stated.map(|key| at.key(key).problem("the node controls this field; leave it out")));
                 Some(value.clone())
             }
+            // Leaving out a seat would remove it.
+            (Shape::Fields(_), Value::Null) => refuse("null; it is an object. Write {} for its defaults".to_owned()),
             (_, Value::Null) => refuse(format!("null; it is {}. Leave the field out for its default", self.kind())),
             // A wrong value may be a misplaced secret, so no rule quotes it.
             _ => refuse(self.kind().to_owned()),

@@ -94,9 +94,13 @@ impl Document {
 }
 
 fn refuse(name: &str, findings: &[Finding]) -> Exit {
-    findings.iter().take(SHOWN_MAX).for_each(|finding| tell!("{}", finding.in_file(name, false)));
-    if findings.len() > SHOWN_MAX {
-        tell!("crewlet: the document has more problems. `crewlet check` lists them");
-    }
+    lines(name, findings).iter().for_each(|line| tell!("{line}"));
     Exit::Usage
+}
+
+/// The lines of a refusal.
+pub(super) fn lines(name: &str, findings: &[Finding]) -> Vec<String> {
+    let more = "crewlet: the document has more problems. `crewlet check` lists them";
+    let shown = findings.iter().take(SHOWN_MAX).map(|finding| finding.in_file(name, false));
+    shown.chain((findings.len() > SHOWN_MAX).then(|| more.to_owned())).collect()
 }

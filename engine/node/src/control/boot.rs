@@ -60,8 +60,10 @@ impl Shared {
     pub(super) async fn boot(&self) -> Result<(), BootError> {
         let (env, within) = (&self.deps.env, self.options.boot_within);
         let seed = self.options.seed.as_ref();
-        let seed = seed.map(|seed| Ok::<_, TextError>((document::read(&seed.text, seed.format)?, seed.import)));
-        let seed = seed.transpose()?;
+        let seed = seed.map(|seed| (read(seed), seed.import));
+        if let Some((Err(error), true)) = seed {
+            return Err(error.into());
+        }
         let (began, mut wait) = (env.now(), Duration::from_millis(250));
         let target = loop {
             match self.settle(seed.as_ref()).await {
@@ -81,16 +83,21 @@ impl Shared {
             env.sleep(wait / 2 + env.jitter(wait / 2)).await;
             wait = (wait * 2).min(RETRY_MAX);
         };
+        // A fleet with a company does not use the file, which an older release may have accepted.
+        if let Some((Err(error), _)) = seed {
+            let Some(target) = &target else { return Err(error.into()) };
+            tracing::warn!(active = target.revision, %error, "company_seed_ignored");
+        }
         self.state.lock().initial = target.as_ref().map(|target| target.epoch);
         self.serve_own(target.as_ref()).await;
         Ok(())
     }
 
     /// Gives the fleet what changed while this node was stopped. The secrets come first, because the revision may use them.
-    async fn settle(&self, seed: Option<&(Value, bool)>) -> Result<Option<Target>, ActivateError> {
+    async fn settle(&self, seed: Option<&(Result<Value, TextError>, bool)>) -> Result<Option<Target>, ActivateError> {
         self.move_secrets().await?;
         let target = self.settle_pointer().await?;
-        if let Some((document, import)) = seed {
+        if let Some((Ok(document), import)) = seed {
             self.plant(document, *import, target.as_ref()).await?;
         }
         Ok(target)
@@ -228,6 +235,13 @@ impl Shared {
         }
         Ok(self.deps.local.delete_secret(&secret.name).await.map(drop)?)
     }
+}
+
+/// `_summary` belongs to a request, so the node drops it as `crewlet config apply` does.
+fn read(seed: &Seed) -> Result<Value, TextError> {
+    let mut document = document::read(&seed.text, seed.format)?;
+    document.as_object_mut().map(|entries| entries.remove("_summary"));
+    Ok(document)
 }
 
 /// Whether a node publishes its own revision: only without a pointer, or over a strictly older one.

@@ -113,6 +113,16 @@ fn check_passes_valid_files_with_their_warnings() {
     assert_eq!(fs::read_dir(files.0.path()).unwrap().count(), 2, "the check writes nothing");
 }
 
+#[test]
+fn check_names_an_empty_file_a_bare_seat_and_a_company_in_toml() {
+    let toml = b"name = \"a\"\n[roles.ada]\n";
+    let files = Files::with(&[("e.yaml", b"# later\n"), ("s.yaml", b"name: a\nroles:\n  ada:\n"), ("c.toml", toml)]);
+    let lines = ["e.yaml:1:1: the file is empty", "s.yaml:3:3: roles.ada: null; it is an object. Write {}"];
+    files.assert_lines(&["check", "e.yaml", "s.yaml"], 2, &lines);
+    let lines = ["c.toml:1:1: a company document is YAML or JSON"];
+    files.assert_lines(&["check", "--kind", "company", "c.toml"], 2, &lines);
+}
+
 /// What `crewlet config show` printed.
 #[test]
 fn check_warns_of_a_mask_that_only_a_node_can_resolve() {

@@ -97,6 +97,17 @@ fn body_keeps_json_types_and_refuses_two_readings() {
     }
 }
 
+/// YAML reads `0,7` in braces as 0 and a key `7`, and `a:1` as a key. Each gets `null`, which `body` allows.
+#[test]
+fn body_with_a_decimal_comma_or_a_tight_colon_is_refused() {
+    for (body, mend) in [("{temperature: 0,7}", "without commas"), ("{temperature:0.7}", "a space after the colon")] {
+        let told = refusal(&format!("providers:\n  a:\n    body: {body}\n"), Format::Yaml);
+        assert!(told.starts_with("line 3") && told.contains(mend), "{told}");
+    }
+    let read = yaml("providers: {a: {body: {logit_bias: {7: -100}, 'a:b': null}}}");
+    assert_eq!(read["providers"]["a"]["body"], json!({"logit_bias": {"7": -100}, "a:b": null}));
+}
+
 /// `serde-saphyr` with its defaults is the reader of release 0.1.0.
 #[test]
 fn note_is_read_as_release_0_1_0_read_it() {

@@ -91,6 +91,37 @@ async fn terminated_node_drains_before_it_stops() {
     assert!(order.is_sorted() && order[0].is_some(), "{received}");
 }
 
+/// Release 0.1.0 accepted a file with an unknown tag and `500.000`, and a unit file still names it.
+#[tokio::test]
+async fn flawed_company_file_stops_only_a_node_that_needs_it() {
+    let home = tempfile::tempdir().unwrap();
+    let (file, company) = (home.path().join("node.yaml"), home.path().join("company.yaml"));
+    let start = |flag: &str, text: &str| {
+        let port = free_port(&Env::system());
+        fs::write(&file, format!("api: {{port: {port}}}\n")).unwrap();
+        fs::write(&company, text).unwrap();
+        Node::start(home.path(), &[file.to_str().unwrap(), flag, company.to_str().unwrap()], port, None, &[])
+    };
+    let flawed = "name: !env NAME\nbudget:\n  day: 500.000\n";
+    let is_refused = async |flag: &str| {
+        let mut node = start(flag, flawed);
+        let (ended, log) = (node.ended().await, node.read("log"));
+        assert!(ended == Some(2) && log.contains("company.yaml:3:3: budget.day: 500.000"), "{ended:?}\n{log}");
+    };
+    is_refused("--company").await;
+    for text in ["name: Acme\n_summary: first\n", flawed] {
+        let mut node = start("--company", text);
+        let serves = |health: &Value| health["applied_epoch"].as_u64() > Some(0) && health["waiting_for"].is_null();
+        node.until("it serves the first file", Duration::from_secs(60), serves).await;
+        node.signal(Signal::INT);
+        assert_eq!(node.ended().await, Some(0));
+        let log = node.read("log");
+        let is_named = log.lines().any(|line| line.contains("company_seed_ignored") && line.contains("the tag !env"));
+        assert_eq!(is_named, text == flawed, "{log}");
+    }
+    is_refused("--import-company").await;
+}
+
 #[tokio::test]
 async fn node_joins_the_fleet_of_an_external_broker() {
     let home = tempfile::tempdir().unwrap();
@@ -146,7 +177,7 @@ async fn each_failure_has_its_exit_code() {
         (&["--company", "/none"][..], &[][..], 2, "/none: No such file"),
         (&[&bad], &[], 2, "api.port = 80800: a whole number from 0 to 65535"),
         (&[&good, "--company", &company], &[], 2, "nmae: unknown key; did you mean name?"),
-        (&[&good, "--import-company", &text], &[], 2, "the company file: line"),
+        (&[&good, "--import-company", &text], &[], 2, "text.yaml:1:7: unclosed bracket"),
         (&[&good], &[("CREWLET_NATS_SERVER", "/none")], 3, "nats-server"),
         (&[&good], &[("CREWLET_NODE_ID", "a b")], 2, "CREWLET_NODE_ID = \"a b\": a letter or digit"),
     ] {

@@ -35,6 +35,12 @@ pub(super) fn yaml(text: &str, at: usize, kind: &Yaml) -> Flaw {
     let is_flow = line.contains('[') || line.replace("${", "").contains('{');
     let reason = match kind {
         Yaml::RecursionLimitExceeded => return Flaw::too_deep(at),
+        // The parser stands at the start of the value, and quotes do not help.
+        Yaml::UnexpectedCharacter { character } if character.is_control() || !character.is_ascii() => {
+            let from = text.floor_char_boundary(at);
+            let rule = "a control character; remove it, or write it as an escape in double quotes, such as \\e";
+            return Flaw::new(from + text[from..].find(*character).unwrap_or(0), rule);
+        }
         // The parser would quote the first character of the value.
         Yaml::UnexpectedCharacter { .. } => "a value cannot begin with this character".to_owned(),
         Yaml::UnknownAnchor => "unknown alias".to_owned(),

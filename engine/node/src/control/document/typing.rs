@@ -70,13 +70,16 @@ impl Walk<'_> {
     }
 
     fn check_key(&mut self, name: &str, value: Id, parent: &Kind, own: &Kind) {
-        let is_group = name.len() == 3 && name.bytes().all(|byte| byte.is_ascii_digit());
+        let is_group = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
         let is_bare = matches!(self.tree.view(value), View::Scalar("", Style::Plain));
         match (parent, own) {
             (Kind::Parts, Kind::Unknown) | (Kind::Verbatim, _) if is_group && is_bare => {
-                self.refuse(
-                    "inside { }, a comma ends the number before it; write the number without commas".to_owned(),
-                );
+                let rule = "inside { }, a comma ends the number before it; write it without commas, as 2500 or 0.7";
+                self.refuse(rule.to_owned());
+            }
+            // The key would get `null`, which is a valid value here.
+            (Kind::Verbatim, _) if is_bare && name.contains(':') => {
+                self.refuse("the key has a colon and no value; put a space after the colon".to_owned());
             }
             (Kind::Parts, _)
                 if own != &Kind::Note

@@ -30,7 +30,9 @@ pub(crate) fn files(endings: &[&str]) -> Vec<File> {
     while let Some(path) = left.pop() {
         let whole = top().join(&path);
         if whole.is_dir() {
-            left.extend(names(&whole).into_iter().map(|name| format!("{path}/{name}")));
+            // `tests/fuzz` is a workspace of its own, and may have its own build output.
+            let ours = names(&whole).into_iter().filter(|name| name != "target");
+            left.extend(ours.map(|name| format!("{path}/{name}")));
         } else if endings.iter().any(|ending| path.ends_with(ending)) {
             let text = std::fs::read_to_string(&whole).unwrap_or_else(|error| panic!("{path}: {error}"));
             found.push(File { path, text });

@@ -1,0 +1,10 @@
+//! Gives libFuzzer's inputs to the check `broker`.
+
+#![no_main]
+
+#[path = "../../../coordproto/tests/parsers/checks/broker.rs"]
+mod broker;
+#[path = "../../../coordproto/tests/parsers/checks/json.rs"]
+mod json;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| broker::check(bytes));

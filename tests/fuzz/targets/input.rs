@@ -1,0 +1,8 @@
+//! Gives libFuzzer's inputs to the check `input`.
+
+#![no_main]
+
+#[path = "../../../coordproto/tests/parsers/checks/input.rs"]
+mod input;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| input::check(bytes));

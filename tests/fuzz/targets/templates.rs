@@ -1,0 +1,8 @@
+//! Gives libFuzzer's inputs to the check `templates`.
+
+#![no_main]
+
+#[path = "../../../coordproto/tests/parsers/checks/templates.rs"]
+mod templates;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| templates::check(bytes));

@@ -2,15 +2,20 @@
 //!
 //! Uses [`super::failure`] for every reply without an answer. Tests: `chat/tests/answers.rs`.
 
+use std::cell::LazyCell;
+
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use super::failure::{self, Failure};
-use super::{Answer, Call, Finish};
+use super::{Answer, Call, Finish, Owner};
 
 /// A model may reason and search out of sight. No round hides more tokens than this.
 const HIDDEN_TOKENS_MAX: u64 = 2_000_000;
+
+/// The most tool calls in one answer.
+const CALLS_MAX: usize = 1000;
 
 /// The fields of a message that the node writes itself, or that only a reply may have.
 const NOT_RETURNED: [&str; 8] =
@@ -57,8 +62,21 @@ pub fn read<'a>(
     }
     let choice = &reply["choices"][0];
     let mut answer = Answer { tokens, finish: finish(choice), ..Answer::default() };
+    let calls = choice["message"]["tool_calls"].as_array().map_or(0, Vec::len);
+    if calls > CALLS_MAX && answer.finish == Finish::Complete {
+        let words = format!("its answer has {calls} tool calls, and the limit is {CALLS_MAX}");
+        return Err(Failure {
+            owner: Owner::Request,
+            words,
+            wait: None,
+            is_too_long: false,
+            is_rate_limit: false,
+            tokens,
+        });
+    }
+    let of_body = LazyCell::new(|| Sha256::new().chain_update(body));
     answer.read_message(&choice["message"], |index| {
-        let digest = Sha256::new().chain_update(body).chain_update(format!(" {sent} {index}")).finalize();
+        let digest = Sha256::clone(&of_body).chain_update(format!(" {sent} {index}")).finalize();
         digest.iter().take(ID_LENGTH).map(|byte| char::from(b'a' + byte % 26)).collect()
     });
     Ok(Completion { answer, is_miscounted: counted.is_none() && !usage.is_null() })

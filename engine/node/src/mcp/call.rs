@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use super::client::Client;
 use super::http::Fault;
+use super::message::Excess;
 use super::own::name_of;
 use super::{Servers, content};
 
@@ -120,10 +121,11 @@ fn outcome(client: &Client, target: &Target, answer: Result<ServerResult, Servic
         Err(ServiceError::McpError(answer)) if SESSION_ENDED.contains(&&*answer.message) => {
             unknown("the server ended the session")
         }
-        Err(ServiceError::McpError(answer)) => error(&answer.to_string()),
-        Err(ServiceError::ResponseTooLarge { max_line_length }) => {
-            unknown(&format!("its answer is above {max_line_length} bytes"))
-        }
+        Err(ServiceError::McpError(answer)) => match Excess::of_code(answer.code.0) {
+            Some(excess) => unknown(&format!("its answer {excess}")),
+            None => error(&answer.to_string()),
+        },
+        Err(ServiceError::ResponseTooLarge { .. }) => unknown(&format!("its answer {}", Excess::Bytes)),
         Err(failed) => match Fault::of_request(&failed) {
             Some(fault) if fault.may_have_run => unknown(&fault.to_string()),
             Some(fault) => error(&fault.to_string()),

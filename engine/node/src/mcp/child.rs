@@ -12,6 +12,7 @@ use rustix::process::{Signal, test_kill_process_group};
 use tokio::net::unix::pipe;
 
 use super::client::{self, Changes, Client};
+use super::lines::Lines;
 use super::output;
 use super::spec::Spec;
 use crate::group::Group;
@@ -45,7 +46,7 @@ pub(super) async fn run(
     let pipes = move || {
         let copies = || {
             let output = pipe::Receiver::from_owned_fd(output.as_fd().try_clone_to_owned()?)?;
-            io::Result::Ok((output, pipe::Sender::from_owned_fd(input.as_fd().try_clone_to_owned()?)?))
+            io::Result::Ok((Lines::new(output), pipe::Sender::from_owned_fd(input.as_fd().try_clone_to_owned()?)?))
         };
         copies().map_err(|error| format!("it cannot be started: {error}"))
     };

@@ -7,14 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Env;
-use rmcp::model::{ClientCapabilities, ClientConfig, Implementation, ProtocolVersion, SubscriptionFilter, Tool};
+use rmcp::model::{
+    ClientCapabilities, ClientConfig, Implementation, PaginatedRequestParams, ProtocolVersion, SubscriptionFilter, Tool,
+};
 use rmcp::service::{ClientInitializeError, NotificationContext, RunningService};
 use rmcp::transport::IntoTransport;
-use rmcp::{ClientCacheConfig, ClientHandler, ClientLifecycleMode, ClientServiceExt, Peer, RoleClient};
+use rmcp::{ClientCacheConfig, ClientHandler, ClientLifecycleMode, ClientServiceExt, Peer, RoleClient, ServiceError};
 use tokio::sync::watch;
 
 use super::http::Fault;
+use super::message::{BYTES_MAX, Excess};
 use super::spec::Spec;
+use crate::json::{self, VALUES_MAX};
 
 /// How long a server may take to answer after its start. Some download themselves first.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
@@ -22,6 +26,8 @@ pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
 pub(super) const LIST_WITHIN: Duration = Duration::from_secs(10);
 /// How often a server over HTTP lists its tools. That shows whether it is still there.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
+/// The most pages of one list of tools.
+const PAGES_MAX: usize = 1000;
 /// The pause after a list. Some servers announce a change with every list.
 const LIST_PAUSE: Duration = Duration::from_millis(100);
 
@@ -104,6 +110,7 @@ where
     use ClientInitializeError::{JsonRpcError, NoCompatibleProtocolVersion, TransportError, UncorrelatedErrorResponse};
     let why = |error: &ClientInitializeError| match error {
         TransportError { error, .. } => Fault::of(error).map(Fault::to_string),
+        JsonRpcError(answer) => Excess::of_code(answer.code.0).map(|excess| format!("its answer {excess}")),
         NoCompatibleProtocolVersion { .. } => Some("it speaks no revision of MCP that this node knows".to_owned()),
         _ => None,
     };
@@ -132,10 +139,34 @@ async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
     if peer.peer_info().is_none_or(|server| server.capabilities.tools.is_none()) {
         return Ok(Arc::default());
     }
-    peer.list_all_tools().await.map(Arc::from).map_err(|error| match Fault::of_request(&error) {
-        Some(fault) => fault.to_string(),
-        None => "it does not list its tools".to_owned(),
-    })
+    let (mut tools, mut cursor, mut bytes, mut values) = (Vec::new(), None, 0, 0);
+    for _page in 0..PAGES_MAX {
+        let params = PaginatedRequestParams::default().with_cursor(cursor);
+        let page = peer.list_tools(Some(params)).await.map_err(|error| not_listed(&error))?;
+        let text = serde_json::to_vec(&page.tools).expect("it was read from JSON");
+        (bytes, values) = (bytes + text.len(), values + json::values(&text));
+        if bytes > BYTES_MAX || values > VALUES_MAX {
+            return Err(format!(
+                "its list of tools {}",
+                if bytes > BYTES_MAX { Excess::Bytes } else { Excess::Values }
+            ));
+        }
+        tools.extend(page.tools);
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            return Ok(tools.into());
+        }
+    }
+    Err(format!("its list of tools is above the limit of {PAGES_MAX} pages"))
+}
+
+fn not_listed(error: &ServiceError) -> String {
+    let excess = if let ServiceError::McpError(answer) = error { Excess::of_code(answer.code.0) } else { None };
+    match (excess, Fault::of_request(error)) {
+        (Some(excess), _) => format!("its list of tools {excess}"),
+        (None, Some(fault)) => fault.to_string(),
+        (None, None) => "it does not list its tools".to_owned(),
+    }
 }
 
 impl Client {

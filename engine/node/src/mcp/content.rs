@@ -2,6 +2,8 @@
 
 use serde_json::Value;
 
+use super::message::BEGINNING;
+
 /// The texts and links of a result, with a note for each part that a model cannot read as text.
 pub(super) fn text(result: &Value) -> String {
     let parts = match &result["content"] {
@@ -12,7 +14,8 @@ pub(super) fn text(result: &Value) -> String {
     let mut texts: Vec<String> = parts.iter().map(part).collect();
     // A server that sends both repeats the structure in a text.
     let has_text = parts.iter().any(|part| part["type"] == "text" && part["text"] != "");
-    texts.extend(result.get("structuredContent").filter(|_| !has_text).map(Value::to_string));
+    let structure = result.get("structuredContent").filter(|_| !has_text);
+    texts.extend(structure.map(|whole| whole[BEGINNING].as_str().map_or_else(|| whole.to_string(), str::to_owned)));
     texts.join("\n")
 }
 

@@ -2,16 +2,20 @@
 //!
 //! rmcp logs the errors of its transport. So the URL stays here, and no error quotes the server.
 
+mod reply;
+
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use reqwest::header::{HeaderName, HeaderValue};
+use reqwest::header::{ACCEPT, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
+use reqwest::{RequestBuilder, Response, StatusCode};
 use rmcp::ServiceError;
 use rmcp::model::{ClientJsonRpcMessage, ErrorCode, JsonRpcMessage};
 use rmcp::transport::DynamicTransportError;
 use rmcp::transport::common::client_side_sse::BoxedSseResponse;
+use rmcp::transport::common::http_header::{HEADER_LAST_EVENT_ID, HEADER_SESSION_ID};
 use rmcp::transport::streamable_http_client::{StreamableHttpClient, StreamableHttpError, StreamableHttpPostResponse};
 
 use super::client::Changes;
@@ -21,6 +25,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 /// With these codes a server's transport rejects a request before it reaches a tool.
 const REJECTS: [ErrorCode; 3] = [ErrorCode::PARSE_ERROR, ErrorCode::INVALID_REQUEST, ErrorCode(-32000)];
+
+/// The headers that only the transport sets.
+const RESERVED: [&str; 3] = ["accept", "last-event-id", "mcp-session-id"];
 
 /// One for all servers, because it loads the root certificates.
 static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
@@ -57,6 +64,10 @@ impl Fault {
             ServiceError::TransportSend(error) => Fault::of(error),
             _ => None,
         }
+    }
+
+    fn unreadable() -> Fault {
+        Fault { why: "its answer is no MCP message".to_owned(), may_have_run: true }
     }
 
     fn status(status: u16) -> Fault {
@@ -98,38 +109,24 @@ impl Http {
         self.headers.clone().into_iter().chain(of_protocol).collect()
     }
 
+    /// Sends a request with the headers of the server and of the protocol.
+    async fn send(&self, request: RequestBuilder, session: Option<&str>, headers: Headers) -> Result<Response, Fault> {
+        if let Some(name) = self.headers.keys().find(|name| RESERVED.contains(&name.as_str())) {
+            return Err(Fault { why: format!("its header {name} belongs to the protocol"), may_have_run: false });
+        }
+        let request = request.header(ACCEPT, "text/event-stream, application/json");
+        let request = request.headers(self.with(headers).into_iter().collect());
+        let request = session.into_iter().fold(request, |request, id| request.header(HEADER_SESSION_ID, id));
+        request.send().await.map_err(|error| self.broken(error))
+    }
+
     fn failed(&self, fault: Fault) -> Failed {
         self.changes.announce();
         StreamableHttpError::Client(fault)
     }
 
-    fn fault(&self, error: StreamableHttpError<reqwest::Error>) -> Fault {
-        let unreadable = || Fault { why: "its answer is no MCP message".to_owned(), may_have_run: true };
-        match error {
-            StreamableHttpError::Client(error) => match error.status() {
-                Some(status) => Fault::status(status.as_u16()),
-                None => self.broken(error.without_url()),
-            },
-            StreamableHttpError::HttpStatus(error) => Fault::status(error.status),
-            StreamableHttpError::AuthRequired(_) => Fault::status(401),
-            StreamableHttpError::InsufficientScope(_) => Fault::status(403),
-            StreamableHttpError::SessionExpired => Fault::status(404),
-            StreamableHttpError::ReservedHeaderConflict(name) => {
-                Fault { why: format!("its header {name} belongs to the protocol"), may_have_run: false }
-            }
-            StreamableHttpError::ResponseBodyTooLarge { max_size } => {
-                Fault { why: format!("its answer is above {max_size} bytes"), may_have_run: true }
-            }
-            // rmcp has the other statuses only in a text: `HTTP 400 Bad Request: BODY`.
-            StreamableHttpError::UnexpectedServerResponse(text) => {
-                let status = text.strip_prefix("HTTP ").and_then(|rest| rest.get(..3)?.parse().ok());
-                status.map_or_else(unreadable, Fault::status)
-            }
-            _ => unreadable(),
-        }
-    }
-
     fn broken(&self, error: reqwest::Error) -> Fault {
+        let error = error.without_url();
         let mut cause: &dyn std::error::Error = &error;
         while let Some(source) = cause.source() {
             cause = source;
@@ -153,13 +150,21 @@ impl StreamableHttpClient for Http {
         headers: Headers,
     ) -> Result<StreamableHttpPostResponse, Failed> {
         let id = match &message {
-            JsonRpcMessage::Request(request) => Some(request.id.to_string()),
+            JsonRpcMessage::Request(request) => Some(request.id.clone()),
             _ => None,
         };
-        match self.client.post_message(self.url.clone(), message, session, None, self.with(headers)).await {
+        let sent = self.send(self.client.post(&*self.url).json(&message), session.as_deref(), headers).await;
+        let response = sent.map_err(|fault| self.failed(fault))?;
+        // The server rejected the request for its session. rmcp opens a new one, and sends the request there.
+        if response.status() == StatusCode::NOT_FOUND && session.is_some() {
+            self.changes.announce();
+            return Err(StreamableHttpError::SessionExpired);
+        }
+        match self.posted(response, id.as_ref().map(|id| serde_json::json!(id).to_string())).await {
             // rmcp drops an error without the request's id, and the request would wait for its timeout.
             Ok(StreamableHttpPostResponse::Json(JsonRpcMessage::Error(answer), _))
-                if id.is_some() && answer.id.as_ref().map(ToString::to_string) != id =>
+                if id.is_some()
+                    && answer.id.as_ref().map(ToString::to_string) != id.as_ref().map(ToString::to_string) =>
             {
                 let code = answer.error.code;
                 let why = format!("it answers with JSON-RPC error {}", code.0);
@@ -174,12 +179,7 @@ impl StreamableHttpClient for Http {
                 }
                 Ok(response)
             }
-            // The server rejected the request for its session. rmcp opens a new one, and sends the request there.
-            Err(StreamableHttpError::SessionExpired) => {
-                self.changes.announce();
-                Err(StreamableHttpError::SessionExpired)
-            }
-            Err(error) => Err(self.failed(self.fault(error))),
+            Err(fault) => Err(self.failed(fault)),
         }
     }
 
@@ -203,10 +203,13 @@ impl StreamableHttpClient for Http {
         _: Option<String>,
         headers: Headers,
     ) -> Result<BoxedSseResponse, Failed> {
-        let stream = self.client.get_stream(self.url.clone(), session, last_event, None, self.with(headers)).await;
-        stream.map_err(|error| match error {
-            StreamableHttpError::ServerDoesNotSupportSse => StreamableHttpError::ServerDoesNotSupportSse,
-            error => self.failed(self.fault(error)),
-        })
+        let request = self.client.get(&*self.url);
+        let request = last_event.into_iter().fold(request, |request, id| request.header(HEADER_LAST_EVENT_ID, id));
+        match self.send(request, session.as_deref(), headers).await {
+            Ok(response) if response.status() == StatusCode::METHOD_NOT_ALLOWED => {
+                Err(StreamableHttpError::ServerDoesNotSupportSse)
+            }
+            sent => sent.and_then(reply::stream_of).map_err(|fault| self.failed(fault)),
+        }
     }
 }

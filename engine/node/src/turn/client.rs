@@ -23,9 +23,13 @@ use self::limits::{Next, Seen};
 use self::provider::Key;
 pub(super) use self::provider::Provider;
 use super::cooling::Cooling;
+use crate::json;
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
+
+/// How much is read of an error that is above a limit.
+const LONG_ERROR_BYTES: usize = 64 << 10;
 
 /// A host that takes no connection is an outage. The longer wait for an answer would count it as a billed request.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
@@ -185,12 +189,27 @@ impl Client {
                     }
                 })
             }
-            Ok(Ok((status, _, body))) if status.is_success() && body.len() > ANSWER_BYTES_MAX => {
-                Err(none(Owner::Request, "its answer is too large", request.len() + body.len()))
-            }
-            Ok(Ok(reply)) => Ok(reply),
+            Ok(Ok((status, headers, mut body))) => match excess(&body) {
+                Some(limit) if status.is_success() => {
+                    let why = format!("its answer is too large: the limit is {limit}");
+                    Err(none(Owner::Request, &why, request.len() + body.len()))
+                }
+                excess => {
+                    // The status and the first words of such an error say enough.
+                    body.truncate(if excess.is_some() { LONG_ERROR_BYTES } else { usize::MAX });
+                    Ok((status, headers, body))
+                }
+            },
         }
     }
+}
+
+/// The limit that a reply exceeds.
+fn excess(body: &[u8]) -> Option<String> {
+    if body.len() > ANSWER_BYTES_MAX {
+        return Some(format!("{} MiB", ANSWER_BYTES_MAX >> 20));
+    }
+    json::has_too_many(body).then(|| format!("{} JSON values", json::VALUES_MAX))
 }
 
 fn describe(status: StatusCode, words: &str) -> String {

@@ -12,6 +12,7 @@ mod journal;
 mod pace;
 mod refusals;
 mod rounds;
+mod size;
 #[cfg(test)]
 pub(crate) mod tests;
 mod toolbox;

@@ -17,6 +17,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::budget::{Budget, Unanswered};
 use super::client::{NoAnswer, Provider, estimate};
 use super::conversation::{Conversation, ask, instructions};
+use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
 use super::{Journal, Pace, Shared, Spent, Stop, waits};
 use crate::runtime::Applied;
@@ -48,6 +49,7 @@ pub(super) async fn run(
     }
     let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
     let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
+    let mut size = Size::default();
     let outcome = loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
@@ -102,6 +104,7 @@ pub(super) async fn run(
             }
             Next::Call(call) => {
                 let call = call.clone();
+                size.allows_call(journal.entries()).map_err(Stop::Refused)?;
                 if !has_room {
                     budget.has_room().await?;
                     has_room = true;

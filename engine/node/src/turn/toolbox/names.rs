@@ -3,7 +3,7 @@
 //! A name depends on the company and on the server's own list. It is the same on every node, whichever other servers run.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
@@ -14,14 +14,19 @@ const STEM_MAX: usize = NAME_MAX - 6;
 
 /// One name for each of `tools`. `servers` are all servers of the seat, `server` among them.
 pub(super) fn of(server: &str, tools: &[&str], servers: &[&str]) -> Vec<String> {
-    let mut taken = BTreeSet::new();
+    // The last number of each stem, so that many equal names cost no more than many different ones.
+    let (mut taken, mut last) = (BTreeSet::new(), BTreeMap::new());
     let name = |tool: &&str| {
         let whole = joined(server, tool);
         let numbered = |nth: usize| match nth {
             1 => first(&whole, NAME_MAX).to_owned(),
             _ => format!("{}_{nth}", first(&whole, STEM_MAX)),
         };
-        let name = (1..).map(numbered).find(|name| taken.insert(name.clone())).expect("there are enough numbers");
+        let last = last.entry(first(&whole, STEM_MAX).to_owned()).or_insert(1);
+        let mut numbers = std::iter::once(1).chain(*last + 1..);
+        let nth = numbers.find(|nth| taken.insert(numbered(*nth))).expect("there are enough numbers");
+        *last = nth.max(*last);
+        let name = numbered(nth);
         if owner(&name, servers) == Some(server) {
             return name;
         }

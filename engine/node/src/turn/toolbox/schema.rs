@@ -2,6 +2,8 @@
 //!
 //! One refused schema fails the whole request. A change only widens a schema: the server still checks the arguments.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Map, Value, json};
 
 /// Keywords whose value is a list of schemas.
@@ -13,16 +15,16 @@ pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
     let mut properties = top.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
     for keyword in BRANCHES {
         let Some(Value::Array(branches)) = top.remove(keyword) else { continue };
-        let mut offered: Map<String, Value> = Map::new();
+        let (mut offered, mut seen) = (BTreeMap::<&String, Vec<&Value>>::new(), BTreeSet::new());
         for (name, property) in branches.iter().filter_map(|branch| branch["properties"].as_object()).flatten() {
-            match offered.get_mut(name) {
-                Some(known) if known != property => *known = json!({"anyOf": [known.take(), property]}),
-                Some(_) => {}
-                None => drop(offered.insert(name.clone(), property.clone())),
+            if seen.insert((name, property.to_string())) {
+                offered.entry(name).or_default().push(property);
             }
         }
-        for (name, property) in offered {
-            properties.entry(name).or_insert(property);
+        for (name, each) in offered {
+            properties
+                .entry(name)
+                .or_insert_with(|| if let [one] = each[..] { one.clone() } else { json!({"anyOf": each}) });
         }
     }
     top.retain(|keyword, value| !value.is_null() && !matches!(&**keyword, "enum" | "not"));
@@ -79,6 +81,13 @@ mod tests {
             of(&with(json!({"type": ["array", "null"]}))),
             with(json!({"type": ["array", "null"], "items": {}}))
         );
+    }
+
+    #[test]
+    fn many_alternatives_do_not_deepen_the_schema() {
+        let each: Vec<Value> = (0..20_000).map(|nth| json!({"const": nth})).collect();
+        let branches: Vec<Value> = each.iter().map(|one| json!({"properties": {"by": one}})).collect();
+        assert!(of(&json!({"oneOf": branches}))["properties"]["by"] == json!({"anyOf": each}));
     }
 
     #[test]

@@ -1,0 +1,39 @@
+//! Counts the values of a JSON text before a parser builds them. A parsed value takes up to 600 bytes, and its text two.
+//!
+//! Uses no other module. Tests: in this file.
+
+/// The most values in a text of a provider or a tool that the node parses.
+pub(crate) const VALUES_MAX: usize = 250_000;
+
+/// How many values a text has. An empty array or object counts twice. The text need not be valid.
+pub(crate) fn values(text: &[u8]) -> usize {
+    let (mut count, mut in_string, mut is_escaped) = (1, false, false);
+    for byte in text {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = in_string,
+            b'"' => in_string = !in_string,
+            b',' | b'[' | b'{' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+/// Whether a text has more than [`VALUES_MAX`] values.
+pub(crate) fn has_too_many(text: &[u8]) -> bool {
+    text.len() >= VALUES_MAX && values(text) > VALUES_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_counted_outside_of_strings() {
+        let cases = [("7", 1), ("[1, 2]", 3), (r#"{"a": {"b": [0]}}"#, 4), (r#"["a,[{\",", "\\", 1]"#, 4), ("[]", 2)];
+        for (text, count) in cases {
+            assert_eq!(values(text.as_bytes()), count, "{text}");
+        }
+    }
+}

@@ -373,7 +373,7 @@ table! {
         name: "inbox",
         age: Age::None,
         because: "a delivery waits until its seat has handled it",
-        removed_by: RemovedBy::Operations("the seat's holder, after the turn; a replay or a drop removes a dead letter"),
+        removed_by: RemovedBy::Operations("the seat's holder, after the turn; a replay, a drop or its retention removes a dead letter"),
         on_unknown: OnUnknown::Unknown("no turn starts; a sender repeats the same id"),
     }
     HISTORIES: "What was said last in the turns of each seat" {

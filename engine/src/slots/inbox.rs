@@ -3,6 +3,7 @@
 //! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification. Decision 26 in
 //! `docs/decisions` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
 
+mod dead;
 mod intake;
 mod journal;
 mod letters;
@@ -24,6 +25,7 @@ use coordproto::slot::INBOX;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+pub use self::dead::{DeadPage, Overdue};
 pub use self::intake::Offered;
 pub use self::letters::Letter;
 pub use self::queue::{Backlog, Front};

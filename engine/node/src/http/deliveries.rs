@@ -7,15 +7,15 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
-use coordproto::record::delivery::{DeadLetter, Delivery};
+use coordproto::record::delivery::Delivery;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::auth::{Operator, Sender, Viewer};
+use super::auth::{Operator, Sender};
 use super::error::ApiError;
 use super::{Api, Plane, draining};
 use crate::control::Control;
@@ -113,23 +113,18 @@ pub(super) async fn message(
     Plane(control): Plane,
     Path(handle): Path<String>,
     headers: HeaderMap,
-    body: String,
+    body: Bytes,
 ) -> Result<Response, ApiError> {
     if api.is_draining() {
         return Err(draining());
     }
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
-    let is_json = headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
-    let message = match is_json {
-        true => serde_json::from_str(&body)
-            .map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(error.to_string()))?,
-        false => Message { text: body, id: None },
-    };
+    let (message, warnings) = super::messages::body::read(&headers, &body)?;
     let env = &control.deps().env;
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     Ok(match intake::message(&control.deps().plane, &handle, &delivery).await {
-        Ok(()) => (StatusCode::ACCEPTED, Json(Accepted { id: delivery.id })).into_response(),
+        Ok(()) => (StatusCode::ACCEPTED, warnings, Json(Accepted { id: delivery.id })).into_response(),
         Err(refusal) => not_accepted(refusal),
     })
 }
@@ -162,21 +157,6 @@ pub(super) async fn webhook(
         }
         Err(refusal) => not_accepted(refusal),
     })
-}
-
-/// Every dead letter.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct DeadLetters {
-    #[schema(value_type = Vec<Object>)]
-    pub(crate) dead_letters: Vec<DeadLetter>,
-}
-
-/// The deliveries whose turns failed too often.
-#[utoipa::path(get, path = "/dead-letters", responses((status = 200, body = DeadLetters), (status = 503, body = ApiError)))]
-pub(super) async fn dead_letters(_viewer: Viewer, Plane(control): Plane) -> Result<Json<DeadLetters>, ApiError> {
-    let letters =
-        on!(&control.deps().plane, store => store.inbox().dead_letters().await).map_err(ApiError::unavailable)?;
-    Ok(Json(DeadLetters { dead_letters: letters.into_iter().map(|row| row.record).collect() }))
 }
 
 /// Puts a dead letter back into the inbox of its seat.

@@ -74,7 +74,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
 }
 
 /// Removes the journal of a turn that was given up, once all of its deliveries have an outcome.
-async fn remove_journal(plane: &Plane, seat: &str, turn: &Turn) -> Result<(), Error> {
+pub(super) async fn remove_journal(plane: &Plane, seat: &str, turn: &Turn) -> Result<(), Error> {
     for id in &turn.deliveries {
         match find(plane, seat, id).await? {
             Found::Waiting(_) => return Ok(()),

@@ -1,5 +1,5 @@
-//! Deletes what is left over in the fleet's records, every 15 minutes on one node: removal markers, old channels, and the inboxes of
-//! seats that left the company.
+//! Deletes what is left over in the fleet's records, every 15 minutes on one node: removal markers, old channels, old dead letters,
+//! and the inboxes of seats that left the company.
 //!
 //! Only a node that has applied the current company knows which seats have left. Uses [`crate::control`] and the slots `channels`,
 //! `mailboxes` and `inbox`. Tests: `inbox/tests.rs` and `inbox/tests/retirement.rs`.
@@ -10,17 +10,21 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::posture::gate::Work;
 use coordproto::record::mailbox::Mailbox;
+use engine::env::Instant;
 use engine::slots::table::Row;
 use jiff::{SignedDuration, Timestamp};
 
 use super::duty::Duty;
-use super::is_current;
+use super::{expiry, is_current};
 use crate::control::Control;
 use crate::plane::{Plane, on};
 
 /// The work of the node that deletes.
 const DUTY: Duty = Duty { lease: "worker:maintenance", ttl: Duration::from_secs(45 * 60), kind: Work::OtherDuty };
 const TICK: Duration = Duration::from_secs(15 * 60);
+
+/// How often it looks for old dead letters.
+const EXPIRE_EVERY: Duration = Duration::from_secs(24 * 3600);
 
 /// How long an open channel is idle before it is closed, and how long a closed one is kept.
 const CHANNEL_IDLE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -32,8 +36,10 @@ const SEAT_GONE: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Deletes what is left over while no other node does. It never ends.
 pub async fn run(control: &Control) {
     let ticks = || async {
+        let mut due = control.deps().env.now();
         loop {
             tick(control).await;
+            expire_if_due(control, &mut due).await;
             control.deps().env.sleep(TICK).await;
         }
     };
@@ -49,6 +55,18 @@ pub(super) async fn tick(control: &Control) {
     }
     if let Err(error) = inboxes(control).await {
         tracing::warn!(%error, "inboxes_not_maintained");
+    }
+}
+
+/// Drops old dead letters, and sets the time of the next pass. After a failure, the next tick tries again.
+pub(super) async fn expire_if_due(control: &Control, due: &mut Instant) {
+    let (env, plane) = (&control.deps().env, &control.deps().plane);
+    if env.now() < *due {
+        return;
+    }
+    match Box::pin(expiry::run(env, plane)).await {
+        Ok(()) => *due = env.now() + EXPIRE_EVERY,
+        Err(error) => tracing::warn!(%error, "dead_letters_not_maintained"),
     }
 }
 

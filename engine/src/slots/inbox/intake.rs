@@ -6,7 +6,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::answer::{BadArgument, Cause, Error, Unknown};
+use coordproto::input;
 use coordproto::record::delivery::{Announcement, Backlog, Delivery, Full, Posted, Waiting};
 use coordproto::record::keyed::Keyed;
 use coordproto::slot::INBOX;
@@ -14,7 +15,7 @@ use coordproto::slot::INBOX;
 use super::{DEAD_LETTER_BYTES, Inbox};
 use crate::env::Instant;
 use crate::slots::table::Row;
-use crate::store::{Bucket, Store, check_size};
+use crate::store::{Bucket, Store};
 
 /// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
 const REFUSES_FOR: Duration = Duration::from_secs(1);
@@ -107,7 +108,12 @@ impl<S: Store> Inbox<S> {
         grows_to: usize,
     ) -> Result<Offered, Error> {
         let (key, value) = (record.key()?, record.encode());
-        check_size(&self.bucket, &key, value.len().max(grows_to) + DEAD_LETTER_BYTES)?;
+        let (bytes, most) =
+            (value.len().max(grows_to), self.bucket.value_bytes_max().saturating_sub(DEAD_LETTER_BYTES));
+        if bytes > most {
+            let rule = format!("a delivery has at most {} as JSON", input::bytes(most as u64));
+            return Err(BadArgument::new("value", format!("{bytes} bytes for {key}"), rule).into());
+        }
         if let Some(full) = self.refuses(integration).await? {
             return Ok(Offered::Refused(full));
         }

@@ -67,7 +67,10 @@ pub(super) fn complete(dir: &Path, manifest: &Manifest) -> Result<(), Error> {
 pub(crate) fn verify(dir: &Path) -> Result<Manifest, Error> {
     fs::metadata(dir).map_err(Error::io(dir))?;
     let (path, mut text) = (dir.join(MANIFEST), Vec::new());
-    open(&path)?.take(MANIFEST_BYTES_MAX).read_to_end(&mut text).map_err(Error::io(&path))?;
+    open(&path)?.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text).map_err(Error::io(&path))?;
+    if text.len() as u64 > MANIFEST_BYTES_MAX {
+        return Err(Error::Damaged { path, why: format!("it is above the limit of {} MiB", MANIFEST_BYTES_MAX >> 20) });
+    }
     let manifest = serde_json::from_slice::<Manifest>(&text).map_err(|error| error.to_string());
     let manifest = manifest.and_then(|manifest| manifest.check().map(|()| manifest));
     let manifest = manifest.map_err(|why| Error::Damaged { path, why })?;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::answer::Cause;
-use coordproto::record::keyed::Keyed;
+use coordproto::answer::{BadArgument, Cause};
+use coordproto::key::Key;
 use coordproto::record::seat_pause::SeatPause;
 use engine::env::Env;
 use engine::lease::LeaseView;
@@ -16,10 +16,13 @@ use engine::store::Store;
 use engine::store::follow::WatchEvent;
 use serde::{Deserialize, Serialize};
 
-use super::host::Host;
+use super::host::{Held, Host};
 use super::work::{Confirmation, Message, SUBJECT};
 use super::{Block, End};
 use crate::plane::{Plane, node_of, on};
+
+/// The longest reason. Every node with seats reads each pause.
+const WHY_BYTES_MAX: usize = 16 << 10;
 
 /// How long an operator's request waits for the seat's holder.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
@@ -28,10 +31,12 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
 
 /// The paused seats as a host knows them.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Pauses {
     /// Each with whether its running turn was stopped. `None`: unknown.
     last: Option<BTreeMap<String, bool>>,
+    /// Their handles, by the key of the record. A removal names only the key.
+    handles: BTreeMap<String, String>,
     /// Whether the host follows their changes now.
     is_current: bool,
 }
@@ -56,12 +61,19 @@ impl Pauses {
         let entry = |row: Row<SeatPause>| (row.record.handle, row.record.turn_stopped);
         match (event, &mut self.last) {
             (WatchEvent::Snapshot { entries, .. }, paused) => {
+                let handle = |(key, row): &(Key, Row<SeatPause>)| (key.as_str().to_owned(), row.record.handle.clone());
+                self.handles = entries.iter().map(handle).collect();
                 *paused = Some(entries.into_iter().map(|(_, row)| entry(row)).collect());
                 self.is_current = true;
             }
-            (WatchEvent::Changed(_, Some(row)), Some(paused)) => paused.extend([entry(row)]),
+            (WatchEvent::Changed(key, Some(row)), Some(paused)) => {
+                self.handles.insert(key.as_str().to_owned(), row.record.handle.clone());
+                paused.extend([entry(row)]);
+            }
             (WatchEvent::Changed(key, None), Some(paused)) => {
-                paused.retain(|seat, _| SeatPause::key_of(seat).as_ref() != Ok(&key));
+                if let Some(handle) = self.handles.remove(key.as_str()) {
+                    paused.remove(&handle);
+                }
             }
             // A pause may be missed until the next snapshot. The last ones stay, so that they stop no turn a second time.
             (WatchEvent::Interrupted(unknown), paused) => {
@@ -77,12 +89,22 @@ impl Pauses {
 
 impl<S: Store> Host<S> {
     pub(super) fn follow_pauses(&mut self, event: WatchEvent<Row<SeatPause>>) {
-        let before = self.pauses.clone();
+        // A change concerns one seat. Reading all would make pausing a whole company quadratic.
+        let concerned: Vec<&Held> = match &event {
+            WatchEvent::Changed(key, row) => {
+                let handle =
+                    row.as_ref().map(|row| &row.record.handle).or_else(|| self.pauses.handles.get(key.as_str()));
+                handle.and_then(|handle| self.seats.get(handle)).into_iter().collect()
+            }
+            WatchEvent::Snapshot { .. } | WatchEvent::Interrupted(_) => self.seats.values().collect(),
+        };
+        let seats = concerned.into_iter().map(|held| &held.seat.0);
+        let seats: Vec<_> = seats.map(|seat| (seat, self.pauses.stops_turn(seat.handle()))).collect();
         self.pauses.follow(event);
-        for (seat, _) in self.held() {
+        for (seat, was_stopped) in seats {
             seat.block(Block::Paused, self.pauses.holds(seat.handle()));
             // The seat comes back to this node at once, paused and without its turn.
-            if self.pauses.stops_turn(seat.handle()) && !before.stops_turn(seat.handle()) {
+            if self.pauses.stops_turn(seat.handle()) && !was_stopped {
                 seat.end(End::Fenced);
             }
         }
@@ -119,8 +141,12 @@ pub struct Paused {
 /// Pauses a seat, and waits a short time for its holder.
 ///
 /// # Errors
-/// An existing pause, unless this one also stops the running turn. Unknown.
+/// A reason above 16 KiB. An existing pause, unless this one also stops the running turn. Unknown.
 pub async fn pause(env: &Env, plane: &Plane, pause: &SeatPause) -> Result<Paused, PauseError> {
+    if pause.why.len() > WHY_BYTES_MAX {
+        let rule = format!("the reason of a pause has at most {} KiB", WHY_BYTES_MAX >> 10);
+        return Err(PauseError::Store(BadArgument::new("why", format!("{} bytes", pause.why.len()), rule).into()));
+    }
     match on!(plane, store => store.pauses().create(pause).await)? {
         Create::Created(_) => {}
         Create::Exists(row) if pause.turn_stopped && !row.record.turn_stopped => {

@@ -2,12 +2,14 @@
 //!
 //! Uses [`signature`] for the forms of digests. Tests: `inbox/intake/tests.rs`.
 
+use std::collections::BTreeMap;
+
 use base64_simd::STANDARD;
 use coordproto::company::Scheme;
 use coordproto::record::delivery::{Hook, Posted};
 use hyper::HeaderMap;
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::body::Body;
 use super::{Refusal, proof};
@@ -45,8 +47,9 @@ pub(super) fn read(
     body.check(headers.text("content-encoding").unwrap_or(""), headers.text("content-type").unwrap_or(""))?;
     let mut posted = record(integration, body, at);
     // A body that is not JSON names no id and no event.
-    let json = || serde_json::from_str::<Value>(&body.text()).unwrap_or_default();
-    let id_in = |value: &Value| value.as_str().filter(|id| is_word(id.as_bytes())).map(str::to_owned);
+    let text = body.text();
+    let json = || Members::of(&text);
+    let id_in = |id: Option<String>| id.filter(|id| is_word(id.as_bytes()));
     let mut challenge = None;
     match scheme {
         Scheme::Github => {
@@ -57,7 +60,7 @@ pub(super) fn read(
         Scheme::Jira => {
             posted.hook.sender_id = headers.word(&["x-atlassian-webhook-identifier"])?;
             posted.hook.signature = Some(headers.required(&["x-hub-signature"])?);
-            posted.event = event(json()["webhookEvent"].as_str());
+            posted.event = event(json().text("webhookEvent").as_deref());
         }
         Scheme::Gitlab => gitlab(&mut posted, &headers, body)?,
         Scheme::Shopify => {
@@ -73,7 +76,7 @@ pub(super) fn read(
             posted.signed_prefix = format!("{}.", recent(name, all("t=").next().unwrap_or(""), at)?);
             posted.hook.signature = Some(digests(name, all("v1=").map(str::to_owned))?);
             let json = json();
-            (posted.hook.sender_id, posted.event) = (id_in(&json["id"]), event(json["type"].as_str()));
+            (posted.hook.sender_id, posted.event) = (id_in(json.text("id")), event(json.text("type").as_deref()));
         }
         Scheme::Slack => {
             let (name, time) = ("x-slack-signature", "x-slack-request-timestamp");
@@ -81,13 +84,14 @@ pub(super) fn read(
             posted.hook.signature = Some(digests(name, digest.strip_prefix("v0=").map(str::to_owned))?);
             posted.signed_prefix = format!("v0:{}:", recent(time, &headers.required(&[time])?, at)?);
             let json = json();
-            posted.hook.sender_id = id_in(&json["event_id"]);
-            posted.event = event(json["event"]["type"].as_str().or_else(|| json["type"].as_str()));
-            challenge = json["challenge"].as_str().filter(|_| json["type"] == "url_verification").map(str::to_owned);
+            posted.hook.sender_id = id_in(json.text("event_id"));
+            let kind = json.text("type");
+            challenge = json.text("challenge").filter(|_| kind.as_deref() == Some("url_verification"));
+            posted.event = event(json.object("event").text("type").or(kind).as_deref());
         }
         Scheme::StandardWebhooks => {
             standard(&mut posted, &headers)?;
-            posted.event = event(json()["type"].as_str());
+            posted.event = event(json().text("type").as_deref());
         }
         other => return Err(Refusal::Signature(format!("this node cannot read the scheme {other:?}"))),
     }
@@ -166,6 +170,24 @@ fn is_word(bytes: &[u8]) -> bool {
 
 fn missing(header: &str) -> Refusal {
     Refusal::Signature(format!("the integration's scheme needs the header {header}"))
+}
+
+/// The members of a JSON object, unparsed. Parsed, a stranger's body of tiny values would take 80 times its size.
+#[derive(Default)]
+struct Members<'a>(BTreeMap<String, &'a RawValue>);
+
+impl<'a> Members<'a> {
+    fn of(text: &'a str) -> Members<'a> {
+        serde_json::from_str(text).map(Members).unwrap_or_default()
+    }
+
+    fn text(&self, name: &str) -> Option<String> {
+        serde_json::from_str(self.0.get(name)?.get()).ok()
+    }
+
+    fn object(&self, name: &str) -> Members<'a> {
+        self.0.get(name).map(|value| Members::of(value.get())).unwrap_or_default()
+    }
 }
 
 struct Headers<'a>(&'a HeaderMap);

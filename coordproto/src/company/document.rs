@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use super::problem::Problem;
 use super::template::{Template, Unset};
 use crate::tally::Ceilings;
-use crate::window::Zone;
+use crate::window::{Period, Zone};
 
 /// A company. Its references are verbatim.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -304,6 +304,10 @@ fn zone<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zone, D::Error> {
 }
 
 fn ceilings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Ceilings, D::Error> {
-    let listed = BTreeMap::<String, u64>::deserialize(deserializer)?;
-    Ceilings::parse(listed.iter().map(|(period, tokens)| (period.as_str(), *tokens))).map_err(D::Error::custom)
+    let listed = BTreeMap::<String, Value>::deserialize(deserializer)?;
+    // Other keys are notes, or belong to a newer build.
+    let stated = Period::ALL.into_iter().filter_map(|period| Some((period.name(), listed.get(period.name())?)));
+    let stated: Result<Vec<_>, _> =
+        stated.map(|(period, tokens)| u64::deserialize(tokens).map(|n| (period, n))).collect();
+    Ceilings::parse(stated.map_err(D::Error::custom)?).map_err(D::Error::custom)
 }

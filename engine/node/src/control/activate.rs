@@ -190,7 +190,7 @@ impl From<Error> for ActivateError {
 pub const COMPANY_VERSION: &str = "company_version";
 
 /// A sealed body may have this much less than a record, so that a copy of it fits with its line.
-const LINE_BYTES: usize = 4096;
+const LINE_BYTES: usize = 1536;
 
 /// Seals a document. Refuses one that a node could not open again, or that the fleet's store cannot hold.
 pub(super) fn seal_document(keyring: &Keyring, content: &Content) -> Result<Bytes, ActivateError> {

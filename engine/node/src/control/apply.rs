@@ -185,8 +185,20 @@ impl Shared {
             let faults = problems.all().iter().map(ToString::to_string).collect();
             Failed::early(&format!("revision {revision} is not a runnable company"), faults)
         })?;
+        drop(document);
+        self.build_company(was, company, stages).await
+    }
+
+    /// As [`Shared::build`], for a document that was read already.
+    pub(super) async fn build_company(
+        &self,
+        was: &EarlierActivation,
+        company: Company,
+        stages: &mut Vec<Stage>,
+    ) -> Result<Arc<Applied>, Failed> {
         let values = self.stage(Stage::Secrets, stages, self.values()).await?.map_err(Failed::Undecided)?;
         stages.push(Stage::Secrets);
+        values.warn_of_stray_bytes(&company);
         let missing = values.missing(&company);
         if !missing.is_empty() {
             return Err(refused(Stage::Company, missing, stages));
@@ -194,7 +206,7 @@ impl Shared {
         stages.push(Stage::Company);
         let next = Arc::new(Applied {
             epoch: was.epoch,
-            revision: revision.clone(),
+            revision: was.revision.clone(),
             activated_at: was.activated_at,
             company,
             values,

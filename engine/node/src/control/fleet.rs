@@ -9,7 +9,7 @@ use coordproto::placement::Node;
 use coordproto::posture::Posture;
 use coordproto::record::brake::Brake;
 use coordproto::record::delivery::Full;
-use coordproto::record::status::ApplyStatus;
+use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::wait::Group;
 use engine::lease::LeaseView;
 use jiff::Timestamp;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::margin::{self, Margin, Presence};
+use super::placement::unheld;
 use super::{Control, Shared, UnplaceableView};
 use crate::faults::{FAULTS, Faults};
 use crate::monitor::nodes::silence;
@@ -209,6 +210,14 @@ impl From<coordproto::record::seat_pause::SeatPause> for PausedView {
 }
 
 impl NodeView {
+    /// Adds how the node's last apply ended.
+    pub(super) fn add_report(&mut self, report: StatusRecord) {
+        self.config_epoch = Some(report.epoch);
+        self.config_revision = Some(report.revision);
+        self.config_status = Some(report.status);
+        self.config_error = (!report.error.is_empty()).then_some(report.error);
+    }
+
     fn present(lease: LeaseView, now: Timestamp) -> NodeView {
         let about = lease.meta.as_ref();
         NodeView {
@@ -264,14 +273,7 @@ async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Erro
     };
     let (seats, duties, now) = (held(seats), held(duties), control.0.deps.env.wall());
     let live = present.iter().map(|lease| (bare(lease), Node::read(lease.meta.as_ref()))).collect();
-    let unplaceable = control.unplaceable(&live, &seats);
-    let holders: BTreeSet<&str> = seats.iter().map(|seat| &*seat.name).collect();
-    let free = control.0.deps.runtime.current().zip(unplaceable.as_ref()).map(|(applied, unplaceable)| {
-        let is_free = |seat: &&String| {
-            !holders.contains(seat.as_str()) && !unplaceable.iter().any(|unplaceable| unplaceable.name == **seat)
-        };
-        applied.company.roles.keys().filter(is_free).cloned().collect()
-    });
+    let (free, unplaceable) = control.0.deps.runtime.current().map(|applied| unheld(&applied, &live, &seats)).unzip();
 
     let about: Presence = present.iter().map(|lease| (bare(lease), lease.meta.clone().unwrap_or_default())).collect();
     let faults = about.iter().filter_map(|(id, about)| Some((id.clone(), said(Some(about), FAULTS)?))).collect();
@@ -300,10 +302,7 @@ async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Erro
     }
     for row in status.map(|fleet| fleet.nodes).unwrap_or_default() {
         let view = nodes.entry(row.node.clone()).or_insert_with(|| NodeView { id: row.node, ..NodeView::default() });
-        view.config_epoch = Some(row.report.epoch);
-        view.config_revision = Some(row.report.revision);
-        view.config_status = Some(row.report.status);
-        view.config_error = (!row.report.error.is_empty()).then_some(row.report.error);
+        view.add_report(row.report);
         view.config_reported_at = Some(row.reported_at);
     }
     let fleet = FleetView {

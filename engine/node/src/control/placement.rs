@@ -1,8 +1,8 @@
 //! Says which nodes may hold a seat, and which rule decided.
 //!
-//! Uses [`coordproto::placement`]. Tests: `control/tests/placement.rs`.
+//! Uses [`coordproto::placement`]. Tests: `control/tests/placement.rs`, `control/tests/scale.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use coordproto::lease::oldest_beside;
 use coordproto::placement::{Fleet, Node, obstacle};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::Control;
 use super::fleet::{BrakedView, HeldView, PausedView, bare};
 use crate::plane::{node_of, on};
+use crate::runtime::Applied;
 
 /// A seat that no live node may hold.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,14 +91,19 @@ impl Control {
             nodes: present.iter().map(eligibility).collect(),
         }))
     }
+}
 
-    /// The seats without a holder that no live node may hold. `None` without a company.
-    pub(super) fn unplaceable(&self, live: &BTreeMap<String, Node>, held: &[HeldView]) -> Option<Vec<UnplaceableView>> {
-        let applied = self.0.deps.runtime.current()?;
-        let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
-        let fleet = Fleet::new(roles, live);
-        // A withdrawn node keeps its seats while no other may hold them.
-        let dark = fleet.unplaceable().filter(|(seat, _)| !held.iter().any(|held| held.name == *seat));
-        Some(dark.map(|(seat, why)| UnplaceableView { name: seat.to_owned(), why }).collect())
-    }
+/// The seats without a holder: those that a live node may hold, and the others.
+pub(super) fn unheld(
+    applied: &Applied,
+    live: &BTreeMap<String, Node>,
+    held: &[HeldView],
+) -> (Vec<String>, Vec<UnplaceableView>) {
+    let roles = &applied.company.roles;
+    let fleet = Fleet::new(roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement)), live);
+    let mut listed: HashSet<&str> = held.iter().map(|held| &*held.name).collect();
+    // A withdrawn node keeps its seats while no other may hold them.
+    let unplaceable = fleet.unplaceable().filter(|(seat, _)| listed.insert(seat));
+    let unplaceable = unplaceable.map(|(seat, why)| UnplaceableView { name: seat.to_owned(), why }).collect();
+    (roles.keys().filter(|seat| !listed.contains(seat.as_str())).cloned().collect(), unplaceable)
 }

@@ -2,10 +2,13 @@
 //!
 //! Uses the fleet's status rows and the pointer. Tests: in this file, and `control/tests`.
 
+use std::collections::BTreeMap;
+
 use coordproto::record::status::ApplyStatus;
 use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 
+use super::fleet::bare;
 use super::{ActivateError, Control, NodeView};
 use crate::plane::on;
 
@@ -71,13 +74,22 @@ impl Control {
             };
             return Ok(Rollout { progress, nodes: Vec::new() });
         }
-        let fleet = self.fleet().await.map_err(|error| match error {
+        // `--wait` asks several times a second, so this reads nothing about the seats.
+        let present = on!(plane, store => store.list("node").await).map_err(|error| match error {
             engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
             error => ActivateError::NotFound(error.to_string()),
         })?;
-        // The report of a node that has left stays for a minute.
-        let live = fleet.nodes.into_iter().filter(|node| node.owner.is_some());
-        let nodes: Vec<NodeProgress> = live.map(|node| part_of(node, revision, epoch)).collect();
+        let mut live: BTreeMap<String, NodeView> =
+            present.iter().map(bare).map(|id| (id.clone(), NodeView { id, ..NodeView::default() })).collect();
+        // Without the reports, every result stays open, and the caller asks again.
+        let reports = on!(plane, store => store.status().fleet().await).map(|fleet| fleet.nodes).unwrap_or_default();
+        for row in reports {
+            // The report of a node that has left stays for a minute.
+            if let Some(node) = live.get_mut(&row.node) {
+                node.add_report(row.report);
+            }
+        }
+        let nodes: Vec<NodeProgress> = live.into_values().map(|node| part_of(node, revision, epoch)).collect();
         Ok(Rollout { progress: judge(&nodes), nodes })
     }
 }

@@ -32,7 +32,7 @@ enum Medium {
 }
 
 /// The subject of a listener in memory, and where its messages go.
-type Subscription = (String, mpsc::Sender<Message>);
+type Subscription = (String, mpsc::Sender<(String, Message)>);
 
 /// A message that a listener received.
 #[derive(Clone)]
@@ -48,7 +48,8 @@ pub struct Listener(Source);
 
 enum Source {
     Nats(Subscriber),
-    Memory(mpsc::Receiver<Message>),
+    /// Each message comes with its subject.
+    Memory(mpsc::Receiver<(String, Message)>),
 }
 
 impl Broadcast {
@@ -117,6 +118,14 @@ impl Broadcast {
         self.subscribe(format!("{}{subject}", self.prefix)).await
     }
 
+    /// Listens to every subject that consists of `subject`, a dot and a name. [`Listener::next_named`] tells the name.
+    ///
+    /// # Errors
+    /// Unknown without a connection.
+    pub async fn listen_below(&self, subject: &str) -> Result<Listener, Unknown> {
+        self.subscribe(format!("{}{subject}.*", self.prefix)).await
+    }
+
     /// Sends a question to everyone who listens to `subject`. The listener receives the answers.
     ///
     /// # Errors
@@ -163,9 +172,11 @@ impl Broadcast {
             Medium::Memory(listeners) => {
                 let mut listeners = listeners.lock();
                 listeners.retain(|(_, listener)| !listener.is_closed());
-                for (_, listener) in listeners.iter().filter(|(heard, _)| *heard == subject) {
+                let any_name = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
+                let hears = |heard: &String| *heard == subject || Some(heard) == any_name.as_ref();
+                for (_, listener) in listeners.iter().filter(|(heard, _)| hears(heard)) {
                     // A full queue loses the message, as a slow subscription does.
-                    let _lost = listener.try_send(message.clone());
+                    let _lost = listener.try_send((subject.clone(), message.clone()));
                 }
                 Ok(())
             }
@@ -191,13 +202,25 @@ impl Listener {
     /// The next message. `None` when the connection has ended for good.
     pub async fn next(&mut self) -> Option<Message> {
         match &mut self.0 {
-            Source::Nats(subscriber) => {
-                let message = subscriber.next().await?;
-                Some(Message { payload: message.payload, answer_to: message.reply.map(|subject| subject.to_string()) })
-            }
-            Source::Memory(receiver) => receiver.recv().await,
+            Source::Nats(subscriber) => subscriber.next().await.map(received),
+            Source::Memory(receiver) => receiver.recv().await.map(|(_, message)| message),
         }
     }
+
+    /// As [`Listener::next`], with the part of the message's subject after the last dot.
+    pub async fn next_named(&mut self) -> Option<(String, Message)> {
+        let name = |subject: &str| subject.rsplit('.').next().unwrap_or(subject).to_owned();
+        match &mut self.0 {
+            Source::Nats(subscriber) => {
+                subscriber.next().await.map(|message| (name(&message.subject), received(message)))
+            }
+            Source::Memory(receiver) => receiver.recv().await.map(|(subject, message)| (name(&subject), message)),
+        }
+    }
+}
+
+fn received(message: async_nats::Message) -> Message {
+    Message { payload: message.payload, answer_to: message.reply.map(|subject| subject.to_string()) }
 }
 
 /// A number that no other question in this process has.
@@ -221,6 +244,17 @@ mod tests {
         }
         let Source::Memory(mut other) = other.0 else { unreachable!("it is in memory") };
         assert!(other.try_recv().is_err(), "another fleet's listener");
+    }
+
+    #[tokio::test]
+    async fn listener_below_a_subject_receives_each_message_with_its_name() {
+        let fleet = Broadcast::memory().below("t");
+        let mut listener = fleet.listen_below("a").await.unwrap();
+        for subject in ["a", "b.ada", "a.bob.c", "a.ada"] {
+            fleet.send(subject, subject.into()).await.unwrap();
+        }
+        let (name, message) = listener.next_named().await.unwrap();
+        assert_eq!((&*name, &*message.payload), ("ada", &b"a.ada"[..]));
     }
 
     #[tokio::test]

@@ -144,6 +144,11 @@ pub async fn broadcast_reaches_every_node_that_listens<S: Store>(t: Fixture<S>) 
     let mut heard = [answers.next().await.unwrap().payload, answers.next().await.unwrap().payload];
     heard.sort();
     assert_eq!(heard, ["n1", "n2"]);
+
+    let mut all = nodes[0].broadcast().listen_below("inbox").await.unwrap();
+    nodes[0].broadcast().send("inbox.ada", "hello".into()).await.unwrap();
+    let (name, message) = all.next_named().await.expect("the message");
+    assert_eq!((&*name, &*message.payload), ("ada", &b"hello"[..]));
 }
 
 /// After a suspend of the machine, another node may hold the lease. The holder stops, and a renewal settles it at once.

@@ -8,11 +8,13 @@ mod agent;
 mod announced;
 mod attempts;
 mod duty;
+mod expiry;
 mod fate;
 mod finish;
 mod first_look;
 pub mod ingress;
 pub(crate) mod intake;
+mod listeners;
 pub mod maintenance;
 mod rest;
 pub mod schedule;
@@ -39,6 +41,7 @@ use self::agent::Agent;
 pub(crate) use self::agent::Agents;
 pub(crate) use self::fate::{Found, discard, find};
 use self::first_look::FirstLook;
+use self::listeners::Listeners;
 use self::wake::{Wake, announce, listen};
 use self::worker::Worker;
 use crate::plane::{Plane, on};
@@ -50,6 +53,9 @@ use crate::waits::Waits;
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
+
+/// What the subjects of the seats' announcements begin with.
+const SUBJECT: &str = "inbox";
 
 /// Whether the fleet has no newer company than this one.
 async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, Unknown> {
@@ -71,6 +77,7 @@ struct Shared {
     /// Wakes the loops of this node's seats, by handle.
     seats: Mutex<BTreeMap<String, Weak<Wake>>>,
     first_look: FirstLook,
+    listeners: Listeners,
 }
 
 impl Inboxes {
@@ -83,8 +90,8 @@ impl Inboxes {
     /// As [`Inboxes::new`]. Says in `waits` why deliveries wait.
     pub(crate) fn with_waits(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize, waits: Waits) -> Inboxes {
         let permits = Semaphore::new(max_concurrent);
-        let (seats, first_look) = (Mutex::default(), FirstLook::default());
-        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look }))
+        let (seats, first_look, listeners) = (Mutex::default(), FirstLook::default(), Listeners::default());
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look, listeners }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
@@ -96,15 +103,16 @@ impl Inboxes {
 
     /// As [`Inboxes::work`], with an agent that keeps a journal.
     pub(crate) async fn serve(&self, seat: &Seat, agent: &impl Agent) {
-        let Shared { env, plane, waits, seats, .. } = &*self.0;
-        let (wake, announced) = (Arc::new(Wake::default()), subject(seat.handle()));
+        let Shared { env, plane, runtime, waits, seats, listeners, .. } = &*self.0;
+        let (wake, company) =
+            (Arc::new(Wake::default()), runtime.current().map_or(0, |applied| applied.company.roles.len()));
         seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
         let mut worker = Worker::new(&self.0, seat, &wake);
         tokio::select! {
             biased;
             () = seat.fenced() => {}
             () = worker.run(agent) => {}
-            () = listen(env, plane, &announced, &wake) => {}
+            () = listeners.listen(env, plane, seat.handle(), &wake, company) => {}
         }
         waits.clear(seat.handle());
         waits.run(seat.handle(), Vec::new());
@@ -194,5 +202,5 @@ pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> 
 
 /// Where a seat's holder hears of new deliveries. A handle needs no escape.
 fn subject(seat: &str) -> String {
-    format!("inbox.{seat}")
+    format!("{SUBJECT}.{seat}")
 }

@@ -51,7 +51,7 @@ pub(super) fn worker(
                     () = inboxes.serve(&seat, &agents) => {}
                     () = starting => unreachable!("it never ends"),
                 }
-                servers.stop_own(handle, seat.fenced()).await;
+                Box::pin(servers.stop_own(handle, seat.fenced())).await;
                 brakes.end(handle).await;
             };
             let overdue = async {

@@ -1,12 +1,13 @@
 //! The claims of a seat host: it takes the free seats of its share in bursts, and notes their ends.
 //!
 //! A plan reads every seat of the company, so the host makes one for each pass over the free seats. Uses
-//! [`coordproto::placement`]. Tests: `seats/tests.rs`, `seats/tests/bursts.rs`.
+//! [`coordproto::placement`]. Tests: `seats/tests.rs`, `seats/tests/bursts.rs`, `seats/tests/scale.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use coordproto::placement::obstacle;
+use engine::env::Instant;
 use engine::lease::Refusal;
 use engine::store::Store;
 use engine::{Acquire, Error, Lease, Request, tasks};
@@ -29,6 +30,10 @@ const STALE_MAX: usize = 256;
 /// After this many passes in a row, the host takes the remaining free seats as stale.
 const PASSES_MAX: u32 = 8;
 
+/// The pause between two plans for released seats, for each seat that a plan reads. A hand-over then needs about as many plans
+/// at any size.
+const PLAN_WAIT: Duration = Duration::from_micros(10);
+
 /// The claims that a host makes or has planned.
 #[derive(Default)]
 pub(super) struct Claims {
@@ -41,6 +46,10 @@ pub(super) struct Claims {
     /// The granted claims and the finished passes since no claim was under way.
     granted: usize,
     passes: u32,
+    /// When the host may plan for released seats again.
+    may_plan_at: Option<Instant>,
+    /// Whether the next pass waits for that time.
+    is_pass_due: bool,
 }
 
 impl Claims {
@@ -60,8 +69,28 @@ impl<S: Store> Host<S> {
         free.retain(|seat| !self.leaves_to_others(seat));
         self.free = free;
         if let Some(plan) = self.with_fleet(|fleet, own| fleet.plan(own)) {
+            let read =
+                self.deps.runtime.current().map_or(0, |applied| applied.company.roles.len()).max(self.seats.len());
+            self.claims.may_plan_at = Some(self.deps.env.now() + PLAN_WAIT * u32::try_from(read).unwrap_or(u32::MAX));
             self.claims.queue = plan.claim.into();
             self.claim_next();
+        }
+    }
+
+    /// Notes a released seat. One plan covers all that are released within `wait`.
+    pub(super) fn collect(&mut self, seat: String, wait: Duration) {
+        self.free.insert(seat);
+        let at = self.deps.env.now() + wait;
+        self.claim_at.get_or_insert_with(|| self.claims.may_plan_at.map_or(at, |earliest| earliest.max(at)));
+    }
+
+    /// Claims the collected seats.
+    pub(super) fn claim_collected(&mut self) {
+        self.claim_at = None;
+        if std::mem::take(&mut self.claims.is_pass_due) && self.claims.under_way.is_empty() {
+            self.next_pass();
+        } else {
+            self.claim();
         }
     }
 
@@ -120,6 +149,12 @@ impl<S: Store> Host<S> {
     /// Plans again after a pass. Other nodes may have been first, and more seats may be free.
     fn next_pass(&mut self) {
         let (now, are_many) = (self.deps.env.now(), self.free.len() > STALE_MAX);
+        if let (Some(at), Some(earliest)) = (self.claim_at, self.claims.may_plan_at.filter(|earliest| now < *earliest))
+        {
+            // Seats keep being released, so each short pass would make a plan.
+            (self.claim_at, self.claims.is_pass_due) = (Some(at.min(earliest)), true);
+            return;
+        }
         self.claims.passes += 1;
         if are_many && self.claims.passes >= PASSES_MAX && now >= self.may_list_at {
             self.free.clear();
@@ -151,9 +186,8 @@ impl<S: Store> Host<S> {
         tracing::info!(seat = handle, token = seat.token(), "seat_claimed");
         self.hinted.insert(handle.clone());
         self.seats.insert(handle.clone(), Held { number, seat: (seat.clone(), lease.handle().clone()) });
-        let work =
-            work(self.fleet.clone(), self.deps.env.clone(), self.options.clone(), self.handle.status(), lease, seat);
-        let work = tasks::spawn(work);
+        let (fleet, env, options) = (self.fleet.clone(), self.deps.env.clone(), self.options.clone());
+        let work = tasks::spawn(work(fleet, env, options, self.handle.status(), self.releases.clone(), lease, seat));
         self.work.push(Box::pin(async move { Event::Ended(handle, work.join().await) }));
     }
 
@@ -161,11 +195,7 @@ impl<S: Store> Host<S> {
         self.seats.remove(&handle);
         match ended {
             // A seat whose turn was stopped for a pause comes back to this node.
-            Ended::Released => {
-                self.free.insert(handle);
-                // One plan covers all seats that end together.
-                self.claim_at.get_or_insert_with(|| self.deps.env.now() + COLLECT);
-            }
+            Ended::Released => self.collect(handle, COLLECT),
             Ended::Expired => {
                 tracing::warn!(seat = handle, "seat_lease_lost");
                 // A node that reached the store meanwhile has found the seat in one of its sweeps. After an outage none did.

@@ -23,7 +23,7 @@ use super::claims::Claims;
 use super::pauses::Pauses;
 use super::sweep::Settling;
 use super::watchdog::Beat;
-use super::work::{Ended, Message, Messages};
+use super::work::{Ended, Message, Messages, Releases};
 use super::{Block, End, Seat};
 use crate::runtime::{Applied, Runtime};
 
@@ -108,6 +108,7 @@ pub struct Host<S: Store> {
     /// The seats that this node holds, by handle.
     pub(super) seats: BTreeMap<String, Held>,
     pub(super) claims: Claims,
+    pub(super) releases: Arc<Releases>,
     /// The last known live nodes. `None` before the first answer.
     pub(super) nodes: Option<BTreeMap<String, Node>>,
     /// The names of their presence leases.
@@ -186,6 +187,7 @@ impl<S: Store> Host<S> {
             posture: Posture::default(),
             seats: BTreeMap::new(),
             claims: Claims::default(),
+            releases: Arc::default(),
             nodes: None,
             names: BTreeSet::new(),
             named_at: now,
@@ -252,8 +254,7 @@ impl<S: Store> Host<S> {
                 Some(event) = self.work.next() => self.react(event),
                 () = env.sleep_until(wake_at) => {
                     if self.claim_at.is_some_and(|at| at <= env.now()) {
-                        self.claim_at = None;
-                        self.claim();
+                        self.claim_collected();
                     }
                     if self.tick_at <= env.now() {
                         self.tick_at = env.now() + TICK;

@@ -259,11 +259,9 @@ impl<S: Store> Host<S> {
                 }
                 // The node that took over a lost seat gives it back.
                 self.resting.remove(&seat);
-                self.free.insert(seat);
                 let nodes = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
                 let most = COLLECT.saturating_mul(nodes).min(COLLECT_MAX);
-                let wait = self.deps.env.jitter(most);
-                self.claim_at.get_or_insert_with(|| self.deps.env.now() + wait);
+                self.collect(seat, self.deps.env.jitter(most));
                 None
             }
             Message::Paused { seat, turn_stopped } => {

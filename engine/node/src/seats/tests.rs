@@ -4,6 +4,7 @@ mod brokers;
 mod bursts;
 mod late;
 mod rest;
+mod scale;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //!
 //! The task lives as long as the seat's work, and releases the lease only after it. Tests: `seats/tests.rs`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::placement::Node;
@@ -10,7 +11,7 @@ use engine::env::Env;
 use engine::store::Store;
 use engine::{Coordination, Lease, tasks};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::host::{Options, Status};
 use super::{End, Seat};
@@ -20,6 +21,22 @@ pub(super) const SUBJECT: &str = "seats";
 
 /// How long a message may take.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
+
+/// The most releases under way. Further ones would spend their deadline in the connection's queue.
+const RELEASES_MAX: usize = 512;
+
+/// The releases of a host.
+pub(super) struct Releases {
+    places: Semaphore,
+    /// A release got no answer. The others then stop waiting, so that an outage does not take a deadline for each burst.
+    unanswered: Notify,
+}
+
+impl Default for Releases {
+    fn default() -> Releases {
+        Releases { places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new() }
+    }
+}
 
 /// How the work of a seat ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +57,7 @@ pub(super) async fn work<S: Store>(
     env: Env,
     options: Options,
     status: watch::Receiver<Status>,
+    releases: Arc<Releases>,
     lease: Lease<S>,
     seat: Seat,
 ) -> Ended {
@@ -66,23 +84,40 @@ pub(super) async fn work<S: Store>(
     let ended = if seat.state().end.is_some() { Ended::Released } else { Ended::ByItself };
     // Clones of the seat may be left.
     seat.end(End::Fenced);
-    let name = seat.handle().to_owned();
-    let release = async {
-        // Seats that end together are released in one burst.
-        fleet.bursts().next().await;
-        Box::pin(lease.release()).await
+    // On the heap, so that a held seat does not pay for the memory of its release.
+    Box::pin(release(&fleet, &env, &status, &releases, lease, seat.handle().to_owned())).await;
+    ended
+}
+
+/// Releases the lease of a seat, and tells the other hosts.
+async fn release<S: Store>(
+    fleet: &Coordination<S>,
+    env: &Env,
+    status: &watch::Receiver<Status>,
+    releases: &Releases,
+    lease: Lease<S>,
+    name: String,
+) {
+    // Seats that end together are released in bursts.
+    fleet.bursts().next().await;
+    let _place = tokio::select! {
+        biased;
+        () = releases.unanswered.notified() => None,
+        place = releases.places.acquire() => Some(place),
     };
     // It outlasts the election of a leader. A lease that is not released ends after its TTL.
-    match env.within(env.now() + fleet.lease_ttl() / 3, release).await {
+    match env.within(env.now() + fleet.lease_ttl() / 3, Box::pin(lease.release())).await {
         Ok(Ok(_)) => {
             tracing::info!(seat = name, "seat_released");
             let withdrawn = status.borrow().withdrawn;
             let message = Message::Released { node: fleet.node().to_owned(), seat: name, withdrawn };
-            message.send(&env, fleet.broadcast()).await;
+            message.send(env, fleet.broadcast()).await;
         }
-        Ok(Err(_)) | Err(_) => tracing::debug!(seat = name, "seat_not_released"),
+        Ok(Err(_)) | Err(_) => {
+            tracing::debug!(seat = name, "seat_not_released");
+            releases.unanswered.notify_waiters();
+        }
     }
-    ended
 }
 
 /// A message to every host.

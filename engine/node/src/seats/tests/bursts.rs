@@ -36,12 +36,12 @@ pub(super) fn record(
     asked
 }
 
-fn writes_seat(call: &Call<'_>) -> bool {
+pub(super) fn writes_seat(call: &Call<'_>) -> bool {
     call.verb == Verb::Put && call.bucket.ends_with("_leases") && call.about.starts_with("seat.")
 }
 
 /// The most requests that were sent at one instant.
-fn largest_burst<'a>(asked: impl IntoIterator<Item = &'a Asked>) -> usize {
+pub(super) fn largest_burst<'a>(asked: impl IntoIterator<Item = &'a Asked>) -> usize {
     let mut bursts = BTreeMap::<Instant, usize>::new();
     asked.into_iter().for_each(|asked| *bursts.entry(asked.at).or_default() += 1);
     bursts.into_values().max().unwrap_or_default()

@@ -1,0 +1,166 @@
+//! How the seats of a node listen for announcements: each by itself, or many through one subscription.
+//!
+//! A subscription takes over 6 kB, more than the rest of a held seat. The shared one hears the announcements of the whole
+//! fleet, so only a node with a large part of the company uses it. Uses `wake`. Tests: in this file.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+
+use coordproto::record::delivery::Announcement;
+use engine::env::Env;
+use engine::tasks::{self, Task};
+use parking_lot::Mutex;
+
+use super::wake::{Wake, listen};
+use super::{SUBJECT, subject};
+use crate::plane::Plane;
+use crate::retry::Retry;
+
+/// This many seats of a node always get a subscription of their own.
+const OWN_MIN: usize = 1024;
+
+/// So does this part of the company. At most this many nodes then hear every announcement.
+const PARTS: usize = 8;
+
+/// The subscriptions of a node's seats.
+#[derive(Default)]
+pub(super) struct Listeners {
+    /// Each seat with its own subscription holds a clone.
+    own: Arc<()>,
+    /// It ends with its last seat.
+    shared: Mutex<Weak<Shared>>,
+}
+
+struct Shared {
+    seats: Arc<Mutex<Seats>>,
+    _listening: Task<()>,
+}
+
+#[derive(Default)]
+struct Seats {
+    wakes: HashMap<String, Weak<Wake>>,
+    /// Whether the subscription was tried. Before that, a seat must not read its inbox.
+    has_begun: bool,
+}
+
+/// A seat's place in the shared subscription.
+struct Place<'a> {
+    shared: Arc<Shared>,
+    seat: &'a str,
+    wake: Weak<Wake>,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let wakes = &mut self.shared.seats.lock().wakes;
+        // A later tenure of the seat may have begun.
+        if wakes.get(self.seat).is_some_and(|wake| wake.ptr_eq(&self.wake)) {
+            wakes.remove(self.seat);
+        }
+    }
+}
+
+impl Listeners {
+    /// Tells `wake` of each announcement for a seat, in a company with this many seats. It never ends.
+    pub(super) async fn listen(&self, env: &Env, plane: &Plane, seat: &str, wake: &Arc<Wake>, company: usize) {
+        if Arc::strong_count(&self.own) <= OWN_MIN.max(company / PARTS) {
+            let (_counted, subject) = (self.own.clone(), subject(seat));
+            return Box::pin(listen(env, plane, &subject, wake)).await;
+        }
+        let _place = self.join(env, plane, seat, wake);
+        std::future::pending().await
+    }
+
+    fn join<'a>(&self, env: &Env, plane: &Plane, seat: &'a str, wake: &Arc<Wake>) -> Place<'a> {
+        let mut known = self.shared.lock();
+        let shared = known.upgrade().unwrap_or_else(|| {
+            let seats = Arc::<Mutex<Seats>>::default();
+            let listening = tasks::spawn(listen_for_all(env.clone(), plane.clone(), seats.clone()));
+            Arc::new(Shared { seats, _listening: listening })
+        });
+        *known = Arc::downgrade(&shared);
+        let mut seats = shared.seats.lock();
+        seats.wakes.insert(seat.to_owned(), Arc::downgrade(wake));
+        if seats.has_begun {
+            // An announcement before this moment was missed.
+            wake.tell(None);
+        }
+        drop(seats);
+        Place { shared, seat, wake: Arc::downgrade(wake) }
+    }
+}
+
+/// As [`listen`], for all `seats`.
+async fn listen_for_all(env: Env, plane: Plane, seats: Arc<Mutex<Seats>>) {
+    let mut retry = Retry::default();
+    loop {
+        let listener = plane.broadcast().listen_below(SUBJECT).await;
+        {
+            let mut seats = seats.lock();
+            seats.has_begun = true;
+            seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
+        }
+        match listener {
+            Ok(mut listener) => {
+                while let Some((seat, message)) = listener.next_named().await {
+                    let wake = seats.lock().wakes.get(&seat).and_then(Weak::upgrade);
+                    if let Some(wake) = wake {
+                        wake.tell(Announcement::decode(&message.payload));
+                    }
+                }
+            }
+            Err(unknown) => tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard"),
+        }
+        retry.wait(&env).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use engine::store::memory::Memory;
+    use engine::{Coordination, coordination};
+
+    use super::super::wake::{Heard, announce};
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[tokio::test(start_paused = true)]
+    async fn seats_above_a_part_of_the_company_share_one_subscription() {
+        for (company, own) in [(2_000, OWN_MIN), (9_000, 9_000 / PARTS), (100_000, 1_200)] {
+            let env = Env::seeded(1);
+            let options = coordination::Options {
+                node: Some("n1".to_owned()),
+                prefix: "t".to_owned(),
+                replicas: 1,
+                lease_ttl: Duration::from_secs(45),
+            };
+            let plane: Plane =
+                Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap().into();
+            let listeners = Arc::new(Listeners::default());
+            let wakes: Vec<Arc<Wake>> = (0..1_200).map(|_| Arc::default()).collect();
+            let mut listening = Vec::new();
+            for (at, wake) in wakes.iter().enumerate() {
+                let (listeners, (env, plane), wake) = (listeners.clone(), (env.clone(), plane.clone()), wake.clone());
+                let listen = async move { listeners.listen(&env, &plane, &format!("s{at}"), &wake, company).await };
+                listening.push(tasks::spawn(listen));
+                wakes[at].until_heard().await;
+                assert!(matches!(wakes[at].take(), Heard::Change), "each seat learns that it listens");
+            }
+            assert_eq!(Arc::strong_count(&listeners.own) - 1, own);
+
+            for seat in ["s3", "s1199", "of-another-node"] {
+                announce(&plane, &subject(seat), None).await;
+            }
+            env.sleep(MS).await;
+            let woken: Vec<usize> = (0..1_200).filter(|at| !matches!(wakes[*at].take(), Heard::Nothing)).collect();
+            assert_eq!(woken, [3, 1_199]);
+
+            drop(listening);
+            env.sleep(MS).await;
+            assert_eq!((Arc::strong_count(&listeners.own), listeners.shared.lock().strong_count()), (1, 0));
+        }
+    }
+}

@@ -62,6 +62,8 @@ struct Found {
     named: Vec<Problem>,
     /// By rule, the number of its places, and its last index in `named`.
     kinds: BTreeMap<String, (usize, usize)>,
+    /// The paths of the providers and servers with an x- name that a seat names, such as x-ai. They are no templates.
+    used: BTreeSet<String>,
 }
 
 impl Found {
@@ -83,6 +85,10 @@ fn seats(company: &Company, found: &mut Found) {
         let at = roles.key(handle);
         if company.provider(role).is_none() {
             found.add(&at, "no provider: the seat cannot work its deliveries");
+        }
+        let own_servers = role.mcp_servers.keys().map(|name| ("mcp_servers", name));
+        for (map, name) in own_servers.chain(role.provider.iter().map(|name| ("providers", name))) {
+            found.used.extend(is_note(name).then(|| At::Root.key(map).key(name).to_string()));
         }
         budget(&role.budget, Some(&company.budget), &at.key("budget"), found);
         let Some(tools) = &company.agent(handle).tools else { continue };
@@ -163,7 +169,12 @@ fn walk(shape: &Shape, value: &Value, secret: bool, at: &At, found: &mut Found) 
 }
 
 fn template_key(map: &At, key: &str, found: &mut Found) {
+    if found.used.contains(&map.key(key).to_string()) {
+        return;
+    }
     let becomes = match map {
+        // A seat's list can only name a server that exists.
+        At::Key(At::Key(..), "mcp_servers") => return,
         At::Key(_, "roles") => "a seat, which can spend tokens",
         At::Key(_, "mcp_servers") => "an MCP server, which nodes start",
         At::Key(_, "providers") => "a provider",

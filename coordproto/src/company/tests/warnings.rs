@@ -61,6 +61,16 @@ fn template_under_a_map_of_names_is_a_warning_and_keeps_its_meaning() {
     assert!(Company::adopt(&with("/roles", "x-base", json!({}))).unwrap().roles.contains_key("x-base"));
 }
 
+/// A provider named `x-ai`, and a server named `x-posts`.
+#[test]
+fn x_name_that_a_seat_uses_is_no_template() {
+    let mut document = with("/providers", "x-ai", json!({"base_url": "https://a", "model": "m"}));
+    document["mcp_servers"]["x-posts"] = json!({"command": "posts", "shared": false});
+    document["roles"]["ada"]["provider"] = "x-ai".into();
+    document["roles"]["ada"]["mcp_servers"]["x-posts"] = json!({});
+    assert_eq!(warnings(&document), [""; 0]);
+}
+
 #[test]
 fn template_that_is_refused_is_named_as_the_cause() {
     for (object, value) in [

@@ -11,7 +11,8 @@ use super::document::{Content, TEXT_BYTES_MAX};
 use crate::seal::Keyring;
 
 /// The largest document after compression, in bytes. A record holds it with the longest summary, an envelope and a copy's line.
-pub(crate) const COMPRESSED_BYTES_MAX: usize = 1_040_000;
+/// Release 0.1.0 stores 1,043,456 bytes with the summary, and a summary can make the compressed text a little shorter.
+pub(crate) const COMPRESSED_BYTES_MAX: usize = 1_044_000;
 
 /// Reads a document that an operator wrote. The company has its warnings.
 ///
@@ -43,7 +44,10 @@ pub(crate) fn check_size(document: &Value) -> Result<(), ActivateError> {
 
 #[cfg(test)]
 mod tests {
+    use coordproto::record::config::Origin;
+    use coordproto::record::kept::{EarlierActivation, KeptRecord};
     use engine::env::Env;
+    use engine::store::VALUE_BYTES_MAX;
     use serde_json::json;
 
     use super::*;
@@ -56,18 +60,28 @@ mod tests {
         base64_simd::STANDARD.encode_to_string(bytes)
     }
 
+    /// A document within 200 bytes of the limit. It is larger than any that release 0.1.0 stores.
     #[test]
     fn largest_accepted_document_is_stored_with_any_summary_and_key() {
-        let env = Env::seeded(1);
-        let document = |letters| json!({"name": "a", "x-noise": noise(&env, letters)});
-        let Err(ActivateError::TooLarge { bytes, most: COMPRESSED_BYTES_MAX, .. }) = accept(&document(1_500_000))
+        let (env, released) = (Env::seeded(1), 1_043_456);
+        let letters = noise(&env, 1_500_000);
+        let document = |count: usize| json!({"name": "a", "x-noise": letters[..count]});
+        let Err(ActivateError::TooLarge { bytes, most: COMPRESSED_BYTES_MAX, .. }) = accept(&document(letters.len()))
         else {
             panic!("it is too large");
         };
-        let largest = document(1_500_000 * (COMPRESSED_BYTES_MAX - 500) / bytes);
+        let largest = document(letters.len() * (COMPRESSED_BYTES_MAX - 100) / bytes);
+        let alone = Content::new("", &largest).seal(&Keyring::default()).unwrap().len();
+        assert!(alone > released && alone > COMPRESSED_BYTES_MAX - 200, "{alone}");
         accept(&largest).unwrap();
+
         let key = Key { id: "k".repeat(64), material: base64_simd::STANDARD.encode_to_string([7; 32]).into() };
-        let sealed = seal_document(&Keyring::new(&[key], None).unwrap(), &Content::new(&noise(&env, 2_000), &largest));
-        assert!(sealed.unwrap().len() > COMPRESSED_BYTES_MAX - 1_000);
+        // Bytes that the document lacks compress worst.
+        let summary: String = (0..1_000).filter_map(|_| char::from_u32(0x80 + (env.random() % 0x780) as u32)).collect();
+        let body = seal_document(&Keyring::new(&[key], None).unwrap(), &Content::new(&summary, &largest)).unwrap();
+        let (author, now) = ("a".repeat(1_024), env.wall());
+        let origin = Origin { author, author_kind: "operator".into(), source: "import".into(), created_at: now };
+        let was = EarlierActivation { revision: "r".repeat(20), epoch: u64::MAX, activated_at: now, origin };
+        assert!(KeptRecord { was, body }.encode().len() <= VALUE_BYTES_MAX, "the copy for an undo fits");
     }
 }

@@ -64,8 +64,13 @@ impl Control {
             (None, None) => self.0.deps.local.revision_before(to).await?,
         };
         let old = match parent {
-            Some(from) => {
-                let (_, mut old) = self.0.stored(&from).await?;
+            Some(parent) => {
+                let (_, mut old) = self.0.stored(&parent).await.map_err(|error| match error {
+                    ActivateError::NotFound(_) if from.is_none() => ActivateError::NotFound(format!(
+                        "this node lacks revision {parent}, which {to} replaced; `--against` compares with another one"
+                    )),
+                    error => error,
+                })?;
                 redact_both(&mut old, &mut new);
                 pretty(old)
             }

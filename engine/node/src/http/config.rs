@@ -26,6 +26,9 @@ use crate::control::{
 };
 use crate::local::RevisionRow;
 
+/// The page of a history without a `limit`.
+const PAGE_DEFAULT: u32 = 50;
+
 /// An activation.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct Active {
@@ -207,7 +210,7 @@ pub(super) async fn rollout(
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Page {
-    /// How many. Default: all.
+    /// How many. Default: 50.
     #[serde(default, deserialize_with = "super::extract::count")]
     limit: Option<u32>,
     /// How many to skip.
@@ -231,8 +234,8 @@ pub(super) async fn revisions(
     Plane(control): Plane,
     Query(page): Query<Page>,
 ) -> Result<Json<Rows>, ApiError> {
-    // The retention bounds the whole list. A client of release 0.1.0 would take a shorter page for its end.
-    let (rows, total) = revision_page(&control, page.limit.unwrap_or(u32::MAX), page.offset).await?;
+    // The retention bounds the list, so a large limit needs no cut.
+    let (rows, total) = revision_page(&control, page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
     Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total: Some(total) }))
 }
 

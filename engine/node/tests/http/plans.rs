@@ -45,7 +45,7 @@ async fn plan_refuses_a_document_that_apply_refuses_as_too_large() {
         json!({"name": "one", "roles": {"ada": {"instructions": base64_simd::STANDARD.encode_to_string(noise)}}});
     let planned = answer(node.request(Method::POST, "/config/plan").json(&document)).await;
     assert_eq!((planned.0, &planned.1["error"]), (StatusCode::PAYLOAD_TOO_LARGE, &json!("too_large")));
-    assert!(planned.1["detail"].as_str().unwrap().ends_with("the limit is 1040000"), "{}", planned.1);
+    assert!(planned.1["detail"].as_str().unwrap().ends_with("the limit is 1044000"), "{}", planned.1);
     assert_eq!(node.put(&document).await, planned);
 }
 
@@ -82,12 +82,13 @@ async fn reply_carries_a_hundred_problems() {
 }
 
 #[tokio::test]
-async fn listing_of_revisions_is_whole_or_says_that_it_is_a_page() {
+async fn listing_of_revisions_has_50_by_default_and_counts_all() {
     let node = Served::start().await;
     for n in 0..55 {
         assert_eq!(node.put(&company(&format!("c{n}"))).await.0, StatusCode::CREATED);
     }
-    for (query, count) in [("", 55), ("?limit=5000", 55), ("?limit=20", 20), ("?limit=20&offset=40", 15)] {
+    // A script for release 0.1.0 may step by 50 without a limit.
+    for (query, count) in [("", 50), ("?offset=50", 5), ("?limit=5000", 55), ("?limit=20&offset=40", 15)] {
         let page = node.get(&format!("/config/revisions{query}")).await.1;
         assert_eq!((page["revisions"].as_array().unwrap().len(), &page["total"]), (count, &json!(55)), "{query}");
     }

@@ -47,6 +47,19 @@ async fn activation_displaces_old_revisions_on_every_node_and_a_start_does_not()
     assert_eq!(writer.serves().as_deref(), Some("one"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn diff_without_its_displaced_parent_names_the_cause() {
+    let fleet = Fleet::new();
+    let node = fleet.node("n1").await;
+    let active = node.apply("one").await.revision;
+    let stored = node.local().revision(&active).await.unwrap().unwrap();
+    let oldest = Revision { id: "cfg-2".to_owned(), parent: Some("cfg-1".to_owned()), ..stored };
+    node.local().put_revision(oldest).await.unwrap();
+    let error = node.control.diff(None, "cfg-2").await.unwrap_err().to_string();
+    assert!(error.contains("cfg-1, which cfg-2 replaced; `--against`"), "{error}");
+    assert_eq!(node.control.diff(Some(&active), "cfg-2").await.unwrap(), "");
+}
+
 /// A label of 70,000 characters, which release 0.1.0 stored.
 #[tokio::test(start_paused = true)]
 async fn revision_above_the_limits_is_reverted_to_reloaded_and_undone_to() {

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -176,7 +176,11 @@ impl Drop for Lease {
 
 /// What a process remembers about the resources it has seen.
 #[derive(Default)]
-pub(super) struct Tenures(Mutex<HashMap<Arc<str>, Met>>);
+pub(super) struct Tenures(
+    Mutex<HashMap<Arc<str>, Met>>,
+    /// How many resources it held when it last forgot the others.
+    AtomicUsize,
+);
 
 struct Met {
     epoch: u64,
@@ -198,8 +202,10 @@ impl Tenures {
         let (resource, name, owner) = (resource.clone(), resource.shared_name(), owner.clone());
         let held = Held { resource, owner, epoch, last: Mutex::new(write), over: AtomicBool::new(false) };
         let lease = Lease(Arc::new(held));
-        if met.len() >= REMEMBERED_MAX {
+        // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
+        if met.len() >= REMEMBERED_MAX.max(2 * self.1.load(Ordering::Relaxed)) {
             met.retain(|_, met| met.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));
+            self.1.store(met.len(), Ordering::Relaxed);
         }
         met.insert(name, Met { epoch, last: Some(lease.clone()) });
         lease
@@ -261,6 +267,20 @@ mod tests {
         assert_eq!((first.last().revision, next.last().revision), (8, 9), "another epoch is another tenure");
         tenures.saw(&resource, 3);
         assert_eq!(tenures.epoch(&resource), Some(5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn holder_above_the_limit_forgets_only_when_its_resources_have_doubled() {
+        let (write, tenures, owner) = (write(&Env::seeded(1), 45, 1), Tenures::default(), Arc::from("n1:1"));
+        let seat = |number: usize| Resource::parse(&format!("seat:{number}")).unwrap();
+        let hold = |number| tenures.hold(&seat(number), &owner, 1, write.clone());
+        let _held: Vec<Lease> = (0..REMEMBERED_MAX).map(hold).collect();
+        for number in REMEMBERED_MAX..2 * REMEMBERED_MAX {
+            drop(hold(number));
+            assert_eq!(tenures.0.lock().len(), number + 1, "it has read all resources again");
+        }
+        drop(hold(2 * REMEMBERED_MAX));
+        assert_eq!(tenures.0.lock().len(), REMEMBERED_MAX + 1);
     }
 
     #[tokio::test(start_paused = true)]

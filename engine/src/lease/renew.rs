@@ -3,19 +3,23 @@
 //! A conflict does not end a lease, because another handle of the same tenure may have written. While the record belongs to
 //! this tenure, it is written again over the revision found.
 //!
-//! Tests: `tests/src/cases/lease_renew.rs`.
+//! Tests: `tests/src/cases/lease_renew.rs`, `engine/node/src/seats/tests/scale.rs`.
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
-use futures_util::future::{join, join_all, try_join};
+use futures_util::future::{Either, join, join_all, try_join};
+use futures_util::stream::{self, StreamExt};
 use serde_json::Value;
 
 use super::held::{LastWrite, Lease, LeaseState, Sent};
 use super::{Inner, Leases, ROUNDS, contended};
 use crate::env::{Env, Instant};
 use crate::store::{Bucket, Expect, Put, Store, Write};
+
+/// The most renewals under way, twice what a connection sends at once. A waiting one takes several kilobytes.
+const AT_ONCE: usize = 2048;
 
 /// The definite answer to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,10 +89,14 @@ impl<S: Store> Leases<S> {
 
     /// Renews many leases in one pipelined burst, with one request each. The results are in the order of the leases.
     pub async fn renew_all(&self, leases: &[Lease]) -> Vec<Renewal> {
-        let renewals = join_all(leases.iter().map(|lease| async {
-            let answer = self.renew(lease).await;
-            Renewal { answer, at: self.inner.env.now() }
-        }));
+        let renewals = if leases.len() <= AT_ONCE {
+            Either::Left(join_all(leases.iter().map(|lease| async {
+                let answer = self.renew(lease).await;
+                Renewal { answer, at: self.inner.env.now() }
+            })))
+        } else {
+            Either::Right(Box::pin(self.renew_many(leases)))
+        };
         // The heartbeat records the protocol, so that claims between two heartbeats need not.
         let (answers, declared) = join(renewals, self.inner.declare_protocol()).await;
         if let Err(unknown) = declared {
@@ -97,6 +105,23 @@ impl<S: Store> Leases<S> {
         self.inner.raise_counters();
         self.inner.retire_three_writes();
         answers
+    }
+
+    /// Begins each renewal when an earlier one has ended. Those that are left at the deadline are not sent.
+    async fn renew_many(&self, leases: &[Lease]) -> Vec<Renewal> {
+        let (env, by) = (&self.inner.env, self.inner.leases.deadline());
+        let renewals = stream::iter(0..leases.len()).map(|index| async move {
+            let lease = &leases[index];
+            let answer = if env.now() < by {
+                self.renew(lease).await
+            } else {
+                Err(Unknown::settled("renew", lease.resource().name(), Cause::Timeout))
+            };
+            (index, Renewal { answer, at: env.now() })
+        });
+        let mut renewals: Vec<_> = renewals.buffer_unordered(AT_ONCE).collect().await;
+        renewals.sort_unstable_by_key(|(index, _)| *index);
+        renewals.into_iter().map(|(_, renewal)| renewal).collect()
     }
 
     /// Ends a lease. Its counter and placement hint stay.

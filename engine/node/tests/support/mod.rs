@@ -39,9 +39,21 @@ impl Node {
         token: Option<&str>,
         variables: &[(&str, &str)],
     ) -> Node {
+        Node::start_program(Path::new(env!("CARGO_BIN_EXE_crewlet")), home, args, port, token, variables)
+    }
+
+    /// As [`Node::start`], with another build.
+    pub(crate) fn start_program(
+        program: &Path,
+        home: &Path,
+        args: &[&str],
+        port: u16,
+        token: Option<&str>,
+        variables: &[(&str, &str)],
+    ) -> Node {
         fs::create_dir_all(home).unwrap();
         let append = |name: &str| File::options().create(true).append(true).open(home.join(name)).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_crewlet"));
+        let mut command = Command::new(program);
         // The download of the broker is shared with the other tests.
         let cache = engine::broker::Lookup::system().cache.unwrap();
         command.arg("run").args(args).env_remove("RUST_LOG").env("HOME", home).env("XDG_CACHE_HOME", cache);

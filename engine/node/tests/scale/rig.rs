@@ -1,0 +1,220 @@
+//! One real node with its broker, and what both and a command spend on an operation. Uses `/proc`.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use engine::env::Env;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::support::{Node, TOKEN, free_port};
+
+/// The variable that names another build of the node.
+const PROGRAM: &str = "CREWLET_BINARY";
+
+/// How long one step may take in a debug build on a busy machine.
+const WITHIN: Duration = Duration::from_secs(600);
+
+/// A short operation is repeated until it has used this much CPU. The kernel's ticks of 10 ms then do not matter.
+const CPU_MIN: f64 = 1.5;
+
+/// A claim's token reaches its record within two seconds.
+const FIRST_RENEWALS: Duration = Duration::from_secs(3);
+
+/// What one operation costs. The arrays have the node, its broker and the command.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cost {
+    /// User and system time, in seconds.
+    pub(crate) cpu: [f64; 3],
+    /// The peak of the resident memory, in MB.
+    pub(crate) peak: [f64; 3],
+    /// The sum of the peaks, less the memory of the three without a company.
+    pub(crate) growth: f64,
+}
+
+impl Cost {
+    pub(crate) fn seconds(&self) -> f64 {
+        self.cpu.iter().sum()
+    }
+}
+
+pub(crate) struct Rig {
+    node: Node,
+    port: u16,
+    /// The memory of the node, the broker and a command without a company.
+    idle: f64,
+    dir: TempDir,
+}
+
+impl Rig {
+    /// A node with the label `zone`, and no company.
+    pub(crate) async fn start(zone: &str) -> Rig {
+        // A lone broker syncs each write, so on a disk the claims of 25,000 seats take minutes.
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let port = free_port(&Env::system());
+        let mut rig = Rig { node: spawn(dir.path(), port, zone), port, idle: 0.0, dir };
+        rig.until("it has joined", |health| health["waiting_for"].is_null()).await;
+        let resident: f64 = rig.servers().iter().map(|pid| megabytes(*pid, "VmRSS:")).sum();
+        rig.idle = resident + rig.command(&["config", "revisions"]).1;
+        rig
+    }
+
+    /// The node's own address, for a provider that gets no request.
+    pub(crate) fn url(&self) -> &str {
+        &self.node.url
+    }
+
+    /// The resident code of this package's debug build, in MB. Zero for every other program.
+    pub(crate) fn unoptimised_code(&self) -> f64 {
+        let is_debug = cfg!(debug_assertions) && std::env::var_os(PROGRAM).is_none();
+        if is_debug { megabytes(self.servers()[0], "RssFile:") } else { 0.0 }
+    }
+
+    /// Writes a file, and returns its path.
+    pub(crate) fn file(&self, name: &str, text: &str) -> String {
+        let path = self.dir.path().join(name);
+        fs::write(&path, text).unwrap();
+        path.to_str().unwrap().to_owned()
+    }
+
+    /// What the last command printed.
+    pub(crate) fn output(&self) -> String {
+        self.node.read("output")
+    }
+
+    /// Runs a command, which must succeed. Returns its CPU time and its peak.
+    #[expect(unsafe_code, reason = "only wait4 tells the peak memory of a child that has ended")]
+    #[expect(clippy::zombie_processes, reason = "wait4 reaps it")]
+    pub(crate) fn command(&self, args: &[&str]) -> (f64, f64) {
+        let output = File::create(self.dir.path().join("output")).unwrap();
+        let mut command = std::process::Command::new(program());
+        command.args(args).env_remove("RUST_LOG").env("CREWLET_API", &self.node.url).env("CREWLET_API_TOKEN", TOKEN);
+        let child = command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
+        let (pid, mut status) = (child.id().cast_signed(), 0);
+        // SAFETY: zeroes are a valid `rusage`, and both pointers outlive the call.
+        let (ended, usage) = unsafe {
+            let mut usage: libc::rusage = std::mem::zeroed();
+            (libc::wait4(pid, &mut status, 0, &mut usage), usage)
+        };
+        assert!(ended == pid && status == 0, "{args:?} ended with {status:#x}: {:.2000}", self.output());
+        let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
+        (seconds(usage.ru_utime) + seconds(usage.ru_stime), usage.ru_maxrss as f64 * 1024.0 / 1e6)
+    }
+
+    /// The cost of one command.
+    pub(crate) fn once(&self, args: &[&str]) -> Cost {
+        let began = self.begin();
+        self.since(began, self.command(args))
+    }
+
+    /// The mean cost of commands that take turns.
+    pub(crate) fn mean(&self, commands: &[&[&str]]) -> Cost {
+        let (began, mut spent, mut runs) = (self.begin(), (0.0, 0.0_f64), 0);
+        loop {
+            let (cpu, peak) = self.command(commands[runs % commands.len()]);
+            (spent, runs) = ((spent.0 + cpu, spent.1.max(peak)), runs + 1);
+            let cost = self.since(began, spent);
+            if cost.seconds() >= CPU_MIN {
+                return Cost { cpu: cost.cpu.map(|cpu| cpu / runs as f64), ..cost };
+            }
+        }
+    }
+
+    /// The cost of a command and what follows it, until the node holds this many seats.
+    pub(crate) async fn until_held(&self, args: &[&str], seats: usize) -> Cost {
+        let began = self.begin();
+        let spent = self.command(args);
+        self.holds(seats).await;
+        self.since(began, spent)
+    }
+
+    /// Restarts the node in another zone, where it may hold its company's seats. Returns the cost of taking them.
+    pub(crate) async fn take_seats(&mut self, zone: &str, seats: usize) -> Cost {
+        self.node.signal(Signal::TERM);
+        assert_eq!(self.node.ended().await, Some(0));
+        self.node = spawn(self.dir.path(), self.port, zone);
+        // A node waits two seconds for others before it claims, which keeps its apply out of the figure.
+        self.until("it has applied the company", |health| health["applied_epoch"].as_u64() > Some(0)).await;
+        let began = self.begin();
+        self.holds(seats).await;
+        let peak = self.command(&["config", "revisions"]).1;
+        self.since(began, (0.0, peak))
+    }
+
+    async fn holds(&self, seats: usize) {
+        self.until(&format!("it holds {seats} seats"), |health| health["seats"] == seats).await;
+        self.node.env.sleep(FIRST_RENEWALS).await;
+    }
+
+    /// Asks rarely, because each request costs the node CPU.
+    async fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) {
+        let (env, by) = (&self.node.env, self.node.env.now() + WITHIN);
+        loop {
+            match self.node.get("/health").await {
+                Some((200, health)) if holds(&health) => return,
+                health => assert!(env.now() < by, "not in time: {what}; {health:?}"),
+            }
+            env.sleep(Duration::from_millis(250)).await;
+        }
+    }
+
+    /// The processes of the node and its broker.
+    fn servers(&self) -> [u32; 2] {
+        let node = self.node.child.id().unwrap();
+        let mut all = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+        [node, all.find(|pid| stat(*pid, 4) == Some(node.into())).expect("the node runs its broker")]
+    }
+
+    /// Resets the peaks. Returns each server with its CPU time so far.
+    fn begin(&self) -> [(u32, f64); 2] {
+        self.servers().map(|pid| {
+            fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
+            (pid, cpu(pid))
+        })
+    }
+
+    fn since(&self, began: [(u32, f64); 2], command: (f64, f64)) -> Cost {
+        let [node, broker] = began.map(|(pid, before)| (cpu(pid) - before, megabytes(pid, "VmHWM:")));
+        let peak = [node.1, broker.1, command.1];
+        Cost { cpu: [node.0, broker.0, command.0], peak, growth: peak.iter().sum::<f64>() - self.idle }
+    }
+}
+
+/// The program under test.
+fn program() -> PathBuf {
+    std::env::var_os(PROGRAM).map_or_else(|| env!("CARGO_BIN_EXE_crewlet").into(), PathBuf::from)
+}
+
+fn spawn(home: &Path, port: u16, zone: &str) -> Node {
+    let file = json!({
+        "node": {"id": "n1", "labels": {"zone": zone}},
+        // No burst of renewals falls into a measurement.
+        "coordination": {"lease_ttl_seconds": 3600},
+        "stream": {"store_dir": "broker"},
+        "store": {"path": "node.db"},
+        "api": {"port": port, "auth": {"tokens": [{"id": "operator", "token": TOKEN}]}},
+    });
+    let path = home.join("node.yaml");
+    fs::write(&path, file.to_string()).unwrap();
+    Node::start_program(&program(), home, &[path.to_str().unwrap()], port, Some(TOKEN), &[])
+}
+
+/// A field of a process's `stat`, by its number in proc(5). `None` for a process that has ended.
+fn stat(pid: u32, field: usize) -> Option<u64> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
+}
+
+/// User and system time in seconds. Linux reports hundredths.
+fn cpu(pid: u32) -> f64 {
+    (stat(pid, 14).unwrap() + stat(pid, 15).unwrap()) as f64 / 100.0
+}
+
+fn megabytes(pid: u32, name: &str) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
+    line.trim_end_matches("kB").trim().parse::<f64>().unwrap() * 1024.0 / 1e6
+}

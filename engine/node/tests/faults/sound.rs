@@ -81,7 +81,7 @@ async fn compaction_a_deleted_foreign_stream_and_an_interrupted_purge_are_no_dam
     start(&fleet, &mut node, &[]).await;
 }
 
-/// A server says that it is version 2.99.0, and a block has bytes that are no record of 2.15.
+/// A server reports version 2.99.0, and a block has bytes that are no record of 2.15.
 #[tokio::test]
 async fn records_of_a_later_server_are_unknown_and_no_damage() {
     let dir = tempfile::tempdir().unwrap();

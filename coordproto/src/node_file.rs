@@ -294,13 +294,6 @@ fn check(file: &NodeFile, problems: &mut Vec<Problem>) {
         }
     };
     let stream = &file.stream;
-    for (path, text) in [("store.path", &file.store.path), ("stream.store_dir", &stream.store_dir)] {
-        // The reader takes `store_dir: no` as a text, which would make a directory of that name.
-        let is_flag = |text: &str| ["true", "false", "yes", "no", "on", "off"].contains(&&*text.to_ascii_lowercase());
-        if text.as_deref().is_some_and(is_flag) {
-            refuse(path, "a path, not a switch; begin it with ./ if this is its name");
-        }
-    }
     match (file.coordination.kind, stream.kind) {
         (Some(CoordinationKind::Local), StreamKind::Nats) => {
             refuse("coordination.type", "embedded-kv beside stream.type nats: other nodes share that broker");
@@ -355,11 +348,20 @@ fn either(refuse: &mut impl FnMut(&str, &str), path: &str, key: &str, text: &Opt
 fn quote(shape: &Shape, value: &Value, secret: bool, at: &At, problems: &mut [Problem]) {
     if matches!(value, Value::Object(_) | Value::Array(_)) {
         each_part(shape, value, at, &mut |part, value, inner, at| quote(part, value, secret || inner, at, problems));
-    } else if !secret {
+    } else if !secret && !has_secret(shape) {
         let path = at.to_string();
         for problem in problems.iter_mut().filter(|problem| problem.path == path) {
             let value = value.as_str().map_or_else(|| value.clone(), |text| crate::key::shortened(text).into());
             problem.path = format!("{path} = {value}");
         }
+    }
+}
+
+/// Whether a secret belongs below this place. A text here may be that secret, as in `tokens = ["…"]`.
+fn has_secret(shape: &Shape) -> bool {
+    match shape {
+        Shape::Fields(fields) => fields.iter().any(|field| field.secret || has_secret(&field.shape)),
+        Shape::List(of) | Shape::Named(_, of) => has_secret(of),
+        _ => false,
     }
 }

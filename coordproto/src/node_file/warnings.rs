@@ -39,9 +39,6 @@ pub(super) fn between_keys(file: &Value) -> Vec<Problem> {
         Some("memory") => {
             warn(&["stream.store_dir", "stream.replicas"], "no effect with stream.type memory, which keeps nothing");
         }
-        _ if at("stream.cluster").is_none() && at("stream.replicas").and_then(Value::as_u64) > Some(1) => {
-            warn(&["stream.replicas"], "a lone broker has one replica; more need stream.cluster");
-        }
         _ => {}
     }
     let host = at("api.host").and_then(Value::as_str).unwrap_or_default();

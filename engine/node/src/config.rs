@@ -237,7 +237,13 @@ impl<'a> Resolver<'a> {
         let mut value = self.value.take();
         let warnings = node_file::prepare(&mut value, &mut |written| self.expand(written));
         self.additions.warnings.extend(warnings);
-        let file = NodeFile::read(&value).map_err(|problems| self.problems.extend_from_slice(problems.all())).ok()?;
+        let file = match NodeFile::read(&value) {
+            Ok(file) => file,
+            Err(problems) => {
+                self.problems.extend_from_slice(problems.all());
+                self.sound_sections(&mut value)?
+            }
+        };
         self.value = value;
         let settings = self.settings(file);
         if self.is_check {
@@ -249,7 +255,7 @@ impl<'a> Resolver<'a> {
     fn settings(&mut self, file: NodeFile) -> Settings {
         let node = self.node_id(file.node.id.as_deref());
         let store = match &file.store.path {
-            Some(path) => self.base.join(path),
+            Some(path) => self.data_path("store.path", path),
             None => self.data("store.path").join("node.db"),
         };
         let broker = self.broker(&file, &node);
@@ -303,7 +309,7 @@ impl<'a> Resolver<'a> {
             StreamKind::Embedded => {
                 let directory = match stream.store_dir.as_deref() {
                     Some("") => None,
-                    Some(path) => Some(self.base.join(path)),
+                    Some(path) => Some(self.data_path("stream.store_dir", path)),
                     None => Some(self.data("stream.store_dir").join("broker")),
                 };
                 let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node, stream.replicas));

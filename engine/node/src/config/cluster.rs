@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use coordproto::node_file;
-use engine::broker::{ClusterSettings, RouteTls, SECRET_BYTES_MIN, Secret};
+use engine::broker::{ClusterSettings, RouteTls, Secret};
 
 use super::Resolver;
 use super::references::Spellings;
@@ -54,10 +54,10 @@ impl Resolver<'_> {
     /// previous secret: an upgrade is then a rotation.
     fn cluster_secret(&mut self, cluster: &node_file::Cluster) -> String {
         const KEY: &str = "stream.cluster.secret";
-        let Spellings { mut clean, released } =
-            self.spellings(KEY, cluster.secret.as_ref(), cluster.secret_file.as_deref());
+        let spellings = self.spellings(KEY, cluster.secret.as_ref(), cluster.secret_file.as_deref());
+        let (needs_every_byte, Spellings { mut clean, released }) = (spellings.needs_every_byte(), spellings);
         let key = if cluster.secret.is_some() { KEY.to_owned() } else { format!("{KEY}_file") };
-        if clean.len() < SECRET_BYTES_MIN && released.len() >= SECRET_BYTES_MIN {
+        if needs_every_byte {
             let rule = "its line end or byte order mark stays a part of it, because the rest is too short; rotate it";
             self.warn(key, rule);
             clean.clone_from(&released);
@@ -66,7 +66,7 @@ impl Resolver<'_> {
                         of release 0.1.0. Save it without them once no such node is left";
             self.warn(key, rule);
         }
-        let earlier = self.added_secret("stream.cluster.previous_secret").into_iter().chain([released]);
+        let earlier = self.earlier_secret("stream.cluster.previous_secret").into_iter().chain([released]);
         self.earlier_secrets = earlier.filter(|earlier| *earlier != clean).map(Secret::new).collect();
         self.earlier_secrets.dedup();
         self.additions.previous_secret = self.earlier_secrets.first().cloned();

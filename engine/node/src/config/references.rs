@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use coordproto::company::Template;
 use coordproto::input::{self, trimmed};
 use coordproto::node_file::Written;
+use engine::broker::SECRET_BYTES_MIN;
 use engine::input::{VALUE_BYTES_MAX, read};
 
 use super::{Resolver, data_dir};
@@ -21,6 +22,21 @@ pub(super) struct Spellings {
     pub(super) clean: String,
     /// As release 0.1.0 read it.
     pub(super) released: String,
+}
+
+impl Spellings {
+    /// Whether a cluster's secret is long enough only with its line end or byte order mark.
+    pub(super) fn needs_every_byte(&self) -> bool {
+        self.clean.len() < SECRET_BYTES_MIN && self.released.len() >= SECRET_BYTES_MIN
+    }
+
+    /// Each value that a cluster may have used for this secret, the likely one first.
+    pub(super) fn candidates(self) -> Vec<String> {
+        if self.clean == self.released || self.needs_every_byte() {
+            return vec![self.released];
+        }
+        vec![self.clean, self.released]
+    }
 }
 
 impl Resolver<'_> {
@@ -104,6 +120,16 @@ impl Resolver<'_> {
         let home = (self.variables)("HOME").map_err(|error| error.to_string())?;
         let home = home.map(|home| trimmed(&home).to_owned()).filter(|home| !home.is_empty());
         home.ok_or_else(|| "${HOME} is not set".to_owned())
+    }
+
+    /// The path of the node's data. The reader takes `store_dir: no` as a text, which would make a directory of that name.
+    pub(super) fn data_path(&mut self, key: &str, text: &str) -> PathBuf {
+        let path = self.base.join(text);
+        let is_switch = ["true", "false", "yes", "no", "on", "off"].contains(&&*text.to_ascii_lowercase());
+        if is_switch && !is_in_use(&path) {
+            self.refuse(format!("{key} = {text:?}"), "a path, not a switch; begin it with ./ if this is its name");
+        }
+        path
     }
 
     /// As [`data_dir`], for a key that needs it.

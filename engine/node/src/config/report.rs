@@ -7,7 +7,8 @@ use std::fs::File;
 use std::path::Path;
 
 use coordproto::company::Problem;
-use serde_json::Value;
+use coordproto::node_file::NodeFile;
+use serde_json::{Map, Value};
 
 use super::{Broker, Resolver, Settings};
 
@@ -84,13 +85,37 @@ impl Resolver<'_> {
         !self.is_check && self.problems.is_empty() && self.lacks.is_empty()
     }
 
+    /// Cuts a file with problems down to the sections without one, so that a check can apply the later rules to them.
+    pub(super) fn sound_sections(&mut self, value: &mut Value) -> Option<NodeFile> {
+        let sections = value.as_object().filter(|_| self.is_check)?;
+        let is_sound = |(name, section): &(String, Value)| {
+            NodeFile::read(&Map::from_iter([(name.clone(), section.clone())]).into()).is_ok()
+        };
+        // `coordination` has no later rule, and may contradict `stream`.
+        let names = ["node", "stream", "store", "secrets", "api", "logging"].into_iter();
+        *value =
+            names.filter_map(|name| Some((name.to_owned(), sections.get(name)?.clone()))).filter(is_sound).collect();
+        // The file may give a path where the default now stands.
+        for (section, key) in [("store", "store.path"), ("stream", "stream.store_dir")] {
+            if value.get(section).is_none() {
+                self.unknown.insert(key.to_owned());
+            }
+        }
+        NodeFile::read(value).ok()
+    }
+
     /// The rules that a node meets only later, when it starts its log and its broker.
     pub(super) fn check_start(&mut self, settings: &Settings) {
         if let Some(Err(rule)) = settings.log.as_deref().map(crate::log::parse) {
             self.refuse("logging.level", rule);
         }
         let Broker::Embedded(broker) = &settings.broker else { return };
-        let Some(cluster) = &broker.cluster else { return };
+        let Some(cluster) = &broker.cluster else {
+            if settings.replicas > Some(1) {
+                self.refuse("stream.replicas", "a lone broker has one replica; more need stream.cluster");
+            }
+            return;
+        };
         if let Err(error) = cluster.check() {
             let key = if error.what == "cluster secret" { "stream.cluster.secret" } else { "stream.cluster.peers" };
             self.refuse(key, error.rule);

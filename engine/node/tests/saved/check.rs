@@ -42,6 +42,27 @@ async fn mistakes_of_every_step_are_problems_with_their_place() {
     assert!(!output.contains("hush"));
 }
 
+/// An unknown key beside a wrong log filter, a short key, and three replicas on a lone broker.
+#[tokio::test]
+async fn mistake_in_one_section_hides_none_in_the_others() {
+    let toml = "node.zone = 'a'\nlogging.level = 'engine=loud'\nsecrets.keys = [{id = 'k', material = 'hush'}]\n\
+                stream.replicas = 3\n";
+    let (exit, output) = Files::new().check(toml, &[]).await;
+    let places: Vec<_> = output.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
+    let keys = ["node.zone", "logging.level", "secrets.keys[0].material", "stream.replicas"];
+    assert_eq!((exit, places), (2, keys.to_vec()), "{output}");
+}
+
+/// A secret in the place of the list or the object that should hold it.
+#[tokio::test]
+async fn misplaced_secret_is_not_shown() {
+    let files = Files::new();
+    for toml in ["api.auth.tokens = ['hush']", "api.auth = 'hush'", "secrets.keys = 'hush'", "stream.auth = 'hush'"] {
+        let (exit, output) = files.check(toml, &[]).await;
+        assert!(exit == 2 && output.contains(toml.split(' ').next().unwrap()) && !output.contains("hush"), "{output}");
+    }
+}
+
 /// Settings that have no effect, or switch something off.
 #[tokio::test]
 async fn setting_without_effect_is_named() {
@@ -54,7 +75,6 @@ async fn setting_without_effect_is_named() {
         ("logging.level = 'verbose'", secret, "logging.level: \"verbose\" is ignored; the levels are"),
         ("stream = {type = 'memory', store_dir = 'a'}", secret, "stream.store_dir: no effect with stream.type memory"),
         ("stream = {type = 'nats', urls = ['nats://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
-        ("stream.replicas = 3", secret, "stream.replicas: a lone broker has one replica"),
         ("node.roles = []", secret, "node.roles: an empty list"),
         ("api.auth.tokens = []", secret, "api.auth.tokens: an empty list"),
         ("api = {port = 0, host = '::'}", secret, "api.host: no effect"),

@@ -56,7 +56,7 @@ fn reference_without_a_value_is_refused_by_name_and_makes_nothing() {
     assert_eq!(fs::read_dir(files.0.path()).unwrap().count(), 1, "only the file itself");
 }
 
-/// Release 0.1.0 made the directories `${DATA}` and `~` beside the file, and one whose name ends in CR.
+/// Release 0.1.0 made the directories `${DATA}` and `~` beside the file, one whose name ends in CR, and one named `off`.
 #[tokio::test]
 async fn directory_under_the_literal_name_is_still_found() {
     let (files, toml) = (Files::new(), "store.path = '${DATA}/node.db'\nstream.store_dir = '~/broker'\n");
@@ -89,6 +89,10 @@ async fn directory_under_the_literal_name_is_still_found() {
     assert_eq!(store(), files.path("data/crewlet/node.db"));
     let released = files.write("data\r/crewlet/node.db", "");
     assert_eq!(store(), released);
+
+    files.write("off/lock", "");
+    let settings = files.load("node.toml", "stream.store_dir = 'off'", &[]).unwrap();
+    assert_eq!(embedded(settings).directory, Some(files.path("off")));
 }
 
 /// A cluster's secret and a key in files with CRLF, a byte order mark or UTF-16, and in variables that end in CR or LF.

@@ -303,7 +303,7 @@ async fn keys_of_a_cluster_move_to_every_shape_with_its_secret() {
         assert!(fleet::check(&node.keyring, Some(&record), []).unwrap_err().contains("previous_cluster_secret"));
         fleet.end(node.closed().await).await;
 
-        let node = fleet.started("n1", Source { former: Some(wrapping_key("old")), ..shape.clone() }, keys).await;
+        let node = fleet.started("n1", Source { former: vec![wrapping_key("old")], ..shape.clone() }, keys).await;
         assert_eq!(fleet::check(&node.keyring, Some(&record), []), Ok(()));
         fleet::adopt(node.store.keys(), &node.keyring, Some(&record)).await.unwrap();
         fleet.end(node.closed().await).await;

@@ -1,5 +1,7 @@
 //! Each sender's request, read and verified at a fixed time. The signatures come from the senders' pages and libraries.
 
+mod any_request;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -26,6 +26,7 @@ pub mod activity;
 mod backup;
 pub mod brake;
 pub mod changes;
+mod check;
 pub mod cli;
 pub mod config;
 pub mod control;
@@ -33,11 +34,15 @@ mod faults;
 mod group;
 pub mod http;
 pub mod inbox;
+mod json;
 pub mod local;
 mod log;
 pub mod mcp;
 mod members;
 mod monitor;
+#[cfg(test)]
+#[path = "../../../coordproto/tests/parsers/mutants.rs"]
+mod mutants;
 mod outbound;
 pub mod plane;
 mod redact;

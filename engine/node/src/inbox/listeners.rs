@@ -19,7 +19,7 @@ use crate::retry::Retry;
 /// This many seats of a node always get a subscription of their own.
 const OWN_MIN: usize = 1024;
 
-/// So does this part of the company. At most this many nodes then hear every announcement.
+/// So does this part of the company. Fewer than this many nodes can hold more at one time.
 const PARTS: usize = 8;
 
 /// The subscriptions of a node's seats.

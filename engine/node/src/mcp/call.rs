@@ -121,7 +121,7 @@ fn outcome(client: &Client, target: &Target, answer: Result<ServerResult, Servic
         Err(ServiceError::McpError(answer)) if SESSION_ENDED.contains(&&*answer.message) => {
             unknown("the server ended the session")
         }
-        Err(ServiceError::McpError(answer)) => match Excess::of_code(answer.code.0) {
+        Err(ServiceError::McpError(answer)) => match Excess::of_error(answer.code.0, &answer.message) {
             Some(excess) => unknown(&format!("its answer {excess}")),
             None => error(&answer.to_string()),
         },

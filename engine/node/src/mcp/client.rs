@@ -110,7 +110,9 @@ where
     use ClientInitializeError::{JsonRpcError, NoCompatibleProtocolVersion, TransportError, UncorrelatedErrorResponse};
     let why = |error: &ClientInitializeError| match error {
         TransportError { error, .. } => Fault::of(error).map(Fault::to_string),
-        JsonRpcError(answer) => Excess::of_code(answer.code.0).map(|excess| format!("its answer {excess}")),
+        JsonRpcError(answer) => {
+            Excess::of_error(answer.code.0, &answer.message).map(|excess| format!("its answer {excess}"))
+        }
         NoCompatibleProtocolVersion { .. } => Some("it speaks no revision of MCP that this node knows".to_owned()),
         _ => None,
     };
@@ -161,7 +163,11 @@ async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
 }
 
 fn not_listed(error: &ServiceError) -> String {
-    let excess = if let ServiceError::McpError(answer) = error { Excess::of_code(answer.code.0) } else { None };
+    let excess = if let ServiceError::McpError(answer) = error {
+        Excess::of_error(answer.code.0, &answer.message)
+    } else {
+        None
+    };
     match (excess, Fault::of_request(error)) {
         (Some(excess), _) => format!("its list of tools {excess}"),
         (None, Some(fault)) => fault.to_string(),

@@ -28,7 +28,7 @@ impl Events {
         Events { request, ..Events::default() }
     }
 
-    /// Whether an event was above a limit. Its end may never come, so the rest of the stream is not read.
+    /// Whether an event above a limit has ended a request. Its end may never come, so the rest of the stream is not read.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -43,9 +43,11 @@ impl Events {
             let text = part.strip_suffix(b"\r").or_else(|| part.strip_suffix(b"\n"));
             self.read(text.unwrap_or(part));
             let too_long = (self.line_bytes > BYTES_MAX + FIELD_BYTES).then_some(Excess::Bytes);
-            if let Some(excess) = self.data.as_ref().and_then(Message::excess).or(too_long) {
-                let id = self.data.as_ref().and_then(Message::answers).or(self.request.as_deref());
-                events.extend(id.map(|id| Sse { data: Some(excess.answer(id)), ..Sse::default() }));
+            // A resumed stream has no known request, and the id can follow the result. So it reads on, and keeps nothing.
+            if let Some(excess) = self.data.as_ref().and_then(Message::excess).or(too_long)
+                && let Some(id) = self.data.as_ref().and_then(Message::answers).or(self.request.as_deref())
+            {
+                events.push(Sse { data: Some(excess.answer(id)), id: self.event.id.take(), ..Sse::default() });
                 self.has_ended = true;
                 break;
             }
@@ -124,5 +126,22 @@ mod tests {
             assert_eq!(events.feed(sent.as_bytes()), [data(&excess.answer("7"))]);
             assert!(events.has_ended());
         }
+    }
+
+    /// The TypeScript SDK writes the id last. A stream that ended without it would be resumed at the same event.
+    #[test]
+    fn resumed_stream_skips_a_notification_above_a_limit_and_finds_the_id_of_an_answer() {
+        let many = "0,".repeat(2 * VALUES_MAX);
+        let sent =
+            format!("id: a\ndata: {{\"params\":[{many}0]}}\n\nid: b\ndata: {{\"result\":[{many}0],\"id\":7}}\n\n");
+        let (mut events, mut read) = (Events::answering(None), Vec::new());
+        for bytes in sent.as_bytes().chunks(4099) {
+            read.extend(events.feed(bytes));
+            if events.has_ended() {
+                break;
+            }
+        }
+        let skipped = Sse { id: Some("a".to_owned()), ..Sse::default() };
+        assert_eq!(read, [skipped, Sse { id: Some("b".to_owned()), ..data(&Excess::Values.answer("7")) }]);
     }
 }

@@ -12,7 +12,7 @@ use reqwest::header::{ACCEPT, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{RequestBuilder, Response, StatusCode};
 use rmcp::ServiceError;
-use rmcp::model::{ClientJsonRpcMessage, ErrorCode, JsonRpcMessage};
+use rmcp::model::{ClientJsonRpcMessage, ClientRequest, ErrorCode, ErrorData, JsonRpcMessage};
 use rmcp::transport::DynamicTransportError;
 use rmcp::transport::common::client_side_sse::BoxedSseResponse;
 use rmcp::transport::common::http_header::{HEADER_LAST_EVENT_ID, HEADER_SESSION_ID};
@@ -149,9 +149,11 @@ impl StreamableHttpClient for Http {
         _: Option<String>,
         headers: Headers,
     ) -> Result<StreamableHttpPostResponse, Failed> {
-        let id = match &message {
-            JsonRpcMessage::Request(request) => Some(request.id.clone()),
-            _ => None,
+        let (id, is_discovery) = match &message {
+            JsonRpcMessage::Request(sent) => {
+                (Some(sent.id.clone()), matches!(sent.request, ClientRequest::DiscoverRequest(_)))
+            }
+            _ => (None, false),
         };
         let sent = self.send(self.client.post(&*self.url).json(&message), session.as_deref(), headers).await;
         let response = sent.map_err(|fault| self.failed(fault))?;
@@ -160,7 +162,17 @@ impl StreamableHttpClient for Http {
             self.changes.announce();
             return Err(StreamableHttpError::SessionExpired);
         }
-        match self.posted(response, id.as_ref().map(|id| serde_json::json!(id).to_string())).await {
+        let status = response.status();
+        let posted = self.posted(response, id.as_ref().map(|id| serde_json::json!(id).to_string())).await;
+        // Every older server rejects `server/discover`. As a fault, that would hide why its `initialize` failed.
+        if is_discovery && status.is_client_error() && !matches!(status.as_u16(), 401 | 403 | 429) {
+            let error = match posted {
+                Ok(StreamableHttpPostResponse::Json(JsonRpcMessage::Error(answer), _)) => answer.error,
+                _ => ErrorData::invalid_request("the server rejects server/discover", None),
+            };
+            return Ok(StreamableHttpPostResponse::Json(JsonRpcMessage::error(error, id), None));
+        }
+        match posted {
             // rmcp drops an error without the request's id, and the request would wait for its timeout.
             Ok(StreamableHttpPostResponse::Json(JsonRpcMessage::Error(answer), _))
                 if id.is_some()

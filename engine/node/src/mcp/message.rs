@@ -24,6 +24,9 @@ pub(super) const BEGINNING: &str = "crewlet/beginning";
 /// Stands for the parts of `content` that are not kept.
 const FURTHER_PARTS: &[u8] = br#",{"type":"further parts"}"#;
 
+/// The message of the error that stands for a message above a limit. A server can use the same codes.
+const STAND_IN: &str = "crewlet/too-large";
+
 /// The longest key that matters, and the longest id.
 const KEY_BYTES: usize = 32;
 const ID_BYTES: usize = 256;
@@ -44,14 +47,14 @@ impl Excess {
         }
     }
 
-    /// The limit that an error with this code stands for.
-    pub(super) fn of_code(code: i32) -> Option<Excess> {
-        [Excess::Bytes, Excess::Values].into_iter().find(|excess| excess.code() == code)
+    /// The limit that an error with this code and message stands for.
+    pub(super) fn of_error(code: i32, message: &str) -> Option<Excess> {
+        [Excess::Bytes, Excess::Values].into_iter().find(|excess| excess.code() == code && message == STAND_IN)
     }
 
     /// The answer that ends the request with this id, which is JSON.
     pub(super) fn answer(self, id: &str) -> String {
-        format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{{"code":{},"message":"too large"}}}}"#, self.code())
+        format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{{"code":{},"message":"{STAND_IN}"}}}}"#, self.code())
     }
 }
 

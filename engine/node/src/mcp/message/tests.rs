@@ -89,3 +89,12 @@ fn message_above_a_limit_keeps_only_the_id_that_it_answers() {
     request.feed(br#"{"id": 1, "method": "ping"}"#);
     assert_eq!(request.answers(), None);
 }
+
+#[test]
+fn error_of_a_server_with_the_same_code_stands_for_no_limit() {
+    for excess in [Excess::Bytes, Excess::Values] {
+        let answer: Value = serde_json::from_str(&excess.answer("1")).unwrap();
+        assert_eq!(Excess::of_error(excess.code(), answer["error"]["message"].as_str().unwrap()), Some(excess));
+        assert_eq!(Excess::of_error(excess.code(), "too large"), None);
+    }
+}

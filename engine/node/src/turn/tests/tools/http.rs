@@ -24,6 +24,8 @@ struct Seen {
     is_modern: bool,
     /// It answers a lost session with 400 and an error without an id, where the protocol asks for 404.
     is_sloppy: bool,
+    /// It opens no session.
+    is_full: bool,
     /// The status for every request.
     refuses: Option<u16>,
     sessions: Vec<String>,
@@ -87,6 +89,8 @@ async fn answer(Given(seen): Given<Arc<Mutex<Seen>>>, headers: HeaderMap, Json(m
         if header("mcp-protocol-version") != "2026-07-28" {
             return without_id(StatusCode::BAD_REQUEST, -32600);
         }
+    } else if method == "initialize" && seen.is_full {
+        return status(503);
     } else if method == "initialize" {
         seen.opened += 1;
         let (session, about) = (seen.opened.to_string(), json!({"name": "test", "version": "1"}));
@@ -230,6 +234,14 @@ async fn server_that_goes_away_is_noticed_with_or_without_a_call_and_reconnected
         remote.listen().await;
         bench.fleet.until("it runs again", || bench.is(State::Running)).await;
         assert_eq!(call(&tools, "wiki__do", "").await, ok("Bearer sk-one"));
+    }
+}
+
+#[tokio::test]
+async fn rejected_discovery_does_not_hide_why_an_old_server_opens_no_session() {
+    for is_sloppy in [false, true] {
+        let (bench, remote) = (Bench::new(), Remote::start(Seen { is_full: true, is_sloppy, ..Seen::default() }).await);
+        assert_eq!(bench.toolbox(&remote.applied()).await.missing.remove(0).why, "it answers with HTTP status 503");
     }
 }
 

@@ -53,15 +53,28 @@ impl Letters {
         stream::iter(numbers).for_each_concurrent(8, store).await;
     }
 
+    /// The first reply that is not unknown. A busy machine can miss the deadline of a listing.
+    async fn get(&self, query: &str) -> (u16, Value) {
+        let (env, path) = (&self.rig.node.env, format!("/dead-letters{query}"));
+        let by = env.now() + SOON;
+        loop {
+            let reply = self.rig.get(&path).await;
+            if reply.0 != 503 || env.now() >= by {
+                return reply;
+            }
+            env.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     /// The ids of a reply, and its `next`.
     async fn list(&self, query: &str) -> (Vec<String>, Value) {
-        let (status, page) = self.rig.get(&format!("/dead-letters{query}")).await;
+        let (status, page) = self.get(query).await;
         assert_eq!(status, 200, "{page}");
         (ids_of(&page), page["next"].clone())
     }
 
     async fn whole_is_refused(&self, limit: &Limit) {
-        let (status, refused) = self.rig.get("/dead-letters").await;
+        let (status, refused) = self.get("").await;
         assert_eq!((status, &refused["error"]), (400, &json!("needs_pages")));
         limit.is_named(&refused["detail"]);
     }

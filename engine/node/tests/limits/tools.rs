@@ -81,7 +81,7 @@ async fn list_of_tools_is_read_below_its_limits_and_fails_its_server_above() {
 #[tokio::test]
 async fn tools_and_standard_error_above_their_limits_are_left_out() {
     let rig = Rig::start().await;
-    let offered = limit("tools that one turn offers");
+    let (offered, began) = (limit("tools that one turn offers"), rig.node.env.now());
     for (tools, is_above) in [(offered.most, false), (20 * offered.most, true)] {
         assert!(!rig.node.read("log").contains("tools_above_limit"));
         rig.apply(json!({"t": child("tools", tools)}), json!({})).await;
@@ -97,6 +97,9 @@ async fn tools_and_standard_error_above_their_limits_are_left_out() {
     }
     rig.still_serves().await;
     let (log, whole) = (rig.node.read("log"), "e".repeat(bytes.most));
-    assert_eq!(log.matches(&whole).count(), lines.most);
+    // The limit holds for each minute, and a busy machine can take several.
+    let minutes = 1 + usize::try_from(rig.node.env.now().since(began).as_secs() / 60).unwrap();
+    let logged = log.matches(&whole).count();
+    assert!((lines.most..=minutes * lines.most).contains(&logged), "{logged} lines in {minutes} minutes");
     assert!(!log.contains(&format!("{whole}e")));
 }

@@ -8,7 +8,7 @@ mod filter;
 mod number;
 mod text;
 
-pub use duration::duration;
+pub use duration::{capped_duration, duration};
 pub use filter::{LogFilter, log_filter};
 pub use number::{bytes, count, size};
 pub use text::{Unreadable, text, trimmed, value};

@@ -18,16 +18,28 @@ const FORM: &str = "write a number and a unit, such as 500ms, 90s, 1m30s, 1.5h, 
 /// # Errors
 /// A missing or unknown unit, an ambiguous spelling, a negative duration, or more than 100 years.
 pub fn duration(text: &str) -> Result<Duration, Invalid> {
+    match unbounded(text)? {
+        duration if duration <= MOST => Ok(duration),
+        _ => Err(too_long()),
+    }
+}
+
+/// As [`duration`], but more than 100 years count as 100 years. Scripts write `999999h` for a wait without an end.
+///
+/// # Errors
+/// A missing or unknown unit, an ambiguous spelling, or a negative duration.
+pub fn capped_duration(text: &str) -> Result<Duration, Invalid> {
+    Ok(unbounded(text)?.min(MOST))
+}
+
+fn unbounded(text: &str) -> Result<Duration, Invalid> {
     let text = trimmed(text).trim();
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     refuse_ambiguous(text)?;
     let duration = Duration::try_from(signed(&text.to_ascii_lowercase())?);
-    match duration.map_err(|_| Invalid::new("the duration is negative; write it without a sign"))? {
-        duration if duration <= MOST => Ok(duration),
-        _ => Err(too_long()),
-    }
+    duration.map_err(|_| Invalid::new("the duration is negative; write it without a sign"))
 }
 
 fn signed(text: &str) -> Result<SignedDuration, Invalid> {

@@ -55,10 +55,11 @@ struct Queue {
 }
 
 /// Starts the log with the filter of `RUST_LOG`, or else with `default`.
+/// With `warns`, it names the parts of `RUST_LOG` that have no effect.
 ///
 /// # Errors
 /// An invalid filter, with the name of its setting.
-pub(crate) fn start(default: &str) -> Result<(), String> {
+pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
     let given = engine::input::variable("RUST_LOG").map_err(|error| error.to_string())?;
     let given = given.filter(|given| !given.is_empty()).map(|given| coordproto::input::log_filter(&given, default));
     let (name, filter) = given.as_ref().map_or(("logging.level", default), |given| ("RUST_LOG", &*given.filter));
@@ -66,7 +67,7 @@ pub(crate) fn start(default: &str) -> Result<(), String> {
     let ansi = io::stderr().is_terminal();
     tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_ansi(ansi).with_writer(|| Event).init();
     // The filter itself could hide these.
-    for note in given.iter().flat_map(|given| &given.warnings) {
+    for note in given.iter().filter(|_| warns).flat_map(|given| &given.warnings) {
         say(&format!("crewlet: warning: RUST_LOG: {note}"));
     }
     // The standard hook writes to standard error itself.

@@ -132,7 +132,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         Command::Apply(args) => return apply(&client, output, args).await,
         Command::Plan { file } => {
             let plan = Document::read(&file)?.send(&client, PLAN, &[], HeaderMap::new()).await?;
-            print(output, &plan, describe_preview);
+            print_text(output, &plan, describe_preview);
         }
         Command::Show { revision: None } => print_data::<Value>(output, &client.get("/config", &[]).await?),
         Command::Show { revision: Some(id) } => {
@@ -315,7 +315,8 @@ fn describe_preview(preview: &Preview) -> String {
             plan.removed_percent()
         ));
     }
-    lines.concat()
+    // The values are JSON already. An escape before that would double their backslashes.
+    lines.iter().map(|line| cell(line.strip_suffix('\n').unwrap_or(line)) + "\n").collect()
 }
 
 fn describe_field(field: &FieldChange) -> String {

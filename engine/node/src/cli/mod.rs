@@ -160,9 +160,11 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Lock(_) => "error",
         _ => "warn",
     };
+    // `RUST_LOG` may be meant for the command of `crewlet lock`. The parent of a guard has warned.
+    let warns = !matches!(cli.command, Command::Lock(_) | Command::LockGuard(_) | Command::Guard);
     // A node's log follows its file.
     if !matches!(cli.command, Command::Run(_))
-        && let Err(exit) = start_log(default)
+        && let Err(exit) = start_log(default, warns)
     {
         return exit;
     }
@@ -203,8 +205,8 @@ async fn ended(command: impl Future<Output = Result<Exit, Exit>>) -> ExitCode {
 }
 
 /// Starts the log with the filter of `RUST_LOG`, or else with this one.
-fn start_log(default: &str) -> Result<(), ExitCode> {
-    log::start(default).map_err(|error| {
+fn start_log(default: &str, warns: bool) -> Result<(), ExitCode> {
+    log::start(default, warns).map_err(|error| {
         log::say(&format!("crewlet: {error}"));
         ExitCode::from(USAGE)
     })

@@ -81,7 +81,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     if !args.roles.is_empty() {
         settings.about.roles = args.roles;
     }
-    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER)) {
+    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER), true) {
         return exit;
     }
     additions.warn();

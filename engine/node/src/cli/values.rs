@@ -13,9 +13,9 @@ use super::output::tell;
 /// The largest bucket, in MiB.
 const BUCKET_MIB_MAX: u64 = 1 << 30;
 
-/// Reads a duration of zero or more.
+/// Reads a duration of zero or more. More than 100 years count as 100 years.
 pub(super) fn duration(text: &str) -> Result<Duration, Invalid> {
-    input::duration(text)
+    input::capped_duration(text)
 }
 
 /// Reads a duration that is stored in seconds.

@@ -2,6 +2,7 @@
 //!
 //! Uses [`coordproto::input`]. Tests: `engine/node/tests/http/flags.rs`.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -14,15 +15,20 @@ use axum::http::header::{CONTENT_TYPE, WARNING};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, IntoResponseParts, Response, ResponseParts};
 use coordproto::input;
+use coordproto::record::status::cut;
 use jiff::Timestamp;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
 use super::error::ApiError;
 
-/// The most warnings of a reply, and the longest one in bytes. Proxies limit the size of headers.
+/// The most warnings of a reply, and the longest one in encoded bytes. Proxies limit the size of headers.
 const WARNINGS_MAX: usize = 4;
 const WARNING_BYTES_MAX: usize = 400;
+
+/// What a warning percent-encodes, beside all that is not ASCII. A quoted string of HTTP would lose a backslash.
+const ENCODED: &AsciiSet = &CONTROLS.add(b'"').add(b'\\').add(b'%');
 
 /// What stands before the text of a warning, and after it.
 const WARNING_FORM: (&str, &str) = ("299 - \"", "\"");
@@ -101,7 +107,9 @@ pub(crate) struct Warnings(Vec<String>);
 
 impl Warnings {
     pub(super) fn add(&mut self, text: String) {
-        self.0.push(text);
+        if self.0.len() < WARNINGS_MAX && !self.0.contains(&text) {
+            self.0.push(text);
+        }
     }
 
     /// The nearest value in the range. It adds a warning if that is not the asked one.
@@ -115,12 +123,13 @@ impl Warnings {
     }
 
     /// The texts of a reply's warnings.
-    pub(crate) fn of(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    pub(crate) fn of(headers: &HeaderMap) -> impl Iterator<Item = Cow<'_, str>> {
         let (before, after) = WARNING_FORM;
         headers
             .get_all(WARNING)
             .iter()
             .filter_map(move |value| value.to_str().ok()?.strip_prefix(before)?.strip_suffix(after))
+            .map(|text| percent_decode_str(text).decode_utf8_lossy())
     }
 }
 
@@ -129,10 +138,11 @@ impl IntoResponseParts for Warnings {
 
     fn into_response_parts(self, mut parts: ResponseParts) -> Result<ResponseParts, Infallible> {
         let (before, after) = WARNING_FORM;
-        for text in self.0.iter().take(WARNINGS_MAX) {
-            let mut text = text.replace('"', "`").escape_default().to_string().replace("\\'", "'");
-            text.truncate(WARNING_BYTES_MAX);
-            let value = format!("{before}{}{after}", text.trim_end_matches('\\'));
+        for text in &self.0 {
+            let encoded = |most| utf8_percent_encode(&cut(text, most), ENCODED).to_string();
+            // The encoding at most triples a text.
+            let fitting = Some(encoded(WARNING_BYTES_MAX)).filter(|text| text.len() <= WARNING_BYTES_MAX);
+            let value = format!("{before}{}{after}", fitting.unwrap_or_else(|| encoded(WARNING_BYTES_MAX / 3)));
             parts.headers_mut().append(WARNING, HeaderValue::try_from(value).expect("it has no control character"));
         }
         Ok(parts)

@@ -64,7 +64,8 @@ pub(super) async fn check(State(routes): State<Routes>, request: Request, next: 
     };
     unknown.retain(|(parameter, _)| !route.parameters.contains(parameter));
     let changes = !request.method().is_safe() && name != "post /config/plan";
-    let is_safeguard = |(parameter, value): &&(String, String)| SAFEGUARDS.contains(&&**parameter) && value != "false";
+    let is_off = |value: &str| value == "0" || value.eq_ignore_ascii_case("false");
+    let is_safeguard = |(parameter, value): &&(String, String)| SAFEGUARDS.contains(&&**parameter) && !is_off(value);
     if let Some((parameter, _)) = unknown.iter().find(is_safeguard).filter(|_| changes) {
         let why = format!("this route has no parameter `{parameter}`. Nothing was changed");
         return ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(why).into_response();

@@ -2,7 +2,7 @@
 
 use crewlet::local::{Event, EventRow};
 
-use super::cli::run;
+use super::cli::{run, run_with};
 use super::*;
 
 /// A node that has applied a company with the seat `ada`.
@@ -156,7 +156,7 @@ async fn parameter_without_an_effect_is_named() {
         ("/query/events?source=n9", 200, "no event of a node `n9`"),
         ("/seats/ada/log?limit=0", 200, "0 counts as 1"),
         ("/query/fleet?margn=true", 200, "`margn` has no effect. This route reads: margin"),
-        ("/budgets?%1B%22%0A=1", 200, r"`\u{1b}`\n` has no effect"),
+        ("/budgets?%1B%22%0A=1", 200, "`%1B%22%0A` has no effect"),
     ] {
         let told = told(node.request(Method::GET, path)).await;
         assert!(told.0 == status && (told.1.contains(part) || told.2.contains(part)), "{path}: {told:?}");
@@ -177,7 +177,7 @@ async fn safeguard_that_a_route_lacks_changes_nothing() {
         assert!(status == 400 && detail.contains("has no parameter"), "{status} {detail}");
     }
     assert_eq!(node.get("/config").await.1["name"], "two");
-    let (status, _, warnings) = told(node.request(Method::POST, "/config/undo?from=ci")).await;
+    let (status, _, warnings) = told(node.request(Method::POST, "/config/undo?from=ci&dry_run=False&rehearse=0")).await;
     assert!(status == 201 && warnings.contains("`from` has no effect"), "{status} {warnings}");
 }
 
@@ -215,4 +215,50 @@ async fn events_above_one_page_are_all_listed() {
         assert_eq!((ids.len(), &*messages), (listed, ""));
     }
     assert_eq!(run(&node, &["events", "--limit", "1k"], "").await.1.lines().count(), 451);
+}
+
+/// Release 0.1.0 took such times, with which a script says "without an end".
+#[tokio::test]
+async fn wait_above_a_hundred_years_is_accepted() {
+    let node = configured().await;
+    for line in ["changes --since 999999h", "config reload --wait --wait-within 9999999999s"] {
+        let (exit, _, messages) = run(&node, &line.split(' ').collect::<Vec<_>>(), "").await;
+        assert_eq!(exit, 0, "{line}: {messages}");
+    }
+}
+
+/// An umlaut, a backslash and a quote in a filter; a very long filter; a repeated parameter; many parameters.
+#[tokio::test]
+async fn warning_is_a_short_quoted_string_that_keeps_its_text() {
+    let node = configured().await;
+    let warnings = async |path: &str| told(node.request(Method::GET, path)).await.2;
+    let source = "k%C3%B6ln%5C%22%2541";
+    let header = format!("299 - \"this node has no event of a node `{source}`\"");
+    assert_eq!(warnings(&format!("/query/events?source={source}")).await, header);
+    let (_, _, messages) = run(&node, &["events", "--source", "köln\\\"%41\u{7}"], "").await;
+    assert_eq!(messages, "crewlet: warning: this node has no event of a node `köln\\\"%41\\u{7}`\n");
+    let long = warnings(&format!("/query/events?type={}", "%C3%A4".repeat(1000))).await;
+    assert!(long.len() < 410 && long.matches("%C3").count() == long.matches("%A4").count(), "{long}");
+    assert_eq!(warnings("/budgets?a=1&a=2&a=3&a=4&b=5").await.matches("299 - ").count(), 2);
+    assert_eq!(warnings("/budgets?a&b&c&d&e&f").await.matches("299 - ").count(), 4);
+}
+
+/// A line end, a backslash and a right-to-left override in a changed field.
+#[tokio::test]
+async fn plan_escapes_a_changed_text_once() {
+    let node = configured().await;
+    let document = json!({"name": "one", "roles": {"ada": {"instructions": "a\nb C:\\new \u{202e}"}}});
+    let (_, output, messages) = run(&node, &["config", "plan", "-"], &document.to_string()).await;
+    assert!(output.contains(r#"roles.ada.instructions: added: "a\nb C:\\new \u{202e}""#), "{output}{messages}");
+}
+
+/// `RUST_LOG=job=debug crewlet lock … -- job`. Cron mails every line of standard error.
+#[tokio::test]
+async fn lock_does_not_warn_of_the_log_filter_of_its_command() {
+    let variables = [("RUST_LOG", "job=debug")];
+    // The empty token ends the command before it connects.
+    let lock = ["lock", "job", "--url", "nats://127.0.0.1:1", "--token-file", "/dev/null", "--", "true"];
+    let (exit, _, messages) = run_with(&lock, &variables, "").await;
+    assert!(exit == 2 && messages.contains("the file is empty") && !messages.contains("RUST_LOG"), "{messages}");
+    assert!(run_with(&["config", "schema"], &variables, "").await.2.contains("warning: RUST_LOG"));
 }

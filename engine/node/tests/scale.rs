@@ -2,6 +2,7 @@
 //!
 //! `CREWLET_BINARY` names another build of the node. Each test prints its figures before it judges them.
 #![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 
 #[path = "scale/rig.rs"]
 mod rig;

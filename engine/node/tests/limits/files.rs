@@ -71,7 +71,8 @@ async fn fields_of_both_files_are_accepted_at_their_limits_and_refused_above() {
     let ada = |role: Value| json!({"name": "Acme", "roles": {"ada": role}});
     let server = |server: Value| json!({"name": "Acme", "roles": {}, "mcp_servers": {"m": server}});
     let text = |length: usize| "x".repeat(length);
-    let trials: [(&str, usize, &dyn Fn(usize) -> Value); 12] = [
+    type Document<'a> = &'a dyn Fn(usize) -> Value;
+    let trials: [(&str, usize, Document<'_>); 12] = [
         ("seats; integrations", 2, &|count| json!({"name": "Acme", "roles": named(count, &json!({}))})),
         (
             "providers; MCP servers; a seat's `tools`",

@@ -48,7 +48,8 @@ impl Rig {
         let dir = tempfile::tempdir().unwrap();
         let mut fleet = Fleet::new(dir.path(), 1);
         fleet.files[0]["stream"] = stream;
-        let node = fleet.start(0, &[]);
+        // Each thread has a heap of its own, so the peaks would depend on the number of cores.
+        let node = fleet.start(0, &[("TOKIO_WORKER_THREADS", "2")]);
         let cap = Rlimit { current: Some(DATA_BYTES), maximum: Some(DATA_BYTES) };
         prlimit(Pid::from_raw(node.child.id().unwrap().cast_signed()), Resource::Data, cap).unwrap();
         node.until("it has started", SOON, |health| health["waiting_for"].is_null()).await;

@@ -199,7 +199,9 @@ fn spawn(home: &Path, port: u16, zone: &str) -> Node {
     });
     let path = home.join("node.yaml");
     fs::write(&path, file.to_string()).unwrap();
-    Node::start_program(&program(), home, &[path.to_str().unwrap()], port, Some(TOKEN), &[])
+    // Each thread has a heap of its own, so the peaks would depend on the number of cores.
+    let threads = [("TOKIO_WORKER_THREADS", "2")];
+    Node::start_program(&program(), home, &[path.to_str().unwrap()], port, Some(TOKEN), &threads)
 }
 
 /// A field of a process's `stat`, by its number in proc(5). `None` for a process that has ended.

@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 14] = [
+const FOREIGN_FLAGS: [&str; 15] = [
+    "--data-binary",
     "--foreground",
     "--git",
     "--no-default-features",

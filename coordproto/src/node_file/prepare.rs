@@ -103,7 +103,7 @@ impl Walk<'_> {
         if matches!(shape, Shape::Text(Format::Free | Format::Empty)) {
             warnings::of_text(written).into_iter().for_each(&mut warn);
         }
-        if !text.contains("${") && !(is_path && below_home(text).is_some()) {
+        if !(text.contains("${") || (is_path && below_home(text).is_some())) {
             return typed(shape, key, text);
         }
         // Sealed records carry the id as it is written.

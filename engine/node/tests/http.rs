@@ -7,10 +7,10 @@ mod cli;
 mod config;
 #[path = "http/deliveries.rs"]
 mod deliveries;
-#[path = "http/flags.rs"]
-mod flags;
 #[path = "http/documents.rs"]
 mod documents;
+#[path = "http/flags.rs"]
+mod flags;
 #[path = "http/fuzz.rs"]
 mod fuzz;
 #[path = "http/limits.rs"]

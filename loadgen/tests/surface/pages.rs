@@ -16,7 +16,8 @@ programs.
 
 - Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics, the webhooks and
   that description need none. A token without [the route's scope](../operating/api.md#tokens-and-scopes) gets 403.
-- A company document is JSON, or YAML with a `Content-Type` that says so. `PUT` and `PATCH /config` need a summary of the change, in
+- A company document is [JSON or YAML](company.md#syntax). A refusal lists its `problems`, each with `path` and `rule`, and with `line`
+  and `column` where the body has them. `PUT` and `PATCH /config` need a summary of the change, in
   the header `X-Summary` or the key `_summary`. With `dry_run=true` they answer 200, as `POST /config/plan` does.
 - `ETag` has the revision's id. A change with `If-Match` needs that revision to be active, and one with `If-None-Match: *` needs none to be.
 - A time is written as `2026-01-31T09:00:00Z`. A field without a value is null or absent. Later releases may add fields.";

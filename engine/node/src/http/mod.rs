@@ -6,13 +6,18 @@
 pub mod auth;
 mod backup;
 pub(crate) mod config;
+pub(crate) mod dead_letters;
 pub(crate) mod deliveries;
+mod document;
 mod error;
 pub(crate) mod events;
+pub(crate) mod extract;
 pub(crate) mod fleet;
+mod limits;
 mod members;
 pub(crate) mod messages;
 pub mod metrics;
+mod parameters;
 pub(crate) mod pauses;
 mod probes;
 pub(crate) mod secrets;
@@ -263,7 +268,7 @@ impl Api {
             .routes(routes!(secrets::rekey))
             .routes(routes!(secrets::forget_key))
             .routes(routes!(deliveries::message))
-            .routes(routes!(deliveries::dead_letters))
+            .routes(routes!(dead_letters::dead_letters))
             .routes(routes!(deliveries::replay))
             .routes(routes!(messages::log::log))
             .routes(routes!(messages::discard::discard))
@@ -274,11 +279,13 @@ impl Api {
             .routes(routes!(backup::finish))
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(TEXT_BYTES_MAX))
+            .layer(map_response_with_state(TEXT_BYTES_MAX, limits::name_body))
             .layer(from_fn_with_state(Places::new(self, OPERATORS_MAX), take_place));
         let webhooks = OpenApiRouter::new()
             .routes(routes!(deliveries::webhook))
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(deliveries::HOOK_BYTES_MAX))
+            .layer(map_response_with_state(deliveries::HOOK_BYTES_MAX, limits::name_body))
             .layer(from_fn_with_state(Places::new(self, WEBHOOKS_MAX), take_place));
         let waiters = OpenApiRouter::new()
             .routes(routes!(messages::show))
@@ -287,10 +294,12 @@ impl Api {
         let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters);
         let (router, description) = routes.split_for_parts();
         router
+            .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
             .route("/openapi.json", get(async move || Json(description.clone())))
             .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn_with_state(self.clone(), auth::identify))
             .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
+            .layer(map_response(limits::name_time))
             .layer(CatchPanicLayer::new())
             .layer(map_response(error::as_json))
             .layer(map_response_with_state(self.clone(), end_connection))
@@ -338,11 +347,12 @@ async fn end_connection(State(api): State<Api>, mut response: Response) -> Respo
 struct Places {
     env: engine::env::Env,
     free: Arc<Semaphore>,
+    most: usize,
 }
 
 impl Places {
     fn new(api: &Api, most: usize) -> Places {
-        Places { env: api.0.env.clone(), free: Arc::new(Semaphore::new(most)) }
+        Places { env: api.0.env.clone(), free: Arc::new(Semaphore::new(most)), most }
     }
 }
 
@@ -350,7 +360,11 @@ async fn take_place(State(places): State<Places>, request: Request, next: Next) 
     match places.env.within(places.env.now() + PLACE_WITHIN, places.free.acquire()).await {
         Ok(Ok(_place)) => next.run(request).await,
         Ok(Err(_)) | Err(_) => {
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy").hint("try again in a moment").into_response()
+            let why = format!("the node has reached its limit of {} such requests at once", places.most);
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy")
+                .detail(why)
+                .hint("try again in a moment")
+                .into_response()
         }
     }
 }

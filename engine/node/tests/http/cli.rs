@@ -71,7 +71,7 @@ async fn each_result_has_its_exit_code() {
     let (exit, output, _) = run(&node, &["config", "apply", "-", "--force", "--wait"], "name: bad\n").await;
     assert!(exit == 11 && output.contains("n1: failed"), "{exit} {output}");
     let (exit, _, messages) = run(&node, &["config", "apply", "-"], "name: [\n").await;
-    assert!(exit == 2 && messages.contains("line"), "{exit} {messages}");
+    assert!(exit == 2 && messages.contains("<stdin>:1:7: unclosed bracket"), "{exit} {messages}");
     let (exit, _, messages) = run(&node, &["config", "apply", "-"], "nmae: one\n").await;
     assert!(exit == 2 && messages.contains("nmae: unknown key; did you mean name?"), "{exit} {messages}");
     assert_eq!(run(&node, &["config", "apply", "/no/such/file"], "").await.0, 2);

@@ -216,7 +216,12 @@ impl<S: Store> Inbox<S> {
 
     /// The keys that one member has, without values, in the order of their revisions. With `may_end_early`, the
     /// caller has an index that shows what is missing.
-    pub(super) async fn scan(&self, filter: &Filter, may_end_early: bool, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
+    pub(super) async fn scan(
+        &self,
+        filter: &Filter,
+        may_end_early: bool,
+        by: Instant,
+    ) -> Result<Vec<(Key, Version)>, Unknown> {
         let mut scan = self.bucket.pass(filter, Values::Without, by).await?;
         let (mut found, mut left) = (Vec::new(), scan.to_deliver());
         while left > 0 {

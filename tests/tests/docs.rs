@@ -177,7 +177,11 @@ fn every_flag_named_is_declared() {
         let commands = blocks.into_iter().filter(|(_, line)| line.trim_start().starts_with("cargo "));
         for (number, text) in spans.into_iter().chain(commands) {
             let words: Vec<&str> = text.split_whitespace().collect();
-            for (at, word) in words.iter().enumerate().filter(|(_, word)| word.len() > 2 && word.starts_with("--")) {
+            for (at, word) in words
+                .iter()
+                .enumerate()
+                .filter(|(_, word)| word.starts_with("--") && word.contains(char::is_alphanumeric))
+            {
                 let known = FOREIGN_FLAGS.contains(word) || declared.contains(*word);
                 assert!(known, "{}:{number}: no command line declares {word}", page.path);
                 if *word == "--features" {

@@ -227,8 +227,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_ansi(false).with_writer(file.reopen().unwrap());
         let error = "a\u{1b}[2J\r\nERROR forged\u{202e}";
-        tracing::subscriber::with_default(log.finish(), || tracing::warn!(%error, seat = "ada", "turn_failed"));
+        tracing::subscriber::with_default(log.finish(), || tracing::warn!(%error, seat = "ada", "setting_warning"));
         let text = std::fs::read_to_string(file.path()).unwrap();
-        assert!(text.ends_with("turn_failed error=a\\u{1b}[2J\\r\\nERROR forged\\u{202e} seat=\"ada\"\n"), "{text}");
+        assert!(
+            text.ends_with("setting_warning error=a\\u{1b}[2J\\r\\nERROR forged\\u{202e} seat=\"ada\"\n"),
+            "{text}"
+        );
     }
 }

@@ -135,7 +135,7 @@ impl Guide {
         }
         self.call("DELETE /secrets/OTHER", Null, 204).await;
         self.call("GET /secrets?reveal=true", Null, 200).await;
-        self.call("PUT /config", json!({"name": 7}), 422).await;
+        self.call("PUT /config", json!({"name": [7]}), 422).await;
         let first = self.activate("PUT /config", company.clone()).await;
         self.activate("PATCH /config?confirm_within=600", json!({"name": "Undone"})).await;
         self.activate("POST /config/undo", Null).await;

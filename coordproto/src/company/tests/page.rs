@@ -63,8 +63,8 @@ fn the_page_is_written_from_the_table() {
     yaml(&COMPANY, &example(), 0, &mut page);
     page.push_str("```\n");
     tables(&COMPANY, "", &mut page);
-    page.push_str(include_str!("rules.md"));
-    page.push_str(include_str!("syntax.md"));
+    page.push_str(include_str!("rules.md.in"));
+    page.push_str(include_str!("syntax.md.in"));
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(PAGE, &page).unwrap();
     }

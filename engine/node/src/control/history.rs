@@ -192,7 +192,7 @@ impl Shared {
     }
 }
 
-/// Takes the document, so that it is freed before the comparison.
+/// Takes the document, to free it before the comparison.
 fn pretty(document: Value) -> String {
     let mut text = serde_json::to_string_pretty(&document).expect("a value has a JSON form");
     text.push('\n');

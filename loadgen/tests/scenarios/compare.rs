@@ -99,7 +99,7 @@ fn two_runs_of_any_scenario_are_of_one_kind() {
 #[test]
 fn what_makes_no_sense_is_found_out_and_named() {
     for (args, parts) in [
-        ("--slo renew.p99<20", ["`renew.p99<20`", "expected to find unit"]),
+        ("--slo renew.p99<20", ["`renew.p99<20`", "the unit is missing"]),
         ("--brokers 1 --slo renwe.p99<20ms", ["`renwe` is no operation of fleet", "renew_retry"]),
         ("--baseline /nowhere/report.json", ["/nowhere/report.json", "No such file"]),
     ] {

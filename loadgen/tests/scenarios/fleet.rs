@@ -226,7 +226,7 @@ async fn killed_with_sigkill_it_leaves_no_server_and_a_report_that_can_be_read()
 #[test]
 fn what_makes_no_sense_ends_with_2_and_names_input_and_rule() {
     for (args, parts) in [
-        ("--duration 30", ["`30` is not a duration", "expected to find unit"]),
+        ("--duration 30", ["`30` is not a duration", "the unit is missing"]),
         ("--brokers 2", ["'2'", "1, 3 or 5"]),
         ("--seats 0", ["'0'", "from 1 to 1000000"]),
         ("--heartbeat 10ms", ["'10ms'", "at least 100ms"]),

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 15] = [
+const FOREIGN_FLAGS: [&str; 17] = [
     "--data-binary",
     "--foreground",
     "--git",
@@ -26,6 +26,8 @@ const FOREIGN_FLAGS: [&str; 15] = [
     "--bench",
     "--test",
     "--nocapture",
+    "--ignored",
+    "--include-ignored",
 ];
 
 /// NATS's own names, which appear in no source here.

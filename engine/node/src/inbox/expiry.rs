@@ -15,7 +15,7 @@ use crate::plane::{Plane, on};
 /// How long a dead letter waits for an operator.
 const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// After so many failures in a row the store is the likely cause, and not a record.
+/// A pass ends after this number of failures in a row, because the store is then the likely cause.
 const FAILURES_IN_A_ROW: usize = 20;
 
 /// One pass over the dead letters. After an error, call it again.

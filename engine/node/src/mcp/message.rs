@@ -76,7 +76,7 @@ enum Member {
     Result,
     /// `result.content`, which begins here in the kept bytes.
     Content(usize),
-    /// `result.structuredContent`, which begins here, after so many values.
+    /// `result.structuredContent`, with its start and the number of values before it.
     Structure(usize, usize),
 }
 
@@ -87,7 +87,7 @@ enum Lexeme {
     Outside,
     Text,
     Escape,
-    /// So many digits of a `\u` escape follow.
+    /// The number of digits that a `\u` escape still needs.
     Digits(u8),
 }
 

@@ -60,7 +60,7 @@ async fn manifest_is_read_below_its_limit_and_refused_above() {
     is_refused(&["backup", "--verify", path], &limit).await;
 }
 
-/// An object with so many names, each with this value.
+/// An object with `count` names, each with this value.
 fn named(count: usize, value: &Value) -> Value {
     (0..count).map(|nth| (format!("n{nth}"), value.clone())).collect()
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// One fault that lasts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Fault {
     /// What is wrong.
@@ -28,6 +29,7 @@ impl Fault {
 
 /// What is wrong.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = FaultKind))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Kind {

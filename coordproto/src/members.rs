@@ -87,6 +87,7 @@ pub struct Stream {
 
 /// The reply to `POST /members/{member}/retire`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Retired {
     /// Whether this request removed the member. `false`: the brokers had no such member.

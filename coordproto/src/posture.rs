@@ -31,6 +31,7 @@ pub const ATTEMPTS_MAX: usize = 3;
 
 /// What a node does about its own work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Posture {
     /// Converged, as far as the node knows.
@@ -191,6 +192,7 @@ pub struct Inputs {
 
 /// The rule that decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PostureRule))]
 #[serde(rename_all = "snake_case")]
 pub enum Rule {
     /// The control plane cannot be read.
@@ -213,6 +215,7 @@ pub enum Rule {
 
 /// A posture, and why.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PostureDecision))]
 pub struct Decision {
     /// What the node does.
     pub posture: Posture,
@@ -226,6 +229,7 @@ pub struct Decision {
 
 /// The inputs of a decision, with ages in place of instants.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PostureEvidence))]
 pub struct Evidence {
     /// The current epoch; `None` when it is unknown, or when nothing was activated.
     pub epoch: Option<u64>,
@@ -233,6 +237,7 @@ pub struct Evidence {
     pub applied: Option<u64>,
     /// How late the node is on the current epoch.
     #[serde(with = "seconds")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     pub late: Duration,
     /// The failed attempts at the current epoch, the oldest first.
     pub failures: Vec<FailureAge>,
@@ -244,26 +249,31 @@ pub struct Evidence {
 
 /// A [`Failure`] with its age.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailureAge {
     /// Why it failed.
     pub error: String,
     /// How long ago it ended.
     #[serde(with = "seconds")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     pub age: Duration,
 }
 
 /// An [`Attempt`] with its age.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AttemptAge {
     /// The epoch that it applies.
     pub epoch: u64,
     /// How long it has run.
     #[serde(with = "seconds")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     pub age: Duration,
 }
 
 /// A [`Report`] with its age.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ReportAge {
     /// The peer's node id.
     pub node: String,
@@ -271,17 +281,20 @@ pub struct ReportAge {
     pub status: ApplyStatus,
     /// How old it is.
     #[serde(with = "seconds")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     pub age: Duration,
 }
 
 /// The next automatic step, and how long until then.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NextStep))]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum Next {
     /// Read the control plane again.
     Poll {
         /// Until then.
         #[serde(with = "seconds")]
+        #[cfg_attr(feature = "openapi", schema(value_type = f64))]
         after: Duration,
     },
     /// Apply the current epoch.
@@ -290,6 +303,7 @@ pub enum Next {
         number: usize,
         /// Until then.
         #[serde(with = "seconds")]
+        #[cfg_attr(feature = "openapi", schema(value_type = f64))]
         after: Duration,
         /// The posture if the attempt fails.
         on_failure: Posture,
@@ -307,9 +321,11 @@ pub enum Next {
 
 /// The end of the time that propagation explains.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Grace {
     /// Until then.
     #[serde(with = "seconds")]
+    #[cfg_attr(feature = "openapi", schema(value_type = f64))]
     pub after: Duration,
     /// The posture from then on.
     pub posture: Posture,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 /// What the deliveries of a seat wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = WaitReason))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Reason {
@@ -53,6 +54,7 @@ impl Reason {
 
 /// Why the deliveries of a seat wait.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = SeatWait))]
 #[non_exhaustive]
 pub struct Wait {
     /// What they wait for.
@@ -72,6 +74,7 @@ impl Wait {
 
 /// The seats of a node that wait for one cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = WaitGroup))]
 #[non_exhaustive]
 pub struct Group {
     /// The wait of the seat that met the cause first.
@@ -109,10 +112,12 @@ impl Question {
 
 /// What the holder of a seat does with it now.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(default)]
 #[non_exhaustive]
 pub struct SeatWork {
     /// The ids of the deliveries that its turn works. Empty: no turn runs.
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub running: Vec<String>,
     /// Why its deliveries wait.
     pub wait: Option<Wait>,

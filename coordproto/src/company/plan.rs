@@ -17,6 +17,7 @@ pub const REMOVED_PERCENT_MAX: usize = 20;
 
 /// The changes between two documents. Every list is sorted by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = FleetPlan))]
 pub struct Plan {
     /// The asked node cannot read the document in force. The plan compares with an empty one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -42,6 +43,7 @@ pub struct Plan {
 
 /// A seat with a new placement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SeatMove {
     /// Its handle.
     pub seat: String,
@@ -53,6 +55,7 @@ pub struct SeatMove {
 
 /// What happens to something that a document describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ChildStep))]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// It is new.
@@ -65,6 +68,7 @@ pub enum Change {
 
 /// A change of a shared MCP server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ChildChange {
     /// The server's name.
     pub server: String,
@@ -74,14 +78,17 @@ pub struct ChildChange {
 
 /// A changed ceiling. `None` means uncapped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BudgetChange {
     /// The seat; `None` for the company.
     pub seat: Option<String>,
     /// The period's name.
     pub period: String,
     /// Tokens before.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1))]
     pub from: Option<NonZeroU64>,
     /// Tokens from now on.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1))]
     pub to: Option<NonZeroU64>,
 }
 

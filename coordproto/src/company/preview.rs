@@ -22,6 +22,7 @@ const SHOWN_BYTES_MAX: usize = 200;
 
 /// What activating a document would do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ConfigPlan))]
 #[non_exhaustive]
 pub struct Preview {
     /// What happens to seats, children and budgets.
@@ -29,17 +30,21 @@ pub struct Preview {
     pub plan: Plan,
     /// The fields that differ, at most 1,000. The plan names the seats that come and go.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub fields: Vec<FieldChange>,
     /// How many more fields differ.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub fields_more: usize,
     /// What the author should know.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub warnings: Vec<String>,
 }
 
 /// A field that differs between two documents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct FieldChange {
     /// Where it is, as in `providers.main.base_url`.

@@ -31,6 +31,7 @@ const TOGETHER: SignedDuration = SignedDuration::from_secs(10);
 
 /// What happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ChangeKind))]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
     /// A process is in the fleet's list of nodes.
@@ -64,6 +65,7 @@ pub enum Kind {
 
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NodeChange))]
 pub struct Change {
     /// When, on the clock of the node that recorded it.
     pub at: Timestamp,
@@ -71,6 +73,7 @@ pub struct Change {
     pub kind: Kind,
     /// To what: a process, a revision, a posture or seats.
     #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required = true))]
     pub names: Vec<String>,
     /// How many more there are.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -96,6 +99,7 @@ pub struct Journal {
 
 /// A change of the fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FleetChange {
     /// The node that it happened on, or that it happened to.
     pub node: String,

@@ -21,6 +21,7 @@ use crate::slot::{INBOX, Slot};
 
 /// A message that waits for a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Delivery {
     /// Its id, which is unique in the seat's inbox. A second delivery with the same id is the same delivery.
     pub id: String,
@@ -44,6 +45,7 @@ pub struct Waiting {
 
 /// A dead letter: a delivery whose turns failed too often.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct DeadLetter {
     /// The seat's handle.
     pub seat: String,

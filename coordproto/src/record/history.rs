@@ -31,6 +31,7 @@ pub struct History {
 
 /// What a turn was asked, and its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Exchange {
     /// When the turn ended, on the clock of its node.
     pub at: Timestamp,

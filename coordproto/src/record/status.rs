@@ -19,6 +19,7 @@ pub const CUT: &str = " [truncated]";
 
 /// How an apply ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum ApplyStatus {
     /// Applied cleanly.

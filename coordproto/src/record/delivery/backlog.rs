@@ -23,6 +23,7 @@ const UNSIZED_BYTES: u64 = 512 << 10;
 
 /// What a limit counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = InboxLimit))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Limit {
@@ -39,6 +40,7 @@ pub enum Limit {
 
 /// A limit that is reached.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = InboxFull))]
 #[non_exhaustive]
 pub struct Full {
     /// What it counts.

@@ -30,8 +30,8 @@ pub(crate) fn files(endings: &[&str]) -> Vec<File> {
     while let Some(path) = left.pop() {
         let whole = top().join(&path);
         if whole.is_dir() {
-            // `tests/fuzz` is a workspace of its own, and may have its own build output.
-            let ours = names(&whole).into_iter().filter(|name| name != "target");
+            // `tests/fuzz` is a workspace of its own, and may have its own build output. `dashboards` has npm's packages.
+            let ours = names(&whole).into_iter().filter(|name| name != "target" && name != "node_modules");
             left.extend(ours.map(|name| format!("{path}/{name}")));
         } else if endings.iter().any(|ending| path.ends_with(ending)) {
             let text = std::fs::read_to_string(&whole).unwrap_or_else(|error| panic!("{path}: {error}"));

@@ -1,0 +1,155 @@
+// The view Seats, on three real nodes.
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { inspect, launch, open, shows, tabTo } from "./support/browser.js";
+import { READER, SEATS, cluster, company } from "./support/fleet.js";
+import { killAll, until } from "./support/processes.js";
+import { TOO_LONG, provider } from "./support/provider.js";
+
+let browser, nodes, llm;
+
+before(async () => {
+  [browser, nodes, llm] = await Promise.all([launch(), cluster(), provider()]);
+  const document = company(llm.url);
+  document.roles.archive = { provider: "main", placement: { labels: { zone: "vault" } } };
+  await nodes[0].apply(document);
+  await until("every node holds its share", async () => (await nodes[0].call("GET", "/query/fleet")).nodes.every((node) => node.seats === 6));
+});
+after(() => Promise.all([browser?.close(), killAll()]));
+
+const mapped = (page) => page.locator(".seat-map a").evaluateAll((links) => links.map((link) => link.dataset.seat).sort().join());
+const maps = (page, ...seats) => until(`the map shows ${seats}`, async () => (await mapped(page)) === seats.sort().join());
+const timesAsked = (text) => llm.asked.join("\n").split(text).length - 1;
+const send = async (page, text) => {
+  await page.getByLabel("Message", { exact: true }).fill(text);
+  await page.getByRole("button", { name: "Send" }).click();
+};
+
+test("the map has every seat under its holder, and the search and the legend filter it", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats" });
+  await maps(page, ...SEATS, "archive");
+  await until("each seat is under its holder", async () => {
+    const { seats } = await nodes[0].call("GET", "/query/fleet");
+    const drawn = await page.locator(".seat-map a").evaluateAll((links) => links.map((link) => `${link.closest("[data-holder]").dataset.holder} ${link.dataset.seat}`));
+    assert.deepEqual(drawn.sort(), [" archive", ...seats.map(({ node, name }) => `${node} ${name}`)].sort());
+    return true;
+  });
+  await page.getByLabel("Find a seat").fill("ORD");
+  await maps(page, "orders-1", "orders-2", "orders-3");
+  await shows(page.locator("#seat-total"), "3 of 19 seats match.");
+  await page.getByRole("button", { name: "Show all" }).click();
+  await page.getByRole("button", { name: "Unplaceable 1" }).click();
+  await maps(page, "archive");
+  await page.locator(".seat-map").getByRole("link", { name: "archive unplaceable" }).click();
+  await shows(page.locator("#seat-causes"), /No live node may hold this seat\s+n1, n2 and n3: it does not have the label zone=vault/);
+});
+
+test("a seat's link shows its holder and token, and a message gets its answer through another node", async (t) => {
+  const { node: holder, token } = (await nodes[0].call("GET", "/query/fleet")).seats.find(({ name }) => name === "support-1");
+  const page = await open(t, browser, nodes.find(({ id }) => id !== holder), { hash: "#seats/support-1" });
+  await shows(page.locator("#seat-facts"), new RegExp(`Holder\\s+${holder}\\s+Fencing token\\s+${token}\\s`));
+  await shows(page.locator("#seat-log"), "No messages yet.");
+  let loads = 0;
+  page.on("load", () => loads++);
+  await send(page, "Where is order 1042?");
+  await shows(page.locator("#seat-log .replied"), "Noted: Where is order 1042?");
+  assert.equal(await page.locator("#seat-message").inputValue(), "");
+  assert.equal(loads, 0);
+});
+
+test("a message whose reply is lost is delivered once, also when it is sent again", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/support-2", failures: /\/messages/ });
+  await page.route("**/messages", async (route) => {
+    await route.fetch();
+    await route.abort();
+  }, { times: 1 });
+  await send(page, "Refund order 7");
+  await shows(page.locator("#seat-sent"), "It is unknown whether the message arrived.");
+  await shows(page.locator("#seat-log .replied"), "Noted: Refund order 7");
+  await page.getByRole("button", { name: "Send" }).click();
+  await shows(page.locator("#seat-sent"), /^Sent/);
+  // A seat works in order, so a second delivery would come before this one.
+  await send(page, "Thank you");
+  await shows(page.locator("#seat-log .replied"), "Noted: Thank you");
+  assert.equal(timesAsked("Refund order 7"), 1);
+});
+
+test("the keyboard alone opens a seat, pauses it, sends a message and resumes it", async (t) => {
+  const page = await open(t, browser, nodes[1]);
+  const { keyboard } = page;
+  await tabTo(page, 'nav a[href="#seats"]');
+  await keyboard.press("Enter");
+  await shows(page.locator("#seat-total"), "19 seats");
+  await tabTo(page, "#seat-search");
+  await keyboard.type("triage-2\n");
+  await page.locator("#seat-title:focus").waitFor();
+  await tabTo(page, "#seat-why");
+  await keyboard.type("Checking its replies\n");
+  await shows(page.locator("#seat-causes"), /Paused by operator at .*\s+Checking its replies/);
+  await shows(page.locator('a[data-seat="triage-2"]'), "paused");
+  await tabTo(page, "#seat-message");
+  await keyboard.type("Sort the new tickets");
+  await keyboard.press("Control+Enter");
+  await shows(page.locator("#seat-log"), /Sort the new tickets\s+Operator paused the seat/i);
+  assert.equal(timesAsked("Sort the new tickets"), 0);
+  await tabTo(page, "#seat-pause", "Shift+Tab");
+  await shows(page.locator(":focus"), "Resume");
+  await keyboard.press("Space");
+  await shows(page.locator("#seat-log .replied"), "Noted: Sort the new tickets");
+  await shows(page.locator(":focus"), "Pause");
+  await tabTo(page, '#seat a[href="#seats"]', "Shift+Tab");
+  await keyboard.press("Enter");
+  await page.locator('a[data-seat="triage-2"]:focus').waitFor();
+});
+
+test("updates keep the focus and the typed text, and each seat keeps its own draft", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/returns-1" });
+  const field = page.locator("#seat-message");
+  await field.fill("Half a thought");
+  await page.keyboard.press("ArrowLeft");
+  await nodes[1].call("POST", "/seats/returns-1/messages", { text: "From elsewhere" });
+  await nodes[1].call("POST", "/seats/returns-2/pause", { why: "Stocktaking" });
+  await shows(page.locator("#seat-log .replied"), "Noted: From elsewhere");
+  await shows(page.locator('a[data-seat="returns-2"]'), "paused");
+  await page.keyboard.type("!");
+  assert.equal(await field.inputValue(), "Half a though!t");
+  await page.locator('a[data-seat="returns-2"]').click();
+  await shows(page.locator("#seat-title"), "returns-2");
+  assert.doesNotMatch(await page.locator("#seat").innerText(), /From elsewhere/);
+  assert.equal(await field.inputValue(), "");
+  await page.goBack();
+  await shows(page.locator("#seat-title"), "returns-1");
+  assert.equal(await field.inputValue(), "Half a though!t");
+});
+
+test("a seat with a wrong model says why it waits, and what helps", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/sales-3" });
+  await send(page, "Draft the offer");
+  await shows(page.locator("#seat-causes"), /The model lagre does not exist[^]*crewlet config apply/);
+  await shows(page.locator('a[data-seat="sales-3"]'), "waiting");
+  await inspect(page, "seat-waiting");
+});
+
+test("a message that becomes a dead letter shows its error, and the command that replays it", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/orders-2" });
+  await send(page, TOO_LONG);
+  await page.getByText("Dead letters: 1").click();
+  const [, id] = /id (\S+)\.$/.exec(await page.locator("#seat-sent").innerText());
+  await shows(page.locator("#seat-dead"), new RegExp(`The request is too large[^]*crewlet seats replay orders-2 ${id}`));
+});
+
+test("a token that may only read is told which scope it lacks", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/orders-1", token: READER, failures: /403/ });
+  await send(page, "Cancel all orders");
+  await shows(page.locator("#seat-sent"), /^Not sent\..*scope.*send/);
+  assert.equal(await page.locator("#seat-message").inputValue(), "Cancel all orders");
+  await page.locator("#seat-why").fill("No reason");
+  await page.locator("#seat-pause").click();
+  await shows(page.locator("#seat-acted"), /^Refused\..*scope.*operate/);
+});
+
+test("a link to a seat that does not exist says so", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/no-such-seat" });
+  await shows(page.locator("#seat"), "has no such seat");
+  assert.equal(await page.locator("#seat-message").isVisible(), false);
+});

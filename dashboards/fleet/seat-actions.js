@@ -66,10 +66,11 @@ export function sendBox(page) {
     draw();
     const sent = await messages.send(seat, text);
     draft.isBusy = false;
-    if (sent.end === "sent") {
+    if ("id" in sent) {
       // The operator may have begun the next message meanwhile.
       if (draft.text.startsWith(text)) draft.text = draft.text.slice(text.length);
-      draft.result = { tone: "soft", text: `Sent, with the id ${sent.id}.` };
+      const once = sent.end === "resent" ? " The earlier attempt had this id too, so the seat gets the text once." : "";
+      draft.result = { tone: "soft", text: `Sent, with the id ${sent.id}.${once}` };
     } else if (sent.end === "unknown") {
       const advice = "Send the same text again: the seat gets it once.";
       draft.result = { tone: "warn", text: `It is unknown whether the message arrived. ${reason(sent.refusal, "send")} ${advice}` };

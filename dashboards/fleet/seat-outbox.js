@@ -3,7 +3,7 @@
 
 /** @import { Page, Refusal } from "./types.js" */
 
-/** @typedef {{ end: "sent", id: string } | { end: "refused" | "unknown", refusal: Refusal }} Sent */
+/** @typedef {{ end: "sent" | "resent", id: string } | { end: "refused" | "unknown", refusal: Refusal }} Sent */
 
 /** `crypto.randomUUID` is missing on a page without HTTPS. */
 const newId = () => `page-${Array.from(crypto.getRandomValues(new Uint8Array(10)), (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
@@ -30,7 +30,7 @@ export function outbox(call) {
       const reply = await call("POST", `seats/${encodeURIComponent(seat)}/messages`, { body: { id, text } });
       if (reply.ok) {
         inDoubt.delete(key);
-        return { end: "sent", id };
+        return { end: earlier ? "resent" : "sent", id };
       }
       // A refusal of the retry says nothing about the first attempt.
       if (earlier || isInDoubt(reply.refusal)) return { end: "unknown", refusal: reply.refusal };

@@ -20,7 +20,7 @@ async function run(...steps) {
 }
 
 test("a retry after an unknown result has the same id", async () => {
-  for (const status of [0, 408, 502, 503]) assert.deepEqual(await run(["a", "hi", status], ["a", "hi\n", 202]), ["unknown 0", "sent 0"]);
+  for (const status of [0, 408, 502, 503]) assert.deepEqual(await run(["a", "hi", status], ["a", "hi\n", 202]), ["unknown 0", "resent 0"]);
 });
 
 test("the same text after a success is a new message", async () => {
@@ -28,9 +28,9 @@ test("the same text after a success is a new message", async () => {
 });
 
 test("another text or seat has its own id, and the first keeps its id", async () => {
-  assert.deepEqual(await run(["a", "hi", 0], ["a", "ho", 202], ["b", "hi", 202], ["a", "hi", 202]), ["unknown 0", "sent 1", "sent 2", "sent 0"]);
+  assert.deepEqual(await run(["a", "hi", 0], ["a", "ho", 202], ["b", "hi", 202], ["a", "hi", 202]), ["unknown 0", "sent 1", "sent 2", "resent 0"]);
 });
 
 test("a refusal is final only for a first attempt", async () => {
-  assert.deepEqual(await run(["a", "hi", 429], ["a", "hi", 0], ["a", "hi", 429], ["a", "hi", 202]), ["refused 0", "unknown 1", "unknown 1", "sent 1"]);
+  assert.deepEqual(await run(["a", "hi", 429], ["a", "hi", 0], ["a", "hi", 429], ["a", "hi", 202]), ["refused 0", "unknown 1", "unknown 1", "resent 1"]);
 });

@@ -67,7 +67,7 @@ test("a message whose reply is lost is delivered once, also when it is sent agai
   await shows(page.locator("#seat-sent"), "It is unknown whether the message arrived.");
   await shows(page.locator("#seat-log .replied"), "Noted: Refund order 7");
   await page.getByRole("button", { name: "Send" }).click();
-  await shows(page.locator("#seat-sent"), /^Sent/);
+  await shows(page.locator("#seat-sent"), /^Sent.*gets the text once/);
   // A seat works in order, so a second delivery would come before this one.
   await send(page, "Thank you");
   await shows(page.locator("#seat-log .replied"), "Noted: Thank you");

@@ -36,17 +36,30 @@ function axis(more) {
 }
 const below = (more) => axis({ size: 2 * rem(), space: 4.5 * rem(), filter: undefined, ...more });
 
+/* The fleet's page draws with this file too, and its policy forbids HTML in strings. */
+function svg_element(name, attributes) {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", name);
+  for (const [attribute, value] of Object.entries(attributes)) element.setAttribute(attribute, value);
+  return element;
+}
+
 /* `lines` have a name, values and a function that prints them. `place` is the element. */
 function draw(place, { x, lines, height = 15, axes, scales, hooks = {}, at }) {
   const styles = lines.map((line, i) => LINES[line.style ?? i % 4]);
   const key = document.createElement("ul");
   key.className = "key";
-  key.innerHTML = `<li class="soft">${text(at.name)} <b></b></li>` + lines.map((line, i) => {
-    const [colour, dash] = styles[i];
-    const mark = line.points ? `<circle cx="16" cy="7" r="4" fill="var(--${colour})"/>`
-      : `<path d="M0 7H32" stroke="var(--${colour})" stroke-width="3" stroke-dasharray="${dash.join(" ")}"/>`;
-    return `<li><svg viewBox="0 0 32 14" aria-hidden="true">${mark}</svg>${text(line.name)} <b></b></li>`;
-  }).join("");
+  const entry = (...parts) => {
+    const item = key.appendChild(document.createElement("li"));
+    item.append(...parts, " ", document.createElement("b"));
+    return item;
+  };
+  entry(at.name).className = "soft";
+  lines.forEach((line, i) => {
+    const [colour, dash] = styles[i], icon = svg_element("svg", { viewBox: "0 0 32 14", "aria-hidden": true });
+    icon.append(line.points ? svg_element("circle", { cx: 16, cy: 7, r: 4, fill: `var(--${colour})` })
+      : svg_element("path", { d: "M0 7H32", stroke: `var(--${colour})`, "stroke-width": 3, "stroke-dasharray": dash.join(" ") }));
+    entry(icon, line.name);
+  });
   const values = [...key.querySelectorAll("b")];
   const show = (u) => {
     const i = u.cursor.idx;

@@ -1,0 +1,85 @@
+/* Each kind of fault, the worst first, and what helps. docs/operating/troubleshooting.md has the same advice.
+   Tests: tests/attention.test.js, which compares the kinds with that page. */
+
+import { crewlet, subject } from "./words.js";
+
+/**
+ * @typedef {object} FaultKind
+ * @property {"bad" | "warn"} level
+ * @property {(nodes: string[], subjects: string[]) => string} title From the nodes that see it, and from what it concerns.
+ * @property {string} advice
+ * @property {(subject: string) => string[]} [commands] `crewlet fleet` by default.
+ */
+
+/** @type {FaultKind} */
+export const OTHER_FAULT = {
+  level: "warn", title: (nodes) => `${subject("node", nodes, "reports", "report")} a fault that this page does not know`,
+  advice: "A newer release raised it. Open the page of that node.",
+};
+
+/** @type {Record<string, FaultKind>} */
+export const FAULTS = {
+  store_damaged: {
+    level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} a damaged store`,
+    advice: "Check the disk. Stop the node, move “server” out of its stream.store_dir, and start it: the other members refill it. " +
+      "Repair one member at a time. A single node needs its backup.",
+    commands: () => [crewlet("fleet"), crewlet("restore", "DIR")],
+  },
+  disk: {
+    level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} a full or failing disk`,
+    advice: "Free space under stream.store_dir, or repair the disk. The node then restarts its broker.",
+  },
+  broker_down: {
+    level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} no broker`,
+    advice: "A node restarts a broker that has ended. Otherwise check the broker's process, or the network to an external NATS.",
+  },
+  no_quorum: {
+    level: "bad", title: () => "The brokers have no quorum",
+    advice: "Start the missing members on their own data, or repair the network. Do not restart those that run.",
+    commands: () => [crewlet("run", "NODE_FILE"), crewlet("fleet")],
+  },
+  write_refused: {
+    level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
+    advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",
+  },
+  key_missing: {
+    level: "bad", title: (nodes) => `${subject("node", nodes, "lacks", "lack")} a key`,
+    advice: "Put the key back, and restart the node. Forget the key only if it is lost for good: that deletes what it sealed.",
+    commands: (key) => [crewlet("fleet"), ...key ? [crewlet("secrets", "forget-key", key)] : []],
+  },
+  restore_unfinished: {
+    level: "bad", title: () => "A restore has not ended",
+    advice: "Unless it still runs, start it again with the same backup.", commands: () => [crewlet("restore", "DIR")],
+  },
+  database: {
+    level: "bad", title: (nodes) => `${subject("node", nodes, "cannot use its", "cannot use their")} database`,
+    advice: "Check the file of store.path and its disk. The node recovers once the cause is gone.",
+  },
+  node_silent: {
+    level: "bad", title: (_, nodes) => `${subject("node", nodes, "is", "are")} silent`,
+    advice: "Check the process and the host, and start the node again. Other nodes take its seats once its leases have ended.",
+    commands: () => [crewlet("changes", "--since", "1h"), crewlet("run", "NODE_FILE")],
+  },
+  member_unreachable: {
+    level: "bad", title: (_, members) => `${subject("member", members, "does", "do")} not answer`,
+    advice: "Start its node, or replace the member. Stop no other member meanwhile.",
+    commands: () => [crewlet("fleet"), crewlet("run", "NODE_FILE")],
+  },
+  route_missing: {
+    level: "warn", title: (_, members) => `${subject("member", members, "lacks", "lack")} a link to another broker`,
+    advice: "Check the addresses in stream.cluster.peers, and the firewalls in both directions. Stop no member meanwhile.",
+  },
+  replica_behind: {
+    level: "warn", title: (_, members) => `${subject("member", members, "lacks", "lack")} records`,
+    advice: "Wait if it has just joined. Otherwise open its own page, and check its disk.",
+  },
+  members_differ: {
+    level: "warn", title: () => "The node files and the brokers list different members",
+    advice: "Give all nodes the same stream.cluster.peers. Retire a member only after its replacement runs.",
+    commands: () => [crewlet("fleet"), crewlet("retire", "MEMBER")],
+  },
+  log_dropped: {
+    level: "warn", title: (nodes) => `${subject("node", nodes, "drops", "drop")} log lines`,
+    advice: "Check the program that reads the node's standard error.",
+  },
+};

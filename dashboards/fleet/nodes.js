@@ -1,0 +1,103 @@
+/* The view Nodes: the brokers' margin, and one row for each node, those with a problem first. Tests: tests/browser. */
+
+import { h, patch } from "./dom.js";
+import { brokerCell, epochCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
+import { mountDetail } from "./node-detail.js";
+import { applyState, liveNodes, seenFaults, standings } from "./node-state.js";
+import { badge, facts, link, number, table, unknown } from "./parts.js";
+import { count, plural, span } from "./words.js";
+
+/** @import { SeenFault, Standing } from "./node-state.js" */
+/** @import { Fleet, Margin, Page, State, View } from "./types.js" */
+
+/** A shorter list needs no search. */
+const SEARCH_FROM = 9;
+
+/** @type {Parameters<typeof table>[1]} */
+const HEADS = ["Node", "State", "Epoch", { name: "Seats", number: true }, { name: "Turns", number: true }, "MCP servers", "Broker and replicas", { name: "Up for", number: true }];
+
+/**
+ * @param {HTMLElement} place
+ * @param {Page} page
+ * @returns {View}
+ */
+export function mount(place, page) {
+  const [overview, list, detail] = [h("div"), h("div"), mountDetail(page)];
+  const search = h("input", { type: "search", id: "node-search", oninput: () => { if (last) update(last); } });
+  const tools = h("div", { class: "bar tools", hidden: true }, h("label", { for: "node-search" }, "Find a node by name, label or role"), search);
+  /** @type {State | null} */
+  let last = null;
+  place.append(overview, detail.element, tools, list);
+
+  /** @param {State} state */
+  function update(state) {
+    last = state;
+    const fleet = state.readings.fleet.value;
+    if (!fleet) return;
+    const all = standings(fleet, state.readings.changes.value?.changes ?? []), faults = seenFaults(fleet.faults);
+    const wanted = search.value.trim().toLowerCase();
+    const rows = all.filter((one) => searchText(one).includes(wanted)).map((one) => row(one, fleet, faults, state));
+    tools.hidden = all.length < SEARCH_FROM && wanted === "";
+    patch(overview, summary(fleet, all));
+    detail.update(state, fleet, all);
+    patch(list, rows.length > 0 ? table("Nodes", HEADS, rows.sort((a, b) => b.trouble - a.trouble))
+      : h("p", { class: "note" }, "No node matches."));
+  }
+  return { update };
+}
+
+/** @param {Standing} standing */
+const searchText = ({ id, node }) => [id, ...node?.roles ?? [], ...Object.entries(node?.labels ?? {}).map((label) => label.join("="))].join(" ").toLowerCase();
+
+/**
+ * @param {Standing} standing
+ * @param {Fleet} fleet
+ * @param {SeenFault[]} faults
+ * @param {State} state
+ */
+function row(standing, fleet, faults, { now, route, readings: { fleet: { current, age } } }) {
+  const readAt = current ? now : now - (age ?? 0);
+  const { id, node, presence } = standing, isLive = presence === "live";
+  const cells = [
+    [link("nodes", id), id === fleet.this_node && h("span", { class: "soft" }, " this node")],
+    stateCell(standing, faults),
+    epochCell(standing, fleet.target_epoch),
+    number(node?.seats),
+    turnsCell(standing),
+    serversCell(standing),
+    brokerCell(standing, fleet, faults),
+    isLive && node?.started_at ? span(readAt - Date.parse(node.started_at)) : unknown(),
+  ];
+  // The cells have judged the node already. A rollout in progress has no badge, so it does not reorder the rows.
+  const has = (/** @type {string} */ tone) => cells.flat(2).some((part) => part instanceof Element && part.matches(`.badge.${tone}`));
+  return { key: id, cells, trouble: has("bad") ? 3 - Number(isLive) : Number(has("warn")), attributes: { "data-node": id, class: id === route.name ? "chosen" : null } };
+}
+
+/**
+ * @param {Fleet} fleet
+ * @param {Standing[]} all
+ */
+function summary(fleet, all) {
+  const live = liveNodes(fleet), { free, unplaceable, target_epoch: target } = fleet;
+  const workers = live.filter(({ roles }) => roles?.includes("seats") ?? true);
+  const total = (/** @type {(number | null)[]} */ list) => list.reduce((sum, n) => sum === null || n === null ? null : sum + n, 0);
+  const away = ["silent", "gone", "stopped"].map((state) => [state, all.filter(({ presence }) => presence === state).length]).filter(([, n]) => n !== 0);
+  const applied = live.filter((node) => applyState(node, target) === "applied").length;
+  return facts([
+    ["Live nodes", count(live.length), away.map(([state, n]) => `${n} ${state}`).join(", ") || (fleet.silent_seconds ? "none is silent" : "silence is unknown")],
+    ["Seats held", count(fleet.seats.length), `without a holder: ${count(free && unplaceable && free.length + unplaceable.length)}`],
+    ["Turns running", number(total(workers.map(({ turns }) => turns))), `limit: ${count(total(workers.map(({ max_concurrent }) => max_concurrent)))}`],
+    ["Target epoch", target ?? unknown(), target !== null && `applied on ${count(applied)} of ${plural(live.length, "node")}`],
+    ["Members that may fail", ...margin(fleet.margin)],
+  ]);
+}
+
+/**
+ * @param {Margin} [margin]
+ * @returns {[import("./dom.js").Child, import("./dom.js").Child]}
+ */
+function margin({ members, may_fail, reasons } = { members: null, may_fail: null, reasons: [] }) {
+  if (members === 1) return ["0 of 1", "one broker has all records"];
+  const figure = may_fail === null ? unknown() : `${count(may_fail)} of ${count(members)}`;
+  return [figure, reasons.length > 0 ? badge("warn", reasons.join("; ")) : may_fail !== null && "all replicas are current"];
+}

@@ -1,0 +1,111 @@
+/* Numbers, times, lists and commands as text. A value that is not known reads "unknown". Tests: tests/words.test.js. */
+
+export const UNKNOWN = "unknown";
+
+/** How many names a list shows before it counts the others. */
+const NAMED_MAX = 3;
+
+const NUMBER = new Intl.NumberFormat("en");
+const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
+
+/** Orders names as people do: n2 before n10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/** @param {number | null | undefined} n */
+export const count = (n) => n === null || n === undefined ? UNKNOWN : NUMBER.format(Math.round(n));
+
+/**
+ * @param {number} n
+ * @param {string} one
+ * @param {string} [more]
+ */
+export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
+
+/**
+ * A share, rounded down: 100 % means all.
+ * @param {number} part
+ */
+export const percent = (part) => part > 0 && part < 0.01 ? "< 1 %" : `${count(Math.floor(part * 100 + 1e-9))} %`;
+
+/**
+ * A duration in its largest useful unit.
+ * @param {number | null | undefined} ms
+ */
+export function span(ms) {
+  if (ms === null || ms === undefined || Number.isNaN(ms)) return UNKNOWN;
+  const seconds = Math.max(0, Math.floor(ms / 1000));
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 2 * 3600) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 2 * 86400 ? `${Math.floor(seconds / 3600)} h` : `${Math.floor(seconds / 86400)} days`;
+}
+
+/**
+ * The time of day in the browser's zone.
+ * @param {string | number} time
+ */
+export const timeOfDay = (time) => TIME.format(new Date(time));
+
+/**
+ * A time in the browser's zone, with its day unless that is today.
+ * @param {string | number | null | undefined} time
+ */
+export function moment(time) {
+  const date = new Date(time ?? NaN);
+  if (Number.isNaN(date.getTime())) return UNKNOWN;
+  return date.toDateString() === new Date().toDateString() ? TIME.format(date) : `${DAY.format(date)} ${TIME.format(date)}`;
+}
+
+/**
+ * The first few of `total` names: "n1, n2, n3 and 97 more".
+ * @param {readonly string[]} names
+ * @param {number} [total]
+ */
+export function some(names, total = names.length) {
+  const named = names.slice(0, NAMED_MAX);
+  if (total > named.length) return `${named.join(", ")} and ${count(total - named.length)} more`;
+  return named.length > 1 ? `${named.slice(0, -1).join(", ")} and ${named.at(-1)}` : named.join("");
+}
+
+/**
+ * A subject with its verb: "Node n1 is", or "3 nodes are".
+ * @param {string} noun
+ * @param {readonly string[]} names
+ * @param {string} one
+ * @param {string} more
+ * @param {number} [total]
+ */
+export const subject = (noun, names, one, more, total = names.length) =>
+  total === 1 && names.length === 1 ? `${capital(noun)} ${names[0]} ${one}` : `${plural(total, noun)} ${total === 1 ? one : more}`;
+
+/** @param {string} text */
+export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/**
+ * One argument for a POSIX shell.
+ * @param {string} argument
+ */
+export const quote = (argument) => /^[\w@%+:,./-]+$/.test(argument) ? argument : `'${argument.replaceAll("'", "'\\''")}'`;
+
+/**
+ * A command line that is safe to paste.
+ * @param {...string} words
+ */
+export const crewlet = (...words) => ["crewlet", ...words.map(quote)].join(" ");
+
+/**
+ * Groups a list, in the order of each key's first entry.
+ * @template T
+ * @param {Iterable<T>} list
+ * @param {(entry: T) => string} key
+ */
+export function groups(list, key) {
+  /** @type {Map<string, T[]>} */
+  const all = new Map();
+  for (const entry of list) {
+    const name = key(entry), group = all.get(name);
+    if (group) group.push(entry);
+    else all.set(name, [entry]);
+  }
+  return all;
+}

@@ -195,6 +195,35 @@ impl Client {
         }
     }
 
+    /// Opens the stream of events, without a limit on its time. `may_wait` is that of [`ask_bytes`](Client::ask_bytes).
+    pub(crate) async fn open_events(
+        &self,
+        Request { query, headers, .. }: Request<'_>,
+        may_wait: bool,
+    ) -> CommandResult<Option<reqwest::Response>> {
+        let request = self.http.get(self.url("/events/stream", query)?).headers(headers).timeout(Duration::MAX);
+        let response = match request.send().await {
+            Ok(response) => response,
+            Err(_) if may_wait => return Ok(None),
+            Err(error) => return Err(self.unreachable(&error)),
+        };
+        let (status, kind) = (response.status(), response.headers().get(reqwest::header::CONTENT_TYPE));
+        if status.is_success() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
+            return Ok(Some(response));
+        }
+        if may_wait && (status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT) {
+            return Ok(None);
+        }
+        let text = response.text().await.unwrap_or_default();
+        // Release 0.1.0 takes `stream` for the id of an event.
+        if serde_json::from_str(&text).is_ok_and(|answer: ApiError| answer.error == "no_such_event") {
+            tell!("crewlet: {} runs an older version of crewlet, which has no stream of events", self.api);
+            tell!("  Upgrade the node, or list its events without --follow.");
+            return Err(Exit::Failed);
+        }
+        Err(refused(status, &text))
+    }
+
     fn decode<T: DeserializeOwned>(&self, path: &str, text: &str) -> CommandResult<Answer<T>> {
         let written: Value = serde_json::from_str(if text.is_empty() { "null" } else { text }).map_err(|_| {
             tell!("crewlet: {}{path} answers, but is not a crewlet node", self.api);

@@ -4,6 +4,7 @@
 //! the output does. That is no error. Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/terminal.rs`.
 
 use std::io::Write;
+use std::os::fd::AsFd;
 
 use clap::ValueEnum;
 use coordproto::terminal;
@@ -11,6 +12,8 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::io::Interest;
+use tokio::net::unix::pipe;
 
 /// The widest cell that widens its column. A wider one shifts only its own row.
 const COLUMN_CHARS_MAX: usize = 64;
@@ -57,6 +60,18 @@ pub(crate) fn print_data<T: Serialize>(output: Output, answer: &Answer<T>) {
 /// Writes lines to standard output.
 pub(crate) fn write(text: &str) {
     let _closed = std::io::stdout().write_all(terminal::lines(text).as_bytes());
+}
+
+/// Waits until the reader of standard output has ended, as `head` does. A command without an end of its own needs that.
+pub(crate) async fn closed() {
+    // The checked form would make the pipe non-blocking, also for `write`. A file cannot be watched, and has no reader.
+    let pipe = std::io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
+    if let Ok(pipe) = pipe
+        && pipe.ready(Interest::ERROR).await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
 }
 
 /// Prints one line for people to standard error. A line end in it is escaped.

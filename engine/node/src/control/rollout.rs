@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use coordproto::record::status::ApplyStatus;
-use jiff::SignedDuration;
+use engine::slots::config::Target;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::fleet::bare;
@@ -16,7 +17,7 @@ use crate::plane::on;
 const MARKED_WITHIN: SignedDuration = SignedDuration::from_secs(2);
 
 /// The state of an activation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Progress {
     /// Some node has not finished yet.
@@ -34,7 +35,7 @@ pub enum Progress {
 }
 
 /// One node's part in it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeProgress {
     /// The node.
     pub node: String,
@@ -45,12 +46,33 @@ pub struct NodeProgress {
 }
 
 /// An activation, and how far it has come.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Rollout {
     /// Its state.
     pub progress: Progress,
     /// Every live node.
     pub nodes: Vec<NodeProgress>,
+}
+
+/// The active revision, and how far its activation has come.
+#[derive(Serialize, utoipa::ToSchema)]
+pub(crate) struct ActiveRollout {
+    #[serde(flatten)]
+    rollout: Rollout,
+    revision: String,
+    epoch: u64,
+    activated_at: Timestamp,
+    /// The seconds until the fleet undoes the revision, unless an operator confirms it. Null without a trial.
+    confirm_seconds_left: Option<u64>,
+}
+
+/// The rollout of the active revision. `None` before the first activation.
+pub(crate) async fn active(control: &Control) -> Result<Option<ActiveRollout>, ActivateError> {
+    let Some(target) = control.0.pointer().await? else { return Ok(None) };
+    let rollout = Box::pin(control.rollout(&target.revision, target.epoch)).await?;
+    let confirm_seconds_left = control.0.time_left(&target).await?.map(|left| left.as_secs());
+    let Target { revision, epoch, activated_at, .. } = target;
+    Ok(Some(ActiveRollout { rollout, revision, epoch, activated_at, confirm_seconds_left }))
 }
 
 impl Control {

@@ -9,12 +9,13 @@ use coordproto::record::config::Proposal;
 use coordproto::record::kept::{Keep, KeptRecord, Trial};
 use coordproto::record::secret::Sealed;
 use engine::slots::config::Target;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::activate::{ActivateError, Activated, Author, AuthorKind};
+use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
 use super::document::Content;
 use super::{Control, Shared, fetch};
+use crate::local::payload::{Payload, RevisionKept, RevisionUndone};
 use crate::plane::on;
 
 /// What a digest is sealed for.
@@ -36,8 +37,7 @@ impl Control {
     /// # Errors
     /// As [`Control::activate`]; [`ActivateError::NotFound`] when no earlier revision is kept.
     pub async fn undo(&self, author: &Author) -> Result<Activated, ActivateError> {
-        let Some(current) = self.0.pointer().await? else { return Err(ActivateError::none_active()) };
-        self.0.undo(&current, author).await
+        undo_if(self, author, &Expect::Any).await
     }
 
     /// Keeps the active revision, which would be undone otherwise. Returns whether it was on trial.
@@ -45,14 +45,7 @@ impl Control {
     /// # Errors
     /// Unknown.
     pub async fn confirm(&self, author: &Author) -> Result<bool, ActivateError> {
-        let shared = &self.0;
-        let Some(Target { revision, epoch, .. }) = shared.pointer().await? else { return Ok(false) };
-        if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
-            return Ok(false);
-        }
-        let payload = json!({"revision_id": revision, "epoch": epoch, "by": author.name});
-        shared.record(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
-        Ok(true)
+        confirm_if(self, author, &Expect::Any).await
     }
 
     /// How long the active revision is still on trial. `None` without a trial.
@@ -67,7 +60,37 @@ impl Control {
     }
 }
 
+/// As [`Control::undo`], if the active revision is the expected one.
+pub(crate) async fn undo_if(control: &Control, author: &Author, expect: &Expect) -> Result<Activated, ActivateError> {
+    let Some(current) = control.0.expected(expect).await? else { return Err(ActivateError::none_active()) };
+    control.0.undo(&current, author).await
+}
+
+/// As [`Control::confirm`], if the active revision is the expected one.
+pub(crate) async fn confirm_if(control: &Control, author: &Author, expect: &Expect) -> Result<bool, ActivateError> {
+    let shared = &control.0;
+    let Some(Target { revision, epoch, .. }) = shared.expected(expect).await? else { return Ok(false) };
+    if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
+        return Ok(false);
+    }
+    let payload = Payload::Kept(RevisionKept { revision_id: revision.clone(), epoch, by: author.name.clone() });
+    shared.record(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
+    Ok(true)
+}
+
 impl Shared {
+    /// The pointer, if it meets the condition.
+    async fn expected(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
+        match (expect, self.pointer().await?) {
+            (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
+                Err(ActivateError::Advanced { current: current.revision })
+            }
+            (Expect::Revision(_), None) => Err(ActivateError::none_active()),
+            (Expect::Absent, Some(current)) => Err(ActivateError::AlreadyConfigured { current: current.revision }),
+            (_, current) => Ok(current),
+        }
+    }
+
     /// Waits for the trial of each revision that becomes active.
     pub(super) async fn watch_trials(&self) {
         let env = &self.deps.env;
@@ -100,7 +123,7 @@ impl Shared {
     }
 
     /// How long a revision is still on trial.
-    async fn time_left(&self, target: &Target) -> Result<Option<Duration>, ActivateError> {
+    pub(super) async fn time_left(&self, target: &Target) -> Result<Option<Duration>, ActivateError> {
         let trial = on!(&self.deps.plane, store => store.config().trial(&target.revision).await)?;
         Ok(trial.and_then(|trial| match trial.record.state {
             Trial::Armed(seconds) => Some(Duration::from_secs(seconds.into()).saturating_sub(trial.age)),
@@ -148,7 +171,8 @@ impl Shared {
             tracing::warn!(%error, revision = undone, "config_undo_not_marked");
         }
         let Activated { revision, epoch, .. } = &activated;
-        let payload = json!({"undone": undone, "revision_id": revision, "epoch": epoch, "by": author.name});
+        let (revision_id, by) = (revision.clone(), author.name.clone());
+        let payload = Payload::Undone(RevisionUndone { undone: undone.clone(), revision_id, epoch: *epoch, by });
         self.record(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload).await;
         Ok(activated)
     }

@@ -116,6 +116,14 @@ pub(super) struct Reader {
 }
 
 impl Reader {
+    /// The two readers for which the stream writes a view. Each client gets the text of its own kind.
+    pub(super) const WITH_TOKEN: Reader = Reader { has_token: true };
+    pub(super) const ANONYMOUS: Reader = Reader { has_token: false };
+
+    pub(super) fn has_token(&self) -> bool {
+        self.has_token
+    }
+
     /// Hides the cause of a wait from an anonymous reader. A provider's words can quote a message or a part of a key.
     pub(super) fn redact(&self, wait: &mut Wait) {
         if !self.has_token {

@@ -14,14 +14,16 @@ use engine::env::Env;
 use engine::tasks;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use hyper_util::service::TowerToHyperService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use super::tls::Certificate;
 
@@ -39,6 +41,29 @@ const OTHER_FILES: u32 = 512;
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
 /// The wait after a failed accept, for example without a free file descriptor.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+/// How long a client has for the last bytes of a reply that is cut off.
+const LAST_BYTES_WITHIN: Duration = Duration::from_millis(100);
+
+/// The connection of a request, for a reply without an end of its own. Each request carries it as an extension.
+#[derive(Clone)]
+pub(super) struct Peer {
+    env: Env,
+    /// Its sender is dropped when the server stops.
+    accepting: watch::Receiver<()>,
+    cut: Arc<Notify>,
+}
+
+impl Peer {
+    /// Waits until the server stops.
+    pub(super) async fn server_stops(&self) {
+        let _dropped = self.accepting.clone().changed().await;
+    }
+
+    /// Closes the connection, also if the client reads nothing.
+    pub(super) fn cut_off(&self) {
+        self.cut.notify_one();
+    }
+}
 
 /// Serves `app` until `stop`, and then finishes the requests that have begun. A client has [`HEADERS_WITHIN`] for its headers.
 pub async fn serve(env: Env, listener: TcpListener, app: Router, stop: impl Future<Output = ()>) {
@@ -73,7 +98,7 @@ async fn accept(
     stop: impl Future<Output = ()>,
     headers_within: Duration,
 ) {
-    // Dropping the sender ends the handshakes.
+    // Dropping the sender ends the handshakes and the streams.
     let accepting = watch::Sender::new(());
     let (graceful, places) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connections(raise_files()))));
     let (mut stop, mut connections) = (pin!(stop), FuturesUnordered::new());
@@ -97,9 +122,10 @@ async fn accept(
         // A delayed small answer is the only cost of a failure.
         let _slower = stream.set_nodelay(true);
         let (app, watcher) = (app.clone(), graceful.watcher());
+        let peer = Peer { env: env.clone(), accepting: accepting.subscribe(), cut: Arc::default() };
         let served = match certificate.as_ref().map(Certificate::acceptor) {
             None => tasks::spawn(async move {
-                answer(stream, app, watcher, headers_within).await;
+                answer(stream, peer, app, watcher, headers_within).await;
                 drop(place);
             }),
             Some(acceptor) => {
@@ -110,7 +136,7 @@ async fn accept(
                         _ = accepting.changed() => return,
                     };
                     match handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                        Ok(stream) => answer(Box::new(stream), app, watcher, headers_within).await,
+                        Ok(stream) => answer(Box::new(stream), peer, app, watcher, headers_within).await,
                         Err(error) => tracing::debug!(%error, "http_handshake_failed"),
                     }
                     drop(place);
@@ -128,16 +154,31 @@ async fn accept(
 /// Answers the requests of one connection.
 async fn answer(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    peer: Peer,
     app: Router,
     graceful: Watcher,
     headers_within: Duration,
 ) {
+    let (app, own) = (TowerToHyperService::new(app), peer.clone());
+    let app = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(own.clone());
+        app.call(request)
+    });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(headers_within)
         .max_header_size(HEADERS_BYTES_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
-    if let Err(error) = graceful.watch(connection).await {
+        .serve_connection(TokioIo::new(stream), app);
+    let cut = async {
+        peer.cut.notified().await;
+        peer.env.sleep(LAST_BYTES_WITHIN).await;
+    };
+    let ended = tokio::select! {
+        biased;
+        ended = graceful.watch(connection) => ended.map_err(|error| error.to_string()),
+        () = cut => Err("the client did not read the end of its stream".to_owned()),
+    };
+    if let Err(error) = ended {
         tracing::debug!(%error, "http_connection_ended");
     }
 }

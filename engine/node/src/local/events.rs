@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{Event, EventQuery, EventRow, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos, unreadable};
 
-const ROW: &str = "id, kind, source, at, failed, summary";
+pub(super) const ROW: &str = "id, kind, source, at, failed, summary";
 
 /// How many rows one transaction of a sweep deletes, so that it holds up other calls for milliseconds.
 const SWEEP_AT_ONCE: u32 = 500;
@@ -19,8 +19,10 @@ impl Local {
     /// # Errors
     /// See [`Fault`](super::Fault).
     pub async fn record_event(&self, event: &Event) -> Result<(), LocalError> {
-        let Event { row, payload } = event.clone();
+        let (Event { row, payload }, arrivals) = (event.clone(), self.0.arrivals.clone());
         self.write(move |db| {
+            // A read that this wakes runs after this transaction, on the same thread.
+            arrivals.send_replace(());
             let mut insert = db.prepare_cached(
                 "INSERT INTO events (id, kind, source, at, failed, summary, payload)
                  VALUES (:id, :kind, :source, :at, :failed, :summary, :payload)
@@ -132,7 +134,7 @@ impl Local {
     }
 }
 
-fn event_row(row: &Row<'_>) -> rusqlite::Result<EventRow> {
+pub(super) fn event_row(row: &Row<'_>) -> rusqlite::Result<EventRow> {
     Ok(EventRow {
         id: row.get("id")?,
         kind: row.get("kind")?,

@@ -73,6 +73,7 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
         Check::Everything => undamaged(&connection, "")?,
     }
     write_page(&connection)?;
+    super::cursor::note_opening(&mut connection)?;
     Ok(connection)
 }
 

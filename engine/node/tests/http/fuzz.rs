@@ -145,7 +145,7 @@ impl Fuzz<'_> {
 
     async fn ask(&self, (path, method, about): &Route) {
         let (mut url, mut query) = (path.clone(), Vec::new());
-        for parameter in about["parameters"].as_array().into_iter().flatten() {
+        for parameter in about["parameters"].as_array().into_iter().flatten().filter(|one| one["in"] != "header") {
             let (name, value) = (parameter["name"].as_str().unwrap(), self.value(parameter));
             assert_eq!(parameter["in"] == "path", path.contains(&format!("{{{name}}}")), "{path}: {parameter}");
             if parameter["in"] == "path" {
@@ -180,7 +180,10 @@ impl Fuzz<'_> {
         }
         let what = format!("{method} {url} {query:?} {body}");
         let response = request.send().await.unwrap_or_else(|error| panic!("{what}: {error}"));
-        let (status, text) = (response.status(), response.text().await.unwrap());
+        let status = response.status();
+        // A stream has no end.
+        let is_stream = path == "/events/stream" && status.is_success();
+        let text = if is_stream { String::new() } else { response.text().await.unwrap() };
         let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         *self.seen.lock().entry(format!("{method} {path}")).or_default().entry(status.as_u16()).or_default() += 1;
         // Nothing is away here, so that any other 503 would be an internal error under another name.

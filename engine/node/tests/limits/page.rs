@@ -135,7 +135,7 @@ fn each_bucket_without_an_age_and_each_table_has_a_retention() {
     let local =
         fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/local")).unwrap().map(|file| file.unwrap().path());
     for file in local.filter(|file| file.extension().is_some_and(|kind| kind == "sql")) {
-        let schema = fs::read_to_string(file).unwrap();
+        let schema = fs::read_to_string(file).unwrap().replace("IF NOT EXISTS ", "");
         names.extend(schema.split("CREATE TABLE ").skip(1).map(|table| table.split(' ').next().unwrap().to_owned()));
     }
     assert!(names.contains("epochs") && names.contains("events"), "{names:?}");

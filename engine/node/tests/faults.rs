@@ -10,6 +10,8 @@ mod database;
 mod disk;
 #[path = "faults/links.rs"]
 mod links;
+#[path = "faults/means.rs"]
+mod means;
 #[path = "faults/members.rs"]
 mod members;
 #[path = "faults/sound.rs"]
@@ -19,6 +21,7 @@ mod support;
 use std::path::Path;
 use std::time::Duration;
 
+use means::{brokers, limit_files, until_told};
 use rustix::process::{Pid, Signal};
 use serde_json::{Value, json};
 use support::{Fleet, Node, ROUTED};
@@ -30,19 +33,6 @@ fn fleet(dir: &Path, members: usize, lease_ttl: u64) -> Fleet {
         file["coordination"] = json!({"lease_ttl_seconds": lease_ttl});
     }
     fleet
-}
-
-/// Runs a command until its exit code and its output are as expected.
-async fn until_told(node: &Node, args: &[&str], input: &str, holds: impl Fn(i32, &str) -> bool) -> String {
-    let by = node.env.now() + ROUTED;
-    loop {
-        let (exit, told) = node.crewlet(args, input).await;
-        if holds(exit, &told) {
-            return told;
-        }
-        assert!(node.env.now() < by, "{args:?}: {exit}: {told}\n{}", node.read("log"));
-        node.env.sleep(Duration::from_millis(250)).await;
-    }
 }
 
 async fn fleet_says(node: &Node, text: &str) -> String {
@@ -76,17 +66,13 @@ async fn well(node: &Node) {
     node.until("it has no fault", ROUTED, |health| health["status"] == "ok" && health["faults"] == json!([])).await;
 }
 
-/// The process of each start of the node's broker, the first one first.
-fn brokers(node: &Node) -> Vec<Pid> {
-    let log = node.read("log");
-    let starts = log.lines().filter(|line| line.contains("broker_member_start"));
-    let pid = |line: &str| Pid::from_raw(line.split_once("pid=")?.1.split(' ').next()?.parse().ok()?);
-    starts.map(|line| pid(line).unwrap()).collect()
+async fn metric(node: &Node, name: &str) -> String {
+    sample(node, name).await.unwrap()
 }
 
-async fn metric(node: &Node, name: &str) -> String {
+async fn sample(node: &Node, name: &str) -> Option<String> {
     let page = node.http.get(format!("{}/metrics", node.url)).send().await.unwrap().text().await.unwrap();
-    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap().to_owned()
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map(str::to_owned)
 }
 
 /// Ends a node with this signal, and waits until its broker has ended too.

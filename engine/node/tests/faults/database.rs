@@ -4,7 +4,6 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 
-use super::disk::limit_files;
 use super::*;
 
 /// The node's file size limit is lowered, so that its database takes no write. Its broker keeps the old limit.

@@ -1,14 +1,6 @@
 //! A broker whose disk refuses writes.
 
-use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
-
 use super::*;
-
-/// Sets the size beyond which a process cannot write to a file. `None` restores the limit of this process.
-pub(super) fn limit_files(pid: Pid, bytes: Option<u64>) {
-    let own = getrlimit(Resource::Fsize);
-    prlimit(Some(pid), Resource::Fsize, Rlimit { current: bytes.or(own.current), ..own }).unwrap();
-}
 
 /// The file size limit of a single broker is lowered. The node's own limit first fails its trial write too.
 #[tokio::test]

@@ -1,0 +1,205 @@
+# Alerts for Prometheus 2.42 or later. Each job whose name contains "crewlet" is one fleet.
+# `critical`: work has stopped, or records are at risk. `warning`: the fleet still works.
+# An alert holds back those of its effects with `unless`, so one cause alerts once.
+# `keep_firing_for` bridges the time in which a seat or the duty of the fleet's gauges moves to another node.
+# `runbook` is a path in Crewlet's sources. Tests: in tests/.
+groups:
+  # One group, so that each alert sees the recorded series of the same evaluation.
+  - name: crewlet
+    rules:
+      # The window bridges the restarts of a broker whose disk stays full.
+      - record: instance_kind:crewlet_disk_faults:max1m
+        expr: max by (job, instance, kind) (max_over_time(crewlet_faults{kind=~"disk|store_damaged"}[1m])) > 0
+
+      # The nodes that do not answer, or cannot use the store.
+      - record: instance:crewlet_lost:group
+        expr: |
+          group by (job, instance) (
+            up{job=~".*crewlet.*"} == 0
+            or crewlet_faults{kind=~"no_quorum|broker_down"} > 0
+            or instance_kind:crewlet_disk_faults:max1m
+          )
+
+      # The fleets in which no node answers, or most of those that answer cannot use the store.
+      - record: job:crewlet_stopped:group
+        expr: |
+          group by (job) (
+            max by (job) (up{job=~".*crewlet.*"}) == 0
+            or count by (job) (instance:crewlet_lost:group and on (job, instance) up == 1) > sum by (job) (up) / 2
+          )
+
+      # `max`, because two nodes can export the fleet's gauges while the duty moves.
+      - record: job_period:crewlet_budget_spent:ratio
+        expr: |
+          max by (job, period) (crewlet_fleet_budget_spent_tokens / crewlet_fleet_budget_ceiling_tokens)
+
+      - alert: CrewletFleetDown
+        # Service discovery can remove every target, so an absent `up` counts too.
+        expr: |
+          group by (job) (last_over_time(up{job=~".*crewlet.*"}[1h])) unless on (job) up == 1
+          or absent_over_time(up{job=~".*crewlet.*"}[1h])
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: No node of the fleet answers Prometheus.
+          description: >-
+            {{ if $labels.job }}The nodes of {{ $labels.job }} are down, or Prometheus cannot reach them.
+            {{- else }}No job with "crewlet" in its name has a target.{{ end }}
+          runbook: docs/operating/runbook.md#crewletfleetdown
+
+      - alert: CrewletNoQuorum
+        expr: |
+          job:crewlet_stopped:group and on (job) (
+            crewlet_faults{kind=~"no_quorum|broker_down"} > 0
+            unless on (job, instance) instance_kind:crewlet_disk_faults:max1m
+          )
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The fleet cannot use its store.
+          description: Most nodes of {{ $labels.job }} that answer have no quorum or no broker. Their seats stop.
+          runbook: docs/operating/runbook.md#crewletnoquorum
+
+      - alert: CrewletDiskFault
+        # Every node reports the refusals of an external NATS, so these have no instance.
+        expr: |
+          instance_kind:crewlet_disk_faults:max1m
+          or max by (job, kind) (crewlet_faults{kind="write_refused"}) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: A broker's disk is full, refuses writes, or has damaged records.
+          description: '{{ or $labels.instance "The external NATS" }} of {{ $labels.job }} has the fault {{ $labels.kind }}.'
+          runbook: docs/operating/runbook.md#crewletdiskfault
+
+      - alert: CrewletSeatsUnheld
+        expr: |
+          sum by (job) (max by (job, reason) (crewlet_fleet_seats_unheld)) > 0
+          unless on (job) job:crewlet_stopped:group
+        for: 5m
+        keep_firing_for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Seats have no holder.
+          description: "Seats of {{ $labels.job }} that no node holds: {{ $value }}. Their deliveries wait."
+          runbook: docs/operating/runbook.md#crewletseatsunheld
+
+      - alert: CrewletSeatsBlocked
+        # A seat's own ceiling stops it on purpose. The company's ceiling stops every seat.
+        expr: |
+          sum by (job, reason) (
+            crewlet_seats_waiting{reason=~"configuration|keys|outage"}
+            or crewlet_seats_waiting{reason="budget"} and on (job) job_period:crewlet_budget_spent:ratio >= 1
+          ) > 0
+        for: 5m
+        keep_firing_for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: Seats cannot call their provider.
+          description: "Seats of {{ $labels.job }} that wait with the reason {{ $labels.reason }}: {{ $value }}."
+          runbook: docs/operating/runbook.md#crewletseatsblocked
+
+      - alert: CrewletNodeLost
+        expr: |
+          instance:crewlet_lost:group
+          unless on (job, instance) instance_kind:crewlet_disk_faults:max1m
+          unless on (job) job:crewlet_stopped:group
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A node is down, or cut off from its fleet.
+          description: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus, or does not reach the store."
+          runbook: docs/operating/runbook.md#crewletnodelost
+
+      - alert: CrewletFault
+        # The first line has every kind without an alert of its own. A lost node explains those of the second.
+        expr: |
+          group by (job, kind) (
+            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent"} > 0
+            unless (
+              crewlet_faults{kind=~"member_unreachable|route_missing|replica_behind|members_differ"}
+              and on (job) instance:crewlet_lost:group
+            )
+          )
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A fault does not end by itself.
+          description: Nodes of {{ $labels.job }} report the fault {{ $labels.kind }}.
+          runbook: docs/operating/runbook.md#crewletfault
+
+      - alert: CrewletStoreUnreliable
+        expr: |
+          sum by (job) (
+            rate(crewlet_store_operations_total{answer="unknown"}[2m]) unless on (job, instance) instance:crewlet_lost:group
+          ) / sum by (job) (rate(crewlet_store_operations_total[2m])) > 0.05
+          unless on (job) job:crewlet_stopped:group
+          unless on (job) crewlet_faults{kind="write_refused"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Many operations of the store end as unknown.
+          description: "{{ $value | humanizePercentage }} of the operations of {{ $labels.job }} get no trustworthy answer."
+          runbook: docs/operating/runbook.md#crewletstoreunreliable
+
+      - alert: CrewletRolloutFailed
+        expr: |
+          count by (job) (
+            crewlet_posture{posture=~"isolated|shed|stuck"} == 1 unless on (job, instance) instance:crewlet_lost:group
+          )
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Nodes cannot apply the active configuration.
+          description: "Nodes of {{ $labels.job }} that have not applied the current epoch: {{ $value }}."
+          runbook: docs/operating/runbook.md#crewletrolloutfailed
+
+      - alert: CrewletBudgetNearlySpent
+        expr: job_period:crewlet_budget_spent:ratio >= 0.9
+        for: 1m
+        keep_firing_for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The company's budget is nearly spent.
+          description: "{{ $labels.job }} has spent {{ $value | humanizePercentage }} of its tokens for this {{ $labels.period }}."
+          runbook: docs/operating/runbook.md#crewletbudgetnearlyspent
+
+      - alert: CrewletDeliveriesLate
+        expr: |
+          max by (job) (crewlet_fleet_oldest_delivery_age_seconds) > 15 * 60
+          unless on (job) crewlet_seats_waiting{reason=~"configuration|keys|outage|budget"} > 0
+          unless on (job) crewlet_fleet_seats_unheld > 0
+          unless on (job) crewlet_faults{kind="write_refused"} > 0
+        for: 10m
+        keep_firing_for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Deliveries wait too long.
+          description: The oldest delivery of {{ $labels.job }} has waited {{ $value | humanizeDuration }}.
+          runbook: docs/operating/runbook.md#crewletdeliverieslate
+
+      - alert: CrewletDeadLetters
+        expr: max by (job) (crewlet_fleet_dead_letters) > 0
+        for: 10m
+        keep_firing_for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: The fleet has given deliveries up.
+          description: "Dead letters of {{ $labels.job }}: {{ $value }}. They expire unless you replay them."
+          runbook: docs/operating/runbook.md#crewletdeadletters
+
+      - alert: CrewletFleetGaugesMissing
+        expr: |
+          group by (job) (up{job=~".*crewlet.*"} == 1)
+          unless on (job) (
+            crewlet_fleet_nodes and crewlet_fleet_seats_wanted and crewlet_fleet_dead_letters
+            and crewlet_fleet_oldest_delivery_age_seconds
+          )
+          unless on (job) job:crewlet_stopped:group
+          unless on (job) crewlet_faults{kind=~"restore_unfinished|write_refused"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: No node exports the gauges of the whole fleet.
+          description: Alerts about the seats, the deliveries and the budget of {{ $labels.job }} cannot fire.
+          runbook: docs/operating/runbook.md#crewletfleetgaugesmissing

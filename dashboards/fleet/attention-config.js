@@ -50,7 +50,7 @@ function failedItem(failed, live, target) {
   return {
     key: "apply_failed", level: "bad", title: `The rollout of epoch ${target} failed on ${where}`, route: ROLLOUT,
     details: quoted(failed.map(({ id, config_error }) => [id, config_error ?? "the node gave no reason"])),
-    advice: worksElsewhere ? "Other nodes applied it. Give this one what it lacks and reload, or undo the change."
+    advice: worksElsewhere ? "Other nodes applied it. Repair the nodes that failed and reload, or undo the change."
       : "A failed apply changes nothing on a node. Undo the change, or correct the document and apply it.",
     commands: worksElsewhere ? [crewlet("explain", names[0] ?? "NODE"), crewlet("config", "reload", "--wait"), undo]
       : [undo, crewlet("config", "apply", "FILE", "--wait")],

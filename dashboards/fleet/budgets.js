@@ -2,7 +2,7 @@
    Tests: tests/browser, and tests/spending.test.js for the arithmetic. */
 
 import { timeChart } from "./chart.js";
-import { h, patch } from "./dom.js";
+import { firstAndInUse, h, patch } from "./dom.js";
 import { badge, facts, link, meter, table, unknown } from "./parts.js";
 import { fill, lastsFor, ranked, rate, share } from "./spending.js";
 import { capital, count, percent, plural, span } from "./words.js";
@@ -58,9 +58,10 @@ export function mount(place) {
 
     const wanted = search.value.trim().toLowerCase();
     const seats = ranked(budgets).filter(({ budget: { seat } }) => seat?.toLowerCase().includes(wanted));
+    const rows = firstAndInUse(seats, shown, ({ budget }) => budget.seat ?? "");
     patch(list, seats.length === 0 ? h("p", { class: "note" }, wanted ? "No seat with a ceiling or a spend matches." : "No seat has a ceiling, or has spent tokens.") : [
-      table("The budgets of the seats", ["Seat", ...windows.map(({ period }) => capital(period))], seats.slice(0, shown).map(({ budget }) => seatRow(budget))),
-      h("p", { class: "bar tools about" }, `${count(Math.min(shown, seats.length))} of ${plural(seats.length, "seat")} with a ceiling or a spend.`,
+      table("The budgets of the seats", ["Seat", ...windows.map(({ period }) => capital(period))], rows.map(({ budget }) => seatRow(budget))),
+      h("p", { class: "bar tools about" }, `${count(rows.length)} of ${plural(seats.length, "seat")} with a ceiling or a spend.`,
         seats.length > ROWS && h("button", { type: "button", onclick: () => show(shown < seats.length ? shown + ROWS : ROWS) }, shown < seats.length ? "Show more" : "Show fewer")),
     ]);
   }

@@ -1,7 +1,7 @@
 /* The view Changes: a timeline, the list behind it, and the events that arrived since the page opened. Tests: tests/browser. */
 
 import { timeChart } from "./chart.js";
-import { h, patch } from "./dom.js";
+import { firstAndInUse, h, patch } from "./dom.js";
 import { badge, link } from "./parts.js";
 import { LANES, counted, describe, together } from "./timeline.js";
 import { byName, count, moment, plural, some } from "./words.js";
@@ -54,11 +54,12 @@ export function mount(place) {
     const length = Number(period.value) * 60_000, wanted = search.value.trim().toLowerCase();
     const found = described.entries.filter(({ time, words }) => time >= state.now - length && words.includes(wanted));
     const [steps, lines] = [counted(found, length, state.now), together(found)];
+    const listed = firstAndInUse(lines, shown, (run) => run.at(-1)?.key ?? "");
     counts = steps.counts;
     chart.show(steps.period, steps.times, counts.map((lane, i) => lane.map((n) => n > 0 ? LANES.length - i : null)));
     patch(list, found.length === 0 ? h("p", { class: "note" }, wanted ? "No change in this time matches." : "No change is recorded for this time.") : [
-      h("ol", { class: "timeline", "aria-label": "Changes, the newest first" }, lines.slice(0, shown).map(changeLine)),
-      h("p", { class: "bar tools about" }, `${count(lines.slice(0, shown).flat().length)} of ${plural(found.length, "change")}.`,
+      h("ol", { class: "timeline", "aria-label": "Changes, the newest first" }, listed.map(changeLine)),
+      h("p", { class: "bar tools about" }, `${count(listed.flat().length)} of ${plural(found.length, "change")}.`,
         lines.length > ROWS && h("button", { type: "button", onclick: () => show(shown < lines.length ? shown + ROWS : ROWS) }, shown < lines.length ? "Show more" : "Show fewer")),
     ]);
   }

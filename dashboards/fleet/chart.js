@@ -21,7 +21,7 @@ const DARK = matchMedia("(prefers-color-scheme: dark)");
  * @param {Shape} shape
  */
 export function timeChart({ label, height, lines, left, range }) {
-  const place = h("div", { class: "chart", "aria-label": `${label}. The arrow keys move through the values.` });
+  const place = h("div", { class: "chart", role: "group", "aria-label": `${label}. The arrow keys move through the values.` });
   const element = h("figure", null, place);
   /** @type {Plot | null} */
   let plot = null;

@@ -50,6 +50,23 @@ export function patch(parent, ...children) {
 }
 
 /**
+ * The first `most` entries of a list, and any later one whose element has the focus or the selection.
+ * @template T
+ * @param {T[]} list
+ * @param {number} most
+ * @param {(entry: T) => string} key That of its element.
+ */
+export function firstAndInUse(list, most, key) {
+  /** @type {Set<string | undefined>} */
+  const keys = new Set();
+  const selection = getSelection();
+  for (const start of [document.activeElement, selection?.isCollapsed ? null : selection?.anchorNode]) {
+    for (let node = start; node; node = node.parentNode) keys.add(EXTRAS.get(node)?.key);
+  }
+  return list.filter((entry, i) => i < most || keys.has(key(entry)));
+}
+
+/**
  * The element of index.html with this id.
  * @param {string} id
  */

@@ -78,8 +78,11 @@ export function some(names, total = names.length) {
 export const subject = (noun, names, one, more, total = names.length) =>
   total === 1 && names.length === 1 ? `${capital(noun)} ${names[0]} ${one}` : `${plural(total, noun)} ${total === 1 ? one : more}`;
 
-/** @param {string} text */
-export const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/**
+ * A name such as `n1` or `no_quorum` keeps its spelling.
+ * @param {string} text
+ */
+export const capital = (text) => /^[a-z]+(\d|[_.-]\w)/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 
 /**
  * One argument for a POSIX shell.

@@ -5,7 +5,7 @@ import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 
 import { href, parseRoute } from "../fleet/route.js";
-import { count, moment, percent, quote, some, span } from "../fleet/words.js";
+import { capital, count, moment, percent, quote, some, span } from "../fleet/words.js";
 
 test("a missing value is unknown, and zero is zero", () => {
   for (const print of [count, span, moment]) assert.deepEqual([print(null), print(undefined)], ["unknown", "unknown"]);
@@ -16,6 +16,10 @@ test("durations, shares and lists", () => {
   assert.deepEqual([-5, 119, 120, 7199, 7200, 172_800].map((seconds) => span(seconds * 1000)), ["0 s", "119 s", "2 min", "119 min", "2 h", "2 days"]);
   assert.deepEqual([0, 0.001, 0.29, 0.999, 1].map(percent), ["0 %", "< 1 %", "29 %", "99 %", "100 %"]);
   assert.deepEqual([some(["a"]), some(["a", "b", "c"]), some([..."abcde"]), some(["a"], 40)], ["a", "a, b and c", "a, b, c and 2 more", "a and 39 more"]);
+});
+
+test("a sentence begins with a capital, unless it begins with a name", () => {
+  assert.deepEqual(["no leader", "away.", "n1 is away", "no_quorum: 1 of 3"].map(capital), ["No leader", "Away.", "n1 is away", "no_quorum: 1 of 3"]);
 });
 
 test("a shell reads each quoted argument back", () => {

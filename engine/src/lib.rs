@@ -38,6 +38,7 @@
 //! - [`lease`]: single claims and renewals, for a program with its own heartbeat.
 //! - [`store`]: the storage interface below all records, over NATS or in memory.
 //! - [`jetstream`]: the client for one connection: requests, deadlines, and checks of replies.
+//! - [`metrics`]: what the engine counts, also as text for Prometheus.
 //! - [`mod@broadcast`]: messages to every process that listens now.
 //! - [`bursts`]: gathers the requests that no caller waits for.
 //! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
@@ -57,6 +58,7 @@ pub mod lease;
 #[cfg(test)]
 mod logged;
 mod meter;
+pub mod metrics;
 pub mod safe_default;
 pub mod slots;
 pub mod store;

@@ -16,5 +16,5 @@ fn every_example_runs_to_its_end() {
         assert!(output.status.success() && !printed.is_empty(), "{}: {printed}{told}", name.display());
         ran += 1;
     }
-    assert_eq!(ran, 4);
+    assert_eq!(ran, 5);
 }

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use crate::env::{Env, Instant};
 use crate::jetstream::Meter;
 use crate::lease::{Lease as Handle, LeaseState, Leases, Release, Renew, Renewal};
+use crate::metrics::{ByClass, class_index};
 use crate::store::Store;
 use crate::tasks::{self, Task};
 
@@ -97,12 +98,17 @@ struct Kept {
     checks_at: Option<Instant>,
     /// The leases up to this id were abandoned, and are never released.
     abandoned: u64,
+    /// How many leases ended before their holder released them.
+    lost: ByClass,
 }
 
 impl Kept {
-    /// Stops the renewals of a lease, and reports it as lost to its holder.
-    fn end(&mut self, id: u64) {
+    /// Stops the renewals of a lease, and reports it as lost to its holder. The metrics count it if it `is_loss`.
+    fn end(&mut self, id: u64, is_loss: bool) {
         if let Some(entry) = self.leases.remove(&id) {
+            if is_loss {
+                self.lost[class_index(entry.handle.resource().class())] += 1;
+            }
             entry.lost.send_replace(true);
         }
     }
@@ -143,6 +149,16 @@ impl<S: Store> Keeper<S> {
     pub(super) fn reserve(&self, name: &str) -> Option<Reserved<S>> {
         let is_free = self.shared.names.lock().insert(name.to_owned());
         is_free.then(|| Reserved { shared: self.shared.clone(), name: name.to_owned() })
+    }
+
+    /// The leases that are held now, and those that were lost.
+    pub(super) fn counts(&self) -> (ByClass, ByClass) {
+        let (kept, mut held) = (self.shared.kept.lock(), ByClass::default());
+        for Entry { handle, .. } in kept.leases.values() {
+            let is_held = matches!(handle.state(&self.shared.env), LeaseState::Valid { .. });
+            held[class_index(handle.resource().class())] += u64::from(is_held);
+        }
+        (held, kept.lost)
     }
 
     /// Renews this lease from now on.
@@ -259,7 +275,7 @@ impl<S: Store> Shared<S> {
                 (Some(at), Some(entry)) => {
                     (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false)
                 }
-                _ => kept.end(due.id),
+                _ => kept.end(due.id, true),
             }
             Renewed { renewal, requests: 1 + std::mem::take(&mut extra), next }
         });
@@ -382,7 +398,9 @@ impl<S: Store> Lease<S> {
     }
 
     fn end(&self) {
-        self.keeper.shared.kept.lock().end(self.id);
+        // A holder can notice the expiry before the keeper does. Its release then follows a loss.
+        let is_loss = !self.is_held();
+        self.keeper.shared.kept.lock().end(self.id, is_loss);
     }
 }
 

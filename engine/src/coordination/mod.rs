@@ -5,6 +5,7 @@
 
 mod connect;
 pub mod keeper;
+mod metrics;
 #[cfg(test)]
 mod tests;
 
@@ -29,7 +30,8 @@ use crate::broker::{AccessError, BrokerError, Cluster};
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::ConnectError;
-use crate::lease::{Claim, Config, LeaseView, Leases, Refusal};
+use crate::lease::{Claim, Config, Family, LeaseView, Leases, Refusal};
+use crate::metrics::answers::Answer;
 use crate::slots::Settings;
 use crate::slots::brakes::Brakes;
 use crate::slots::buckets::{BootError, Buckets};
@@ -366,6 +368,7 @@ impl<S: Store> Coordination<S> {
         let terms =
             LeaseRequest { preferred, meta: status, ..LeaseRequest::new(Resource::parse(&name)?, &*self.0.owner, ttl) };
         let Some(reserved) = self.0.keeper.reserve(&name) else {
+            self.0.leases.count_unsent(Family::Claim, Answer::No);
             return Ok(Acquire::Refused(Refusal::Held { by: self.0.owner.clone(), epoch: None }));
         };
         Ok(match Box::pin(self.0.leases.claim(&terms)).await? {

@@ -25,6 +25,7 @@ use jiff::Timestamp;
 
 use super::guess::Guess;
 use super::held::{LastWrite, Sent};
+use super::operation::Family;
 use super::rollback::Pending;
 use super::version_gate::{OlderLease, Passage};
 use super::{Found, Inner, Lease, Leases, ROUNDS, contended};
@@ -92,47 +93,51 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the writes are then rolled back in the background.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
-        let inner = &self.inner;
-        terms.check(inner.lease_ttl)?;
-        let resource = &terms.resource;
-        let record = inner.largest_record(terms);
-        // Check before anything is sent.
-        check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
-        let mut attempt = Attempt {
-            pending: Pending::new(inner, terms, record),
-            inner,
-            terms,
-            passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
-            guess: Guess::Recorded,
-            own_claim: None,
-            found_own: false,
-            landing: Landing::Settled,
-        };
-        let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
-        for tries in 0.. {
-            // A wrong guess is no sign of a rival.
-            if tries > 0 && attempt.guess.reads_record() {
-                // The winner still has writes to make, and an earlier read would not show them.
-                inner.back_off(tries).await;
-            }
-            match attempt.round(stands.take()).await {
-                Ok(Round::Done(claim)) => {
-                    attempt.pending.disarm();
-                    return Ok(claim);
+        self.counted(Family::Claim, async {
+            let inner = &self.inner;
+            terms.check(inner.lease_ttl)?;
+            let resource = &terms.resource;
+            let record = inner.largest_record(terms);
+            // Check before anything is sent.
+            check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
+            let mut attempt = Attempt {
+                pending: Pending::new(inner, terms, record),
+                inner,
+                terms,
+                passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
+                guess: Guess::Recorded,
+                own_claim: None,
+                found_own: false,
+                landing: Landing::Settled,
+            };
+            let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
+            for tries in 0.. {
+                // A wrong guess is no sign of a rival.
+                if tries > 0 && attempt.guess.reads_record() {
+                    // The winner still has writes to make, and an earlier read would not show them.
+                    inner.back_off(tries).await;
                 }
-                Ok(Round::Again(found)) => stands = found,
-                Err(Error::Unknown(unknown)) => {
-                    return Err(unknown.during("claim", resource.name()).after(attempt.landing).into());
+                match attempt.round(stands.take()).await {
+                    Ok(Round::Done(claim)) => {
+                        attempt.pending.disarm();
+                        return Ok(claim);
+                    }
+                    Ok(Round::Again(found)) => stands = found,
+                    Err(Error::Unknown(unknown)) => {
+                        return Err(unknown.during("claim", resource.name()).after(attempt.landing).into());
+                    }
+                    Err(bad) => return Err(bad),
                 }
-                Err(bad) => return Err(bad),
+                // A conflict with the same owner's claim means that one of them advances. It counts only after the deadline.
+                rounds += u32::from(!attempt.found_own || inner.env.now() >= by);
+                if rounds == ROUNDS {
+                    break;
+                }
             }
-            // A conflict with the same owner's claim means that one of them advances. It counts only after the deadline.
-            rounds += u32::from(!attempt.found_own || inner.env.now() >= by);
-            if rounds == ROUNDS {
-                break;
-            }
-        }
-        Err(contended("claim", resource).after(attempt.landing).into())
+            Err(contended("claim", resource).after(attempt.landing).into())
+        })
+        .no_if(|claim| matches!(claim, Claim::Refused(_)))
+        .await
     }
 }
 

@@ -13,6 +13,7 @@ mod counter;
 mod guess;
 mod held;
 mod leftovers;
+mod operation;
 mod renew;
 mod rollback;
 mod two_writes;
@@ -41,6 +42,7 @@ use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsisten
 pub use claim::{Claim, Refusal};
 pub use coordproto::lease::LeaseRequest;
 pub use held::{Lease, LeaseState};
+pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
 
 /// The settings of a fleet's leases.
@@ -84,6 +86,7 @@ struct Inner<B> {
     guesses: guess::Guesses,
     tenures: held::Tenures,
     leftovers: leftovers::Leftovers,
+    counters: Box<operation::Counters>,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
 }
@@ -132,8 +135,9 @@ impl<S: Store> Leases<S> {
         let gate = version_gate::Gate::new(config.protocol);
         let raised = AtomicU64::new(epochs.notes().restarts());
         let (guesses, tenures) = (guess::Guesses::default(), held::Tenures::default());
-        let leftovers = leftovers::Leftovers::default();
-        let inner = Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, leftovers, raised };
+        let (leftovers, counters) = (leftovers::Leftovers::default(), Box::default());
+        let inner =
+            Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, leftovers, counters, raised };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
     }
@@ -148,14 +152,19 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown, also for a record that does not decode.
     pub async fn get(&self, resource: &Resource) -> Result<Option<LeaseView>, Unknown> {
-        let inner = &self.inner;
-        let told = |unknown: Unknown| unknown.during("get", resource.name());
-        let mut found = inner.look(resource).await.map_err(told)?;
-        if let Some(found) = found.as_mut().filter(|found| inner.awaits_epoch(found)) {
-            let counter = inner.epochs.get(resource.key()).await.map_err(told)?;
-            found.take_epoch(resource, counter.as_ref()).map_err(told)?;
-        }
-        Ok(found.and_then(|found| if found.live { found.view(resource.clone(), inner.expiry(resource)) } else { None }))
+        self.counted(Family::Get, async {
+            let inner = &self.inner;
+            let told = |unknown: Unknown| unknown.during("get", resource.name());
+            let mut found = inner.look(resource).await.map_err(told)?;
+            if let Some(found) = found.as_mut().filter(|found| inner.awaits_epoch(found)) {
+                let counter = inner.epochs.get(resource.key()).await.map_err(told)?;
+                found.take_epoch(resource, counter.as_ref()).map_err(told)?;
+            }
+            Ok(found
+                .and_then(|found| if found.live { found.view(resource.clone(), inner.expiry(resource)) } else { None }))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// The live leases of a class, in key order. For quorum consistency, [`Leases::barrier`] must be of a lease in the same
@@ -164,10 +173,13 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, class: &Class, certified: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
-        let by = self.inner.env.now() + LIST_WITHIN;
-        let mut views = self.inner.list(class, certified, by).await?;
-        self.inner.take_epochs(class, &mut views, certified, by).await?;
-        Ok(views.into_iter().filter_map(|found| found.found.view(found.resource, found.expiry)).collect())
+        self.counted(Family::List, async {
+            let by = self.inner.env.now() + LIST_WITHIN;
+            let mut views = self.inner.list(class, certified, by).await?;
+            self.inner.take_epochs(class, &mut views, certified, by).await?;
+            Ok(views.into_iter().filter_map(|found| found.found.view(found.resource, found.expiry)).collect())
+        })
+        .await
     }
 
     /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that ended less
@@ -176,11 +188,14 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &Class) -> Result<BTreeSet<String>, Unknown> {
-        let bucket = self.inner.bucket_of(class.as_str());
-        let index = bucket.index(&class.filter(), bucket.deadline()).await;
-        let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
-        let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
-        Ok(resources.map(|resource| resource.name().to_owned()).collect())
+        self.counted(Family::List, async {
+            let bucket = self.inner.bucket_of(class.as_str());
+            let index = bucket.index(&class.filter(), bucket.deadline()).await;
+            let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
+            let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
+            Ok(resources.map(|resource| resource.name().to_owned()).collect())
+        })
+        .await
     }
 
     /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that write was
@@ -206,20 +221,23 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown, as for any listing.
     pub async fn hints(&self, class: &Class) -> Result<Vec<(Resource, String)>, Unknown> {
-        let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
-        let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
-        let listing = listing.map_err(|u| u.during("hints", class.as_str()))?;
-        let mut hints = Vec::new();
-        for (key, version) in listing.entries {
-            let Some(value) = version.value else { continue };
-            let Ok(resource) = Resource::from_key(&key) else { continue };
-            match EpochRecord::decode(&value) {
-                Ok(EpochRecord { preferred: Some(node), .. }) => hints.push((resource, node)),
-                Ok(_) => {}
-                Err(cause) => tracing::warn!(%resource, %cause, "placement_hint_unreadable"),
+        self.counted(Family::List, async {
+            let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
+            let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
+            let listing = listing.map_err(|u| u.during("hints", class.as_str()))?;
+            let mut hints = Vec::new();
+            for (key, version) in listing.entries {
+                let Some(value) = version.value else { continue };
+                let Ok(resource) = Resource::from_key(&key) else { continue };
+                match EpochRecord::decode(&value) {
+                    Ok(EpochRecord { preferred: Some(node), .. }) => hints.push((resource, node)),
+                    Ok(_) => {}
+                    Err(cause) => tracing::warn!(%resource, %cause, "placement_hint_unreadable"),
+                }
             }
-        }
-        Ok(hints)
+            Ok(hints)
+        })
+        .await
     }
 }
 

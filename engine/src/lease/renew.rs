@@ -14,8 +14,10 @@ use futures_util::stream::{self, StreamExt};
 use serde_json::Value;
 
 use super::held::{LastWrite, Lease, LeaseState, Sent};
+use super::operation::Family;
 use super::{Inner, Leases, ROUNDS, contended};
 use crate::env::{Env, Instant};
+use crate::metrics::answers::Answer;
 use crate::store::{Bucket, Expect, Put, Store, Write};
 
 /// The most renewals under way, twice what a connection sends at once. A waiting one takes several kilobytes.
@@ -69,12 +71,16 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown, also when the record exceeds the broker's current limit. The lease is then good until [`Lease::good_until`].
     pub async fn renew(&self, lease: &Lease) -> Result<Renew, Unknown> {
-        match self.inner.renew(lease, None).await {
-            Ok(renew) => Ok(renew),
-            Err(Error::Unknown(unknown)) => Err(unknown.during("renew", lease.resource().name())),
-            // The record was stored before, so the broker's limit was lowered since.
-            Err(Error::BadArgument(error)) => Err(too_large("renew", lease, &error)),
-        }
+        self.counted(Family::Renew, async {
+            match self.inner.renew(lease, None).await {
+                Ok(renew) => Ok(renew),
+                Err(Error::Unknown(unknown)) => Err(unknown.during("renew", lease.resource().name())),
+                // The record was stored before, so the broker's limit was lowered since.
+                Err(Error::BadArgument(error)) => Err(too_large("renew", lease, &error)),
+            }
+        })
+        .no_if(|renew| *renew == Renew::Lost)
+        .await
     }
 
     /// Gives a lease a new deadline, and replaces the holder's data about itself.
@@ -82,9 +88,13 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Data that nests too deep or makes the record too large; or unknown, as for [`renew`](Leases::renew).
     pub async fn renew_with(&self, lease: &Lease, meta: Value) -> Result<Renew, Error> {
-        coordproto::record::check_depth("meta", &meta)?;
-        let renewed = self.inner.renew(lease, Some(&meta)).await;
-        renewed.map_err(|error| error.during("renew", lease.resource().name()))
+        self.counted(Family::Renew, async {
+            coordproto::record::check_depth("meta", &meta)?;
+            let renewed = self.inner.renew(lease, Some(&meta)).await;
+            renewed.map_err(|error| error.during("renew", lease.resource().name()))
+        })
+        .no_if(|renew| *renew == Renew::Lost)
+        .await
     }
 
     /// Renews many leases in one pipelined burst, with one request each. The results are in the order of the leases.
@@ -115,6 +125,7 @@ impl<S: Store> Leases<S> {
             let answer = if env.now() < by {
                 self.renew(lease).await
             } else {
+                self.count_unsent(Family::Renew, Answer::Timeout);
                 Err(Unknown::settled("renew", lease.resource().name(), Cause::Timeout))
             };
             (index, Renewal { answer, at: env.now() })
@@ -129,11 +140,15 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown. The lease then ends at its deadline.
     pub async fn release(&self, lease: &Lease) -> Result<Release, Unknown> {
-        match self.inner.release(lease).await {
-            Ok(release) => Ok(release),
-            Err(Error::Unknown(unknown)) => Err(unknown.during("release", lease.resource().name())),
-            Err(Error::BadArgument(error)) => Err(too_large("release", lease, &error)),
-        }
+        self.counted(Family::Release, async {
+            match self.inner.release(lease).await {
+                Ok(release) => Ok(release),
+                Err(Error::Unknown(unknown)) => Err(unknown.during("release", lease.resource().name())),
+                Err(Error::BadArgument(error)) => Err(too_large("release", lease, &error)),
+            }
+        })
+        .no_if(|release| *release == Release::NotHeld)
+        .await
     }
 }
 

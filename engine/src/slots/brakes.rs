@@ -13,7 +13,7 @@ use futures_util::future::try_join;
 use super::table::{Change, Row, Table};
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
-use crate::store::{OpenError, Store};
+use crate::store::{OpenError, Store, operation};
 
 /// The brakes of a fleet's seats. Clones share the bucket.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl<S: Store> Brakes<S> {
     /// # Errors
     /// Unknown.
     pub async fn begin(&self, at_work: &AtWork) -> Result<(), Error> {
-        self.at_work.overwrite(at_work).await
+        operation::write(&self.seats.bucket, self.at_work.overwrite(at_work)).await
     }
 
     /// What every process works, and every brake.
@@ -77,8 +77,11 @@ impl<S: Store> Brakes<S> {
     /// # Errors
     /// Unknown, also when one record cannot be read.
     pub async fn crashes(&self) -> Result<Crashes, Unknown> {
-        let (at_work, brakes) = try_join(self.at_work.list(), self.seats.list()).await?;
-        Ok(Crashes { at_work, brakes })
+        operation::list(&self.seats.bucket, async {
+            let (at_work, brakes) = try_join(self.at_work.list(), self.seats.list()).await?;
+            Ok(Crashes { at_work, brakes })
+        })
+        .await
     }
 
     /// The brake of a seat.

@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::Env;
+use crate::jetstream::Jetstream;
 use crate::slots::Settings;
 use crate::store::{BucketSpec, OpenError, Store};
 
@@ -71,6 +72,10 @@ impl<S: Store> Store for Buckets<S> {
 
     fn bursts(&self) -> Bursts {
         self.below.bursts()
+    }
+
+    fn connection(&self) -> Option<&Jetstream> {
+        self.below.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<S::Bucket, OpenError> {

@@ -29,10 +29,11 @@ use futures_util::future::try_join;
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
+use crate::metrics::answers::{Answer, Failure};
 use crate::slots::Settings;
 use crate::slots::budgets::counter::{Caller, Counter, record};
 use crate::store::listing::{LIST_WITHIN, paced};
-use crate::store::{Bucket, OpenError, Store};
+use crate::store::{Bucket, OpenError, Store, operation};
 use crate::tasks;
 
 /// The budgets of a company. Clones share one queue of charges.
@@ -115,6 +116,15 @@ pub enum ChargeError {
         /// Why the seat's write failed, and whether it may still be applied.
         unknown: Unknown,
     },
+}
+
+impl Failure for ChargeError {
+    fn answer(&self) -> Option<Answer> {
+        match self {
+            ChargeError::BadArgument(_) => None,
+            ChargeError::Unknown(unknown) | ChargeError::SeatUncounted { unknown, .. } => unknown.answer(),
+        }
+    }
 }
 
 impl From<Error> for ChargeError {
@@ -224,16 +234,20 @@ impl<S: Store> Budgets<S> {
         caps: &Caps,
         now: Timestamp,
     ) -> Result<Charge, ChargeError> {
-        let seat = Place::seat(seat)?;
-        let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-        let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
-        let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
-            let Verdict::Refused(refusal) = charged.verdict else { return None };
-            Some(Refused { scope, refusal })
-        });
-        let named = refused.reduce(later);
-        let gate = named.map_or(Gate::Admitted, Gate::Refused);
-        Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
+        operation::write(&self.counter.bucket, async {
+            let seat = Place::seat(seat)?;
+            let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+            let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
+            let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
+                let Verdict::Refused(refusal) = charged.verdict else { return None };
+                Some(Refused { scope, refusal })
+            });
+            let named = refused.reduce(later);
+            let gate = named.map_or(Gate::Admitted, Gate::Refused);
+            Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
+        })
+        .no_if(|charge| charge.gate != Gate::Admitted)
+        .await
     }
 
     /// Records tokens that were spent already, on the seat and the company. Checks no ceiling.
@@ -241,10 +255,13 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// As [`Budgets::charge`].
     pub async fn post_charge(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Counters, ChargeError> {
-        let seat = Place::seat(seat)?;
-        let share = || Item { tokens, windows: windows.clone(), check: None };
-        let (org, own) = self.both("post charge", &seat, share(), share()).await?;
-        Ok(Counters { org: org.usage, seat: own.usage })
+        operation::write(&self.counter.bucket, async {
+            let seat = Place::seat(seat)?;
+            let share = || Item { tokens, windows: windows.clone(), check: None };
+            let (org, own) = self.both("post charge", &seat, share(), share()).await?;
+            Ok(Counters { org: org.usage, seat: own.usage })
+        })
+        .await
     }
 
     /// Records tokens that were spent already, on the seat only. Use it after [`ChargeError::SeatUncounted`].
@@ -252,7 +269,8 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown.
     pub async fn post_charge_seat(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Usage, Error> {
-        Ok(self.post_one(Place::seat(seat)?, tokens, windows).await?)
+        operation::write(&self.counter.bucket, async { Ok(self.post_one(Place::seat(seat)?, tokens, windows).await?) })
+            .await
     }
 
     /// Records tokens that were spent already and belong to no seat, on the company only.
@@ -260,7 +278,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown.
     pub async fn post_charge_org(&self, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        self.post_one(Place::org(), tokens, windows).await
+        operation::write(&self.counter.bucket, self.post_one(Place::org(), tokens, windows)).await
     }
 
     /// Records that a call was refused before it was made. Counts no tokens. The record is the company's if it has no room,
@@ -275,25 +293,32 @@ impl<S: Store> Budgets<S> {
         caps: &Caps,
         now: Timestamp,
     ) -> Result<Option<Refused>, Error> {
-        let seat = Place::seat(seat)?;
-        let stamp = async |place: &Place, ceilings: Ceilings| {
-            let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-            let (counter, at) = (self.counter.clone(), place.key.clone());
-            let stamped = outliving(|caller| async move { counter.count(&at, refusal, Some(caller)).await });
-            let stamped = stamped.await.unwrap_or_else(|| Err(ended("refuse", &place.scope)));
-            let Verdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict else {
-                return Ok::<_, Unknown>(None);
+        operation::write(&self.counter.bucket, async {
+            let seat = Place::seat(seat)?;
+            let stamp = async |place: &Place, ceilings: Ceilings| {
+                let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+                let (counter, at) = (self.counter.clone(), place.key.clone());
+                let stamped = outliving(|caller| async move { counter.count(&at, refusal, Some(caller)).await });
+                let stamped = stamped.await.unwrap_or_else(|| Err(ended("refuse", &place.scope)));
+                let Verdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
+                else {
+                    return Ok::<_, Unknown>(None);
+                };
+                Ok(Some(Refused { scope: place.scope.clone(), refusal }))
             };
-            Ok(Some(Refused { scope: place.scope.clone(), refusal }))
-        };
-        let Some(company) = stamp(&Place::org(), caps.org).await? else { return Ok(stamp(&seat, caps.seat).await?) };
-        // A refusal names the window that ends last, of both scopes.
-        let found = self.counter.bucket.get(&seat.key).await.map_err(|unknown| seat.told("refuse", unknown))?;
-        let value = found.and_then(|version| version.value);
-        let record = record(value.as_ref()).map_err(|cause| seat.undecodable("refuse", cause))?;
-        let (_, refusal) = tally::refuse(record.as_ref(), windows, &caps.seat, now);
-        let own = refusal.map(|refusal| Refused { scope: seat.scope, refusal });
-        Ok(own.into_iter().chain([company]).reduce(later))
+            let Some(company) = stamp(&Place::org(), caps.org).await? else {
+                return Ok(stamp(&seat, caps.seat).await?);
+            };
+            // A refusal names the window that ends last, of both scopes.
+            let found = self.counter.bucket.get(&seat.key).await.map_err(|unknown| seat.told("refuse", unknown))?;
+            let value = found.and_then(|version| version.value);
+            let record = record(value.as_ref()).map_err(|cause| seat.undecodable("refuse", cause))?;
+            let (_, refusal) = tally::refuse(record.as_ref(), windows, &caps.seat, now);
+            let own = refusal.map(|refusal| Refused { scope: seat.scope, refusal });
+            Ok(own.into_iter().chain([company]).reduce(later))
+        })
+        .no_if(Option::is_some)
+        .await
     }
 
     /// Whether this process now counts the company's charges for other nodes too.
@@ -306,10 +331,21 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown, also when a record cannot be read.
     pub async fn used(&self, seat: &str, windows: &Windows) -> Result<Counters, Error> {
-        let seat = Place::seat(seat)?;
-        let org = Place::org();
-        let (org, seat) = try_join(self.read("used", &org, windows), self.read("used", &seat, windows)).await?;
-        Ok(Counters { org, seat })
+        operation::read(&self.counter.bucket, async {
+            let seat = Place::seat(seat)?;
+            let org = Place::org();
+            let (org, seat) = try_join(self.read("used", &org, windows), self.read("used", &seat, windows)).await?;
+            Ok(Counters { org, seat })
+        })
+        .await
+    }
+
+    /// The company's current counters, in one request.
+    ///
+    /// # Errors
+    /// Unknown, also when the record cannot be read.
+    pub async fn used_org(&self, windows: &Windows) -> Result<Usage, Unknown> {
+        operation::read(&self.counter.bucket, self.read("used", &Place::org(), windows)).await
     }
 
     /// The counters of every scope that has a record, by key.
@@ -318,22 +354,25 @@ impl<S: Store> Budgets<S> {
     /// Unknown, also when one record cannot be read; the error names it.
     /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
-        const OP: &str = "usage";
-        let bucket = &self.counter.bucket;
-        let told = |unknown: Unknown| unknown.during(OP, bucket.name());
-        let by = bucket.env().now() + LIST_WITHIN;
-        let listing = paced::list(bucket, &Filter::every(), by).await.map_err(told)?;
-        let mut usage = Vec::with_capacity(listing.entries.len());
-        for (key, version) in listing.entries {
-            // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
-            tokio::task::coop::consume_budget().await;
-            // Ignore keys that name no scope.
-            let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
-            let place = Place { scope, key };
-            let record = record(Some(&value)).map_err(|cause| place.undecodable(OP, cause))?;
-            usage.push((place.scope, tally::used(record.as_ref(), windows)));
-        }
-        Ok(usage)
+        operation::list(&self.counter.bucket, async {
+            const OP: &str = "usage";
+            let bucket = &self.counter.bucket;
+            let told = |unknown: Unknown| unknown.during(OP, bucket.name());
+            let by = bucket.env().now() + LIST_WITHIN;
+            let listing = paced::list(bucket, &Filter::every(), by).await.map_err(told)?;
+            let mut usage = Vec::with_capacity(listing.entries.len());
+            for (key, version) in listing.entries {
+                // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
+                tokio::task::coop::consume_budget().await;
+                // Ignore keys that name no scope.
+                let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
+                let place = Place { scope, key };
+                let record = record(Some(&value)).map_err(|cause| place.undecodable(OP, cause))?;
+                usage.push((place.scope, tally::used(record.as_ref(), windows)));
+            }
+            Ok(usage)
+        })
+        .await
     }
 
     /// Counts a charge on the company and then on the seat.

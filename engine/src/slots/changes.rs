@@ -7,7 +7,7 @@ use coordproto::answer::Error;
 use coordproto::record::change::Journal;
 
 use super::table::Table;
-use crate::store::Store;
+use crate::store::{Store, operation};
 
 /// The journals of a fleet's nodes.
 pub type Journals<S> = Table<S, Journal>;
@@ -18,6 +18,6 @@ impl<S: Store> Journals<S> {
     /// # Errors
     /// Unknown.
     pub async fn write(&self, journal: &Journal) -> Result<(), Error> {
-        self.overwrite(journal).await
+        operation::write(&self.bucket, self.overwrite(journal)).await
     }
 }

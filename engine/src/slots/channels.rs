@@ -17,9 +17,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::table::{Entry, Row, Table};
 use crate::safe_default::SafeDefault;
-use crate::store::Store;
 use crate::store::modify::{Begin, Step};
 use crate::store::replace::purge_revision;
+use crate::store::{Store, operation};
 
 /// The most purges at the same time. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
@@ -74,13 +74,17 @@ impl<S: Store> Channels<S> {
     /// # Errors
     /// An empty or too long id, before anything is sent. Unknown, also for a record that cannot be read.
     pub async fn close(&self, id: &str, at: Timestamp) -> Result<Close, Error> {
-        self.modify("close", id, Begin::Reading, |channel| {
-            let Some(channel) = channel else { return Step::Keep(Close::Absent) };
-            match channel.closed(at) {
-                Some(closed) => Step::Put(closed.clone(), Close::Closed(closed)),
-                None => Step::Keep(Close::AlreadyClosed(channel)),
-            }
+        operation::write(&self.bucket, async {
+            self.modify("close", id, Begin::Reading, |channel| {
+                let Some(channel) = channel else { return Step::Keep(Close::Absent) };
+                match channel.closed(at) {
+                    Some(closed) => Step::Put(closed.clone(), Close::Closed(closed)),
+                    None => Step::Keep(Close::AlreadyClosed(channel)),
+                }
+            })
+            .await
         })
+        .no_if(|close| !matches!(close, Close::Closed(_)))
         .await
     }
 
@@ -89,10 +93,16 @@ impl<S: Store> Channels<S> {
     /// # Errors
     /// As [`Channels::close`]. A retry after an unknown may count twice.
     pub async fn count_message(&self, id: &str) -> Result<Passage, Error> {
-        self.modify("count_message", id, Begin::Reading, |channel| match channel.as_ref().and_then(Channel::counted) {
-            Some(counted) => Step::Put(counted.clone(), Passage::Open(counted)),
-            None => Step::Keep(Passage::Closed(channel)),
+        operation::write(&self.bucket, async {
+            self.modify("count_message", id, Begin::Reading, |channel| {
+                match channel.as_ref().and_then(Channel::counted) {
+                    Some(counted) => Step::Put(counted.clone(), Passage::Open(counted)),
+                    None => Step::Keep(Passage::Closed(channel)),
+                }
+            })
+            .await
         })
+        .no_if(|passage| matches!(passage, Passage::Closed(_)))
         .await
     }
 
@@ -102,14 +112,17 @@ impl<S: Store> Channels<S> {
     /// Unknown, also when one record cannot be read; the error names it.
     /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn aged(&self) -> Result<Vec<AgedChannel>, Unknown> {
-        let (entries, clock) = self.entries("list").await?;
-        let channels = entries.into_iter().map(|entry| {
-            let unchanged_for = age(&entry, clock).unsigned_abs();
-            Ok(AgedChannel { row: entry.row()?, unchanged_for })
-        });
-        let mut channels = channels.collect::<Result<Vec<AgedChannel>, Unknown>>()?;
-        channels.sort_unstable_by(|a, b| a.row.record.id.cmp(&b.row.record.id));
-        Ok(channels)
+        operation::list(&self.bucket, async {
+            let (entries, clock) = self.entries("list").await?;
+            let channels = entries.into_iter().map(|entry| {
+                let unchanged_for = age(&entry, clock).unsigned_abs();
+                Ok(AgedChannel { row: entry.row()?, unchanged_for })
+            });
+            let mut channels = channels.collect::<Result<Vec<AgedChannel>, Unknown>>()?;
+            channels.sort_unstable_by(|a, b| a.row.record.id.cmp(&b.row.record.id));
+            Ok(channels)
+        })
+        .await
     }
 
     /// Deletes the channels that were closed at least `closed_for` ago by the broker's clock. Returns how many this call
@@ -119,31 +132,34 @@ impl<S: Store> Channels<S> {
     /// As [`Channels::aged`], before any deletion. Also unknown when one deletion is, after all others. A retry does the
     /// rest.
     pub async fn purge(&self, closed_for: Duration) -> Result<u64, Unknown> {
-        let (entries, clock) = self.entries("list").await?;
-        let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
-        let mut due = Vec::new();
-        for entry in entries {
-            let (key, age) = (entry.key.clone(), age(&entry, clock));
-            let row = entry.row()?;
-            // A closed channel never changes, so its last write is its close.
-            if !row.record.is_open() && age >= old {
-                due.push((key, row.revision));
+        operation::list(&self.bucket, async {
+            let (entries, clock) = self.entries("list").await?;
+            let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
+            let mut due = Vec::new();
+            for entry in entries {
+                let (key, age) = (entry.key.clone(), age(&entry, clock));
+                let row = entry.row()?;
+                // A closed channel never changes, so its last write is its close.
+                if !row.record.is_open() && age >= old {
+                    due.push((key, row.revision));
+                }
             }
-        }
-        let mut purges = stream::iter(due)
-            .map(async |(key, revision): (Key, u64)| {
-                let purged = purge_revision(&self.bucket, &key, revision).await;
-                purged.map_err(|unknown| unknown.during("purge", key.as_str()))
-            })
-            .buffer_unordered(PURGES_AT_ONCE);
-        let (mut purged, mut failed) = (0, None);
-        while let Some(result) = purges.next().await {
-            match result {
-                Ok(done) => purged += u64::from(done),
-                Err(unknown) => failed = failed.or(Some(unknown)),
+            let mut purges = stream::iter(due)
+                .map(async |(key, revision): (Key, u64)| {
+                    let purged = purge_revision(&self.bucket, &key, revision).await;
+                    purged.map_err(|unknown| unknown.during("purge", key.as_str()))
+                })
+                .buffer_unordered(PURGES_AT_ONCE);
+            let (mut purged, mut failed) = (0, None);
+            while let Some(result) = purges.next().await {
+                match result {
+                    Ok(done) => purged += u64::from(done),
+                    Err(unknown) => failed = failed.or(Some(unknown)),
+                }
             }
-        }
-        failed.map_or(Ok(purged), Err)
+            failed.map_or(Ok(purged), Err)
+        })
+        .await
     }
 }
 

@@ -33,7 +33,9 @@ use jiff::Timestamp;
 
 use crate::env::Elapsed;
 use crate::slots::Settings;
-use crate::store::{Bucket, OpenError, ROUNDS, ReadConsistency, Store, Write, back_off, check_value, write_over};
+use crate::store::{
+    Bucket, OpenError, ROUNDS, ReadConsistency, Store, Write, back_off, check_value, operation, write_over,
+};
 
 /// How long an activation spends on deleting old bodies after it succeeded.
 const DELETE_WITHIN: Duration = Duration::from_secs(2);
@@ -119,13 +121,17 @@ impl<S: Store> Activations<S> {
     /// An invalid revision, origin or expectation, or a body or origin that is too large, before anything is sent. Unknown,
     /// also when the pointer cannot be read.
     pub async fn activate(&self, proposal: &Proposal, body: Bytes, now: Timestamp) -> Result<Activation, Error> {
-        proposal.check()?;
-        self.check_sizes(proposal, &body)?;
-        let activated = self.settle(proposal, &body, now).await;
-        activated.map_err(|error| match error {
-            Error::Unknown(unknown) => unknown.during("activate", proposal.revision.as_str()).into(),
-            Error::BadArgument(error) => error.into(),
+        operation::write(&self.bucket, async {
+            proposal.check()?;
+            self.check_sizes(proposal, &body)?;
+            let activated = self.settle(proposal, &body, now).await;
+            activated.map_err(|error| match error {
+                Error::Unknown(unknown) => unknown.during("activate", proposal.revision.as_str()).into(),
+                Error::BadArgument(error) => error.into(),
+            })
         })
+        .no_if(|activation| matches!(activation, Activation::Conflict(_)))
+        .await
     }
 
     /// The pointer, or `None`.
@@ -133,8 +139,12 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown, also for a pointer that cannot be read.
     pub async fn target(&self) -> Result<Option<Target>, Unknown> {
-        let current = self.current().await.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
-        Ok(current.map(|current| current.target))
+        operation::read(&self.bucket, async {
+            let current = self.current().await.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
+            Ok(current.map(|current| current.target))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// As [`Activations::target`], after one write that a quorum acknowledges. A cut-off leader cannot answer it.
@@ -142,11 +152,15 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown, also without a quorum, and for a pointer that cannot be read.
     pub async fn target_by_quorum(&self) -> Result<Option<Target>, Unknown> {
-        let during = |unknown: Unknown| unknown.during("target", self.pointer.as_str());
-        let quorum = ReadConsistency::Quorum(self.bucket.barrier(self.bucket.deadline()).await.map_err(during)?);
-        let listing = self.bucket.list(&Filter::only(&self.pointer), &quorum, self.bucket.deadline()).await;
-        let Some((_, version)) = listing.map_err(during)?.entries.pop() else { return Ok(None) };
-        Ok(self.read(&version).map_err(during)?.map(|current| current.target))
+        operation::read(&self.bucket, async {
+            let during = |unknown: Unknown| unknown.during("target", self.pointer.as_str());
+            let quorum = ReadConsistency::Quorum(self.bucket.barrier(self.bucket.deadline()).await.map_err(during)?);
+            let listing = self.bucket.list(&Filter::only(&self.pointer), &quorum, self.bucket.deadline()).await;
+            let Some((_, version)) = listing.map_err(during)?.entries.pop() else { return Ok(None) };
+            Ok(self.read(&version).map_err(during)?.map(|current| current.target))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// As [`Activations::target`], for a caller that has read `known` before. It costs a probe while the epoch is the same.
@@ -156,9 +170,13 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// As [`Activations::target`].
     pub async fn target_after(&self, known: &Target) -> Result<Option<Target>, Unknown> {
-        let epoch = self.bucket.revision(&self.pointer, self.bucket.deadline()).await;
-        let epoch = epoch.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
-        if epoch == known.epoch { Ok(Some(known.clone())) } else { self.target().await }
+        operation::read(&self.bucket, async {
+            let epoch = self.bucket.revision(&self.pointer, self.bucket.deadline()).await;
+            let epoch = epoch.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
+            if epoch == known.epoch { Ok(Some(known.clone())) } else { self.target().await }
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// The body of a revision, if it is active.
@@ -167,7 +185,11 @@ impl<S: Store> Activations<S> {
     /// Unknown, also when the pointer cannot be read or its body is missing. Then the reply was stale, or another program
     /// deleted the body.
     pub async fn payload(&self, revision: &str) -> Result<Payload, Unknown> {
-        self.fetch(revision).await.map_err(|unknown| unknown.during("payload", revision))
+        operation::read(&self.bucket, async {
+            self.fetch(revision).await.map_err(|unknown| unknown.during("payload", revision))
+        })
+        .no_if(|payload| matches!(payload, Payload::NotCurrent(_)))
+        .await
     }
 
     fn check_sizes(&self, proposal: &Proposal, body: &Bytes) -> Result<(), BadArgument> {

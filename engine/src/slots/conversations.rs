@@ -15,7 +15,7 @@ use crate::env::Instant;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::{purge_revision, replace};
 use crate::store::sealing::{self, Sealer};
-use crate::store::{Bucket, OpenError, Store, Write};
+use crate::store::{Bucket, OpenError, Store, Write, operation};
 
 /// How many records one request reads. Each may have 1 MiB.
 const READ_AT_ONCE: usize = 32;
@@ -79,9 +79,12 @@ impl<S: Store> Conversations<S> {
         selected: impl Fn(Option<&[u8]>) -> bool,
         until: Instant,
     ) -> Result<Revised, Error> {
-        let mut revised = Revised::default();
-        revise(&self.histories, &selected, Action::Reseal, until, &mut revised).await?;
-        Ok(revised)
+        operation::list(&self.histories, async {
+            let mut revised = Revised::default();
+            revise(&self.histories, &selected, Action::Reseal, until, &mut revised).await?;
+            Ok(revised)
+        })
+        .await
     }
 
     /// Deletes the deliveries, dead letters, webhooks, journal entries and histories whose envelope is `selected`. It stops at
@@ -90,11 +93,15 @@ impl<S: Store> Conversations<S> {
     /// # Errors
     /// Unknown: call it again.
     pub async fn delete_sealed(&self, selected: impl Fn(&[u8]) -> bool, until: Instant) -> Result<Revised, Error> {
-        let (mut revised, selected) = (Revised::default(), |envelope: Option<&[u8]>| envelope.is_some_and(&selected));
-        for bucket in [&self.inbox, &self.histories] {
-            revise(bucket, &selected, Action::Delete, until, &mut revised).await?;
-        }
-        Ok(revised)
+        operation::list(&self.histories, async {
+            let (mut revised, selected) =
+                (Revised::default(), |envelope: Option<&[u8]>| envelope.is_some_and(&selected));
+            for bucket in [&self.inbox, &self.histories] {
+                revise(bucket, &selected, Action::Delete, until, &mut revised).await?;
+            }
+            Ok(revised)
+        })
+        .await
     }
 }
 

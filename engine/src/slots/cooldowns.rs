@@ -20,7 +20,7 @@ use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write};
+use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, operation};
 use crate::tasks;
 
 /// How long the report of a cooldown may take. The refused call is about to be retried.
@@ -56,17 +56,20 @@ impl<S: Store> Cooldowns<S> {
     /// # Errors
     /// Unknown.
     pub async fn report(&self, credential: &Credential, until: Timestamp) -> Result<Timestamp, Unknown> {
-        let (bucket, credential, about) = (self.bucket.clone(), credential.clone(), credential.to_string());
-        let (tell, told) = oneshot::channel();
-        // The other nodes need the cooldown even if the caller gives up.
-        tasks::detach(async move {
-            let by = bucket.env().now() + REPORT_WITHIN;
-            let cooled = bucket.env().within(by, report(&bucket, &credential, until)).await;
-            let late = |_| Err(Unknown::in_flight("report", credential.to_string(), Cause::Timeout));
-            // The caller may be gone.
-            let _ = tell.send(cooled.unwrap_or_else(late));
-        });
-        told.await.unwrap_or_else(|_| Err(Unknown::in_flight("report", about, Cause::Disconnected)))
+        operation::write(&self.bucket, async {
+            let (bucket, credential, about) = (self.bucket.clone(), credential.clone(), credential.to_string());
+            let (tell, told) = oneshot::channel();
+            // The other nodes need the cooldown even if the caller gives up.
+            tasks::detach(async move {
+                let by = bucket.env().now() + REPORT_WITHIN;
+                let cooled = bucket.env().within(by, report(&bucket, &credential, until)).await;
+                let late = |_| Err(Unknown::in_flight("report", credential.to_string(), Cause::Timeout));
+                // The caller may be gone.
+                let _ = tell.send(cooled.unwrap_or_else(late));
+            });
+            told.await.unwrap_or_else(|_| Err(Unknown::in_flight("report", about, Cause::Disconnected)))
+        })
+        .await
     }
 
     /// Every credential that still cools down at `now`, by key. Skips expired and unreadable rows.
@@ -74,15 +77,18 @@ impl<S: Store> Cooldowns<S> {
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn active(&self, now: Timestamp) -> Result<Vec<Cooling>, Unknown> {
-        let (filter, by) = (Filter::every(), self.bucket.env().now() + LIST_WITHIN);
-        let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;
-        let listing = listing.map_err(|unknown| unknown.during("active", COOLDOWNS.name))?;
-        let cooling = listing.entries.into_iter().filter_map(|(key, version)| {
-            let (credential, value) = (Credential::from_key(&key)?, version.value?);
-            let until = CooldownRecord::decode(&value).ok()?.until;
-            (until > now).then_some(Cooling { credential, until })
-        });
-        Ok(cooling.collect())
+        operation::list(&self.bucket, async {
+            let (filter, by) = (Filter::every(), self.bucket.env().now() + LIST_WITHIN);
+            let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;
+            let listing = listing.map_err(|unknown| unknown.during("active", COOLDOWNS.name))?;
+            let cooling = listing.entries.into_iter().filter_map(|(key, version)| {
+                let (credential, value) = (Credential::from_key(&key)?, version.value?);
+                let until = CooldownRecord::decode(&value).ok()?.until;
+                (until > now).then_some(Cooling { credential, until })
+            });
+            Ok(cooling.collect())
+        })
+        .await
     }
 }
 

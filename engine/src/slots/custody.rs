@@ -12,7 +12,7 @@ use coordproto::record::custody::CustodyRecord;
 
 use super::table::{Create, Table};
 use crate::safe_default::SafeDefault;
-use crate::store::Store;
+use crate::store::{Store, operation};
 
 /// The claims on batches.
 pub type Custody<S> = Table<S, CustodyRecord>;
@@ -43,10 +43,14 @@ impl<S: Store> Custody<S> {
     /// # Errors
     /// An empty batch or node, or a too long batch, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn claim(&self, batch: &str, node: &str) -> Result<Copy, Error> {
-        let claim = CustodyRecord { batch: batch.to_owned(), node: node.to_owned() };
-        Ok(match self.create(&claim).await? {
-            Create::Exists(keeper) if keeper.record.node != node => Copy::Delete(keeper.record.node),
-            _ => Copy::Keep,
+        operation::write(&self.bucket, async {
+            let claim = CustodyRecord { batch: batch.to_owned(), node: node.to_owned() };
+            Ok(match self.create(&claim).await? {
+                Create::Exists(keeper) if keeper.record.node != node => Copy::Delete(keeper.record.node),
+                _ => Copy::Keep,
+            })
         })
+        .no_if(|copy| matches!(copy, Copy::Delete(_)))
+        .await
     }
 }

@@ -22,7 +22,7 @@ use jiff::{SignedDuration, Timestamp};
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, OpenError, Store, Write};
+use crate::store::{Bucket, OpenError, Store, Write, operation};
 
 /// The claims on deliveries. Clones share the bucket.
 #[derive(Clone)]
@@ -90,24 +90,28 @@ impl<S: Store> DeliveryClaims<S> {
     /// # Errors
     /// A TTL of 0 or above [`DeliveryClaims::longest_claim`], before anything is sent. Unknown.
     pub async fn claim(&self, attempt: &Attempt, ttl: Duration, now: Timestamp) -> Result<Delivery, Error> {
-        let bad_ttl = |rule| BadArgument::new("ttl", format!("{ttl:?} for {}", attempt.about), rule);
-        let longest = self.longest_claim();
-        if ttl > longest {
-            return Err(bad_ttl(format!("at most {longest:?}, the age in force of {}", self.bucket.name())).into());
-        }
-        if ttl.is_zero() {
-            return Err(bad_ttl("a claim lasts longer than that".to_owned()).into());
-        }
-        let lasts = SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX);
-        let until = now.saturating_add(lasts).unwrap_or(Timestamp::MAX);
-        let value = ClaimRecord { until, by: Some(attempt.by.clone()) }.encode();
-        modify(&self.bucket, &attempt.key, Begin::Writing, ("claim", &attempt.about), |found| {
-            Ok(match claim::stands(found.map(|value| &value[..]), &attempt.by, now) {
-                Stands::Free => Step::Put(Write::Value(value.clone()), Delivery::First),
-                Stands::Own => Step::Keep(Delivery::First),
-                Stands::Seen(until) => Step::Keep(Delivery::Seen { until }),
+        operation::write(&self.bucket, async {
+            let bad_ttl = |rule| BadArgument::new("ttl", format!("{ttl:?} for {}", attempt.about), rule);
+            let longest = self.longest_claim();
+            if ttl > longest {
+                return Err(bad_ttl(format!("at most {longest:?}, the age in force of {}", self.bucket.name())).into());
+            }
+            if ttl.is_zero() {
+                return Err(bad_ttl("a claim lasts longer than that".to_owned()).into());
+            }
+            let lasts = SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX);
+            let until = now.saturating_add(lasts).unwrap_or(Timestamp::MAX);
+            let value = ClaimRecord { until, by: Some(attempt.by.clone()) }.encode();
+            modify(&self.bucket, &attempt.key, Begin::Writing, ("claim", &attempt.about), |found| {
+                Ok(match claim::stands(found.map(|value| &value[..]), &attempt.by, now) {
+                    Stands::Free => Step::Put(Write::Value(value.clone()), Delivery::First),
+                    Stands::Own => Step::Keep(Delivery::First),
+                    Stands::Seen(until) => Step::Keep(Delivery::Seen { until }),
+                })
             })
+            .await
         })
+        .no_if(|delivery| matches!(delivery, Delivery::Seen { .. }))
         .await
     }
 
@@ -117,11 +121,15 @@ impl<S: Store> DeliveryClaims<S> {
     /// # Errors
     /// Unknown. The claim expires by itself.
     pub async fn release(&self, attempt: &Attempt) -> Result<bool, Error> {
-        modify(&self.bucket, &attempt.key, Begin::Reading, ("release", &attempt.about), |found| {
-            let own =
-                found.and_then(|value| ClaimRecord::decode(value)).is_some_and(|record| record.is_by(&attempt.by));
-            Ok(if own { Step::Put(Write::Removal, true) } else { Step::Keep(false) })
+        operation::write(&self.bucket, async {
+            modify(&self.bucket, &attempt.key, Begin::Reading, ("release", &attempt.about), |found| {
+                let own =
+                    found.and_then(|value| ClaimRecord::decode(value)).is_some_and(|record| record.is_by(&attempt.by));
+                Ok(if own { Step::Put(Write::Removal, true) } else { Step::Keep(false) })
+            })
+            .await
         })
+        .no_if(|is_done| !is_done)
         .await
     }
 }

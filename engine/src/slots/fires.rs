@@ -16,7 +16,7 @@ use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::create::create;
 use crate::store::outcome::Create;
-use crate::store::{OpenError, Store};
+use crate::store::{OpenError, Store, operation};
 
 /// The claimed dispatches of a fleet. Clones share the bucket.
 #[derive(Clone)]
@@ -56,11 +56,15 @@ impl<S: Store> Fires<S> {
     /// # Errors
     /// An empty or too long name, before anything is sent. Unknown.
     pub async fn claim_fire(&self, fire: &str, at: Timestamp) -> Result<Fire, Error> {
-        let key = key(fire)?;
-        let created = create(&self.bucket, &key, FireRecord { at }.encode()).await;
-        match created.map_err(|error| error.during("claim_fire", key.as_str()))? {
-            Create::Created(_) => Ok(Fire::Claimed),
-            Create::Exists(_) => Ok(Fire::Taken),
-        }
+        operation::write(&self.bucket, async {
+            let key = key(fire)?;
+            let created = create(&self.bucket, &key, FireRecord { at }.encode()).await;
+            match created.map_err(|error| error.during("claim_fire", key.as_str()))? {
+                Create::Created(_) => Ok(Fire::Claimed),
+                Create::Exists(_) => Ok(Fire::Taken),
+            }
+        })
+        .no_if(|fire| *fire == Fire::Taken)
+        .await
     }
 }

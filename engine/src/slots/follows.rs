@@ -14,7 +14,7 @@ use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::outcome::Row;
 use crate::store::remove::{mark_current, set};
-use crate::store::{Bucket, OpenError, Store};
+use crate::store::{Bucket, OpenError, Store, operation};
 
 /// The followed threads of a fleet. Clones share the bucket.
 #[derive(Clone)]
@@ -54,9 +54,12 @@ impl<S: Store> Follows<S> {
     /// # Errors
     /// An incomplete or too long identity, before anything is sent. Unknown.
     pub async fn follow(&self, thread: &Thread<'_>) -> Result<(), Error> {
-        let key = thread.key()?;
-        let written = set(&self.bucket, &key, value()).await;
-        written.map(drop).map_err(|error| error.during("follow", key.as_str()))
+        operation::write(&self.bucket, async {
+            let key = thread.key()?;
+            let written = set(&self.bucket, &key, value()).await;
+            written.map(drop).map_err(|error| error.during("follow", key.as_str()))
+        })
+        .await
     }
 
     /// Whether a seat follows a thread. Returns `No` for an invalid identity.
@@ -64,9 +67,13 @@ impl<S: Store> Follows<S> {
     /// # Errors
     /// Unknown.
     pub async fn following(&self, thread: &Thread<'_>) -> Result<Following, Unknown> {
-        let Ok(key) = thread.key() else { return Ok(Following::No) };
-        let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("following", key.as_str()))?;
-        Ok(if Row::live(version).is_some() { Following::Yes } else { Following::No })
+        operation::read(&self.bucket, async {
+            let Ok(key) = thread.key() else { return Ok(Following::No) };
+            let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("following", key.as_str()))?;
+            Ok(if Row::live(version).is_some() { Following::Yes } else { Following::No })
+        })
+        .no_if(|following| *following == Following::No)
+        .await
     }
 
     /// Ends a follow. Returns whether this call ended one. It always leaves a marker, so that no follow that is applied late
@@ -75,9 +82,13 @@ impl<S: Store> Follows<S> {
     /// # Errors
     /// An incomplete or too long identity, before anything is sent. Unknown.
     pub async fn unfollow(&self, thread: &Thread<'_>) -> Result<bool, Error> {
-        let key = thread.key()?;
-        let (ended, _) =
-            mark_current(&self.bucket, &key).await.map_err(|unknown| unknown.during("unfollow", key.as_str()))?;
-        Ok(ended)
+        operation::write(&self.bucket, async {
+            let key = thread.key()?;
+            let (ended, _) =
+                mark_current(&self.bucket, &key).await.map_err(|unknown| unknown.during("unfollow", key.as_str()))?;
+            Ok(ended)
+        })
+        .no_if(|is_done| !is_done)
+        .await
     }
 }

@@ -3,6 +3,7 @@
 //! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification. Decision 26 in
 //! `docs/decisions` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
 
+mod census;
 mod dead;
 mod intake;
 mod journal;
@@ -25,6 +26,7 @@ use coordproto::slot::INBOX;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+pub use self::census::{Census, DeadCensus};
 pub use self::dead::{DeadPage, Overdue};
 pub use self::intake::Offered;
 pub use self::letters::Letter;
@@ -35,7 +37,7 @@ use crate::slots::Settings;
 use crate::store::create::create;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, KeyScan, OpenError, Store, Values, check_size, sealing};
+use crate::store::{Bucket, KeyScan, OpenError, Store, Values, check_size, operation, sealing};
 
 /// The longest error in a dead letter, in bytes.
 const ERROR_BYTES_MAX: usize = 2000;
@@ -91,8 +93,12 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`].
     pub async fn store(&self, seat: &str, delivery: &Delivery) -> Result<Option<Announcement>, Error> {
-        let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-        Ok(self.add("send", &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
+        operation::write(&self.bucket, async {
+            let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
+            Ok(self.add("send", &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// The oldest deliveries of a seat, at most `limit`, in the order in which the broker stored them.
@@ -100,7 +106,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
     pub async fn waiting(&self, seat: &str, limit: usize) -> Result<Vec<Row<Waiting>>, Error> {
-        Ok(self.oldest("waiting", &Waiting::of(seat)?, 0, limit).await?)
+        operation::list(&self.bucket, async { Ok(self.oldest("waiting", &Waiting::of(seat)?, 0, limit).await?) }).await
     }
 
     /// How many deliveries wait for a seat, in one request. `None` for more than an index can name.
@@ -108,11 +114,14 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown.
     pub async fn waiting_count(&self, seat: &str) -> Result<Option<usize>, Error> {
-        match self.bucket.index(&Waiting::of(seat)?, self.bucket.deadline()).await {
-            Ok(index) => Ok(Some(index.keys().count())),
-            Err(Unknown { cause: Cause::TooMany { .. }, .. }) => Ok(None),
-            Err(unknown) => Err(unknown.during("count", seat).into()),
-        }
+        operation::list(&self.bucket, async {
+            match self.bucket.index(&Waiting::of(seat)?, self.bucket.deadline()).await {
+                Ok(index) => Ok(Some(index.keys().count())),
+                Err(Unknown { cause: Cause::TooMany { .. }, .. }) => Ok(None),
+                Err(unknown) => Err(unknown.during("count", seat).into()),
+            }
+        })
+        .await
     }
 
     /// The seats that have deliveries, in one request for the whole fleet.
@@ -128,9 +137,12 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::seats_waiting`].
     pub async fn seats_waiting_at(&self) -> Result<(BTreeSet<String>, u64), Unknown> {
-        let index = self.bucket.index(&Waiting::filter(), self.bucket.deadline()).await;
-        let index = index.map_err(|unknown| unknown.during("seats_waiting", INBOX.name))?;
-        Ok((index.keys().filter_map(|key| seat_of(&key)).collect(), index.last_seq))
+        operation::list(&self.bucket, async {
+            let index = self.bucket.index(&Waiting::filter(), self.bucket.deadline()).await;
+            let index = index.map_err(|unknown| unknown.during("seats_waiting", INBOX.name))?;
+            Ok((index.keys().filter_map(|key| seat_of(&key)).collect(), index.last_seq))
+        })
+        .await
     }
 
     /// The seats that have deliveries, dead letters or failed turns.
@@ -138,7 +150,11 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::seats_waiting`].
     pub async fn seats_known(&self) -> Result<BTreeSet<String>, Unknown> {
-        self.seats("seats_known", [Waiting::filter(), DeadLetter::filter(), FailedTurns::filter()]).await
+        operation::list(
+            &self.bucket,
+            self.seats("seats_known", [Waiting::filter(), DeadLetter::filter(), FailedTurns::filter()]),
+        )
+        .await
     }
 
     async fn seats(
@@ -160,14 +176,17 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown: call it again.
     pub async fn clear(&self, seat: &str) -> Result<usize, Error> {
-        let mut cleared = 0;
-        for filter in [Waiting::of(seat)?, DeadLetter::of(seat)?, Filter::only(&FailedTurns::key_of(seat)?)] {
-            cleared += self.purge_all(&filter).await?;
-        }
-        for filter in [entries_of(seat, None)?, Filter::only(&Head::key_of(seat)?)] {
-            cleared += self.purge_all(&filter).await?;
-        }
-        Ok(cleared)
+        operation::list(&self.bucket, async {
+            let mut cleared = 0;
+            for filter in [Waiting::of(seat)?, DeadLetter::of(seat)?, Filter::only(&FailedTurns::key_of(seat)?)] {
+                cleared += self.purge_all(&filter).await?;
+            }
+            for filter in [entries_of(seat, None)?, Filter::only(&Head::key_of(seat)?)] {
+                cleared += self.purge_all(&filter).await?;
+            }
+            Ok(cleared)
+        })
+        .await
     }
 
     /// Purges what a filter selects now. Returns how many records that was.
@@ -186,10 +205,13 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown. It may still be removed.
     pub async fn remove<R: Keyed>(&self, handled: &Row<R>) -> Result<(), Error> {
-        // No marker is left. A late copy of its creation brings it back, and the ledger then says that it was handled.
-        let key = handled.record.key()?;
-        let removed = purge_revision(&self.bucket, &key, handled.revision).await;
-        removed.map(drop).map_err(|unknown| unknown.during("remove", key.as_str()).into())
+        operation::write(&self.bucket, async {
+            // No marker is left. A late copy of its creation brings it back, and the ledger then says that it was handled.
+            let key = handled.record.key()?;
+            let removed = purge_revision(&self.bucket, &key, handled.revision).await;
+            removed.map(drop).map_err(|unknown| unknown.during("remove", key.as_str()).into())
+        })
+        .await
     }
 
     /// The failed turns of a seat, with revision 0 if no turn has failed.
@@ -206,7 +228,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown. The turn must not begin.
     pub async fn begin(&self, known: &Row<FailedTurns>, first: &str, turn: u64) -> Result<Row<FailedTurns>, Error> {
-        self.count(known, |failed| failed.begun(first, turn)).await
+        operation::write(&self.bucket, self.count(known, |failed| failed.begun(first, turn))).await
     }
 
     /// Takes back what [`Inbox::begin`] counted, because the turn did not fail by itself. A node that lost the seat calls this,
@@ -215,7 +237,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown: call it again.
     pub async fn spare(&self, known: &Row<FailedTurns>, turn: u64) -> Result<Row<FailedTurns>, Error> {
-        self.count(known, |failed| failed.spared(turn)).await
+        operation::write(&self.bucket, self.count(known, |failed| failed.spared(turn))).await
     }
 
     async fn count(
@@ -244,10 +266,13 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown.
     pub async fn give_up(&self, waiting: &Row<Waiting>, error: &str, at: Timestamp) -> Result<(), Error> {
-        let Waiting { seat, delivery } = waiting.record.clone();
-        let error = cut(error, ERROR_BYTES_MAX).into_owned();
-        self.add("give up", &DeadLetter { seat, delivery, error, given_up_at: at }, 0).await?;
-        self.remove(waiting).await
+        operation::write(&self.bucket, async {
+            let Waiting { seat, delivery } = waiting.record.clone();
+            let error = cut(error, ERROR_BYTES_MAX).into_owned();
+            self.add("give up", &DeadLetter { seat, delivery, error, given_up_at: at }, 0).await?;
+            self.remove(waiting).await
+        })
+        .await
     }
 
     /// Every dead letter, by seat and id.
@@ -263,7 +288,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long name, or a body too large, before anything is sent. Unknown.
     pub async fn receive(&self, hook: &Hook) -> Result<(), Error> {
-        self.add("receive", hook, DEAD_LETTER_BYTES).await.map(drop)
+        operation::write(&self.bucket, async { self.add("receive", hook, DEAD_LETTER_BYTES).await.map(drop) }).await
     }
 
     /// The oldest webhooks that were stored after the revision `after`, at most `limit`, in the order of their revisions.
@@ -271,7 +296,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown, also when one of them cannot be read.
     pub async fn hooks(&self, after: u64, limit: usize) -> Result<Vec<Row<Hook>>, Unknown> {
-        self.oldest("hooks", &Hook::filter(), after, limit).await
+        operation::list(&self.bucket, self.oldest("hooks", &Hook::filter(), after, limit)).await
     }
 
     /// Creates a record that may grow by `room` bytes later. An existing one stays.

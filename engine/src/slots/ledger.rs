@@ -27,7 +27,7 @@ use crate::slots::Settings;
 use crate::store::create::create;
 use crate::store::outcome::{Change, Create, Row};
 use crate::store::replace::replace;
-use crate::store::{Bucket, OpenError, Store, Write, sealing};
+use crate::store::{Bucket, OpenError, Store, Write, operation, sealing};
 
 /// The most reads of one call at the same time.
 const READS_AT_ONCE: usize = 64;
@@ -70,21 +70,26 @@ impl<S: Store> Ledger<S> {
     /// An empty or too long scope or key, before anything is sent. Unknown if one read fails or finds an unreadable record,
     /// which the error names. Never a partial result.
     pub async fn worked(&self, scope: &str, keys: &[&str]) -> Result<Worked, Error> {
-        let keys = keys.iter().map(|key| Ok(((*key).to_owned(), ledger::key(scope, key)?)));
-        let keys: Vec<_> = keys.collect::<Result<_, BadArgument>>()?;
-        let by = self.bucket.deadline();
-        let reads = stream::iter(keys).map(async |(name, key): (String, Key)| {
-            let told = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
-            let Some(value) = self.bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value)
-            else {
-                return Ok(None);
-            };
-            let record = LedgerRecord::decode(sealing::split(&value).0);
-            let record = record.map_err(|cause| told(Unknown::settled("worked", key.as_str(), cause)))?;
-            Ok(Some((name, record)))
-        });
-        let worked: Result<Vec<_>, Unknown> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await;
-        Ok(Worked(worked?.into_iter().flatten().collect()))
+        operation::read(&self.bucket, async {
+            let keys = keys.iter().map(|key| Ok(((*key).to_owned(), ledger::key(scope, key)?)));
+            let keys: Vec<_> = keys.collect::<Result<_, BadArgument>>()?;
+            let by = self.bucket.deadline();
+            let reads = stream::iter(keys).map(async |(name, key): (String, Key)| {
+                let told = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
+                let Some(value) =
+                    self.bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value)
+                else {
+                    return Ok(None);
+                };
+                let record = LedgerRecord::decode(sealing::split(&value).0);
+                let record = record.map_err(|cause| told(Unknown::settled("worked", key.as_str(), cause)))?;
+                Ok(Some((name, record)))
+            });
+            let worked: Result<Vec<_>, Unknown> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await;
+            Ok(Worked(worked?.into_iter().flatten().collect()))
+        })
+        .no_if(|worked| worked.0.is_empty())
+        .await
     }
 
     /// Records that a trigger was worked, how it went and when. An existing record stays. Returns whether this is the first.
@@ -92,11 +97,15 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long scope or key, or a detail too large, before anything is sent. Unknown.
     pub async fn record(&self, scope: &str, key: &str, detail: &str, at: Timestamp) -> Result<bool, Error> {
-        let store_key = ledger::key(scope, key)?;
-        let value = LedgerRecord { detail: detail.to_owned(), at }.encode();
-        let created = create(&self.bucket, &store_key, value).await;
-        let created = created.map_err(|error| error.during("record", format!("{scope} {key}")))?;
-        Ok(matches!(created, Create::Created(_)))
+        operation::write(&self.bucket, async {
+            let store_key = ledger::key(scope, key)?;
+            let value = LedgerRecord { detail: detail.to_owned(), at }.encode();
+            let created = create(&self.bucket, &store_key, value).await;
+            let created = created.map_err(|error| error.during("record", format!("{scope} {key}")))?;
+            Ok(matches!(created, Create::Created(_)))
+        })
+        .no_if(|is_done| !is_done)
+        .await
     }
 
     /// How a seat's delivery ended, or `None`. A dead letter has its outcome in the inbox.
@@ -104,11 +113,15 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown.
     pub async fn outcome(&self, seat: &str, id: &str) -> Result<Option<Outcome>, Error> {
-        let key = ledger::key(seat, id)?;
-        let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("outcome", key.as_str()))?;
-        let Some(row) = Row::live(found) else { return Ok(None) };
-        let value = sealing::open(&self.bucket, &key, &row.record);
-        Ok(Some(decode(&key, &value.map_err(|cause| Unknown::settled("outcome", key.as_str(), cause))?)?))
+        operation::read(&self.bucket, async {
+            let key = ledger::key(seat, id)?;
+            let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("outcome", key.as_str()))?;
+            let Some(row) = Row::live(found) else { return Ok(None) };
+            let value = sealing::open(&self.bucket, &key, &row.record);
+            Ok(Some(decode(&key, &value.map_err(|cause| Unknown::settled("outcome", key.as_str(), cause))?)?))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// Records that a delivery was worked, with its outcome. Returns whether it is stored.
@@ -118,17 +131,22 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown.
     pub async fn conclude(&self, seat: &str, id: &str, outcome: &Outcome) -> Result<bool, Error> {
-        let key = ledger::key(seat, id)?;
-        let value = self.fitting(&key, outcome)?;
-        let created = create(&self.bucket, &key, value.clone()).await;
-        let Create::Exists(row) = created.map_err(|error| error.during("record", key.as_str()))? else {
-            return Ok(true);
-        };
-        let is_dropped = matches!(decode(&key, sealing::split(&row.record).0), Ok(Outcome { end: End::Dropped, .. }));
-        if !is_dropped || outcome.end == End::Dropped {
-            return Ok(false);
-        }
-        Ok(matches!(replace(&self.bucket, &key, Write::Value(value), row.revision).await?, Change::Applied(_)))
+        operation::write(&self.bucket, async {
+            let key = ledger::key(seat, id)?;
+            let value = self.fitting(&key, outcome)?;
+            let created = create(&self.bucket, &key, value.clone()).await;
+            let Create::Exists(row) = created.map_err(|error| error.during("record", key.as_str()))? else {
+                return Ok(true);
+            };
+            let is_dropped =
+                matches!(decode(&key, sealing::split(&row.record).0), Ok(Outcome { end: End::Dropped, .. }));
+            if !is_dropped || outcome.end == End::Dropped {
+                return Ok(false);
+            }
+            Ok(matches!(replace(&self.bucket, &key, Write::Value(value), row.revision).await?, Change::Applied(_)))
+        })
+        .no_if(|is_done| !is_done)
+        .await
     }
 
     /// Encodes and seals an outcome. A broker with a low `max_payload` gets a shorter one.

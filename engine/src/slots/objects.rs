@@ -13,8 +13,9 @@ use coordproto::record::objects::{BackendRecord, CollectionRecord};
 use coordproto::slot::OBJECTS;
 
 use super::table::{Create, Table};
+use crate::metrics::answers::{Answer, Failure};
 use crate::slots::Settings;
-use crate::store::{OpenError, Store};
+use crate::store::{OpenError, Store, operation};
 
 /// The records about a company's files. Clones share the bucket.
 #[derive(Clone)]
@@ -42,6 +43,16 @@ pub enum BootRefused {
     BadArgument(#[from] BadArgument),
 }
 
+impl Failure for BootRefused {
+    fn answer(&self) -> Option<Answer> {
+        match self {
+            BootRefused::Differs { .. } => Some(Answer::No),
+            BootRefused::Unknown(unknown) => unknown.answer(),
+            BootRefused::BadArgument(_) => None,
+        }
+    }
+}
+
 impl From<Error> for BootRefused {
     fn from(error: Error) -> BootRefused {
         match error {
@@ -66,12 +77,15 @@ impl<S: Store> Objects<S> {
     /// # Errors
     /// Why the node must not boot: another store is recorded, the record is unknown, or `own` is empty.
     pub async fn agree_backend(&self, own: &str) -> Result<(), BootRefused> {
-        match self.backends.create(&BackendRecord { backend: own.to_owned() }).await? {
-            Create::Exists(row) if row.record.backend != own => {
-                Err(BootRefused::Differs { recorded: row.record.backend, own: own.to_owned() })
+        operation::write(&self.backends.bucket, async {
+            match self.backends.create(&BackendRecord { backend: own.to_owned() }).await? {
+                Create::Exists(row) if row.record.backend != own => {
+                    Err(BootRefused::Differs { recorded: row.record.backend, own: own.to_owned() })
+                }
+                _ => Ok(()),
             }
-            _ => Ok(()),
-        }
+        })
+        .await
     }
 
     /// Records the result of a garbage collection. The last write wins.
@@ -79,7 +93,7 @@ impl<S: Store> Objects<S> {
     /// # Errors
     /// An empty node or a report too large, before anything is sent. Unknown.
     pub async fn record_collection(&self, pass: &CollectionRecord) -> Result<(), Error> {
-        self.collections.overwrite(pass).await
+        operation::write(&self.backends.bucket, self.collections.overwrite(pass)).await
     }
 
     /// The result of the last garbage collection on any node. `None` before the first.

@@ -14,7 +14,7 @@ use coordproto::record::seat_pause::SeatPause;
 
 use super::table::{Change, Table};
 use crate::safe_default::SafeDefault;
-use crate::store::{Bucket, Expect, Store, Write};
+use crate::store::{Bucket, Expect, Store, Write, operation};
 
 /// A key in the class of the pauses that no handle produces.
 const ALIGNS: &str = "seat_pause.watches.align";
@@ -46,7 +46,11 @@ impl<S: Store> SeatPauses<S> {
     /// # Errors
     /// An invalid handle, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn dispatch(&self, handle: &str) -> Result<Dispatch, Error> {
-        Ok(if self.get_rare(handle).await?.is_some() { Dispatch::Defer } else { Dispatch::Deliver })
+        operation::read(&self.bucket, async {
+            Ok(if self.get_rare(handle).await?.is_some() { Dispatch::Defer } else { Dispatch::Deliver })
+        })
+        .no_if(|dispatch| *dispatch == Dispatch::Defer)
+        .await
     }
 
     /// Makes the heartbeats of all watches of the pauses fall together, so that they wake the brokers once a second.
@@ -56,8 +60,11 @@ impl<S: Store> SeatPauses<S> {
     /// # Errors
     /// Unknown.
     pub async fn align_watches(&self) -> Result<(), Error> {
-        let written = self.bucket.put(&Key::parse(ALIGNS)?, Write::Removal, Expect::Any).await;
-        written.map(drop).map_err(|error| error.during("align watches", ALIGNS))
+        operation::write(&self.bucket, async {
+            let written = self.bucket.put(&Key::parse(ALIGNS)?, Write::Removal, Expect::Any).await;
+            written.map(drop).map_err(|error| error.during("align watches", ALIGNS))
+        })
+        .await
     }
 
     /// Lifts the pause of this revision only. A revision of 0 never matches.
@@ -65,6 +72,8 @@ impl<S: Store> SeatPauses<S> {
     /// # Errors
     /// An invalid handle, before anything is sent. Unknown, also when the current record cannot be read.
     pub async fn resume(&self, handle: &str, revision: u64) -> Result<Change<SeatPause>, Error> {
-        self.mark_removed("resume", handle, revision).await
+        operation::write(&self.bucket, self.mark_removed("resume", handle, revision))
+            .no_if(|change| !matches!(change, Change::Applied(_)))
+            .await
     }
 }

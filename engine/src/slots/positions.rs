@@ -22,7 +22,7 @@ use coordproto::slot::POSITIONS;
 use super::table::{Change, Table};
 use crate::slots::Settings;
 use crate::store::modify::{Begin, Step};
-use crate::store::{OpenError, Store};
+use crate::store::{OpenError, Store, operation};
 
 /// The eight classes, in one bucket. Clones share it.
 #[derive(Clone)]
@@ -74,10 +74,13 @@ impl<S: Store> Table<S, Admission> {
     /// An empty node or incarnation, or a too long node, before anything is sent. Unknown, also when the current record
     /// cannot be read.
     pub async fn admit(&self, admission: &Admission) -> Result<(), Error> {
-        admission.check()?;
-        self.modify("admit", &admission.node, Begin::Writing, |current| match current {
-            Some(current) if current.incarnation == admission.incarnation => Step::Keep(()),
-            _ => Step::Put(admission.clone(), ()),
+        operation::write(&self.bucket, async {
+            admission.check()?;
+            self.modify("admit", &admission.node, Begin::Writing, |current| match current {
+                Some(current) if current.incarnation == admission.incarnation => Step::Keep(()),
+                _ => Step::Put(admission.clone(), ()),
+            })
+            .await
         })
         .await
     }
@@ -88,6 +91,8 @@ impl<S: Store> Table<S, Admission> {
     /// # Errors
     /// An empty or too long node, before anything is sent. Unknown, also when the current record cannot be read.
     pub async fn forget(&self, node: &str, incarnation: &str) -> Result<Change<Admission>, Error> {
-        self.delete_if(node, |admission| admission.incarnation == incarnation).await
+        operation::write(&self.bucket, self.delete_if(node, |admission| admission.incarnation == incarnation))
+            .no_if(|change| !matches!(change, Change::Applied(_)))
+            .await
     }
 }

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, OpenError, Store, Write};
+use crate::store::{Bucket, OpenError, Store, Write, operation};
 
 /// The notification valve of a fleet. Clones share the bucket.
 #[derive(Clone)]
@@ -61,23 +61,27 @@ impl<S: Store> RateValve<S> {
     /// An empty or too long bucket name, or a window above [`RateValve::longest_window`], before anything is sent. Unknown,
     /// also when the count cannot be read.
     pub async fn allow(&self, bucket: &str, limit: u32, window: Duration, now: Timestamp) -> Result<Permit, Error> {
-        let start = rate::window_start(now, window);
-        let key = rate::key(bucket, start.unwrap_or(now))?;
-        let longest = self.longest_window();
-        if window > longest {
-            let rule = format!("at most {longest:?}, the age in force of {}", self.bucket.name());
-            return Err(BadArgument::new("window", format!("{window:?} for {bucket}"), rule).into());
-        }
-        if limit == 0 || start.is_none() {
-            return Ok(Permit::Refused);
-        }
-        modify(&self.bucket, &key, Begin::Reading, ("allow", bucket), |stands| {
-            let record = stands.map(|value| RateRecord::decode(value)).transpose()?.unwrap_or_default();
-            Ok(match record.take(limit) {
-                Some(record) => Step::Put(Write::Value(record.encode()), Permit::Allowed),
-                None => Step::Keep(Permit::Refused),
+        operation::write(&self.bucket, async {
+            let start = rate::window_start(now, window);
+            let key = rate::key(bucket, start.unwrap_or(now))?;
+            let longest = self.longest_window();
+            if window > longest {
+                let rule = format!("at most {longest:?}, the age in force of {}", self.bucket.name());
+                return Err(BadArgument::new("window", format!("{window:?} for {bucket}"), rule).into());
+            }
+            if limit == 0 || start.is_none() {
+                return Ok(Permit::Refused);
+            }
+            modify(&self.bucket, &key, Begin::Reading, ("allow", bucket), |stands| {
+                let record = stands.map(|value| RateRecord::decode(value)).transpose()?.unwrap_or_default();
+                Ok(match record.take(limit) {
+                    Some(record) => Step::Put(Write::Value(record.encode()), Permit::Allowed),
+                    None => Step::Keep(Permit::Refused),
+                })
             })
+            .await
         })
+        .no_if(|permit| *permit == Permit::Refused)
         .await
     }
 }

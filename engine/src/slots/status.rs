@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use crate::slots::Settings;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::remove::overwrite;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store};
+use crate::store::{Bucket, OpenError, ReadConsistency, Store, operation};
 
 /// The reports of a fleet's nodes. Clones share the bucket.
 #[derive(Clone)]
@@ -58,8 +58,11 @@ impl<S: Store> Statuses<S> {
     /// # Errors
     /// An empty or too long node id, or a record too large, before anything is sent. Unknown.
     pub async fn record_apply(&self, node: &str, report: &StatusRecord) -> Result<(), Error> {
-        let written = overwrite(&self.bucket, &status::key(node)?, report.encode()).await;
-        written.map(drop).map_err(|error| error.during("record_apply", node))
+        operation::write(&self.bucket, async {
+            let written = overwrite(&self.bucket, &status::key(node)?, report.encode()).await;
+            written.map(drop).map_err(|error| error.during("record_apply", node))
+        })
+        .await
     }
 
     /// The last report of every node that reported within the bucket's age.
@@ -67,7 +70,10 @@ impl<S: Store> Statuses<S> {
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn fleet(&self) -> Result<Fleet, Unknown> {
-        self.read().await.map_err(|unknown| unknown.during("fleet", STATUS.name))
+        operation::list(&self.bucket, async {
+            self.read().await.map_err(|unknown| unknown.during("fleet", STATUS.name))
+        })
+        .await
     }
 
     async fn read(&self) -> Result<Fleet, Unknown> {

@@ -21,7 +21,7 @@ use crate::store::modify::{Begin, Step, modify};
 pub use crate::store::outcome::{Change, Create, Row};
 use crate::store::remove::{delete_current, delete_if, mark_removed, overwrite, remove, set};
 use crate::store::replace::replace;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, sealing};
+use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, operation, sealing};
 
 /// The records of one kind. Clones share the bucket.
 pub struct Table<S: Store, R> {
@@ -70,9 +70,13 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn get(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
-        let key = R::key_of(name)?;
-        let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
-        Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
+        operation::read(&self.bucket, async {
+            let key = R::key_of(name)?;
+            let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
+            Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// As [`Table::get`], for a name that usually has no record.
@@ -89,7 +93,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// Unknown, also when one record cannot be read; the error names it. Only a cut-off leader gives a shorter list, for up
     /// to 20 s.
     pub async fn list(&self) -> Result<Vec<Row<R>>, Unknown> {
-        Self::rows(self.entries("list").await?.0)
+        operation::list(&self.bucket, async { Self::rows(self.entries("list").await?.0) }).await
     }
 
     /// As [`Table::list`], after one write that a quorum acknowledges. Use it to act on the absence of a record.
@@ -97,9 +101,13 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// Unknown, also without a quorum, and when one record cannot be read. Never a shorter list.
     pub async fn list_by_quorum(&self) -> Result<Vec<Row<R>>, Unknown> {
-        let barrier = self.bucket.barrier(self.bucket.deadline()).await;
-        let barrier = barrier.map_err(|unknown| unknown.during("list", format!("{} {}", R::SLOT.name, R::filter())))?;
-        Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
+        operation::list(&self.bucket, async {
+            let barrier = self.bucket.barrier(self.bucket.deadline()).await;
+            let barrier =
+                barrier.map_err(|unknown| unknown.during("list", format!("{} {}", R::SLOT.name, R::filter())))?;
+            Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
+        })
+        .await
     }
 
     /// Whether a write of this name leaves at most `most` records. Writers at the same moment can exceed that a little.
@@ -109,10 +117,14 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name. Unknown.
     pub async fn has_room_for(&self, name: R::Name<'_>, most: usize) -> Result<bool, Error> {
-        let state = self.bucket.standing(self.bucket.deadline()).await;
-        // The leader's count includes removal markers.
-        let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
-        Ok(held < most as u64 || self.get(name).await?.is_some() || self.entries("count").await?.0.len() < most)
+        operation::read(&self.bucket, async {
+            let state = self.bucket.standing(self.bucket.deadline()).await;
+            // The leader's count includes removal markers.
+            let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
+            Ok(held < most as u64 || self.get(name).await?.is_some() || self.entries("count").await?.0.len() < most)
+        })
+        .no_if(|has_room| !has_room)
+        .await
     }
 
     fn rows(entries: Vec<Entry<R>>) -> Result<Vec<Row<R>>, Unknown> {
@@ -127,10 +139,14 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid or too large record, before anything is sent. Unknown, also when the existing record cannot be read.
     pub async fn create(&self, record: &R) -> Result<Create<R>, Error> {
-        let key = valid(record)?;
-        let created = create(&self.bucket, &key, self.encode(&key, record)?).await;
-        let created = created.map_err(|error| error.during("create", key.as_str()))?;
-        Ok(created.decoded(|row| self.read("create", &key, row))?)
+        operation::write(&self.bucket, async {
+            let key = valid(record)?;
+            let created = create(&self.bucket, &key, self.encode(&key, record)?).await;
+            let created = created.map_err(|error| error.during("create", key.as_str()))?;
+            Ok(created.decoded(|row| self.read("create", &key, row))?)
+        })
+        .no_if(|create| matches!(create, Create::Exists(_)))
+        .await
     }
 
     /// Stores a record over any other of its name. A write that is applied late never undoes a newer one.
@@ -138,9 +154,12 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid or too large record, before anything is sent. Unknown.
     pub async fn put(&self, record: &R) -> Result<(), Error> {
-        let key = valid(record)?;
-        let stored = set(&self.bucket, &key, self.encode(&key, record)?).await;
-        stored.map(drop).map_err(|error| error.during("put", key.as_str()))
+        operation::write(&self.bucket, async {
+            let key = valid(record)?;
+            let stored = set(&self.bucket, &key, self.encode(&key, record)?).await;
+            stored.map(drop).map_err(|error| error.during("put", key.as_str()))
+        })
+        .await
     }
 
     /// Replaces the record of this revision only. A revision of 0 never matches.
@@ -148,10 +167,14 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// As [`Table::create`].
     pub async fn update(&self, record: &R, revision: u64) -> Result<Change<R>, Error> {
-        let key = valid(record)?;
-        let changed = replace(&self.bucket, &key, Write::Value(self.encode(&key, record)?), revision).await;
-        let changed = changed.map_err(|error| error.during("update", key.as_str()))?;
-        Ok(changed.decoded(|row| self.read("update", &key, row))?)
+        operation::write(&self.bucket, async {
+            let key = valid(record)?;
+            let changed = replace(&self.bucket, &key, Write::Value(self.encode(&key, record)?), revision).await;
+            let changed = changed.map_err(|error| error.during("update", key.as_str()))?;
+            Ok(changed.decoded(|row| self.read("update", &key, row))?)
+        })
+        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .await
     }
 
     /// As [`Table::update`], but a revision of 0 creates the record.
@@ -159,13 +182,17 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// As [`Table::create`].
     pub async fn upsert(&self, record: &R, revision: u64) -> Result<Change<R>, Error> {
-        if revision != 0 {
-            return self.update(record, revision).await;
-        }
-        Ok(match self.create(record).await? {
-            Create::Created(revision) => Change::Applied(revision),
-            Create::Exists(row) => Change::Conflict(row),
+        operation::write(&self.bucket, async {
+            if revision != 0 {
+                return self.update(record, revision).await;
+            }
+            Ok(match self.create(record).await? {
+                Create::Created(revision) => Change::Applied(revision),
+                Create::Exists(row) => Change::Conflict(row),
+            })
         })
+        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .await
     }
 
     /// Deletes the record of this revision only. A revision of 0 never matches.
@@ -173,10 +200,14 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the current record cannot be read.
     pub async fn delete(&self, name: R::Name<'_>, revision: u64) -> Result<Change<R>, Error> {
-        let key = R::key_of(name)?;
-        let deleted = remove(&self.bucket, &key, revision).await;
-        let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
-        Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
+        operation::write(&self.bucket, async {
+            let key = R::key_of(name)?;
+            let deleted = remove(&self.bucket, &key, revision).await;
+            let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
+            Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
+        })
+        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .await
     }
 
     /// Deletes the current record of a name, also an unreadable one. Returns whether this call deleted one.
@@ -184,9 +215,13 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown.
     pub async fn delete_current(&self, name: R::Name<'_>) -> Result<bool, Error> {
-        let key = R::key_of(name)?;
-        let deleted = delete_current(&self.bucket, &key).await;
-        Ok(deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?)
+        operation::write(&self.bucket, async {
+            let key = R::key_of(name)?;
+            let deleted = delete_current(&self.bucket, &key).await;
+            Ok(deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?)
+        })
+        .no_if(|is_done| !is_done)
+        .await
     }
 
     /// Watches the records, starting with a listing that a quorum certifies. An unreadable record interrupts the watch until

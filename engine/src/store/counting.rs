@@ -14,6 +14,7 @@ use super::{Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, 
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
+use crate::jetstream::Jetstream;
 
 /// Requests by verb.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,6 +99,10 @@ impl<S: Store> Store for Counting<S> {
 
     fn bursts(&self) -> Bursts {
         self.below.bursts()
+    }
+
+    fn connection(&self) -> Option<&Jetstream> {
+        self.below.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<Counting<S::Bucket>, OpenError> {

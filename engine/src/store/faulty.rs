@@ -23,6 +23,7 @@ use super::{
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
+use crate::jetstream::Jetstream;
 use crate::tasks;
 pub use pass::FaultyPass;
 
@@ -201,6 +202,10 @@ impl<S: Store> Store for Faulty<S> {
 
     fn bursts(&self) -> Bursts {
         self.below.bursts()
+    }
+
+    fn connection(&self) -> Option<&Jetstream> {
+        self.below.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<Faulty<S::Bucket>, OpenError> {

@@ -18,6 +18,7 @@ pub mod modify;
 pub mod nats;
 mod notes;
 mod opening;
+pub(crate) mod operation;
 pub mod outcome;
 pub mod remove;
 pub mod replace;
@@ -44,6 +45,7 @@ use jiff::Timestamp;
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
+use crate::jetstream::Jetstream;
 pub use crate::jetstream::{Asked, Values};
 pub use full_scan::FullScanPolicy;
 pub(crate) use modify::ROUNDS;
@@ -459,6 +461,11 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// Gathers the requests of this process that no caller waits for.
     fn bursts(&self) -> Bursts {
         Bursts::none()
+    }
+
+    /// The connection to the broker, for [metrics](crate::metrics). `None` for a store without one.
+    fn connection(&self) -> Option<&Jetstream> {
+        None
     }
 }
 

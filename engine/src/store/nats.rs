@@ -183,6 +183,10 @@ impl Store for Nats {
         self.jetstream.bursts().clone()
     }
 
+    fn connection(&self) -> Option<&Jetstream> {
+        Some(&self.jetstream)
+    }
+
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         spec.check()?;
         let (mut config, records) = self.open_or_create_stream(spec).await?;

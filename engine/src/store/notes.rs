@@ -6,6 +6,7 @@
 //! - Its own conditional writes without a reply, see [`coordproto::attempt`].
 //! - Which listings use a full scan, and the bucket's mirror.
 //! - What seals its values.
+//! - The counts of its operations.
 //!
 //! Tests: in this file.
 
@@ -22,6 +23,7 @@ use parking_lot::Mutex;
 
 use super::FullScanPolicy;
 use super::mirror::Mirrors;
+use super::operation::Counters;
 use super::sealing::Sealing;
 use crate::env::{Env, Instant};
 
@@ -41,6 +43,7 @@ pub struct Notes {
     pub(super) drains: FullScanPolicy,
     pub(super) mirrors: Mirrors,
     pub(super) sealing: OnceLock<Sealing>,
+    pub(crate) counters: Box<Counters>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
     /// By the key's hash.
@@ -76,6 +79,7 @@ impl Notes {
             drains: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
             sealing: OnceLock::new(),
+            counters: Box::default(),
             records: AtomicU64::new(0),
             revisions: Mutex::default(),
             newest: AtomicU64::new(0),

@@ -9,7 +9,7 @@ const ENGINE: [&[&str]; 7] = [
     &["env", "input", "meter", "safe_default"],
     &["bursts", "tasks"],
     &["broker", "jetstream"],
-    &["broadcast"],
+    &["broadcast", "metrics"],
     &["store"],
     &["lease", "slots"],
     &["coordination"],

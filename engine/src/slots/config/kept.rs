@@ -12,7 +12,7 @@ use coordproto::record::kept::{Keep, KeptRecord, Trial, TrialRecord, copies, key
 use super::Activations;
 use crate::store::modify::{Begin, Step, modify};
 use crate::store::remove::{delete_current, set};
-use crate::store::{Bucket, Store, Write};
+use crate::store::{Bucket, Store, Write, operation};
 
 /// A trial, and how long it has lasted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,12 +29,15 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision or a copy too large, before anything is sent. Unknown.
     pub async fn keep(&self, keep: Keep<'_>, copy: &KeptRecord) -> Result<(), Error> {
-        let (key, value) = (key(keep)?, copy.encode());
-        modify(&self.bucket, &key, Begin::Reading, ("keep", key.as_str()), |there| {
-            Ok(match there.map(KeptRecord::decode) {
-                Some(Ok(there)) if there.was.epoch >= copy.was.epoch => Step::Keep(()),
-                _ => Step::Put(Write::Value(value.clone()), ()),
+        operation::write(&self.bucket, async {
+            let (key, value) = (key(keep)?, copy.encode());
+            modify(&self.bucket, &key, Begin::Reading, ("keep", key.as_str()), |there| {
+                Ok(match there.map(KeptRecord::decode) {
+                    Some(Ok(there)) if there.was.epoch >= copy.was.epoch => Step::Keep(()),
+                    _ => Step::Put(Write::Value(value.clone()), ()),
+                })
             })
+            .await
         })
         .await
     }
@@ -44,10 +47,14 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision, before anything is sent. Unknown, also for a copy that cannot be read.
     pub async fn kept(&self, keep: Keep<'_>) -> Result<Option<KeptRecord>, Error> {
-        let key = key(keep)?;
-        let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("kept", key.as_str()))?;
-        let copy = found.and_then(|version| version.value).map(|value| KeptRecord::decode(&value));
-        Ok(copy.transpose().map_err(|cause| Unknown::settled("kept", key.as_str(), cause))?)
+        operation::read(&self.bucket, async {
+            let key = key(keep)?;
+            let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("kept", key.as_str()))?;
+            let copy = found.and_then(|version| version.value).map(|value| KeptRecord::decode(&value));
+            Ok(copy.transpose().map_err(|cause| Unknown::settled("kept", key.as_str(), cause))?)
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// Deletes the copies and trials from before the activation of `current` at `epoch` that are about other revisions. Later
@@ -56,14 +63,17 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown. The next call deletes what is left.
     pub async fn drop_copies(&self, current: &str, epoch: u64) -> Result<(), Error> {
-        let needed = [key(Keep::Proven)?, key(Keep::Before(current))?, trial_key(current)?];
-        for filter in [copies(), trials()] {
-            let index = self.bucket.index(&filter, self.bucket.deadline()).await?;
-            for key in index.keys().filter(|key| !needed.contains(key)) {
-                self.bucket.purge(&key, epoch).await?;
+        operation::list(&self.bucket, async {
+            let needed = [key(Keep::Proven)?, key(Keep::Before(current))?, trial_key(current)?];
+            for filter in [copies(), trials()] {
+                let index = self.bucket.index(&filter, self.bucket.deadline()).await?;
+                for key in index.keys().filter(|key| !needed.contains(key)) {
+                    self.bucket.purge(&key, epoch).await?;
+                }
             }
-        }
-        Ok(())
+            Ok(())
+        })
+        .await
     }
 
     /// The trial of a revision, or `None`.
@@ -71,7 +81,9 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision, before anything is sent. Unknown, also for a record that cannot be read.
     pub async fn trial(&self, revision: &str) -> Result<Option<RunningTrial>, Error> {
-        Ok(self.read_trial(&trial_key(revision)?).await?)
+        operation::read(&self.bucket, async { Ok(self.read_trial(&trial_key(revision)?).await?) })
+            .no_if(Option::is_none)
+            .await
     }
 
     /// The revision that was undone last, or `None`.
@@ -79,7 +91,9 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown, also for a record that cannot be read.
     pub async fn undone(&self) -> Result<Option<TrialRecord>, Unknown> {
-        Ok(self.read_trial(&undone_key()).await?.map(|trial| trial.record))
+        operation::read(&self.bucket, async { Ok(self.read_trial(&undone_key()).await?.map(|trial| trial.record)) })
+            .no_if(Option::is_none)
+            .await
     }
 
     async fn read_trial(&self, key: &Key) -> Result<Option<RunningTrial>, Unknown> {
@@ -97,11 +111,14 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision, before anything is sent. Unknown.
     pub async fn set_trial(&self, record: &TrialRecord) -> Result<(), Error> {
-        let key = match record.state {
-            Trial::Armed(_) => trial_key(&record.revision)?,
-            Trial::Undone => undone_key(),
-        };
-        set(&self.bucket, &key, record.encode()).await.map(drop)
+        operation::write(&self.bucket, async {
+            let key = match record.state {
+                Trial::Armed(_) => trial_key(&record.revision)?,
+                Trial::Undone => undone_key(),
+            };
+            set(&self.bucket, &key, record.encode()).await.map(drop)
+        })
+        .await
     }
 
     /// Ends the trial of a revision without an undo. Returns whether there was one.
@@ -109,6 +126,8 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision, before anything is sent. Unknown.
     pub async fn end_trial(&self, revision: &str) -> Result<bool, Error> {
-        Ok(delete_current(&self.bucket, &trial_key(revision)?).await?)
+        operation::write(&self.bucket, async { Ok(delete_current(&self.bucket, &trial_key(revision)?).await?) })
+            .no_if(|is_done| !is_done)
+            .await
     }
 }

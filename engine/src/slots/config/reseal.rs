@@ -10,7 +10,7 @@ use coordproto::record::kept::{KeptRecord, copies};
 
 use super::Activations;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, Store, Write};
+use crate::store::{Bucket, Store, Write, operation};
 
 impl<S: Store> Activations<S> {
     /// The keys of the active revision's body and of all copies.
@@ -18,10 +18,13 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn sealed_bodies(&self) -> Result<Vec<Key>, Unknown> {
-        let during = |unknown: Unknown| unknown.during("list", self.bucket.name());
-        let active = self.current().await.map_err(during)?;
-        let copies = self.bucket.index(&copies(), self.bucket.deadline()).await.map_err(during)?;
-        Ok(active.map(|active| active.body).into_iter().chain(copies.keys()).collect())
+        operation::list(&self.bucket, async {
+            let during = |unknown: Unknown| unknown.during("list", self.bucket.name());
+            let active = self.current().await.map_err(during)?;
+            let copies = self.bucket.index(&copies(), self.bucket.deadline()).await.map_err(during)?;
+            Ok(active.map(|active| active.body).into_iter().chain(copies.keys()).collect())
+        })
+        .await
     }
 
     /// Replaces the body at `key` by what `seal` makes of it, unless that is `None`. Returns whether it was replaced. The
@@ -34,18 +37,22 @@ impl<S: Store> Activations<S> {
         key: &Key,
         seal: impl Fn(&Bytes) -> Result<Option<Bytes>, Cause>,
     ) -> Result<bool, Error> {
-        let is_copy = copies().selects(key.as_str());
-        modify(&self.bucket, key, Begin::Reading, ("reseal", key.as_str()), |there| {
-            let next = match there {
-                None => None,
-                Some(value) if is_copy => {
-                    let copy = KeptRecord::decode(value)?;
-                    seal(&copy.body)?.map(|body| KeptRecord { body, ..copy }.encode())
-                }
-                Some(value) => seal(value)?,
-            };
-            Ok(next.map_or(Step::Keep(false), |value| Step::Put(Write::Value(value), true)))
+        operation::write(&self.bucket, async {
+            let is_copy = copies().selects(key.as_str());
+            modify(&self.bucket, key, Begin::Reading, ("reseal", key.as_str()), |there| {
+                let next = match there {
+                    None => None,
+                    Some(value) if is_copy => {
+                        let copy = KeptRecord::decode(value)?;
+                        seal(&copy.body)?.map(|body| KeptRecord { body, ..copy }.encode())
+                    }
+                    Some(value) => seal(value)?,
+                };
+                Ok(next.map_or(Step::Keep(false), |value| Step::Put(Write::Value(value), true)))
+            })
+            .await
         })
+        .no_if(|is_done| !is_done)
         .await
     }
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::Activations;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Store, Write};
+use crate::store::{Store, Write, operation};
 
 impl<S: Store> Activations<S> {
     /// Records the schedules of an activation by their digests, unless this or a later one is recorded. Returns their starts.
@@ -16,17 +16,20 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// More schedules than a record holds. Unknown.
     pub async fn start_schedules(&self, activated_at: Timestamp, digests: &[String]) -> Result<ScheduleStarts, Error> {
-        let key = key();
-        modify(&self.bucket, &key, Begin::Reading, ("start_schedules", key.as_str()), |stored| {
-            let stored = match stored.map(|value| ScheduleStarts::decode(value)) {
-                Some(Ok(stored)) => Some(stored),
-                Some(Err(_)) | None => None,
-            };
-            let next = ScheduleStarts::after(stored.as_ref(), activated_at, digests);
-            Ok(match next.replaces(stored.as_ref()) {
-                true => Step::Put(Write::Value(next.encode()), next),
-                false => Step::Keep(next),
+        operation::write(&self.bucket, async {
+            let key = key();
+            modify(&self.bucket, &key, Begin::Reading, ("start_schedules", key.as_str()), |stored| {
+                let stored = match stored.map(|value| ScheduleStarts::decode(value)) {
+                    Some(Ok(stored)) => Some(stored),
+                    Some(Err(_)) | None => None,
+                };
+                let next = ScheduleStarts::after(stored.as_ref(), activated_at, digests);
+                Ok(match next.replaces(stored.as_ref()) {
+                    true => Step::Put(Write::Value(next.encode()), next),
+                    false => Step::Keep(next),
+                })
             })
+            .await
         })
         .await
     }

@@ -15,7 +15,7 @@ use super::{Inbox, Letter};
 use crate::slots::table::{Change, Row};
 use crate::store::create::create;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, Store};
+use crate::store::{Bucket, Store, operation};
 
 /// How many dead letters the first request of a page reads, and a later one at most. Each may have 1 MiB.
 const READ_AT_ONCE: (usize, usize) = (4, 32);
@@ -56,32 +56,35 @@ impl<S: Store> Inbox<S> {
         limit: usize,
         bytes: usize,
     ) -> Result<DeadPage, Unknown> {
-        let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
-        let told = |unknown: Unknown| unknown.during("list", filter.as_str());
-        let index = self.bucket.index(&filter, by).await.map_err(told)?;
-        let mut names: Vec<_> = index.keys().filter_map(|key| Some((name_of(&key)?, key))).collect();
-        names.retain(|((seat, id), _)| after.is_none_or(|after| (seat.as_str(), id.as_str()) > after));
-        // Escaped keys sort differently from names.
-        names.sort_unstable();
-        let (mut page, mut read, mut names) = (DeadPage::default(), 0, names.into_iter());
-        while names.len() > 0 {
-            // About as many as still fit, judged by those so far.
-            let fit = bytes.saturating_sub(read).checked_div(read / page.letters.len().max(1));
-            let width = fit.map_or(READ_AT_ONCE.0, |fit| fit.clamp(1, READ_AT_ONCE.1));
-            let keys: Vec<Key> = names.by_ref().take(width).map(|(_, key)| key).collect();
-            let mut found = self.bucket.since(&filter, &keys, index.last_seq, by).await.map_err(told)?;
-            found.sort_by_cached_key(|(key, _)| name_of(key));
-            for (key, version) in found {
-                let Some(row) = Row::live(Some(version)) else { continue };
-                read += row.record.len();
-                if !page.letters.is_empty() && (page.letters.len() >= limit || read > bytes) {
-                    page.has_more = true;
-                    return Ok(page);
+        operation::list(&self.bucket, async {
+            let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let told = |unknown: Unknown| unknown.during("list", filter.as_str());
+            let index = self.bucket.index(&filter, by).await.map_err(told)?;
+            let mut names: Vec<_> = index.keys().filter_map(|key| Some((name_of(&key)?, key))).collect();
+            names.retain(|((seat, id), _)| after.is_none_or(|after| (seat.as_str(), id.as_str()) > after));
+            // Escaped keys sort differently from names.
+            names.sort_unstable();
+            let (mut page, mut read, mut names) = (DeadPage::default(), 0, names.into_iter());
+            while names.len() > 0 {
+                // About as many as still fit, judged by those so far.
+                let fit = bytes.saturating_sub(read).checked_div(read / page.letters.len().max(1));
+                let width = fit.map_or(READ_AT_ONCE.0, |fit| fit.clamp(1, READ_AT_ONCE.1));
+                let keys: Vec<Key> = names.by_ref().take(width).map(|(_, key)| key).collect();
+                let mut found = self.bucket.since(&filter, &keys, index.last_seq, by).await.map_err(told)?;
+                found.sort_by_cached_key(|(key, _)| name_of(key));
+                for (key, version) in found {
+                    let Some(row) = Row::live(Some(version)) else { continue };
+                    read += row.record.len();
+                    if !page.letters.is_empty() && (page.letters.len() >= limit || read > bytes) {
+                        page.has_more = true;
+                        return Ok(page);
+                    }
+                    page.letters.push(Letter::decode(&self.bucket, &key, row)?.row);
                 }
-                page.letters.push(Letter::decode(&self.bucket, &key, row)?.row);
             }
-        }
-        Ok(page)
+            Ok(page)
+        })
+        .await
     }
 
     /// The dead letters that the broker stored at least `kept` ago, the oldest first. Without any, it costs one request.
@@ -91,25 +94,29 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown. A stale replica can leave some for the next call, or name one that is gone.
     pub async fn dead_overdue(&self, kept: Duration) -> Result<Vec<Overdue>, Error> {
-        let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
-        let told = |unknown: Unknown| unknown.during("list", filter.as_str());
-        let index = self.index_if_short(&filter, by).await.map_err(told)?;
-        let now = match &index {
-            Some(index) if index.is_empty() => return Ok(Vec::new()),
-            Some(index) => index.clock,
-            None => self.bucket.standing(by).await.map_err(told)?.clock,
-        };
-        let is_old = |written: Timestamp| Duration::try_from(now.duration_since(written)).is_ok_and(|age| age >= kept);
-        if !self.retention_began().await?.is_some_and(is_old) {
-            return Ok(Vec::new());
-        }
-        let found = self.scan(&filter, index.is_some(), by).await.map_err(told)?;
-        let old = found.into_iter().filter(|(_, version)| version.value.is_some() && is_old(version.written));
-        let overdue = old.filter_map(|(key, version)| {
-            let (seat, id) = name_of(&key)?;
-            Some(Overdue { seat, id, revision: version.revision })
-        });
-        Ok(overdue.collect())
+        operation::list(&self.bucket, async {
+            let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let told = |unknown: Unknown| unknown.during("list", filter.as_str());
+            let index = self.index_if_short(&filter, by).await.map_err(told)?;
+            let now = match &index {
+                Some(index) if index.is_empty() => return Ok(Vec::new()),
+                Some(index) => index.clock,
+                None => self.bucket.standing(by).await.map_err(told)?.clock,
+            };
+            let is_old =
+                |written: Timestamp| Duration::try_from(now.duration_since(written)).is_ok_and(|age| age >= kept);
+            if !self.retention_began().await?.is_some_and(is_old) {
+                return Ok(Vec::new());
+            }
+            let found = self.scan(&filter, index.is_some(), by).await.map_err(told)?;
+            let old = found.into_iter().filter(|(_, version)| version.value.is_some() && is_old(version.written));
+            let overdue = old.filter_map(|(key, version)| {
+                let (seat, id) = name_of(&key)?;
+                Some(Overdue { seat, id, revision: version.revision })
+            });
+            Ok(overdue.collect())
+        })
+        .await
     }
 
     /// Deletes the dead letter of this revision only. Returns whether this call deleted it.

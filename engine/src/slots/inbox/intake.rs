@@ -15,7 +15,7 @@ use coordproto::slot::INBOX;
 use super::{DEAD_LETTER_BYTES, Inbox};
 use crate::env::Instant;
 use crate::slots::table::Row;
-use crate::store::{Bucket, Store};
+use crate::store::{Bucket, Store, operation};
 
 /// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
 const REFUSES_FOR: Duration = Duration::from_secs(1);
@@ -32,6 +32,13 @@ pub enum Offered {
     Stored(Option<Announcement>),
     /// A limit is reached, and nothing was written.
     Refused(Full),
+}
+
+impl Offered {
+    /// Whether this call stored nothing.
+    fn is_no(&self) -> bool {
+        !matches!(self, Offered::Stored(Some(_)))
+    }
 }
 
 /// What this process knows of the bucket's size.
@@ -57,11 +64,15 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`]. Unknown also when the inbox may be full, and cannot be measured.
     pub async fn offer(&self, seat: &str, delivery: &Delivery) -> Result<Offered, Error> {
-        let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-        Ok(match self.admit("send", None, &waiting, 0).await? {
-            Offered::Stored(new) => Offered::Stored(new.map(|new| new.of(&delivery.id))),
-            refused => refused,
+        operation::write(&self.bucket, async {
+            let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
+            Ok(match self.admit("send", None, &waiting, 0).await? {
+                Offered::Stored(new) => Offered::Stored(new.map(|new| new.of(&delivery.id))),
+                refused => refused,
+            })
         })
+        .no_if(Offered::is_no)
+        .await
     }
 
     /// Stores a webhook until it is verified, unless too much waits. Its delivery will have `delivery_bytes`.
@@ -69,7 +80,9 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long name, or a record or delivery too large, before anything is sent. Unknown.
     pub async fn offer_webhook(&self, posted: &Posted, delivery_bytes: usize) -> Result<Offered, Error> {
-        self.admit("receive", Some(&posted.hook.integration), posted, delivery_bytes).await
+        operation::write(&self.bucket, self.admit("receive", Some(&posted.hook.integration), posted, delivery_bytes))
+            .no_if(Offered::is_no)
+            .await
     }
 
     /// As [`Inbox::hooks`], with all fields of the records.
@@ -77,7 +90,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::hooks`].
     pub async fn posted(&self, after: u64, limit: usize) -> Result<Vec<Row<Posted>>, Unknown> {
-        self.oldest("hooks", &Posted::filter(), after, limit).await
+        operation::list(&self.bucket, self.oldest("hooks", &Posted::filter(), after, limit)).await
     }
 
     /// The limits that are reached now, in one request.
@@ -85,7 +98,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// Unknown.
     pub async fn full(&self) -> Result<Vec<Full>, Unknown> {
-        Ok(self.measure(true, self.bucket.deadline()).await?.full())
+        operation::list(&self.bucket, async { Ok(self.measure(true, self.bucket.deadline()).await?.full()) }).await
     }
 
     /// The limits that this process found reached within the last minute. It sends no request.

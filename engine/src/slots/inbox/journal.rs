@@ -10,7 +10,7 @@ use coordproto::record::journal::{Entry, Head, entries_of, entry_key};
 use super::Inbox;
 use crate::slots::table::{Change, Create, Row, Table};
 use crate::store::create::create;
-use crate::store::{Bucket, Store, sealing};
+use crate::store::{Bucket, Store, operation, sealing};
 
 impl<S: Store> Inbox<S> {
     /// The head of a seat's journal, with revision 0 if the seat never called a tool.
@@ -38,13 +38,16 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown, also when one cannot be read.
     pub async fn entries(&self, seat: &str, turn: &str) -> Result<Vec<Entry>, Error> {
-        let mut entries = Vec::new();
-        loop {
-            let key = entry_key(seat, turn, entries.len())?;
-            let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("entries", key.as_str()))?;
-            let Some(row) = Row::live(found) else { return Ok(entries) };
-            entries.push(decode(&self.bucket, &key, &row.record)?);
-        }
+        operation::list(&self.bucket, async {
+            let mut entries = Vec::new();
+            loop {
+                let key = entry_key(seat, turn, entries.len())?;
+                let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("entries", key.as_str()))?;
+                let Some(row) = Row::live(found) else { return Ok(entries) };
+                entries.push(decode(&self.bucket, &key, &row.record)?);
+            }
+        })
+        .await
     }
 
     /// Stores an entry at a position. Returns the entry that was there before, which stays.
@@ -58,12 +61,17 @@ impl<S: Store> Inbox<S> {
         position: usize,
         entry: &Entry,
     ) -> Result<Option<Entry>, Error> {
-        let key = entry_key(seat, turn, position)?;
-        let value = sealing::seal(&self.bucket, &key, serde_json::to_vec(entry).expect("it has a JSON form").into())?;
-        match create(&self.bucket, &key, value).await.map_err(|error| error.during("add entry", key.as_str()))? {
-            Create::Created(_) => Ok(None),
-            Create::Exists(row) => Ok(Some(decode(&self.bucket, &key, &row.record)?)),
-        }
+        operation::write(&self.bucket, async {
+            let key = entry_key(seat, turn, position)?;
+            let value =
+                sealing::seal(&self.bucket, &key, serde_json::to_vec(entry).expect("it has a JSON form").into())?;
+            match create(&self.bucket, &key, value).await.map_err(|error| error.during("add entry", key.as_str()))? {
+                Create::Created(_) => Ok(None),
+                Create::Exists(row) => Ok(Some(decode(&self.bucket, &key, &row.record)?)),
+            }
+        })
+        .no_if(Option::is_some)
+        .await
     }
 
     /// Removes the entries of a turn that has ended.
@@ -71,7 +79,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
     pub async fn remove_entries(&self, seat: &str, turn: &str) -> Result<(), Error> {
-        self.purge_all(&entries_of(seat, Some(turn))?).await.map(drop)
+        operation::list(&self.bucket, async { self.purge_all(&entries_of(seat, Some(turn))?).await.map(drop) }).await
     }
 
     fn heads(&self) -> Table<S, Head> {

@@ -15,7 +15,7 @@ use super::Inbox;
 use crate::slots::table::{Change, Create, Row};
 use crate::store::create::create;
 use crate::store::replace::{purge_revision, replace};
-use crate::store::{Bucket, Store, Write, sealing};
+use crate::store::{Bucket, Store, Write, operation, sealing};
 
 /// A delivery that waits, or a dead letter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,9 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown.
     pub async fn delivery(&self, seat: &str, id: &str) -> Result<Option<Letter<Waiting>>, Error> {
-        self.letter(&Waiting::key_of((seat, id))?).await
+        operation::read(&self.bucket, async { self.letter(&Waiting::key_of((seat, id))?).await })
+            .no_if(Option::is_none)
+            .await
     }
 
     /// A dead letter, or `None`.
@@ -89,7 +91,9 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::delivery`].
     pub async fn dead_letter(&self, seat: &str, id: &str) -> Result<Option<Letter<DeadLetter>>, Error> {
-        self.letter(&DeadLetter::key_of((seat, id))?).await
+        operation::read(&self.bucket, async { self.letter(&DeadLetter::key_of((seat, id))?).await })
+            .no_if(Option::is_none)
+            .await
     }
 
     async fn letter<R: Keyed>(&self, key: &Key) -> Result<Option<Letter<R>>, Error> {
@@ -107,27 +111,30 @@ impl<S: Store> Inbox<S> {
         outcome: &Outcome,
         turn: Option<&Turn>,
     ) -> Result<(), Error> {
-        let (Waiting { seat, delivery }, mut outcome) = (waiting.record.clone(), outcome.clone());
-        let dead =
-            DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
-        let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
-        let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
-        if value.len() > self.bucket.value_bytes_max() {
-            // The largest delivery leaves room for little more than the error. It was alone in its turn.
-            earlier.outcome = None;
-            value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
-        }
-        let created = create(&self.bucket, &key, value.clone()).await;
-        if let Create::Exists(older) = created.map_err(|error| error.during("give up", key.as_str()))?
-            && older.revision < waiting.revision
-        {
-            // A sender used the id of a dead letter again. A conflict means that an operator replayed or dropped the older one.
-            let replaced = replace(&self.bucket, &key, Write::Value(value.clone()), older.revision).await?;
-            if matches!(replaced, Change::Absent) {
-                let _stored = create(&self.bucket, &key, value).await?;
+        operation::write(&self.bucket, async {
+            let (Waiting { seat, delivery }, mut outcome) = (waiting.record.clone(), outcome.clone());
+            let dead =
+                DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
+            let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
+            let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
+            if value.len() > self.bucket.value_bytes_max() {
+                // The largest delivery leaves room for little more than the error. It was alone in its turn.
+                earlier.outcome = None;
+                value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
             }
-        }
-        self.remove(waiting).await
+            let created = create(&self.bucket, &key, value.clone()).await;
+            if let Create::Exists(older) = created.map_err(|error| error.during("give up", key.as_str()))?
+                && older.revision < waiting.revision
+            {
+                // A sender used the id of a dead letter again. A conflict means that an operator replayed or dropped the older one.
+                let replaced = replace(&self.bucket, &key, Write::Value(value.clone()), older.revision).await?;
+                if matches!(replaced, Change::Absent) {
+                    let _stored = create(&self.bucket, &key, value).await?;
+                }
+            }
+            self.remove(waiting).await
+        })
+        .await
     }
 
     /// Puts a dead letter back into its seat's inbox. Returns whether there was one.
@@ -135,31 +142,36 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
     pub async fn replay(&self, seat: &str, id: &str) -> Result<bool, Error> {
-        let Some(Letter { row: dead, turn, .. }) = self.dead_letter(seat, id).await? else { return Ok(false) };
-        // Its old failures would make it a dead letter again at once.
-        let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
-        // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
-        let key = Waiting::key_of((seat, id))?;
-        let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
-        let value = sealing::seal(&self.bucket, &key, Earlier { turn: turn.clone(), outcome: None }.beside(&waiting))?;
-        let removed = purge_revision(&self.bucket, &key, dead.revision).await;
-        removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
-        let send = async || {
-            create(&self.bucket, &key, value.clone()).await.map_err(|error| error.during("replay", key.as_str()))
-        };
-        while let Create::Exists(row) = send().await? {
-            let revision = row.revision;
-            if turn.is_none() || Letter::<Waiting>::decode(&self.bucket, &key, row)?.turn.is_some() {
-                break;
+        operation::write(&self.bucket, async {
+            let Some(Letter { row: dead, turn, .. }) = self.dead_letter(seat, id).await? else { return Ok(false) };
+            // Its old failures would make it a dead letter again at once.
+            let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
+            // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
+            let key = Waiting::key_of((seat, id))?;
+            let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
+            let value =
+                sealing::seal(&self.bucket, &key, Earlier { turn: turn.clone(), outcome: None }.beside(&waiting))?;
+            let removed = purge_revision(&self.bucket, &key, dead.revision).await;
+            removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
+            let send = async || {
+                create(&self.bucket, &key, value.clone()).await.map_err(|error| error.during("replay", key.as_str()))
+            };
+            while let Create::Exists(row) = send().await? {
+                let revision = row.revision;
+                if turn.is_none() || Letter::<Waiting>::decode(&self.bucket, &key, row)?.turn.is_some() {
+                    break;
+                }
+                // A sender repeated the id. Its delivery would begin a new turn, and call the tools again.
+                purge_revision(&self.bucket, &key, revision)
+                    .await
+                    .map_err(|unknown| unknown.during("replay", key.as_str()))?;
             }
-            // A sender repeated the id. Its delivery would begin a new turn, and call the tools again.
-            purge_revision(&self.bucket, &key, revision)
-                .await
-                .map_err(|unknown| unknown.during("replay", key.as_str()))?;
-        }
-        // A conflict means that it was replayed, and failed again.
-        let _dead = self.dead_letters.delete((seat, id), dead.revision).await?;
-        Ok(true)
+            // A conflict means that it was replayed, and failed again.
+            let _dead = self.dead_letters.delete((seat, id), dead.revision).await?;
+            Ok(true)
+        })
+        .no_if(|is_done| !is_done)
+        .await
     }
 
     /// Deletes a dead letter. Returns whether there was one.

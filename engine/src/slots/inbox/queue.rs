@@ -16,7 +16,7 @@ use super::{Inbox, Letter};
 use crate::env::Instant;
 use crate::slots::table::Row;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, Copy, KeyScan, Store, Values};
+use crate::store::{Bucket, Copy, KeyScan, Store, Values, operation};
 
 /// A read of more deliveries than this waits for its process's other such reads, because each may have 1 MiB.
 const SMALL_READ: usize = 2;
@@ -65,27 +65,30 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
     pub async fn front(&self, seat: &str, backlog: &mut Backlog, limit: usize, bytes: usize) -> Result<Front, Error> {
-        let (filter, by) = (Waiting::of(seat)?, self.bucket.env().now() + LIST_WITHIN);
-        let read = async {
-            if backlog.keys.is_empty() {
-                let index = self.index_if_short(&filter, by).await?;
-                if let Some(index) = index.as_ref().filter(|index| index.len() <= limit) {
-                    let keys: Vec<Key> = index.keys().collect();
-                    let (letters, found) = self.fitting(&filter, &keys, index.last_seq, bytes, by).await?;
-                    return Ok(Front { is_all: letters.len() == found.len(), letters, through: index.last_seq });
+        operation::list(&self.bucket, async {
+            let (filter, by) = (Waiting::of(seat)?, self.bucket.env().now() + LIST_WITHIN);
+            let read = async {
+                if backlog.keys.is_empty() {
+                    let index = self.index_if_short(&filter, by).await?;
+                    if let Some(index) = index.as_ref().filter(|index| index.len() <= limit) {
+                        let keys: Vec<Key> = index.keys().collect();
+                        let (letters, found) = self.fitting(&filter, &keys, index.last_seq, bytes, by).await?;
+                        return Ok(Front { is_all: letters.len() == found.len(), letters, through: index.last_seq });
+                    }
+                    *backlog = self.order(&filter, index.as_ref(), by).await?;
                 }
-                *backlog = self.order(&filter, index.as_ref(), by).await?;
-            }
-            // Large deliveries would be read many times before their turn.
-            let width = if backlog.fitted == 0 { limit } else { limit.min(2 * backlog.fitted) };
-            let keys: Vec<Key> = backlog.keys.iter().take(width).cloned().collect();
-            let (letters, found) = self.fitting(&filter, &keys, backlog.seq, bytes, by).await?;
-            backlog.keys.drain(..keys.len());
-            found.into_iter().rev().for_each(|key| backlog.keys.push_front(key));
-            backlog.fitted = letters.len();
-            Ok(Front { letters, is_all: false, through: 0 })
-        };
-        read.await.map_err(|unknown: Unknown| unknown.during("waiting", filter.as_str()).into())
+                // Large deliveries would be read many times before their turn.
+                let width = if backlog.fitted == 0 { limit } else { limit.min(2 * backlog.fitted) };
+                let keys: Vec<Key> = backlog.keys.iter().take(width).cloned().collect();
+                let (letters, found) = self.fitting(&filter, &keys, backlog.seq, bytes, by).await?;
+                backlog.keys.drain(..keys.len());
+                found.into_iter().rev().for_each(|key| backlog.keys.push_front(key));
+                backlog.fitted = letters.len();
+                Ok(Front { letters, is_all: false, through: 0 })
+            };
+            read.await.map_err(|unknown: Unknown| unknown.during("waiting", filter.as_str()).into())
+        })
+        .await
     }
 
     /// All deliveries of a seat after the revision `after`, in one request to any replica. `announced` is the revision of one.
@@ -102,29 +105,34 @@ impl<S: Store> Inbox<S> {
         limit: usize,
         bytes: usize,
     ) -> Result<Option<Front>, Error> {
-        let filter = Waiting::of(seat)?;
-        let told = |unknown: Unknown| unknown.during("waiting", filter.as_str());
-        let failed = FailedTurns::key_of(seat)?;
-        let copy = self.bucket.copy(&[filter.as_str(), failed.as_str()], self.bucket.deadline()).await.map_err(told)?;
-        let Copy::Whole(copy) = copy else { return Ok(None) };
-        let live = copy.entries.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?)));
-        let (counted, mut found): (Vec<(Key, Row)>, Vec<_>) = live.partition(|(key, _)| *key == failed);
-        found.retain(|(_, row)| row.revision > after);
-        if let Some((key, row)) = counted.first() {
-            let Ok(FailedTurns { first, .. }) = FailedTurns::decode(key, &row.record) else { return Ok(None) };
-            if found.iter().any(|(key, _)| id_of(key).is_some_and(|id| id == first)) {
+        operation::list(&self.bucket, async {
+            let filter = Waiting::of(seat)?;
+            let told = |unknown: Unknown| unknown.during("waiting", filter.as_str());
+            let failed = FailedTurns::key_of(seat)?;
+            let copy =
+                self.bucket.copy(&[filter.as_str(), failed.as_str()], self.bucket.deadline()).await.map_err(told)?;
+            let Copy::Whole(copy) = copy else { return Ok(None) };
+            let live = copy.entries.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?)));
+            let (counted, mut found): (Vec<(Key, Row)>, Vec<_>) = live.partition(|(key, _)| *key == failed);
+            found.retain(|(_, row)| row.revision > after);
+            if let Some((key, row)) = counted.first() {
+                let Ok(FailedTurns { first, .. }) = FailedTurns::decode(key, &row.record) else { return Ok(None) };
+                if found.iter().any(|(key, _)| id_of(key).is_some_and(|id| id == first)) {
+                    return Ok(None);
+                }
+            }
+            let fits = found.len() <= limit && found.iter().map(|(_, row)| row.record.len()).sum::<usize>() <= bytes;
+            if !fits || !found.iter().any(|(_, row)| row.revision == announced) {
                 return Ok(None);
             }
-        }
-        let fits = found.len() <= limit && found.iter().map(|(_, row)| row.record.len()).sum::<usize>() <= bytes;
-        if !fits || !found.iter().any(|(_, row)| row.revision == announced) {
-            return Ok(None);
-        }
-        found.sort_unstable_by_key(|(_, row)| row.revision);
-        let through = found.last().map_or(announced, |(_, row)| row.revision);
-        let letters =
-            found.into_iter().map(|(key, row)| Letter::decode(&self.bucket, &key, row)).collect::<Result<_, _>>();
-        Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
+            found.sort_unstable_by_key(|(_, row)| row.revision);
+            let through = found.last().map_or(announced, |(_, row)| row.revision);
+            let letters =
+                found.into_iter().map(|(key, row)| Letter::decode(&self.bucket, &key, row)).collect::<Result<_, _>>();
+            Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// The ids of a seat's deliveries, the oldest first. Above 100,000, a stale replica may lack the newest.
@@ -132,7 +140,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown.
     pub async fn waiting_ids(&self, seat: &str) -> Result<Vec<String>, Error> {
-        self.ids(&Waiting::of(seat)?).await
+        operation::list(&self.bucket, async { self.ids(&Waiting::of(seat)?).await }).await
     }
 
     /// The ids of a seat's dead letters, the oldest first.
@@ -140,7 +148,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::waiting_ids`].
     pub async fn dead_ids(&self, seat: &str) -> Result<Vec<String>, Error> {
-        self.ids(&DeadLetter::of(seat)?).await
+        operation::list(&self.bucket, async { self.ids(&DeadLetter::of(seat)?).await }).await
     }
 
     async fn ids(&self, filter: &Filter) -> Result<Vec<String>, Error> {
@@ -150,17 +158,28 @@ impl<S: Store> Inbox<S> {
             if index.as_ref().is_some_and(Index::is_empty) {
                 return Ok(Vec::new());
             }
-            let mut keys = self.scan(filter, index.is_some(), by).await?;
-            if let Some(index) = index {
-                // The leader decides which keys there are. A key that the scan lacks may be a removal marker.
-                let missing = index.missing_from(&keys);
-                keys.extend(self.bucket.since(filter, &missing, index.last_seq, by).await?);
-                keep_named(&mut keys, &index);
-                keys.sort_unstable_by_key(|(_, version)| version.revision);
-            }
-            Ok(keys.iter().filter(|(_, version)| version.value.is_some()).filter_map(|(key, _)| id_of(key)).collect())
+            Ok(self.live(filter, index.as_ref(), by).await?.iter().filter_map(|(key, _)| id_of(key)).collect())
         };
         read.await.map_err(|unknown: Unknown| unknown.during("list", filter.as_str()).into())
+    }
+
+    /// The live keys of a class, without values, the oldest first. Without an `index`, a stale replica may lack the newest.
+    pub(super) async fn live(
+        &self,
+        filter: &Filter,
+        index: Option<&Index>,
+        by: Instant,
+    ) -> Result<Vec<(Key, Version)>, Unknown> {
+        let mut keys = self.scan(filter, index.is_some(), by).await?;
+        if let Some(index) = index {
+            // The leader decides which keys there are. A key that the scan lacks may be a removal marker.
+            let missing = index.missing_from(&keys);
+            keys.extend(self.bucket.since(filter, &missing, index.last_seq, by).await?);
+            keep_named(&mut keys, index);
+            keys.sort_unstable_by_key(|(_, version)| version.revision);
+        }
+        keys.retain(|(_, version)| version.value.is_some());
+        Ok(keys)
     }
 
     /// `None` for more keys than an index can name.

@@ -1,0 +1,51 @@
+//! Collects the counts of one handle.
+//!
+//! Uses [`crate::metrics`]. Tests: `engine/tests/metrics.rs`.
+
+use super::Coordination;
+use crate::jetstream::Jetstream;
+use crate::metrics::table::is_family;
+use crate::metrics::{Latency, Metrics};
+use crate::slots::buckets::Buckets;
+use crate::store::{Bucket, Store};
+
+impl<S: Store> Coordination<Buckets<S>> {
+    /// What this handle and its clones have counted since it was opened. It reads memory only, and works without a broker.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), engine::Error> {
+    /// let coordination = engine::embedded().await?;
+    /// let _lease = coordination.wait_for("worker:report", Duration::from_secs(30)).await?;
+    /// let metrics = coordination.metrics();
+    /// assert_eq!(metrics.leases_held("worker"), Some(1));
+    /// assert!(metrics.prometheus().contains("crewlet_leases_held{class=\"worker\"} 1\n"));
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn metrics(&self) -> Metrics {
+        let (of_leases, times) = self.0.leases.counts();
+        let mut operations: Vec<_> = of_leases.collect();
+        let [mut lease, mut write, mut read, mut list] = <[Latency; 4]>::default();
+        lease.absorb(times);
+        for (slot, bucket) in self.buckets() {
+            let counters = &bucket.notes().counters;
+            if is_family(slot) {
+                operations.push(counters.answers.snapshot(slot.name));
+            }
+            write.absorb(&counters.writes);
+            read.absorb(&counters.reads);
+            list.absorb(&counters.listings);
+        }
+        let ((held, lost), connection) = (self.0.keeper.counts(), self.0.store.connection());
+        Metrics {
+            operations,
+            latencies: [lease, write, read, list],
+            held,
+            lost,
+            connection: connection.map(Jetstream::stats).unwrap_or_default(),
+            is_connected: connection.is_none_or(Jetstream::connected),
+        }
+    }
+}

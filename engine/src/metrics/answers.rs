@@ -1,0 +1,138 @@
+//! Counts the answers of one family of operations.
+//!
+//! Uses [`coordproto::answer`]. Tests: in this file.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use coordproto::answer::{Cause, Error, Unknown};
+
+use super::table::CAUSES;
+
+/// How an operation ended. The causes follow yes and no, in the order of [`CAUSES`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Yes,
+    No,
+    Disconnected,
+    Timeout,
+    NoLeader,
+    Unavailable,
+    Stale,
+    Unreadable,
+    Contended,
+    TooLarge,
+    /// The caller dropped the future.
+    Cancelled,
+}
+
+const FIRST_CAUSE: usize = Answer::Disconnected as usize;
+const ANSWERS: usize = FIRST_CAUSE + CAUSES.len();
+
+/// The error of an operation.
+pub(crate) trait Failure {
+    /// `None` for a bad argument: the store was not asked, so no operation is counted.
+    fn answer(&self) -> Option<Answer>;
+}
+
+impl Failure for Unknown {
+    fn answer(&self) -> Option<Answer> {
+        Some(match self.cause {
+            Cause::Disconnected => Answer::Disconnected,
+            Cause::Timeout => Answer::Timeout,
+            Cause::NoResponders | Cause::Leaderless => Answer::NoLeader,
+            Cause::Unavailable { .. } => Answer::Unavailable,
+            Cause::Stale { .. } | Cause::Refused => Answer::Stale,
+            Cause::Garbage(_) | Cause::Undecodable(_) => Answer::Unreadable,
+            Cause::Contended { .. } => Answer::Contended,
+            Cause::TooMany { .. } | Cause::TooLarge(_) => Answer::TooLarge,
+        })
+    }
+}
+
+impl Failure for Error {
+    fn answer(&self) -> Option<Answer> {
+        self.unknown()?.answer()
+    }
+}
+
+/// The counters of one family.
+#[derive(Debug, Default)]
+pub(crate) struct Answers([AtomicU64; ANSWERS]);
+
+impl Answers {
+    pub(crate) fn add(&self, answer: Answer) {
+        self.0[answer as usize].fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn snapshot(&self, family: &'static str) -> Operations {
+        Operations { family, counts: self.0.each_ref().map(|count| count.load(Relaxed)) }
+    }
+}
+
+/// The operations of one family, by their answer. A call with a bad argument is not counted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Operations {
+    family: &'static str,
+    counts: [u64; ANSWERS],
+}
+
+impl Operations {
+    pub(super) fn none(family: &'static str) -> Operations {
+        Operations { family, counts: [0; ANSWERS] }
+    }
+
+    /// The family's name.
+    pub fn family(&self) -> &'static str {
+        self.family
+    }
+
+    /// Operations that were granted, stored or found, and complete listings.
+    pub fn yes(&self) -> u64 {
+        self.counts[Answer::Yes as usize]
+    }
+
+    /// Operations with a definite no: refused, lost, already there, in conflict, or absent.
+    pub fn no(&self) -> u64 {
+        self.counts[Answer::No as usize]
+    }
+
+    /// Operations without a trustworthy answer, for any cause.
+    pub fn unknown(&self) -> u64 {
+        self.counts[FIRST_CAUSE..].iter().sum()
+    }
+
+    /// The unknown operations by cause, for example `timeout`. The cause of a dropped future is `cancelled`.
+    pub fn causes(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        CAUSES.into_iter().zip(self.counts[FIRST_CAUSE..].iter().copied())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_cause_counts_under_its_label() {
+        for (cause, label) in [
+            (Cause::Disconnected, "disconnected"),
+            (Cause::Timeout, "timeout"),
+            (Cause::NoResponders, "no_leader"),
+            (Cause::Leaderless, "no_leader"),
+            (Cause::Unavailable { code: 503, err_code: 10077 }, "unavailable"),
+            (Cause::Stale { answered: 1, known: 2 }, "stale"),
+            (Cause::Refused, "stale"),
+            (Cause::Garbage("".into()), "unreadable"),
+            (Cause::Undecodable("".into()), "unreadable"),
+            (Cause::Contended { rounds: 16 }, "contended"),
+            (Cause::TooMany { keys: 2, most: 1 }, "too_large"),
+            (Cause::TooLarge("".into()), "too_large"),
+        ] {
+            let answers = Answers::default();
+            answers.add(Unknown::settled("get", "a", cause).answer().unwrap());
+            let counted = answers.snapshot("a");
+            assert_eq!(counted.causes().filter(|(_, count)| *count > 0).collect::<Vec<_>>(), [(label, 1)]);
+            assert_eq!((counted.yes(), counted.no(), counted.unknown()), (0, 0, 1));
+        }
+    }
+}

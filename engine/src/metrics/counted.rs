@@ -1,0 +1,116 @@
+//! Counts one operation: its answer and its time. See `docs/decisions/0045-the-engine-counts-its-operations.md`.
+//!
+//! Uses [`crate::env`]. Tests: `engine/tests/metrics.rs`.
+
+use std::cell::Cell;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+
+use coordproto::answer::Unknown;
+
+use super::answers::{Answer, Answers, Failure};
+use super::histogram::Histogram;
+use crate::env::{Env, Instant};
+
+thread_local! {
+    /// Whether this thread is polling an operation. An operation that another one calls is a step of it, and is not counted.
+    static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Restores [`IS_INSIDE`], also after a panic.
+struct Inside {
+    was_inside: bool,
+}
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        IS_INSIDE.set(self.was_inside);
+    }
+}
+
+pin_project_lite::pin_project! {
+    /// An operation that counts itself. An `async fn` in its place would store the work twice.
+    #[must_use = "an operation runs when it is awaited"]
+    pub(crate) struct Counted<'a, F, T> {
+        #[pin]
+        work: F,
+        is_no: fn(&T) -> bool,
+        timer: Timer<'a>,
+    }
+}
+
+struct Timer<'a> {
+    env: &'a Env,
+    answers: &'a Answers,
+    times: &'a Histogram,
+    /// Set from the first poll to the answer.
+    began: Option<Instant>,
+}
+
+impl Timer<'_> {
+    fn end(&mut self, answer: Option<Answer>) {
+        if let (Some(began), Some(answer)) = (self.began.take(), answer) {
+            self.answers.add(answer);
+            self.times.add(self.env.now().since(began));
+        }
+    }
+}
+
+impl Drop for Timer<'_> {
+    fn drop(&mut self) {
+        self.end(Some(Answer::Cancelled));
+    }
+}
+
+impl<'a, F: Future<Output = Result<T, E>>, T, E> Counted<'a, F, T> {
+    /// Every value counts as yes, unless [`Counted::no_if`] selects it.
+    #[inline]
+    pub(crate) fn new(env: &'a Env, answers: &'a Answers, times: &'a Histogram, work: F) -> Self {
+        Counted { work, is_no: |_| false, timer: Timer { env, answers, times, began: None } }
+    }
+
+    /// Selects the values that count as no.
+    #[inline]
+    pub(crate) fn no_if(mut self, is_no: fn(&T) -> bool) -> Self {
+        self.is_no = is_no;
+        self
+    }
+}
+
+impl<F: Future<Output = Result<T, E>>, T, E: Failure> Future for Counted<'_, F, T> {
+    type Output = Result<T, E>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T, E>> {
+        let this = self.project();
+        let inside = Inside { was_inside: IS_INSIDE.replace(true) };
+        if !inside.was_inside && this.timer.began.is_none() {
+            this.timer.began = Some(this.timer.env.now());
+        }
+        let result = ready!(this.work.poll(context));
+        this.timer.end(match &result {
+            Ok(value) if (this.is_no)(value) => Some(Answer::No),
+            Ok(_) => Some(Answer::Yes),
+            Err(error) => error.answer(),
+        });
+        Poll::Ready(result)
+    }
+}
+
+/// Public only for the benches, which measure the counting without a store.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct Bench(Answers, Histogram);
+
+impl Bench {
+    /// Counts an operation that waits once for its reply, and does nothing else.
+    pub fn count(&self, env: &Env) {
+        let mut has_waited = false;
+        let work = std::future::poll_fn(|_| match std::mem::replace(&mut has_waited, true) {
+            true => Poll::Ready(Ok::<_, Unknown>(true)),
+            false => Poll::Pending,
+        });
+        let mut counted = Counted::new(env, &self.0, &self.1, work).no_if(|is_yes| !is_yes);
+        let mut context = Context::from_waker(Waker::noop());
+        while Pin::new(std::hint::black_box(&mut counted)).poll(&mut context).is_pending() {}
+    }
+}

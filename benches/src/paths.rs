@@ -1,7 +1,7 @@
 //! The pure paths: everything that a node computes regularly, without a broker.
 //!
-//! The instruction gate and criterion use this one list. A path has no randomness, no clock and no hash
-//! map, so that its number of instructions is constant.
+//! The instruction gate and criterion use this one list. A path has no randomness and no hash map, and no
+//! branch on a clock, so that its number of instructions is constant.
 //!
 //! Inputs to parse are copied to the heap. The linker may put a literal at any address, and a search costs up to 6 % more when
 //! its text is unaligned.
@@ -23,7 +23,9 @@ use coordproto::record::budget::BudgetRecord;
 use coordproto::record::lease::{EpochRecord, LeaseRecord};
 use coordproto::tally::{self, Ceilings};
 use coordproto::window::{Label, Windows, Zone};
+use engine::env::Env;
 use engine::jetstream::pending::{self, Delivery, Event, NEVER, PendingRequests, Room, Tick};
+use engine::metrics::Bench;
 use jiff::Timestamp;
 
 use crate::work::{Path, Work, each, on};
@@ -41,7 +43,7 @@ const PLAIN: &str = "seat:s00042";
 const ESCAPED: &str = "seat:Équipe de nuit/α.1";
 
 /// All paths, in the order of the tables.
-pub const ALL: [Path; 33] = [
+pub const ALL: [Path; 34] = [
     Path::quick("key: encode, plain", || on(PLAIN.to_owned(), |name| done(Resource::parse(name)))),
     Path::quick("key: encode, escaped", || on(ESCAPED.to_owned(), |name| done(Resource::parse(name)))),
     Path::quick("key: decode, plain", || decoded(PLAIN)),
@@ -111,6 +113,9 @@ pub const ALL: [Path; 33] = [
     }),
     Path::quick("pending: asked, answered and gone", answered),
     Path::quick("pending: a tick, one of 1,000 is due", ticked),
+    Path::quick("metrics: count one operation", || {
+        on((Env::seeded(1), Bench::default()), |(env, counters)| counters.count(env))
+    }),
 ];
 
 /// Consumes a result, so that the compiler cannot remove the work.

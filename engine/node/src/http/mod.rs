@@ -6,8 +6,10 @@
 pub mod auth;
 mod backup;
 pub(crate) mod config;
+mod dashboard;
 pub(crate) mod dead_letters;
 pub(crate) mod deliveries;
+mod description;
 mod document;
 mod error;
 pub(crate) mod events;
@@ -20,22 +22,25 @@ pub mod metrics;
 mod parameters;
 pub(crate) mod pauses;
 mod probes;
+mod problem;
 pub(crate) mod secrets;
 pub mod server;
+pub(crate) mod stream;
 pub(crate) mod tls;
+mod unread;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use axum::Router;
 use axum::extract::{DefaultBodyLimit, FromRequestParts, Request, State};
 use axum::http::header::CONNECTION;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::{Next, from_fn_with_state, map_response, map_response_with_state};
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response, map_response_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
 use engine::broker::ServerState;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -56,6 +61,7 @@ use crate::control::document::TEXT_BYTES_MAX;
 use crate::control::{Control, Dependencies};
 use crate::faults::Faults;
 use crate::members::Members;
+use crate::metrics::Sources;
 use crate::seats;
 use crate::seats::watchdog::Beat;
 use crate::waits::Waits;
@@ -113,6 +119,7 @@ struct Inner {
     /// What backups are taken from. `None` while the node has no store.
     site: Mutex<Option<Site>>,
     metrics: Option<Render>,
+    sources: Sources,
 }
 
 /// What `/health` says about a node's seats.
@@ -149,6 +156,7 @@ impl Api {
             site: Mutex::default(),
             members: Mutex::default(),
             metrics,
+            sources: Sources::default(),
         }))
     }
 
@@ -195,6 +203,11 @@ impl Api {
     /// The faults that `/health` names.
     pub(crate) fn faults(&self) -> &Faults {
         &self.0.faults
+    }
+
+    /// What `/metrics` reads at each scrape.
+    pub(crate) fn sources(&self) -> &Sources {
+        &self.0.sources
     }
 
     /// Where the node says whether it is in the fleet's list of nodes.
@@ -246,6 +259,7 @@ impl Api {
             .routes(routes!(config::plan))
             .routes(routes!(config::schema))
             .routes(routes!(config::rollout))
+            .routes(routes!(config::active_rollout))
             .routes(routes!(config::revisions))
             .routes(routes!(config::revision))
             .routes(routes!(config::diff))
@@ -274,6 +288,7 @@ impl Api {
             .routes(routes!(messages::discard::discard))
             .routes(routes!(backup::page))
             .routes(routes!(backup::keys))
+            .routes(routes!(backup::record))
             .routes(routes!(backup::begin))
             .routes(routes!(backup::fill))
             .routes(routes!(backup::finish))
@@ -290,26 +305,30 @@ impl Api {
         let waiters = OpenApiRouter::new()
             .routes(routes!(messages::show))
             .layer(from_fn_with_state(Places::new(self, WAITERS_MAX), take_place));
-        let routes = OpenApiRouter::with_openapi(Description::openapi());
-        let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters);
+        let live = OpenApiRouter::new()
+            .routes(routes!(stream::stream))
+            .layer(axum::Extension(stream::Streams::new(self)))
+            .routes(routes!(dashboard::page))
+            .route("/dashboard/", get(dashboard::without_slash))
+            .route("/dashboard/{*path}", get(dashboard::file));
+        let routes = OpenApiRouter::with_openapi(description::Description::openapi());
+        let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters).merge(live);
         let (router, description) = routes.split_for_parts();
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
-            .route("/openapi.json", get(async move || Json(description.clone())))
+            .route("/openapi.json", description::route(description, self.0.anonymous_read))
             .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn_with_state(self.clone(), auth::identify))
             .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
             .layer(map_response(limits::name_time))
             .layer(CatchPanicLayer::new())
+            .layer(from_fn(metrics::count_refused_webhooks))
             .layer(map_response(error::as_json))
+            .layer(from_fn(unread::announce_close))
             .layer(map_response_with_state(self.clone(), end_connection))
             .with_state(self.clone())
     }
 }
-
-#[derive(OpenApi)]
-#[openapi(info(title = "Crewlet node", description = "Configures, watches and explains a node and its fleet."))]
-struct Description;
 
 /// The control plane, or 503 while the node is not connected yet.
 struct Plane(Control);
@@ -318,6 +337,12 @@ impl FromRequestParts<Api> for Plane {
     type Rejection = ApiError;
 
     async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<Plane, ApiError> {
+        Plane::of(api)
+    }
+}
+
+impl Plane {
+    fn of(api: &Api) -> Result<Plane, ApiError> {
         let waiting = || {
             if api.is_draining() {
                 return draining();

@@ -24,11 +24,13 @@ enum Needs {
 
 /// Every route of the API. Add a new route here, and to `docs/operating/api.md` unless it needs `operate`.
 const ROUTES: &[(Needs, &[&str])] = &[
+    (Needs::Nothing, &["GET /dashboard"]),
     (Needs::Nothing, &["GET /health", "GET /ready", "GET /metrics", "POST /webhooks/{integration}"]),
     (
         Needs::ReadOrAnonymous,
         &[
             "GET /budgets",
+            "GET /events/stream",
             "GET /events/{id}",
             "GET /query/changes",
             "GET /query/events",
@@ -46,6 +48,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "GET /config/revisions/{id}",
             "GET /config/revisions/{id}/diff",
             "GET /config/rollout",
+            "GET /config/rollout/active",
             "GET /config/schema",
             "GET /dead-letters",
             "GET /seats/{handle}/log",
@@ -58,6 +61,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
         &[
             "GET /backup/{part}",
             "POST /backup-keys",
+            "PUT /backup-record",
             "PUT /restore/{run}",
             "PUT /restore/{run}/{part}/{offset}",
             "POST /restore/{run}/finish",
@@ -105,6 +109,10 @@ async fn ask(node: &Node, route: &str, token: Option<&str>) -> (u16, String) {
     let url = format!("{}{}", node.url, path.replace(['{', '}'], ""));
     let request = node.http.request(Method::from_bytes(method.as_bytes()).unwrap(), url).timeout(crate::common::SOON);
     let response = token.into_iter().fold(request, |request, token| request.bearer_auth(token)).send().await.unwrap();
+    // A stream has no end.
+    if route == "GET /events/stream" && response.status().is_success() {
+        return (200, String::new());
+    }
     (response.status().as_u16(), response.text().await.unwrap())
 }
 
@@ -133,6 +141,15 @@ async fn every_route_admits_exactly_its_scopes() {
                 Needs::SendOrRead => &["send", "read"],
                 Needs::Operate => &["operate"],
             };
+            let (method, path) = route.split_once(' ').unwrap();
+            let security = document["paths"][path][method.to_lowercase()]["security"].as_array().unwrap();
+            let mut named: BTreeSet<_> = security.iter().filter_map(|one| one["token"][0].as_str()).collect();
+            if security.contains(&json!({})) {
+                named.clear();
+            }
+            let admitted = scopes.iter().flat_map(|scope| [*scope, "operate"]).collect();
+            assert_eq!(named, admitted, "/openapi.json names other scopes for {route}");
+
             let (status, body) = ask(&node, route, None).await;
             assert_eq!(status == 401, !scopes.is_empty(), "{route} without a token: {status} {body}");
             for token in TOKENS {
@@ -146,6 +163,18 @@ async fn every_route_admits_exactly_its_scopes() {
                 }
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn refusal_before_the_body_says_that_the_connection_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = started(&scoped(dir.path(), false), &[]).await;
+    for (token, status, closes) in [("wrong", 401, true), ("read", 403, true), ("operate", 422, false)] {
+        let request = node.http.post(format!("{}/config/plan", node.url)).bearer_auth(token);
+        let response = request.json(&json!({"name": [7]})).send().await.unwrap();
+        let says_close = response.headers().get("connection").is_some_and(|value| value == "close");
+        assert_eq!((response.status().as_u16(), says_close), (status, closes));
     }
 }
 

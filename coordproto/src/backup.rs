@@ -4,6 +4,7 @@
 
 pub mod floor;
 pub mod frame;
+pub mod last;
 pub mod marker;
 pub mod records;
 #[cfg(test)]
@@ -56,6 +57,7 @@ pub fn parts() -> impl Iterator<Item = &'static str> {
 
 /// What a complete backup holds. It is written last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupManifest))]
 #[non_exhaustive]
 pub struct Manifest {
     /// See [`FORMAT`].
@@ -106,6 +108,7 @@ pub fn hex(digest: &[u8]) -> String {
 
 /// One file of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupPart))]
 #[non_exhaustive]
 pub struct Part {
     /// One of [`parts`].
@@ -120,6 +123,7 @@ pub struct Part {
 
 /// What a restore needs to open a backup. It has no key in plain text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupKeys))]
 #[non_exhaustive]
 pub struct Keys {
     /// By the id of each key in use, a text that it sealed, in base64. Another key with the same id cannot open it.
@@ -130,6 +134,7 @@ pub struct Keys {
     pub needs: String,
     /// For people: the keys of stored records that the node lacked during the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub lacked: Option<String>,
 }
 
@@ -166,6 +171,7 @@ pub struct Page {
 
 /// The result of a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Restored {
     /// Every later fencing token and epoch is above it.

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod commands;
+mod described;
 mod node;
 mod pages;
 mod schema;
@@ -50,6 +51,7 @@ fn record(version: &str, facts: &Facts) {
 #[tokio::test]
 async fn surface_keeps_every_release_and_is_in_the_reference() {
     let (helps, tour) = (commands::all(), tour::take().await);
+    described::check(&tour.openapi);
     let mut current = sources::facts();
     current.extend(helps.iter().flat_map(commands::Help::facts));
     current.extend(tour.facts.iter().cloned().chain(schema::of_routes(&tour.openapi)));

@@ -1,5 +1,6 @@
 //! A real node with a scripted provider, and a client of its API.
 
+use std::cell::RefCell;
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -7,6 +8,7 @@ use std::time::Duration;
 
 use engine::env::Env;
 use reqwest::Client;
+use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -18,12 +20,23 @@ const TOKEN: &str = "the token of an operator";
 /// How long a condition may take on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
+/// A request such as `GET /health` with its body, and the reply.
+pub(crate) struct Seen {
+    pub(crate) request: String,
+    pub(crate) body: Value,
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) reply: Value,
+}
+
 pub(crate) struct Node {
     env: Env,
     url: String,
     http: Client,
     /// The `base_url` of the provider.
     pub(crate) provider: String,
+    /// Every exchange so far, those of a wait too.
+    pub(crate) seen: RefCell<Vec<Seen>>,
     _processes: [Child; 2],
     home: TempDir,
 }
@@ -54,14 +67,14 @@ impl Node {
         let _installed = rustls::crypto::ring::default_provider().install_default();
         let http = Client::builder().no_proxy().timeout(SOON).build().unwrap();
         let (url, _processes) = (format!("http://127.0.0.1:{port}"), [provider, node.spawn().unwrap()]);
-        let node = Node { env, url, http, provider: base_url, _processes, home };
+        let node = Node { env, url, http, provider: base_url, seen: RefCell::default(), _processes, home };
         node.until("GET /query/fleet", |fleet| fleet["nodes"][0].is_object()).await;
         node
     }
 
     /// Sends a request such as `GET /health`. A text is sent as it is, `signed` with a signature, and null sends no body.
-    async fn try_send(&self, request: &str, body: &Value) -> reqwest::Result<(u16, Value)> {
-        let (method, path) = request.split_once(' ').unwrap();
+    async fn try_send(&self, line: &str, body: &Value) -> reqwest::Result<(u16, Value)> {
+        let (method, path) = line.split_once(' ').unwrap();
         let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url));
         let request = request.bearer_auth(TOKEN).header("x-summary", "a tour");
         let request = match body {
@@ -71,8 +84,11 @@ impl Node {
             document => request.json(document),
         };
         let response = request.send().await?;
-        let (status, text) = (response.status().as_u16(), response.text().await?);
-        Ok((status, serde_json::from_str(&text).unwrap_or(Value::String(text))))
+        let (status, headers, text) = (response.status().as_u16(), response.headers().clone(), response.text().await?);
+        let reply: Value = serde_json::from_str(&text).unwrap_or(Value::String(text));
+        let seen = Seen { request: line.to_owned(), body: body.clone(), status, headers, reply: reply.clone() };
+        self.seen.borrow_mut().push(seen);
+        Ok((status, reply))
     }
 
     /// The reply to a request, which must have this status.

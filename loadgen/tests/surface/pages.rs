@@ -11,8 +11,8 @@ use crate::{Facts, schema, scope, tree};
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --test surface";
 
 const ROUTES_LEAD: &str = "\
-The HTTP API of a node, with its [errors](#errors), [events](#events) and [metrics](#metrics). `GET /openapi.json` describes it for
-programs.
+The HTTP API of a node, with its [errors](#errors) and [events](#events). `GET /openapi.json` describes it for programs.
+[Metrics](metrics.md) lists what `GET /metrics` exports.
 
 - Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics, the webhooks and
   that description need none. A token without [the route's scope](../operating/api.md#tokens-and-scopes) gets 403.
@@ -111,7 +111,7 @@ fn fields(title: &str, paths: &[&str]) -> String {
     objects.into_iter().map(line).collect()
 }
 
-pub(crate) fn routes(Tour { openapi, metrics, .. }: &Tour, facts: &Facts) -> String {
+pub(crate) fn routes(Tour { openapi, .. }: &Tour, facts: &Facts) -> String {
     let mut page = head("Routes", ROUTES_LEAD);
     for (route, operation) in schema::operations(openapi) {
         let summary = operation["summary"].as_str().unwrap_or_default().replace('\n', " ");
@@ -125,6 +125,9 @@ pub(crate) fn routes(Tour { openapi, metrics, .. }: &Tour, facts: &Facts) -> Str
             page += format!("- Parameter `{name}` ({kind}{required}). {about}").trim_end();
             page += "\n";
         }
+        let scopes = operation["security"].as_array().unwrap().iter().filter_map(|one| one["token"][0].as_str());
+        let scopes = names(scopes);
+        page += &if scopes.is_empty() { "- Needs no token.\n".to_owned() } else { format!("- Scopes: {scopes}\n") };
         page += &fields("Request", &of(facts, &format!("{route} request"), "field"));
         for (status, response) in
             operation["responses"].as_object().unwrap().iter().filter(|(status, _)| *status < &"300".to_owned())
@@ -157,11 +160,6 @@ pub(crate) fn routes(Tour { openapi, metrics, .. }: &Tour, facts: &Facts) -> Str
     events.dedup();
     for event in events {
         page += &fields(&format!("`{event}`"), &of(facts, &format!("event {event}"), "field"));
-    }
-
-    page += "\n## Metrics\n\n| metric | labels | meaning |\n| --- | --- | --- |\n";
-    for (metric, about) in metrics {
-        page += &format!("| `{metric}` | {} | {about} |\n", names(of(facts, &format!("metric {metric}"), "label")));
     }
     page
 }

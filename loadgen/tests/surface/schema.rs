@@ -57,7 +57,8 @@ impl Schema<'_> {
     pub(crate) fn facts(self, path: &str, schema: &Value) -> Vec<String> {
         let Schema { scope, root, is_input } = self;
         let mut facts = Vec::new();
-        if let Some(pointer) = schema["$ref"].as_str() {
+        // The company document has facts of its own.
+        if let Some(pointer) = schema["$ref"].as_str().filter(|pointer| !pointer.ends_with("/Company")) {
             facts.extend(self.facts(path, root.pointer(pointer.trim_start_matches('#')).unwrap()));
         }
         for part in ["allOf", "anyOf", "oneOf"].into_iter().flat_map(|key| each(&schema[key])) {
@@ -117,7 +118,7 @@ pub(crate) fn of_routes(openapi: &Value) -> Vec<String> {
         }
         facts.extend(entries(&operation["responses"]).map(|(status, _)| format!("{route}: status {status}")));
     }
-    for (name, schema) in entries(&openapi["components"]["schemas"]) {
+    for (name, schema) in entries(&openapi["components"]["schemas"]).filter(|(name, _)| !name.starts_with("Company")) {
         facts.extend(Schema { scope: &format!("schema {name}"), root: openapi, is_input: false }.facts("", schema));
     }
     facts

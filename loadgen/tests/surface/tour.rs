@@ -1,10 +1,9 @@
 //! Calls every route of a real node, and notes the fields of its replies, its events and its metrics.
 //!
-//! The OpenAPI description calls many replies only an object. A new route needs a call here, and the test says so.
+//! Each reply must fit the OpenAPI description. A new route needs a call here, and the test says so.
 
-use std::collections::BTreeMap;
-
-use coordproto::company::Plan;
+use coordproto::company::Preview;
+use coordproto::fault::Fault;
 use coordproto::posture::Decision;
 use coordproto::record::change::FleetChange;
 use coordproto::record::delivery::{DeadLetter, Full};
@@ -17,9 +16,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value::Null;
 use serde_json::{Value, json};
 
-use crate::Facts;
+use crate::described::Strict;
 use crate::node::Node;
-use crate::schema::{self, Schema};
+use crate::{Facts, schema};
 
 const EVENTS: [&str; 7] = [
     "config_reloaded",
@@ -34,15 +33,12 @@ const EVENTS: [&str; 7] = [
 pub(crate) struct Tour {
     pub(crate) openapi: Value,
     pub(crate) facts: Facts,
-    /// What each metric measures.
-    pub(crate) metrics: BTreeMap<String, String>,
 }
 
 struct Guide {
     node: Node,
-    openapi: Value,
+    described: Strict,
     facts: Facts,
-    metrics: BTreeMap<String, String>,
     /// Each route, a pattern of its requests, and whether it was called.
     routes: Vec<(String, Regex, bool)>,
 }
@@ -55,7 +51,7 @@ pub(crate) async fn take() -> Tour {
         let requests = Regex::new(&format!(r"^{}(\?.*)?$", placeholder.replace_all(&route, "[^/]+"))).unwrap();
         (route, requests, false)
     });
-    let mut guide = Guide { node, routes: routes.collect(), openapi, facts: Facts::new(), metrics: BTreeMap::new() };
+    let mut guide = Guide { node, routes: routes.collect(), described: Strict::new(&openapi), facts: Facts::new() };
     guide.configure().await;
     guide.back_up().await;
     guide.work().await;
@@ -65,7 +61,11 @@ pub(crate) async fn take() -> Tour {
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;
     let missed: Vec<&String> = guide.routes.iter().filter(|(.., called)| !called).map(|(route, ..)| route).collect();
     assert!(missed.is_empty(), "the tour does not call {missed:?}");
-    Tour { openapi: guide.openapi, facts: guide.facts, metrics: guide.metrics }
+    let seen = guide.node.seen.take();
+    let seen = seen.iter().filter(|seen| seen.request != "GET /openapi.json");
+    let seen: Vec<_> = seen.map(|seen| (guide.route(&seen.request), seen)).collect();
+    guide.described.exchanges(seen);
+    Tour { openapi, facts: guide.facts }
 }
 
 impl Guide {
@@ -79,16 +79,6 @@ impl Guide {
 
     fn note(&mut self, request: &str, status: u16, reply: &Value) {
         let route = self.route(request);
-        let (method, path) = route.split_once(' ').unwrap();
-        let described = &self.openapi["paths"][path][method.to_lowercase()]["responses"][status.to_string()];
-        if let Some(named) =
-            described["content"]["application/json"]["schema"].as_object().filter(|it| it.contains_key("$ref"))
-        {
-            let schema = Schema { scope: "", root: &self.openapi, is_input: false }.facts("", &json!(named));
-            let is_described = |key: &&String| schema.contains(&format!(": field {key}"));
-            let missing: Vec<&String> = reply.as_object().unwrap().keys().filter(|key| !is_described(key)).collect();
-            assert!(missing.is_empty(), "/openapi.json does not describe {missing:?} of {route}");
-        }
         if !reply.is_string() {
             let scope = format!("{route} {status}");
             self.facts.extend(schema::of_value(&scope, "", reply));
@@ -165,6 +155,7 @@ impl Guide {
     async fn back_up(&mut self) {
         self.call("GET /backup/secrets", Null, 200).await;
         self.call("POST /backup-keys", json!([]), 200).await;
+        self.call("PUT /backup-record", json!(coordproto::backup::Manifest::default()), 400).await;
         self.call("PUT /restore/7", json!(coordproto::backup::Manifest::default()), 400).await;
         self.call("PUT /restore/7/secrets/0", Null, 400).await;
         self.call("POST /restore/7/finish", Null, 400).await;
@@ -197,6 +188,10 @@ impl Guide {
         for path in ["health", "ready", "budgets", "query/nodes/n1/stop"] {
             self.call(&format!("GET /{path}"), Null, 200).await;
         }
+        self.call("GET /config/rollout/active", Null, 200).await;
+        self.call("GET /dashboard", Null, 200).await;
+        // A stream has no end, so the tour notes its refusal.
+        self.call("GET /events/stream?views=none", Null, 400).await;
         self.until("GET /query/nodes/n1/posture", |reply| reply["text"].is_string()).await;
         self.until("GET /query/changes", |reply| reply.to_string().contains("seat_paused")).await;
         for kind in EVENTS {
@@ -212,9 +207,6 @@ impl Guide {
         let label = Regex::new(r#"[{,]([a-z_]+)=""#).unwrap();
         let mut name = "";
         for line in metrics.as_str().unwrap().lines() {
-            if let Some((metric, about)) = line.strip_prefix("# HELP ").and_then(|rest| rest.split_once(' ')) {
-                self.metrics.insert(metric.to_owned(), about.to_owned());
-            }
             if let Some((metric, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
                 name = metric;
                 self.facts.insert(format!("metric {name}: {kind}"));
@@ -236,6 +228,8 @@ impl Guide {
         self.rewrite::<SeatWork>("GET /query/seats/a/placement", "work", &work);
         let full = json!({"limit": "webhooks", "integration": "a", "waiting": 1, "most": 1});
         self.rewrite::<Full>("GET /query/fleet", "inbox_full[]", &full);
+        let fault = json!({"kind": "disk", "subject": "n1", "detail": "a", "since": at});
+        self.rewrite::<Fault>("GET /health", "faults[]", &fault);
         let call = json!({"id": "a", "tool": "b", "result": "ok"});
         self.rewrite::<ToolCall>("GET /seats/a/messages/m", "outcome.calls[]", &call);
         self.rewrite::<NotResealed>("POST /rekey", "left[]", &json!({"what": "a", "why": "b"}));
@@ -244,9 +238,9 @@ impl Guide {
         self.rewrite::<DeadLetter>("GET /dead-letters", "dead_letters[]", &letter);
         let change = json!({"node": "n1", "at": at, "kind": "node_lost", "names": ["a"], "more": 1, "why": "b"});
         self.rewrite::<FleetChange>("GET /query/changes", "changes[]", &change);
-        let mut plan = json!(Plan::default());
+        let mut plan = json!(Preview::default());
         plan["before_unreadable"] = true.into();
-        self.rewrite::<Plan>("POST /config/plan", "", &plan);
+        self.rewrite::<Preview>("POST /config/plan", "", &plan);
         for next in [
             json!({"step": "attempt", "number": 1, "after": 1, "on_failure": "shed"}),
             json!({"step": "end", "on_failure": "shed", "on_grace": {"after": 1, "posture": "shed"}}),
@@ -262,7 +256,8 @@ impl Guide {
 
     fn rewrite<T: Serialize + DeserializeOwned>(&mut self, request: &str, path: &str, sample: &Value) {
         let read: T = serde_json::from_value(sample.clone()).unwrap_or_else(|error| panic!("{request}: {error}"));
-        let scope = format!("{} 200", self.route(request));
-        self.facts.extend(schema::of_value(&scope, path, &json!(read)));
+        let (route, written) = (self.route(request), json!(read));
+        self.described.part(&route, path, &written);
+        self.facts.extend(schema::of_value(&format!("{route} 200"), path, &written));
     }
 }

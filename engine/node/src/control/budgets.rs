@@ -15,7 +15,7 @@ use super::Control;
 use crate::plane::on;
 
 /// The budget of a scope.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BudgetView {
     /// The seat. `None` for the company.
     pub seat: Option<String>,
@@ -24,13 +24,14 @@ pub struct BudgetView {
 }
 
 /// One window of a budget.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct WindowView {
     /// `day`, `week` or `month`.
     pub period: String,
     /// When the allowance is renewed.
     pub ends_at: Timestamp,
     /// The ceiling in tokens. `None` without one.
+    #[schema(value_type = Option<u64>, minimum = 1)]
     pub ceiling: Option<NonZeroU64>,
     /// Tokens spent.
     pub spent: u64,

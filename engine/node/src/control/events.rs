@@ -9,10 +9,11 @@ use coordproto::record::status::{ApplyStatus, StatusRecord, cut};
 use engine::broadcast::Message;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::stage::Stage;
 use super::{Dependencies, Shared, reload, secrets, trial};
+use crate::local::payload::{Payload, RevisionApplied};
 use crate::local::{Event, EventQuery, EventRow, TURN_ENDED};
 
 /// The event after each apply.
@@ -58,14 +59,13 @@ impl Shared {
     pub(super) async fn record_apply(&self, report: &StatusRecord, stages: &[Stage]) {
         let (revision, epoch) = (&report.revision, report.epoch);
         let failed = report.status != ApplyStatus::Ok;
-        let mut payload = json!({"revision_id": revision, "epoch": epoch, "status": report.status});
-        if failed {
-            payload["error"] = cut(&report.error, ERROR_BYTES_MAX).into();
-        }
-        // Without the field, nothing on the node was touched.
-        if !stages.is_empty() {
-            payload["applied_subsystems"] = stages.iter().map(|stage| stage.name()).collect();
-        }
+        let payload = Payload::Applied(RevisionApplied {
+            revision_id: revision.clone(),
+            epoch,
+            status: report.status,
+            error: failed.then(|| cut(&report.error, ERROR_BYTES_MAX).into_owned()),
+            applied_subsystems: stages.iter().map(|stage| stage.name().to_owned()).collect(),
+        });
         let summary = match failed {
             false => format!("{revision} applied at epoch {epoch}"),
             true => format!("{revision} not applied at epoch {epoch}: {}", cut(&report.error, 200)),
@@ -74,8 +74,8 @@ impl Shared {
     }
 
     /// Records an event here, and sends it to the other nodes.
-    pub(super) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Value) {
-        let env = &self.deps.env;
+    pub(super) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
+        let (env, payload) = (&self.deps.env, Value::from(payload));
         let (id, timestamp) = (format!("evt-{:016x}", env.random()), env.wall());
         let (kind, source) = (kind.to_owned(), self.options.node.clone());
         let wire = Wire { id, kind, source, timestamp, failed, summary, payload };

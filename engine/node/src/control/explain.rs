@@ -18,7 +18,7 @@ const EXPLAIN: &str = "config.explain";
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
 /// What is known about a node's posture.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Explained {
     /// The node.
     pub node: String,

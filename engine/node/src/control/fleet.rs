@@ -25,7 +25,7 @@ use crate::monitor::nodes::silence;
 use crate::plane::{node_of, on};
 
 /// A node of the fleet.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NodeView {
     /// Its id.
     pub id: String,
@@ -72,7 +72,7 @@ pub struct NodeView {
 }
 
 /// The state of a server. The worst comes last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ServerState {
     /// It answers.
@@ -84,7 +84,7 @@ pub enum ServerState {
 }
 
 /// How a server of the company stands on a node. A server that seats have for themselves has many children, and one summary.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ServerView {
     /// Its name in the company.
     pub server: String,
@@ -100,13 +100,14 @@ pub struct ServerView {
     pub tools: usize,
     /// Why one of them failed, with the seat that it belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub error: Option<String>,
     /// Since when that child has its state.
     pub since: Timestamp,
 }
 
 /// A lease of a seat or a duty.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct HeldView {
     /// The handle of the seat, or the name of the duty.
     pub name: String,
@@ -117,7 +118,7 @@ pub struct HeldView {
 }
 
 /// A paused seat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct PausedView {
     /// The seat.
     pub seat: String,
@@ -132,7 +133,7 @@ pub struct PausedView {
 }
 
 /// A seat that waits because it ended several processes.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct BrakedView {
     /// The seat.
     pub seat: String,
@@ -143,7 +144,7 @@ pub struct BrakedView {
 }
 
 /// The fleet.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct FleetView {
     /// Every node that is present or has reported within a minute.
     pub nodes: Vec<NodeView>,
@@ -168,17 +169,19 @@ pub struct FleetView {
 }
 
 /// The fleet, with what is wrong in it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub(crate) struct FleetReport {
     #[serde(flatten)]
     pub(crate) fleet: FleetView,
     /// The faults that each node knows of, by its id. A node of release 0.1.0 has no entry.
     #[serde(default)]
+    #[schema(required = true)]
     pub(crate) faults: BTreeMap<String, Vec<Fault>>,
     /// For how many seconds each silent node has not reported. Null if the broker's clock is unknown.
     pub(crate) silent_seconds: Option<BTreeMap<String, u64>>,
     /// How many more members may fail, if the caller asked.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(crate) margin: Option<Margin>,
 }
 

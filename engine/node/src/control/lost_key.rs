@@ -16,7 +16,7 @@ use crate::seal::{Keyring, fleet, sealed_with};
 const STEP: Duration = Duration::from_secs(5);
 
 /// What one call has deleted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub(crate) struct Forgotten {
     pub(crate) key_id: String,
     /// How many records this call deleted.

@@ -11,17 +11,19 @@ use engine::env::Env;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::fleet::bare;
 use super::stopping::{BROKERS, names};
+use super::{Control, Shared};
 use crate::faults::FAULTS;
 use crate::monitor::links;
-use crate::plane::Plane;
+use crate::plane::{Plane, on};
 
 /// How often the replicas are read, and the wait in between. Each is behind for a moment after a write.
 const READS: u32 = 4;
 const READ_AGAIN_AFTER: Duration = Duration::from_millis(150);
 
 /// How many more members may fail.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub(crate) struct Margin {
     /// How many brokers keep the records. `None` if that is unknown.
     pub(crate) members: Option<usize>,
@@ -29,6 +31,17 @@ pub(crate) struct Margin {
     pub(crate) may_fail: Option<usize>,
     /// Why it is unknown, or less than the number of members allows.
     pub(crate) reasons: Vec<String>,
+}
+
+/// A margin, with the numbers behind it.
+pub(crate) struct Survey {
+    pub(crate) margin: Margin,
+    /// How many members answer another member. `None` if that is unknown.
+    pub(crate) reachable: Option<usize>,
+    /// How many replicas of all buckets are away or lack records. `None` if that is unknown.
+    pub(crate) behind: Option<usize>,
+    /// Whether every member, link and replica is known to work.
+    pub(crate) is_sound: bool,
 }
 
 /// What live nodes say about themselves, by id.
@@ -41,21 +54,49 @@ pub(super) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, 
     links::ask(env, plane.broadcast(), members.iter().filter(is_old).cloned().collect(), is_complete).await
 }
 
+/// The margin alone, without a reading of the seats.
+pub(crate) async fn now(control: &Control) -> Result<Margin, engine::Error> {
+    let Shared { deps, options, .. } = &*control.0;
+    let present = on!(&deps.plane, store => store.list("node").await)?;
+    let present = present.into_iter().map(|lease| (bare(&lease), lease.meta.unwrap_or_default())).collect();
+    Ok(Box::pin(read(&deps.env, &deps.plane, &options.node, &present)).await)
+}
+
 /// The margin of the fleet, as `node` sees it.
 pub(super) async fn read(env: &Env, plane: &Plane, node: &str, present: &Presence) -> Margin {
-    let Plane::Nats(store) = plane else { return Margin { members: Some(1), may_fail: Some(0), reasons: Vec::new() } };
+    survey(env, plane, node, present).await.margin
+}
+
+/// The state of the members, as `node` sees it. It takes a request for each bucket, and more while a replica is behind.
+pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Presence) -> Survey {
+    let unknown = |members, why: String| Survey {
+        margin: Margin { members, may_fail: None, reasons: vec![why] },
+        reachable: None,
+        behind: None,
+        is_sound: false,
+    };
+    let unreplicated = |members: usize| Survey {
+        margin: Margin {
+            members: Some(members),
+            may_fail: Some(0),
+            reasons: (members > 1).then(|| "the buckets have one replica".to_owned()).into_iter().collect(),
+        },
+        reachable: (members == 1).then_some(1),
+        behind: Some(0),
+        is_sound: true,
+    };
+    let Plane::Nats(store) = plane else { return unreplicated(1) };
     let Some(members) = present.get(node).and_then(|about| names(about, BROKERS)) else {
-        return Margin { members: None, may_fail: None, reasons: vec![format!("{node} is not in the list of nodes")] };
+        return unknown(None, format!("{node} is not in the list of nodes"));
     };
     let listed = (!members.is_empty()).then_some(members.len());
     let buckets = match current_replicas(env, store).await {
         Ok(buckets) => buckets,
-        Err(error) => return Margin { members: listed, may_fail: None, reasons: vec![error.to_string()] },
+        Err(error) => return unknown(listed, error.to_string()),
     };
     let size = listed.or_else(|| buckets.iter().map(|(size, _)| *size).max());
     if buckets.iter().all(|(size, _)| *size <= 1) {
-        let reasons = (size > Some(1)).then(|| "the buckets have one replica".to_owned());
-        return Margin { members: size.max(Some(1)), may_fail: Some(0), reasons: reasons.into_iter().collect() };
+        return unreplicated(size.map_or(1, |size| size.max(1)));
     }
     let replicas: BTreeSet<&String> = buckets.iter().flat_map(|(_, current)| current).collect();
     let live: BTreeSet<String> =
@@ -83,10 +124,18 @@ pub(super) async fn read(env: &Env, plane: &Plane, node: &str, present: &Presenc
             None => reasons.push(format!("the link between {a} and {b} is unknown")),
         }
     }
+    let behind: usize = buckets.iter().map(|(size, current)| size.saturating_sub(current.len())).sum();
+    let is_sound = reasons.is_empty() && behind == 0;
     if let Some(fewest) = buckets.iter().map(|(size, _)| *size).min().filter(|fewest| Some(*fewest) < size) {
         reasons.push(format!("a bucket has {fewest} replicas"));
     }
-    Margin { members: size, may_fail, reasons }
+    // For minutes, an external NATS shows a server that has crashed only as behind.
+    let answers = |member: &String| {
+        let others = live.iter().filter(|other| *other != member);
+        others.filter_map(|other| links.between(member, other)).max().map(usize::from)
+    };
+    let reachable = listed.and_then(|_| live.iter().map(answers).sum());
+    Survey { margin: Margin { members: size, may_fail, reasons }, reachable, behind: Some(behind), is_sound }
 }
 
 /// For each bucket, the number of its replicas, and the brokers that have all its records.

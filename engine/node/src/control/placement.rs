@@ -15,7 +15,7 @@ use crate::plane::{node_of, on};
 use crate::runtime::Applied;
 
 /// A seat that no live node may hold.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct UnplaceableView {
     /// The handle of the seat.
     pub name: String,
@@ -24,7 +24,7 @@ pub struct UnplaceableView {
 }
 
 /// Where a seat is, where it may be, and what keeps it from its work.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct SeatPlacement {
     /// The handle of the seat.
     pub seat: String,
@@ -41,7 +41,7 @@ pub struct SeatPlacement {
 }
 
 /// Whether a node may hold a seat.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Eligibility {
     /// The node.
     pub node: String,

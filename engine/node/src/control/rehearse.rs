@@ -31,7 +31,7 @@ const BYTES_PER_SECOND: usize = 256 << 10;
 const FAULTS_MAX: usize = 100;
 
 /// What a node says about a revision that it built and dropped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     /// It can apply the revision.

@@ -35,7 +35,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const HEAD_BYTES: u32 = 128;
 
 /// What one call has sealed, and what is left.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Rekeyed {
     /// The key.
     pub key_id: String,
@@ -48,7 +48,7 @@ pub struct Rekeyed {
 }
 
 /// Something that may still need an older key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct NotResealed {
     /// What it is.
     pub what: String,

@@ -3,10 +3,10 @@
 //! Uses `activate`. Tests: `control/tests`.
 
 use engine::slots::config::Target;
-use serde_json::json;
 
 use super::activate::{ActivateError, Activated, Author};
 use super::{Control, Shared};
+use crate::local::payload::{Payload, RevisionKept};
 
 /// The event after a reload.
 pub(super) const RELOADED: &str = "config_reloaded";
@@ -26,7 +26,8 @@ impl Control {
             }
         };
         let summary = format!("{} reloaded by {}", activated.revision, author.name);
-        let payload = json!({"revision_id": activated.revision, "epoch": activated.epoch, "by": author.name});
+        let (revision_id, by) = (activated.revision.clone(), author.name.clone());
+        let payload = Payload::Kept(RevisionKept { revision_id, epoch: activated.epoch, by });
         self.0.record(RELOADED, false, summary, payload).await;
         Ok(activated)
     }

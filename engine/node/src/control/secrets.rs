@@ -9,11 +9,11 @@ use coordproto::answer::{BadArgument, Error};
 use coordproto::record::keyed::Keyed;
 use coordproto::record::secret::{Sealed, Secret};
 use jiff::Timestamp;
-use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::{Author, Control, Verdict};
 use crate::local::LocalError;
+use crate::local::payload::{Payload, SecretUsed};
 use crate::plane::on;
 use crate::seal::{Keyring, SealError, sealed_with};
 
@@ -104,7 +104,7 @@ impl Control {
         let shared = &self.0;
         let Some(secret) = on!(&shared.deps.plane, store => store.secrets().get(name).await)? else { return Ok(None) };
         let value = shared.deps.keyring.open(&purpose(name), secret.record.sealed.bytes())?;
-        let payload = json!({"name": name, "by": author.name});
+        let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
         shared.record(REVEALED, false, format!("{} read the secret {name}", author.name), payload).await;
         Ok(Some(value))
     }
@@ -130,7 +130,7 @@ impl Control {
     pub async fn unset_secret(&self, name: &str, author: &Author) -> Result<bool, SecretError> {
         let was_set = on!(&self.0.deps.plane, store => store.secrets().delete_current(name).await)?;
         if was_set {
-            let payload = json!({"name": name, "by": author.name});
+            let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
             self.0.record(UNSET, false, format!("{} deleted the secret {name}", author.name), payload).await;
         }
         Ok(was_set)

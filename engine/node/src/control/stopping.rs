@@ -42,7 +42,7 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
 const NAMED_MAX: usize = 10;
 
 /// Whether a node may stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum MayStop {
     /// The others take over its work.
@@ -54,7 +54,7 @@ pub enum MayStop {
 }
 
 /// Whether a node may stop, and why not.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StopCheck {
     /// The node.
     pub node: String,
@@ -65,7 +65,7 @@ pub struct StopCheck {
 }
 
 /// One reason for `no` or `unknown`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct StopReason {
     /// `no` or `unknown`.
     pub may_stop: MayStop,

@@ -16,11 +16,12 @@ use coordproto::answer;
 use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 
 use super::auth::Operator;
+use super::description::Raw;
 use super::error::ApiError;
 use super::extract::JsonBody;
 use super::{Api, draining};
 use crate::backup::transfer::Steps;
-use crate::backup::{Error, Site, gate};
+use crate::backup::{Error, Site, gate, last};
 
 /// The routes that write the fleet's data begin with these. A webhook needs a company, so it is refused anyway.
 const WRITES: [&str; 5] = ["/config", "/secrets", "/rekey", "/seats", "/dead-letters"];
@@ -69,13 +70,20 @@ impl Api {
 }
 
 /// A page of a backup's part: one line of JSON, and then the records as they are stored.
-#[utoipa::path(get, path = "/backup/{part}",
+#[utoipa::path(get, path = "/backup/{part}", operation_id = "get_backup_page", tag = "backup",
+    security(("token" = ["operate"])),
     params(
-        ("part" = String, Path),
-        ("after" = Option<u64>, Query, description = "From `next` of the page before, as the other three"),
-        ("read" = Option<u64>, Query), ("counted" = Option<u64>, Query), ("revision" = Option<String>, Query),
+        ("part" = String, Path, description = "The name of a part, such as `secrets`."),
+        ("after" = Option<u64>, Query, description = "From `next` of the page before."),
+        ("read" = Option<u64>, Query, description = "From `next` of the page before."),
+        ("counted" = Option<u64>, Query, description = "From `next` of the page before."),
+        ("revision" = Option<String>, Query, description = "From `next` of the page before."),
     ),
-    responses((status = 200, content_type = "application/octet-stream"), (status = 409, body = ApiError)))]
+    responses(
+        (status = 200, content_type = "application/octet-stream", body = inline(Raw)),
+        (status = 409, body = ApiError),
+    )
+)]
 pub(super) async fn page(
     _: Operator,
     State(api): State<Api>,
@@ -88,7 +96,11 @@ pub(super) async fn page(
 }
 
 /// What a restore needs to open a backup, whose pages named these key ids. It has no key in plain text.
-#[utoipa::path(post, path = "/backup-keys", request_body = Vec<String>, responses((status = 200, body = Object)))]
+#[utoipa::path(post, path = "/backup-keys", operation_id = "get_backup_keys", tag = "backup",
+    security(("token" = ["operate"])),
+    request_body = Vec<String>,
+    responses((status = 200, body = Keys), (status = 409, body = ApiError))
+)]
 pub(super) async fn keys(
     _: Operator,
     State(api): State<Api>,
@@ -97,9 +109,29 @@ pub(super) async fn keys(
     Ok(Json(api.site()?.keys(&ids).await?))
 }
 
+/// Records that the backup with this manifest is complete, for `crewlet_fleet_last_backup_age_seconds`. The newest one counts.
+#[utoipa::path(put, path = "/backup-record", operation_id = "record_backup", tag = "backup",
+    security(("token" = ["operate"])),
+    request_body = Manifest,
+    responses((status = 204))
+)]
+pub(super) async fn record(
+    _: Operator,
+    State(api): State<Api>,
+    JsonBody(manifest): JsonBody<Manifest>,
+) -> Result<StatusCode, ApiError> {
+    let site = api.site()?;
+    last::record(&site.env, &site.plane, &manifest).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Begins to restore the backup with this manifest. The caller chooses `run` at random.
-#[utoipa::path(put, path = "/restore/{run}", params(("run" = u64, Path)), request_body = Object,
-    responses((status = 204), (status = 409, body = ApiError)))]
+#[utoipa::path(put, path = "/restore/{run}", operation_id = "begin_restore", tag = "backup",
+    security(("token" = ["operate"])),
+    params(("run" = u64, Path, description = "The number that the caller chose for this restore.")),
+    request_body = Manifest,
+    responses((status = 204), (status = 409, body = ApiError))
+)]
 pub(super) async fn begin(
     _: Operator,
     State(api): State<Api>,
@@ -111,10 +143,16 @@ pub(super) async fn begin(
 }
 
 /// Stores the records of a part that follow its first `offset` records.
-#[utoipa::path(put, path = "/restore/{run}/{part}/{offset}",
-    params(("run" = u64, Path), ("part" = String, Path), ("offset" = u64, Path)),
-    request_body(content = String, content_type = "application/octet-stream"),
-    responses((status = 204), (status = 409, body = ApiError)))]
+#[utoipa::path(put, path = "/restore/{run}/{part}/{offset}", operation_id = "restore_records", tag = "backup",
+    security(("token" = ["operate"])),
+    params(
+        ("run" = u64, Path, description = "The number that the caller chose for this restore."),
+        ("part" = String, Path, description = "The name of a part, such as `secrets`."),
+        ("offset" = u64, Path, description = "How many records of the part stand before these."),
+    ),
+    request_body(content = inline(Raw), content_type = "application/octet-stream"),
+    responses((status = 204), (status = 409, body = ApiError))
+)]
 pub(super) async fn fill(
     _: Operator,
     State(api): State<Api>,
@@ -126,8 +164,11 @@ pub(super) async fn fill(
 }
 
 /// Ends a restore that has all its records. The nodes then apply the company.
-#[utoipa::path(post, path = "/restore/{run}/finish", params(("run" = u64, Path)),
-    responses((status = 200, body = Object), (status = 409, body = ApiError)))]
+#[utoipa::path(post, path = "/restore/{run}/finish", operation_id = "finish_restore", tag = "backup",
+    security(("token" = ["operate"])),
+    params(("run" = u64, Path, description = "The number that the caller chose for this restore.")),
+    responses((status = 200, body = Restored), (status = 409, body = ApiError))
+)]
 pub(super) async fn finish(
     _: Operator,
     State(api): State<Api>,

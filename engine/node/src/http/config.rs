@@ -18,11 +18,14 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::Plane;
 use super::auth::{Operator, Viewer};
+use super::description::headers::{Precondition, Summary};
+use super::description::{Company, Raw};
 use super::document::Body;
 use super::error::ApiError;
+use super::problem::Problem;
 use crate::control::{
-    Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal, Rollout, preview,
-    revision_page,
+    self, Activated, ActiveRollout, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal,
+    Rollout, preview, revision_page,
 };
 use crate::local::RevisionRow;
 
@@ -49,7 +52,6 @@ pub(crate) struct Row {
     pub(crate) source: String,
     pub(crate) summary: String,
     pub(crate) parent: Option<String>,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) created_at: Timestamp,
 }
 
@@ -81,7 +83,12 @@ pub(super) struct WriteOptions {
 }
 
 /// The active document, without credentials.
-#[utoipa::path(get, path = "/config", responses((status = 200, body = Object), (status = 404, body = ApiError)))]
+#[utoipa::path(get, path = "/config", operation_id = "get_company", tag = "config", security(("token" = ["read"])),
+    responses(
+        (status = 200, body = Company, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError),
+    )
+)]
 pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Response, ApiError> {
     let active = control.active().await?;
     let RedactedRevision { revision, document } = active
@@ -90,10 +97,17 @@ pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Respo
 }
 
 /// Activates a document.
-#[utoipa::path(put, path = "/config", params(WriteOptions), request_body = Object, responses(
-    (status = 201, body = Active), (status = 409, body = ApiError), (status = 412, body = ApiError),
-    (status = 422, body = ApiError)
-))]
+#[utoipa::path(put, path = "/config", operation_id = "apply_company", tag = "config",
+    security(("token" = ["operate"])),
+    params(WriteOptions, Summary, Precondition),
+    request_body(content((Company = "application/json"), (inline(Raw) = "application/yaml"))),
+    responses(
+        (status = 200, body = company::Preview, description = "The plan of a dry run."),
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
+        (status = 422, body = ApiError),
+    )
+)]
 pub(super) async fn put(
     operator: Operator,
     Plane(control): Plane,
@@ -108,10 +122,18 @@ pub(super) async fn put(
 }
 
 /// Changes parts of the active document: a JSON merge patch (RFC 7396).
-#[utoipa::path(patch, path = "/config", params(WriteOptions), request_body = Object, responses(
-    (status = 201, body = Active), (status = 404, body = ApiError), (status = 409, body = ApiError),
-    (status = 422, body = ApiError)
-))]
+#[utoipa::path(patch, path = "/config", operation_id = "patch_company", tag = "config",
+    security(("token" = ["operate"])),
+    params(WriteOptions, Summary, Precondition),
+    request_body(content(
+        (ref("#/components/schemas/CompanyPatch") = "application/json"), (inline(Raw) = "application/yaml")
+    )),
+    responses(
+        (status = 200, body = company::Preview, description = "The plan of a dry run."),
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 422, body = ApiError),
+    )
+)]
 pub(super) async fn patch(
     operator: Operator,
     Plane(control): Plane,
@@ -134,15 +156,28 @@ pub(super) async fn patch(
 }
 
 /// Activates the current revision again, so that every node reads its secrets anew.
-#[utoipa::path(post, path = "/config/reload", responses((status = 201, body = Active), (status = 404, body = ApiError)))]
+#[utoipa::path(post, path = "/config/reload", operation_id = "reload_company", tag = "config",
+    security(("token" = ["operate"])),
+    responses(
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError),
+    )
+)]
 pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<Response, ApiError> {
     Ok(created(control.reload(&author(operator)).await?))
 }
 
 /// Returns to the revision before the active one.
-#[utoipa::path(post, path = "/config/undo", responses((status = 201, body = Active), (status = 404, body = ApiError)))]
-pub(super) async fn undo(operator: Operator, Plane(control): Plane) -> Result<Response, ApiError> {
-    Ok(created(control.undo(&author(operator)).await?))
+#[utoipa::path(post, path = "/config/undo", operation_id = "undo_revision", tag = "config",
+    security(("token" = ["operate"])),
+    params(Precondition),
+    responses(
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
+    )
+)]
+pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: HeaderMap) -> Result<Response, ApiError> {
+    Ok(created(control::undo_if(&control, &author(operator), &expect(&headers)?).await?))
 }
 
 /// Whether a revision was on trial.
@@ -152,15 +187,28 @@ pub(crate) struct Confirmed {
 }
 
 /// Keeps a revision that would be undone otherwise.
-#[utoipa::path(post, path = "/config/confirm", responses((status = 200, body = Confirmed)))]
-pub(super) async fn confirm(operator: Operator, Plane(control): Plane) -> Result<Json<Confirmed>, ApiError> {
-    Ok(Json(Confirmed { confirmed: control.confirm(&author(operator)).await? }))
+#[utoipa::path(post, path = "/config/confirm", operation_id = "confirm_revision", tag = "config",
+    security(("token" = ["operate"])),
+    params(Precondition),
+    responses((status = 200, body = Confirmed), (status = 409, body = ApiError), (status = 412, body = ApiError))
+)]
+pub(super) async fn confirm(
+    operator: Operator,
+    Plane(control): Plane,
+    headers: HeaderMap,
+) -> Result<Json<Confirmed>, ApiError> {
+    Ok(Json(Confirmed { confirmed: control::confirm_if(&control, &author(operator), &expect(&headers)?).await? }))
 }
 
 /// What activating a document would change, field by field, and its warnings.
-#[utoipa::path(post, path = "/config/plan", request_body = Object, responses(
-    (status = 200, body = Object), (status = 422, body = ApiError)
-))]
+#[utoipa::path(post, path = "/config/plan", operation_id = "plan_company", tag = "config",
+    security(("token" = ["operate"])),
+    request_body(content((Company = "application/json"), (inline(Raw) = "application/yaml"))),
+    responses(
+        (status = 200, body = company::Preview), (status = 404, body = ApiError), (status = 409, body = ApiError),
+        (status = 422, body = ApiError),
+    )
+)]
 pub(super) async fn plan(
     _operator: Operator,
     Plane(control): Plane,
@@ -177,7 +225,10 @@ pub(super) async fn plan(
 }
 
 /// The JSON Schema of a document.
-#[utoipa::path(get, path = "/config/schema", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/config/schema", operation_id = "get_company_schema", tag = "config",
+    security(("token" = ["read"])),
+    responses((status = 200, body = ref("#/components/schemas/JsonSchema")))
+)]
 pub(super) async fn schema(_viewer: Viewer) -> Json<Value> {
     Json(company::schema())
 }
@@ -194,15 +245,29 @@ pub(super) struct ActivationQuery {
 }
 
 /// How far an activation has come, node by node.
-#[utoipa::path(get, path = "/config/rollout", params(ActivationQuery), responses(
-    (status = 200, body = Object), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/config/rollout", operation_id = "get_rollout", tag = "config",
+    security(("token" = ["read"])),
+    params(ActivationQuery),
+    responses((status = 200, body = Rollout), (status = 404, body = ApiError))
+)]
 pub(super) async fn rollout(
     _viewer: Viewer,
     Plane(control): Plane,
     Query(ActivationQuery { revision, epoch }): Query<ActivationQuery>,
 ) -> Result<Json<Rollout>, ApiError> {
     Ok(Json(control.rollout(&revision, epoch).await?))
+}
+
+/// The active revision: how far its activation has come, and whether it waits for a confirmation.
+#[utoipa::path(get, path = "/config/rollout/active", operation_id = "get_active_rollout", tag = "config",
+    security(("token" = ["read"])),
+    responses((status = 200, body = ActiveRollout), (status = 404, body = ApiError))
+)]
+pub(super) async fn active_rollout(_viewer: Viewer, Plane(control): Plane) -> Result<Json<ActiveRollout>, ApiError> {
+    let active = control::active_rollout(&control).await?;
+    active
+        .map(Json)
+        .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "unconfigured").hint("`crewlet config apply FILE`"))
 }
 
 /// A page of a list.
@@ -228,7 +293,11 @@ pub(crate) struct Rows {
 }
 
 /// This node's history, the newest revision first.
-#[utoipa::path(get, path = "/config/revisions", params(Page), responses((status = 200, body = Rows)))]
+#[utoipa::path(get, path = "/config/revisions", operation_id = "list_revisions", tag = "config",
+    security(("token" = ["read"])),
+    params(Page),
+    responses((status = 200, body = Rows))
+)]
 pub(super) async fn revisions(
     _viewer: Viewer,
     Plane(control): Plane,
@@ -244,14 +313,16 @@ pub(super) async fn revisions(
 pub(crate) struct Revision {
     #[serde(flatten)]
     pub(crate) row: Row,
-    #[schema(value_type = Object)]
+    #[schema(value_type = Company)]
     pub(crate) document: Value,
 }
 
 /// A revision of this node's history, without credentials.
-#[utoipa::path(get, path = "/config/revisions/{id}", params(("id" = String, Path)), responses(
-    (status = 200, body = Revision), (status = 404, body = ApiError)
-))]
+#[utoipa::path(get, path = "/config/revisions/{id}", operation_id = "get_revision", tag = "config",
+    security(("token" = ["read"])),
+    params(("id" = String, Path, description = "The revision.")),
+    responses((status = 200, body = Revision), (status = 404, body = ApiError))
+)]
 pub(super) async fn revision(
     _viewer: Viewer,
     Plane(control): Plane,
@@ -271,9 +342,13 @@ pub(super) struct Against {
 }
 
 /// What a revision changes, as a unified diff.
-#[utoipa::path(get, path = "/config/revisions/{id}/diff", params(("id" = String, Path), Against), responses(
-    (status = 200, content_type = "text/plain", body = String), (status = 404, body = ApiError)
-))]
+#[utoipa::path(get, path = "/config/revisions/{id}/diff", operation_id = "diff_revision", tag = "config",
+    security(("token" = ["read"])),
+    params(("id" = String, Path, description = "The revision."), Against),
+    responses(
+        (status = 200, content_type = "text/plain; charset=utf-8", body = String), (status = 404, body = ApiError),
+    )
+)]
 pub(super) async fn diff(
     _viewer: Viewer,
     Plane(control): Plane,
@@ -284,9 +359,15 @@ pub(super) async fn diff(
 }
 
 /// Writes an earlier document as a new revision, and activates it.
-#[utoipa::path(post, path = "/config/revisions/{id}/revert", params(("id" = String, Path)), responses(
-    (status = 201, body = Active), (status = 404, body = ApiError), (status = 409, body = ApiError)
-))]
+#[utoipa::path(post, path = "/config/revisions/{id}/revert", operation_id = "revert_to_revision", tag = "config",
+    security(("token" = ["operate"])),
+    params(("id" = String, Path, description = "The revision."), Precondition),
+    responses(
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
+        (status = 422, body = ApiError),
+    )
+)]
 pub(super) async fn revert(
     operator: Operator,
     Plane(control): Plane,
@@ -342,7 +423,7 @@ fn refused(rehearsal: &Rehearsal, error: ApiError) -> ApiError {
     error
         .detail("not every node can apply this document. Nothing was activated")
         .hint("correct the nodes or the document, or activate it anyway with `--force`")
-        .problems(nodes.map(|(node, verdict)| serde_json::json!({"node": node, "verdict": verdict})).collect())
+        .listing(nodes.map(|(node, verdict)| Problem::node(node, verdict)))
 }
 
 fn created(activated: Activated) -> Response {

@@ -37,16 +37,17 @@ pub(super) struct Paging {
 /// Dead letters, by seat and id.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadLetters {
-    #[schema(value_type = Vec<Object>)]
     pub(crate) dead_letters: Vec<DeadLetter>,
     /// The `after` of the next page. Null on the last page.
     pub(crate) next: Option<String>,
 }
 
 /// The deliveries whose turns failed too often.
-#[utoipa::path(get, path = "/dead-letters", params(Paging), responses(
-    (status = 200, body = DeadLetters), (status = 400, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/dead-letters", operation_id = "list_dead_letters", tag = "seats",
+    security(("token" = ["read"])),
+    params(Paging),
+    responses((status = 200, body = DeadLetters))
+)]
 pub(super) async fn dead_letters(
     _viewer: Viewer,
     Plane(control): Plane,

@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::auth::{Operator, Sender};
+use super::description::Raw;
+use super::description::headers::Senders;
 use super::error::ApiError;
 use super::{Api, Plane, draining};
 use crate::control::Control;
@@ -102,11 +104,16 @@ fn check(
 }
 
 /// Puts a message into a seat's inbox. Its next turn handles it.
-#[utoipa::path(post, path = "/seats/{handle}/messages", params(("handle" = String, Path)),
-    request_body(content((Message = "application/json"), (String = "text/plain"))), responses(
-    (status = 202, body = Accepted), (status = 404, body = ApiError), (status = 429, body = ApiError),
-    (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/seats/{handle}/messages", operation_id = "send_message", tag = "seats",
+    security(("token" = ["send"])),
+    params(("handle" = String, Path, description = "The seat.")),
+    request_body(content((Message = "application/json"), (inline(Raw) = "text/plain"))),
+    responses(
+        (status = 202, body = Accepted), (status = 404, body = ApiError),
+        (status = 429, body = ApiError, description = "The inbox is full.",
+            headers(("Retry-After" = u32, description = "The seconds before another try."))),
+    )
+)]
 pub(super) async fn message(
     Sender(by): Sender,
     State(api): State<Api>,
@@ -132,12 +139,19 @@ pub(super) async fn message(
 /// Stores a webhook. A node with the role `ingress` verifies its signature later. A draining node accepts webhooks too.
 ///
 /// Slack's challenge is verified at once, and comes back with the status 200.
-#[utoipa::path(post, path = "/webhooks/{integration}", params(("integration" = String, Path)),
-    request_body(content = String, content_type = "text/plain"), responses(
-    (status = 200, body = String), (status = 202), (status = 400, body = ApiError), (status = 401, body = ApiError),
-    (status = 404, body = ApiError), (status = 413, body = ApiError), (status = 415, body = ApiError),
-    (status = 429, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/webhooks/{integration}", operation_id = "post_webhook", tag = "webhooks",
+    params(("integration" = String, Path, description = "The integration's name in the company."), Senders),
+    request_body(description = "The signed bytes, with any `Content-Type`.",
+        content((inline(Raw) = "text/plain"), (inline(Raw) = "application/octet-stream"))),
+    responses(
+        (status = 200, content_type = "text/plain; charset=utf-8", body = String, description = "Slack's challenge."),
+        (status = 202),
+        (status = 401, body = ApiError, description = "The signature is missing or malformed, or a token is wrong."),
+        (status = 404, body = ApiError), (status = 415, body = ApiError),
+        (status = 429, body = ApiError, description = "The inbox is full.",
+            headers(("Retry-After" = u32, description = "The seconds before another try."))),
+    )
+)]
 pub(super) async fn webhook(
     Plane(control): Plane,
     Path(integration): Path<String>,
@@ -160,9 +174,14 @@ pub(super) async fn webhook(
 }
 
 /// Puts a dead letter back into the inbox of its seat.
-#[utoipa::path(post, path = "/dead-letters/{handle}/{id}/replay", params(("handle" = String, Path), ("id" = String, Path)),
-    responses((status = 202), (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/dead-letters/{handle}/{id}/replay", operation_id = "replay_dead_letter", tag = "seats",
+    security(("token" = ["operate"])),
+    params(
+        ("handle" = String, Path, description = "The seat."),
+        ("id" = String, Path, description = "The delivery's id."),
+    ),
+    responses((status = 202), (status = 404, body = ApiError), (status = 409, body = ApiError))
+)]
 pub(super) async fn replay(
     _operator: Operator,
     State(api): State<Api>,

@@ -5,12 +5,13 @@
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
-use coordproto::company::Problem;
+use coordproto::company;
 use engine::tasks;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::error::ApiError;
+use super::problem::Problem;
 use crate::control::document::{self, Finding, Format, Kind, Parsed};
 
 /// The most problems of a text in one reply.
@@ -49,10 +50,10 @@ impl Body {
             Err(error) if error.error == "invalid_company" => error,
             other => return other,
         };
-        let problems: Result<Vec<_>, _> = error.problems.iter().map(Problem::deserialize).collect();
+        let problems: Result<Vec<_>, _> = error.problems.iter().map(company::Problem::deserialize).collect();
         let Ok(problems) = problems else { return Err(error) };
         match tasks::blocking(move || self.parse().map(|parsed| parsed.places(&problems))).await {
-            Ok(findings) => Err(error.problems(findings.iter().map(|finding| json!(finding)).collect())),
+            Ok(findings) => Err(error.listing(findings.iter().map(Problem::placed))),
             Err(_) => Err(error),
         }
     }
@@ -83,7 +84,7 @@ impl Body {
     fn refusal(&self, error: ApiError, findings: &[Finding]) -> ApiError {
         let shown = || findings.iter().take(SHOWN_MAX);
         let lines: Vec<String> = shown().map(Finding::to_string).collect();
-        let error = error.detail(lines.join("\n")).problems(shown().map(|finding| json!(finding)).collect());
+        let error = error.detail(lines.join("\n")).listing(shown().map(Problem::placed));
         match self.may_be_joined {
             true => error.hint("`curl -d` removes the line ends of a file; use `--data-binary`"),
             false => error,

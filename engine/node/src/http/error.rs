@@ -4,16 +4,17 @@
 
 use std::borrow::Cow;
 
-use axum::Json;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use coordproto::record::status::cut;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use utoipa::ToSchema;
 
+use super::problem::Problem;
 use crate::control::ActivateError;
 use crate::local::LocalError;
 
@@ -30,23 +31,23 @@ pub struct ApiError {
     pub error: Cow<'static, str>,
     /// The same for people.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     pub detail: Option<Box<str>>,
     /// What to do about it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     pub hint: Option<Box<str>>,
-    /// Every broken rule of a document, with its path.
+    /// Every broken rule of a document, or each cause of another refusal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Object>)]
+    #[schema(value_type = Vec<Problem>)]
     pub problems: Vec<Value>,
     /// The revision that is active instead.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     pub current_revision_id: Option<Box<str>>,
     /// The revision that was stored without becoming active.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     pub stored_revision_id: Option<Box<str>>,
 }
 
@@ -92,10 +93,14 @@ impl ApiError {
     }
 }
 
+/// The code of an error response, for the layers around its route.
+#[derive(Clone)]
+pub(super) struct Code(pub(super) Cow<'static, str>);
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let mut response = (status, Json(self)).into_response();
+        let mut response = (status, Extension(Code(self.error.clone())), Json(self)).into_response();
         if status == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
@@ -108,10 +113,8 @@ impl From<ActivateError> for ApiError {
         let text = error.to_string();
         let new = |status, code| ApiError::new(status, code).detail(&*text);
         match error {
-            ActivateError::Problems(problems) => ApiError {
-                problems: problems.shown().iter().map(|problem| json!(problem)).collect(),
-                ..new(StatusCode::UNPROCESSABLE_ENTITY, "invalid_company")
-            },
+            ActivateError::Problems(problems) => new(StatusCode::UNPROCESSABLE_ENTITY, "invalid_company")
+                .listing(problems.shown().iter().map(|problem| Problem::rule(&problem.path, &problem.rule))),
             ActivateError::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
             ActivateError::Text(_) => new(StatusCode::BAD_REQUEST, "invalid_document"),
             ActivateError::Advanced { current } => ApiError {

@@ -15,6 +15,7 @@ use super::auth::Reader;
 use super::error::ApiError;
 use super::extract::{self, Warnings};
 use crate::control::EVENT_TYPES;
+use crate::local::payload::Payload;
 use crate::local::{EventQuery, EventRow};
 
 /// An event without its payload.
@@ -26,7 +27,6 @@ pub(crate) struct Row {
     pub(crate) kind: String,
     /// The node that published it.
     pub(crate) source: String,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) timestamp: Timestamp,
     pub(crate) failed: bool,
     pub(crate) summary: String,
@@ -64,9 +64,11 @@ pub(crate) struct Rows {
 }
 
 /// Events without their payloads, the newest first.
-#[utoipa::path(get, path = "/query/events", params(Filter), responses(
-    (status = 200, body = Rows), (status = 404, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/events", operation_id = "list_events", tag = "events",
+    security(("token" = ["read"]), ()),
+    params(Filter),
+    responses((status = 200, body = Rows), (status = 404, body = ApiError))
+)]
 pub(super) async fn events(
     _reader: Reader,
     Plane(control): Plane,
@@ -106,14 +108,16 @@ pub(super) async fn events(
 pub(crate) struct Event {
     #[serde(flatten)]
     pub(crate) row: Row,
-    #[schema(value_type = Object)]
+    #[schema(value_type = Payload)]
     pub(crate) payload: Value,
 }
 
 /// One event with its payload.
-#[utoipa::path(get, path = "/events/{id}", params(("id" = String, Path)), responses(
-    (status = 200, body = Event), (status = 404, body = ApiError)
-))]
+#[utoipa::path(get, path = "/events/{id}", operation_id = "get_event", tag = "events",
+    security(("token" = ["read"]), ()),
+    params(("id" = String, Path, description = "The event's id.")),
+    responses((status = 200, body = Event), (status = 404, body = ApiError))
+)]
 pub(super) async fn event(
     _reader: Reader,
     Plane(control): Plane,

@@ -8,12 +8,12 @@ use axum::http::StatusCode;
 use coordproto::record::change::FleetChange;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Operator, Reader};
 use super::error::ApiError;
 use super::messages::why::SeatState;
+use super::problem::Problem;
 use super::{Api, Plane, draining};
 use crate::control::{self, BudgetView, Explained, FleetReport, MayStop, StopCheck};
 
@@ -27,9 +27,11 @@ pub(super) struct FleetOptions {
 }
 
 /// Nodes, seats and duties, with the configuration that each node applied and the faults that it knows of.
-#[utoipa::path(get, path = "/query/fleet", params(FleetOptions), responses(
-    (status = 200, body = Object), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/fleet", operation_id = "get_fleet", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    params(FleetOptions),
+    responses((status = 200, body = FleetReport))
+)]
 pub(super) async fn fleet(
     reader: Reader,
     State(api): State<Api>,
@@ -39,27 +41,35 @@ pub(super) async fn fleet(
     // Without the store, the node's own faults are all that it can tell.
     let unavailable = |error| {
         let faults = api.faults().all();
-        let named = faults.iter().map(|fault| json!({"path": fault.kind.name(), "rule": fault.detail}));
-        ApiError::unavailable(error).problems(named.collect())
+        ApiError::unavailable(error).listing(faults.iter().map(|fault| Problem::rule(fault.kind.name(), &fault.detail)))
     };
     let mut report = control::report(&control, api.faults(), margin).await.map_err(unavailable)?;
-    for group in report.fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
-        reader.redact(&mut group.wait);
-    }
+    redact_fleet(&reader, &mut report);
     Ok(Json(report))
 }
 
+pub(super) fn redact_fleet(reader: &Reader, report: &mut FleetReport) {
+    for group in report.fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
+        reader.redact(&mut group.wait);
+    }
+}
+
 /// What the company and its seats have spent, beside their ceilings. Windows end by themselves; nothing resets them.
-#[utoipa::path(get, path = "/budgets", responses((status = 200, body = Object), (status = 503, body = ApiError)))]
+#[utoipa::path(get, path = "/budgets", operation_id = "list_budgets", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    responses((status = 200, body = Vec<BudgetView>))
+)]
 pub(super) async fn budgets(_reader: Reader, Plane(control): Plane) -> Result<Json<Vec<BudgetView>>, ApiError> {
     let budgets = control.budgets().await.map_err(ApiError::unavailable)?;
     budgets.map(Json).ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured"))
 }
 
 /// Why a node has its posture, and what happens next.
-#[utoipa::path(get, path = "/query/nodes/{node}/posture", params(("node" = String, Path)), responses(
-    (status = 200, body = Object), (status = 404, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/nodes/{node}/posture", operation_id = "explain_posture", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    params(("node" = String, Path, description = "The node's id.")),
+    responses((status = 200, body = Explained), (status = 404, body = ApiError))
+)]
 pub(super) async fn explain(
     _reader: Reader,
     Plane(control): Plane,
@@ -74,19 +84,26 @@ pub(super) async fn explain(
 }
 
 /// Which live nodes may hold a seat, which rule decided, and what its holder does with it.
-#[utoipa::path(get, path = "/query/seats/{handle}/placement", params(("handle" = String, Path)), responses(
-    (status = 200, body = Object), (status = 404, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/seats/{handle}/placement", operation_id = "get_placement", tag = "seats",
+    security(("token" = ["read"]), ()),
+    params(("handle" = String, Path, description = "The seat.")),
+    responses((status = 200, body = SeatState), (status = 404, body = ApiError))
+)]
 pub(super) async fn placement(
     reader: Reader,
     Plane(control): Plane,
     Path(handle): Path<String>,
 ) -> Result<Json<SeatState>, ApiError> {
-    let mut seat = SeatState::read(&control, &handle).await.map_err(ApiError::unavailable)?;
-    if let Some(wait) = seat.as_mut().and_then(|seat| seat.work.as_mut()?.wait.as_mut()) {
+    let seat = SeatState::read(&control, &handle).await.map_err(ApiError::unavailable)?;
+    let mut seat = seat.ok_or_else(|| ApiError::no_such_seat(&handle))?;
+    redact_seat(&reader, &mut seat);
+    Ok(Json(seat))
+}
+
+pub(super) fn redact_seat(reader: &Reader, seat: &mut SeatState) {
+    if let Some(wait) = seat.work.as_mut().and_then(|work| work.wait.as_mut()) {
         reader.redact(wait);
     }
-    seat.map(Json).ok_or_else(|| ApiError::no_such_seat(&handle))
 }
 
 fn no_such_node() -> ApiError {
@@ -96,9 +113,11 @@ fn no_such_node() -> ApiError {
 }
 
 /// Whether a node may stop now, and why not.
-#[utoipa::path(get, path = "/query/nodes/{node}/stop", params(("node" = String, Path)), responses(
-    (status = 200, body = Object), (status = 404, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/nodes/{node}/stop", operation_id = "check_stop", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    params(("node" = String, Path, description = "The node's id.")),
+    responses((status = 200, body = StopCheck), (status = 404, body = ApiError))
+)]
 pub(super) async fn may_stop(
     _reader: Reader,
     Plane(control): Plane,
@@ -118,9 +137,11 @@ pub(super) struct DrainOptions {
 }
 
 /// Stops a node: it gives up its seats, and its process ends.
-#[utoipa::path(post, path = "/nodes/{node}/drain", params(("node" = String, Path), DrainOptions), responses(
-    (status = 202), (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/nodes/{node}/drain", operation_id = "drain_node", tag = "fleet",
+    security(("token" = ["operate"])),
+    params(("node" = String, Path, description = "The node's id."), DrainOptions),
+    responses((status = 202), (status = 404, body = ApiError), (status = 409, body = ApiError))
+)]
 pub(super) async fn drain(
     Operator(by): Operator,
     State(api): State<Api>,
@@ -145,8 +166,8 @@ pub(super) async fn drain(
             MayStop::Unknown => Some(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stop_unknown")),
         };
         if let Some(error) = error {
-            let reasons = check.reasons.iter().map(|reason| json!({"path": node, "rule": reason.why})).collect();
-            let error = error.detail(format!("{node} does not stop")).problems(reasons);
+            let reasons = check.reasons.iter().map(|reason| Problem::rule(&node, &reason.why));
+            let error = error.detail(format!("{node} does not stop")).listing(reasons);
             return Err(error.hint("`--force` stops it in any case"));
         }
     }
@@ -172,14 +193,15 @@ pub(super) struct Since {
 /// What changed in the fleet.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct Changes {
-    #[schema(value_type = Vec<Object>)]
     pub(crate) changes: Vec<FleetChange>,
 }
 
 /// What changed on all nodes, those that crashed included, the oldest first.
-#[utoipa::path(get, path = "/query/changes", params(Since), responses(
-    (status = 200, body = Changes), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/query/changes", operation_id = "list_changes", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    params(Since),
+    responses((status = 200, body = Changes))
+)]
 pub(super) async fn changes(
     _reader: Reader,
     State(api): State<Api>,

@@ -13,9 +13,11 @@ use super::{Api, Plane};
 use crate::members::Error;
 
 /// Removes a stopped member from the brokers' cluster. Its replicas move to the member that replaces it.
-#[utoipa::path(post, path = "/members/{member}/retire", params(("member" = String, Path)), responses(
-    (status = 200, body = Object), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/members/{member}/retire", operation_id = "retire_member", tag = "fleet",
+    security(("token" = ["operate"])),
+    params(("member" = String, Path, description = "The id of the member's node.")),
+    responses((status = 200, body = Retired), (status = 409, body = ApiError))
+)]
 pub(super) async fn retire(
     Operator(by): Operator,
     State(api): State<Api>,

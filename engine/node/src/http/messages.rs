@@ -60,10 +60,7 @@ pub(crate) struct MessageState {
 /// How a delivery ended. All deliveries of one turn have the same outcome.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct OutcomeView {
-    /// `done`, `cut`, `filtered`, `refused`, `out_of_rounds`, `dead_letter` or `dropped`.
-    #[schema(value_type = String)]
     pub(crate) end: End,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) at: Timestamp,
     /// The agent's reply. Null without a reply, or if release 0.1.0 ran the turn.
     pub(crate) reply: Option<String>,
@@ -75,8 +72,7 @@ pub(crate) struct OutcomeView {
     pub(crate) tokens: Option<u64>,
     /// The provider's answers in the turn.
     pub(crate) rounds: Option<u64>,
-    /// The tool calls, each with `id`, `tool` and `result`: `ok`, `error` or `unknown`.
-    #[schema(value_type = Vec<Object>)]
+    /// The tool calls of the turn.
     pub(crate) calls: Vec<ToolCall>,
     /// How many calls the list lacks.
     pub(crate) calls_left_out: u64,
@@ -94,10 +90,14 @@ impl From<Outcome> for OutcomeView {
 }
 
 /// The outcome of a delivery with the agent's reply, or why the delivery waits. It always needs a token.
-#[utoipa::path(get, path = "/seats/{handle}/messages/{id}",
-    params(("handle" = String, Path), ("id" = String, Path), Patience), responses(
-    (status = 200, body = MessageState), (status = 404, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/seats/{handle}/messages/{id}", operation_id = "get_message", tag = "seats",
+    security(("token" = ["send"]), ("token" = ["read"])),
+    params(
+        ("handle" = String, Path, description = "The seat."),
+        ("id" = String, Path, description = "The delivery's id."), Patience,
+    ),
+    responses((status = 200, body = MessageState), (status = 404, body = ApiError))
+)]
 pub(super) async fn show(
     _follower: Follower,
     State(api): State<Api>,

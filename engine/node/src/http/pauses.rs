@@ -43,10 +43,12 @@ impl From<PauseError> for ApiError {
 }
 
 /// Pauses a seat. The answer names the node that holds it, and whether that node has confirmed the pause.
-#[utoipa::path(post, path = "/seats/{handle}/pause", params(("handle" = String, Path)), request_body = Pause, responses(
-    (status = 200, body = Object), (status = 404, body = ApiError), (status = 409, body = ApiError),
-    (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/seats/{handle}/pause", operation_id = "pause_seat", tag = "seats",
+    security(("token" = ["operate"])),
+    params(("handle" = String, Path, description = "The seat.")),
+    request_body = Pause,
+    responses((status = 200, body = Paused), (status = 404, body = ApiError), (status = 409, body = ApiError))
+)]
 pub(super) async fn pause(
     operator: Operator,
     Plane(control): Plane,
@@ -62,9 +64,11 @@ pub(super) async fn pause(
 }
 
 /// Resumes a paused seat. Its waiting deliveries are worked next.
-#[utoipa::path(post, path = "/seats/{handle}/resume", params(("handle" = String, Path)), responses(
-    (status = 204), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/seats/{handle}/resume", operation_id = "resume_seat", tag = "seats",
+    security(("token" = ["operate"])),
+    params(("handle" = String, Path, description = "The seat.")),
+    responses((status = 204), (status = 409, body = ApiError))
+)]
 pub(super) async fn resume(
     operator: Operator,
     Plane(control): Plane,
@@ -76,9 +80,11 @@ pub(super) async fn resume(
 }
 
 /// Starts a seat that waits because it ended several processes, and forgets them.
-#[utoipa::path(post, path = "/seats/{handle}/retry", params(("handle" = String, Path)), responses(
-    (status = 204), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/seats/{handle}/retry", operation_id = "retry_seat", tag = "seats",
+    security(("token" = ["operate"])),
+    params(("handle" = String, Path, description = "The seat.")),
+    responses((status = 204), (status = 409, body = ApiError))
+)]
 pub(super) async fn retry(
     operator: Operator,
     Plane(control): Plane,

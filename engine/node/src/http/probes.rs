@@ -31,12 +31,11 @@ pub(super) struct Health {
     status: &'static str,
     node: String,
     version: &'static str,
-    #[schema(value_type = String, format = DateTime)]
     started_at: Timestamp,
     /// Whether the node serves a company.
     configured: bool,
     shutting_down: bool,
-    /// `serve`, `wait`, `isolated`, `shed` or `stuck`.
+    #[schema(value_type = Posture)]
     posture: &'static str,
     /// The epoch that the node serves.
     applied_epoch: Option<u64>,
@@ -51,23 +50,23 @@ pub(super) struct Health {
     /// How long the work of a seat has gone on after the node gave the seat up. 0 without such a seat.
     unproven_seconds: Option<f64>,
     /// How many seats wait, by the reason. `configuration` and `keys` make the status `seats_blocked`. Null without seats.
-    #[schema(value_type = Option<Object>)]
     seats_waiting: Option<BTreeMap<Reason, usize>>,
     /// The limits of the inbox for which this node refused senders within the last minute.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Object>, required = false)]
     inbox_full: Vec<Full>,
-    /// The faults that the node knows of, each with `kind`, `subject`, `detail` and `since`.
-    #[schema(value_type = Vec<Object>)]
+    /// The faults that the node knows of.
     faults: Vec<Fault>,
     /// What the node waits for before it can work.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     waiting_for: Option<String>,
     /// Why the node cannot use its broker. It connects again by itself.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     broker_fault: Option<String>,
     /// Why the node's own database does not work. It heals once the cause is gone.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     store_fault: Option<String>,
 }
 
@@ -78,11 +77,12 @@ pub(super) struct Readiness {
     /// Why not: `draining`, `unconfigured`, `shed` or `stuck`. Without the ingress role also `broker_disconnected` or
     /// `presence_lost`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     reason: Option<&'static str>,
 }
 
 impl Api {
-    fn probe(&self) -> Probe {
+    pub(super) fn probe(&self) -> Probe {
         let control = self.control();
         Probe {
             draining: self.is_draining(),
@@ -100,7 +100,7 @@ impl Api {
         }
     }
 
-    fn broker_fault(&self) -> Option<String> {
+    pub(super) fn broker_fault(&self) -> Option<String> {
         let own = self.0.broker.lock().as_ref().map(|state| state.borrow().clone());
         match (own, self.control()) {
             (Some(ServerState::Restarting { why, .. }), _) => Some(why),
@@ -111,7 +111,9 @@ impl Api {
 }
 
 /// Answers 200 for as long as the process works, also while it waits or stops.
-#[utoipa::path(get, path = "/health", responses((status = 200, body = Health)))]
+#[utoipa::path(get, path = "/health", operation_id = "get_health", tag = "node",
+    responses((status = 200, body = Health))
+)]
 pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     let (probe, control, seats) = (api.probe(), api.control(), api.0.seats.lock().clone());
     let seats_waiting = api.0.waits.lock().as_ref().map(Waits::counts);
@@ -150,7 +152,12 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
 }
 
 /// Says whether a load balancer should send traffic here.
-#[utoipa::path(get, path = "/ready", responses((status = 200, body = Readiness), (status = 503, body = Readiness)))]
+#[utoipa::path(get, path = "/ready", operation_id = "get_readiness", tag = "node",
+    responses(
+        (status = 200, body = Readiness),
+        (status = 503, body = Readiness, description = "The node is not ready, or has too many probes at once."),
+    )
+)]
 pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, Json<Readiness>) {
     match api.probe().not_ready() {
         None => (StatusCode::OK, Json(Readiness { ready: true, reason: None })),
@@ -159,10 +166,15 @@ pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, Json<Readiness
 }
 
 /// The metrics in Prometheus's text format.
-#[utoipa::path(get, path = "/metrics", responses((status = 200, content_type = "text/plain", body = String)))]
+#[utoipa::path(get, path = "/metrics", operation_id = "get_metrics", tag = "node",
+    responses(
+        (status = 200, content_type = "text/plain; version=0.0.4; charset=utf-8", body = String),
+        (status = 404, body = ApiError),
+    )
+)]
 pub(super) async fn metrics(State(api): State<Api>) -> Response {
-    match &api.0.metrics {
-        Some(render) => ([(CONTENT_TYPE, "text/plain; version=0.0.4")], render()).into_response(),
+    match api.scrape() {
+        Some(text) => ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         None => ApiError::new(StatusCode::NOT_FOUND, "no_metrics").into_response(),
     }
 }

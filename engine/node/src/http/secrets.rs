@@ -12,7 +12,9 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::Plane;
 use super::auth::Operator;
+use super::description::Raw;
 use super::error::ApiError;
+use super::problem::Problem;
 use crate::control::lost_key::{self, ForgetError, Forgotten};
 use crate::control::{Author, AuthorKind, Rekeyed, SECRETS_COUNT, SecretError};
 use crate::values::entered;
@@ -25,12 +27,9 @@ impl From<SecretError> for ApiError {
         match error {
             SecretError::NoKeyring => new(StatusCode::SERVICE_UNAVAILABLE, "no_keyring")
                 .hint("`crewlet secrets keygen` prints a key for `secrets.keys` in the node file; the node's log says why it has none"),
-            SecretError::KeyMissing { nodes, .. } => {
-                let node = |(node, verdict)| serde_json::json!({"node": node, "verdict": verdict});
-                new(StatusCode::CONFLICT, "key_missing")
-                    .hint("add the key to `secrets.keys` in the files of these nodes, and restart them")
-                    .problems(nodes.into_iter().map(node).collect())
-            }
+            SecretError::KeyMissing { nodes, .. } => new(StatusCode::CONFLICT, "key_missing")
+                .hint("add the key to `secrets.keys` in the files of these nodes, and restart them")
+                .listing(nodes.iter().map(|(node, verdict)| Problem::node(node, verdict))),
             SecretError::Local(error) => error.into(),
             SecretError::Fleet(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             SecretError::TooLarge(_) => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
@@ -49,12 +48,12 @@ impl From<SecretError> for ApiError {
 pub(crate) struct Row {
     pub(crate) name: String,
     pub(crate) set_by: String,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) set_at: Timestamp,
     /// The key that sealed it.
     pub(crate) key_id: Option<String>,
     /// The value, if it was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(crate) value: Option<String>,
 }
 
@@ -75,7 +74,11 @@ pub(super) struct Show {
 }
 
 /// The names of the fleet's secrets.
-#[utoipa::path(get, path = "/secrets", params(Show), responses((status = 200, body = Rows)))]
+#[utoipa::path(get, path = "/secrets", operation_id = "list_secrets", tag = "secrets",
+    security(("token" = ["operate"])),
+    params(Show),
+    responses((status = 200, body = Rows))
+)]
 pub(super) async fn list(
     operator: Operator,
     Plane(control): Plane,
@@ -102,10 +105,12 @@ pub(super) struct Reading {
 }
 
 /// Sets a secret to the body's text, without a byte order mark and one final line end.
-#[utoipa::path(put, path = "/secrets/{name}", params(("name" = String, Path), Reading), request_body = String, responses(
-    (status = 204), (status = 400, body = ApiError), (status = 409, body = ApiError), (status = 413, body = ApiError),
-    (status = 503, body = ApiError)
-))]
+#[utoipa::path(put, path = "/secrets/{name}", operation_id = "set_secret", tag = "secrets",
+    security(("token" = ["operate"])),
+    params(("name" = String, Path, description = "The secret's name."), Reading),
+    request_body(content((inline(Raw) = "text/plain"), (inline(Raw) = "application/octet-stream"))),
+    responses((status = 204), (status = 409, body = ApiError))
+)]
 pub(super) async fn put(
     operator: Operator,
     Plane(control): Plane,
@@ -124,9 +129,11 @@ pub(super) async fn put(
 }
 
 /// Deletes a secret.
-#[utoipa::path(delete, path = "/secrets/{name}", params(("name" = String, Path)), responses(
-    (status = 204), (status = 404, body = ApiError)
-))]
+#[utoipa::path(delete, path = "/secrets/{name}", operation_id = "delete_secret", tag = "secrets",
+    security(("token" = ["operate"])),
+    params(("name" = String, Path, description = "The secret's name.")),
+    responses((status = 204), (status = 404, body = ApiError))
+)]
 pub(super) async fn delete(
     operator: Operator,
     Plane(control): Plane,
@@ -139,17 +146,19 @@ pub(super) async fn delete(
 }
 
 /// Seals secrets, configurations and stored revisions with the active key, for some seconds. Repeat it while the answer says `more`.
-#[utoipa::path(post, path = "/rekey", responses(
-    (status = 200, body = Object), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/rekey", operation_id = "rekey_fleet", tag = "secrets", security(("token" = ["operate"])),
+    responses((status = 200, body = Rekeyed), (status = 409, body = ApiError))
+)]
 pub(super) async fn rekey(_operator: Operator, Plane(control): Plane) -> Result<Json<Rekeyed>, ApiError> {
     Ok(Json(control.rekey().await?))
 }
 
 /// Gives up a key that no live node has, and deletes the messages and histories that it sealed. Repeat it while the answer says `more`.
-#[utoipa::path(delete, path = "/keys/{id}", params(("id" = String, Path)), responses(
-    (status = 200, body = Object), (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(delete, path = "/keys/{id}", operation_id = "forget_key", tag = "secrets",
+    security(("token" = ["operate"])),
+    params(("id" = String, Path, description = "The key's id.")),
+    responses((status = 200, body = Forgotten), (status = 404, body = ApiError), (status = 409, body = ApiError))
+)]
 pub(super) async fn forget_key(
     Operator(by): Operator,
     Plane(control): Plane,

@@ -123,9 +123,10 @@ impl FromRequestParts<Api> for CleanUrl {
     operation_id = "stream_events",
     tag = "events",
     security((), ("token" = ["read"])),
-    params(Selection, ("Last-Event-ID" = Option<String>, Header, nullable = false, description = "The last `id` of an earlier stream.")),
+    params(Selection, ("Last-Event-ID" = Option<String>, Header, description = "The last `id` of an earlier stream.")),
     responses(
-        (status = 200, description = "Messages without an end. The `data` of each is JSON.", content_type = "text/event-stream", body = Message),
+        (status = 200, description = "Messages without an end. The `data` of each is JSON.",
+            content_type = "text/event-stream", body = Message),
         (status = 503, description = "The node has reached its limit of streams.", body = ApiError)
     )
 )]

@@ -5,10 +5,12 @@
 //!
 //! Uses `owner`. Tests: in `tests`.
 
+mod cursor;
 mod events;
 mod fault;
 mod file;
 mod owner;
+pub(crate) mod payload;
 mod records;
 mod retention;
 mod revisions;
@@ -31,6 +33,7 @@ pub use records::{
     Active, BootstrapSecret, Event, EventQuery, EventRow, Revision, RevisionRow, ScheduledRun, TURN_ENDED, TURNS_MAX,
 };
 
+pub(crate) use self::cursor::{Cursor, Gap, Page};
 use self::file::Check;
 use self::owner::{Access, Message, Owner};
 
@@ -42,6 +45,8 @@ struct Shared {
     path: PathBuf,
     messages: mpsc::Sender<Message>,
     fault: watch::Receiver<Option<Fault>>,
+    /// Signals each new event.
+    arrivals: watch::Sender<()>,
 }
 
 impl Local {
@@ -64,7 +69,7 @@ impl Local {
         let heal_at = env.now();
         let owner = Owner { path: path.clone(), env, connection: Some(connection), fault, heal_at, _lock: lock };
         tasks::thread("local-store", move || owner.run(&inbox)).map_err(|error| Fault::from(error).at(&path))?;
-        Ok(Local(Arc::new(Shared { path, messages, fault: state })))
+        Ok(Local(Arc::new(Shared { path, messages, fault: state, arrivals: watch::Sender::new(()) })))
     }
 
     /// What is wrong with the disk or the file, for `/health`. `None` while all is well.

@@ -126,7 +126,7 @@ pub enum PauseError {
 }
 
 /// A pause that is stored. A node that claims the seat later reads it before the first turn.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Paused {
     /// The seat's handle.
     pub seat: String,

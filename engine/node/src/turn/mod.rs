@@ -17,7 +17,6 @@ mod size;
 pub(crate) mod tests;
 mod toolbox;
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -31,7 +30,6 @@ use engine::slots::budgets::Refused;
 use engine::slots::pauses::Dispatch;
 use engine::tasks::{self, Task};
 use futures_util::FutureExt;
-use serde_json::json;
 use tokio::sync::Semaphore;
 
 use self::client::Client;
@@ -40,8 +38,10 @@ use self::history::Histories;
 pub(crate) use self::journal::Journal;
 pub(crate) use self::pace::{Mark, Pace};
 use self::refusals::Refusals;
+use crate::local::payload::{Payload, TurnEnded};
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
+use crate::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
@@ -161,6 +161,19 @@ pub(crate) struct Spent {
     pub(crate) estimated: u64,
 }
 
+/// Counts an attempt in the metrics when it is dropped. The loss of a seat drops an attempt before it can return.
+struct Counted<'a> {
+    outcome: &'static str,
+    spent: &'a mut Spent,
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        TURNS.add(&[self.outcome], 1);
+        TURN_TOKENS.add(&[], self.spent.tokens);
+    }
+}
+
 impl Turns {
     /// Starts to follow the credentials that other nodes report.
     pub fn new(options: Options) -> Turns {
@@ -208,6 +221,12 @@ impl Turns {
         }
     }
 
+    /// How many API keys of the applied company cool down. A key that an operator has replaced does not count.
+    pub(crate) fn keys_cooling(&self) -> usize {
+        let keys = self.0.options.runtime.current().map(|applied| client::credentials(&applied));
+        keys.iter().flatten().filter(|key| self.0.providers.cooling.has(key)).count()
+    }
+
     /// One attempt at a turn, from where its journal stands.
     pub(crate) async fn attempt(
         &self,
@@ -219,16 +238,17 @@ impl Turns {
     ) -> Result<Outcome, Stop> {
         let env = &self.0.options.env;
         let began = env.now();
+        let mut counted = Counted { outcome: Stop::Fenced.name(), spent: &mut *spent };
         let ended = tokio::select! {
             biased;
             () = seat.fenced() => Err(Stop::Fenced),
-            ended = Box::pin(self.0.work(seat, deliveries, journal, spent, pace)) => ended,
+            ended = Box::pin(self.0.work(seat, deliveries, journal, counted.spent, pace)) => ended,
         };
         let name = ended.as_ref().map_or_else(Stop::name, |outcome| outcome.end.name());
-        metrics::counter!("crewlet_turns_total", "outcome" => name).increment(1);
-        metrics::counter!("crewlet_turn_tokens_total").increment(spent.tokens);
+        counted.outcome = name;
+        drop(counted);
         if spent.tokens > 0 || matches!(ended, Ok(_) | Err(Stop::Refused(_))) {
-            metrics::histogram!("crewlet_turn_seconds").record(env.now().since(began).as_secs_f64());
+            TURN_SECONDS.observe(env.now().since(began).as_secs_f64());
             let (event, local) = (self.0.event(seat, deliveries, spent, name), self.0.options.local.clone());
             let record = async move {
                 if let Err(error) = local.record_event(&event).await {
@@ -272,8 +292,6 @@ impl Shared {
     fn event(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, outcome: &str) -> Event {
         let Options { env, plane, .. } = &self.options;
         let (handle, Spent { rounds, tokens, estimated }) = (seat.handle(), spent);
-        let ids: Vec<&str> = deliveries.iter().map(|delivery| &*delivery.id).collect();
-        let from: BTreeSet<&str> = deliveries.iter().map(|delivery| &*delivery.from).collect();
         let row = EventRow {
             id: format!("evt-{:016x}", env.random()),
             kind: TURN_ENDED.to_owned(),
@@ -282,15 +300,15 @@ impl Shared {
             failed: outcome == "failed",
             summary: format!("turn of {handle} {outcome}: {rounds} rounds, {tokens} tokens"),
         };
-        let payload = json!({
-            "seat": handle,
-            "from": from,
-            "deliveries": ids,
-            "rounds": rounds,
-            "tokens": tokens,
-            "estimated_tokens": estimated,
-            "outcome": outcome,
+        let payload = Payload::Turn(TurnEnded {
+            seat: handle.to_owned(),
+            from: deliveries.iter().map(|delivery| delivery.from.clone()).collect(),
+            deliveries: deliveries.iter().map(|delivery| delivery.id.clone()).collect(),
+            rounds: *rounds,
+            tokens: *tokens,
+            estimated_tokens: *estimated,
+            outcome: outcome.to_owned(),
         });
-        Event { row, payload }
+        Event { row, payload: payload.into() }
     }
 }

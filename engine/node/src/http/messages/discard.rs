@@ -57,10 +57,12 @@ pub(crate) struct Dropped {
 }
 
 /// Drops waiting deliveries and dead letters. The work is complete only if `left` is empty. A running turn is not stopped.
-#[utoipa::path(post, path = "/seats/{handle}/drop", params(("handle" = String, Path)), request_body = Selection, responses(
-    (status = 200, body = Dropped), (status = 400, body = ApiError), (status = 404, body = ApiError),
-    (status = 503, body = ApiError)
-))]
+#[utoipa::path(post, path = "/seats/{handle}/drop", operation_id = "drop_deliveries", tag = "seats",
+    security(("token" = ["operate"])),
+    params(("handle" = String, Path, description = "The seat.")),
+    request_body = Selection,
+    responses((status = 200, body = Dropped), (status = 404, body = ApiError))
+)]
 pub(in crate::http) async fn discard(
     Operator(by): Operator,
     State(api): State<Api>,

@@ -44,7 +44,6 @@ pub(in crate::http) struct Limit {
 pub(crate) struct SeatLog {
     pub(crate) seat: String,
     /// The seat's history, the oldest first. Long texts are shortened.
-    #[schema(value_type = Vec<Object>)]
     pub(crate) exchanges: Vec<Exchange>,
     /// The oldest deliveries of its inbox.
     pub(crate) waiting: Vec<WaitingRow>,
@@ -61,7 +60,6 @@ pub(crate) struct SeatLog {
 pub(crate) struct WaitingRow {
     pub(crate) id: String,
     pub(crate) from: String,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) at: Timestamp,
     /// The beginning of its text.
     pub(crate) text: String,
@@ -72,15 +70,16 @@ pub(crate) struct WaitingRow {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadRow {
     pub(crate) id: String,
-    #[schema(value_type = String, format = DateTime)]
     pub(crate) given_up_at: Timestamp,
     pub(crate) error: Option<String>,
 }
 
 /// The conversation of a seat, the deliveries that wait with their reasons, and its dead letters. It always needs a token.
-#[utoipa::path(get, path = "/seats/{handle}/log", params(("handle" = String, Path), Limit), responses(
-    (status = 200, body = SeatLog), (status = 404, body = ApiError), (status = 503, body = ApiError)
-))]
+#[utoipa::path(get, path = "/seats/{handle}/log", operation_id = "get_seat_log", tag = "seats",
+    security(("token" = ["read"])),
+    params(("handle" = String, Path, description = "The seat."), Limit),
+    responses((status = 200, body = SeatLog), (status = 404, body = ApiError))
+)]
 pub(in crate::http) async fn log(
     _viewer: Viewer,
     State(api): State<Api>,

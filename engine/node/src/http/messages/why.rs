@@ -14,7 +14,7 @@ use crate::waits::holder;
 pub(crate) const RUNNING: &str = "running";
 
 /// Where a seat is, and what its holder does with it.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct SeatState {
     #[serde(flatten)]
     pub(crate) placement: SeatPlacement,
@@ -31,7 +31,6 @@ pub(crate) struct Why {
     /// The same for people, with the provider's words.
     pub(crate) why: String,
     /// Since when the reason holds, if that is known.
-    #[schema(value_type = Option<String>, format = DateTime)]
     pub(crate) since: Option<Timestamp>,
 }
 

@@ -1,0 +1,87 @@
+//! The payloads of the events that this build records.
+//!
+//! The log keeps a payload as JSON, because a peer of another release has other ones. Tests: `loadgen/tests/surface/tour.rs`.
+
+use std::collections::BTreeSet;
+
+use coordproto::record::status::ApplyStatus;
+use serde::Serialize;
+use serde_json::{Value, json};
+use utoipa::ToSchema;
+
+/// What an event says beside its summary. The event's `type` decides the form.
+// A generated client takes the first form that fits, so a form stands before those that it includes.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[schema(as = EventPayload)]
+pub(crate) enum Payload {
+    Turn(TurnEnded),
+    Applied(RevisionApplied),
+    Undone(RevisionUndone),
+    Kept(RevisionKept),
+    Secret(SecretUsed),
+}
+
+impl From<Payload> for Value {
+    fn from(payload: Payload) -> Value {
+        json!(payload)
+    }
+}
+
+/// The payload of `turn_ended`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct TurnEnded {
+    pub(crate) seat: String,
+    /// The senders of its deliveries.
+    pub(crate) from: BTreeSet<String>,
+    /// The ids of its deliveries. An event of release 0.1.0 lacks them.
+    #[schema(required = false)]
+    pub(crate) deliveries: Vec<String>,
+    /// The provider's answers.
+    pub(crate) rounds: u64,
+    pub(crate) tokens: u64,
+    /// Those of `tokens` that the provider may have counted in an answer that did not come.
+    pub(crate) estimated_tokens: u64,
+    pub(crate) outcome: String,
+}
+
+/// The payload of `config_revision_applied`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RevisionApplied {
+    pub(crate) revision_id: String,
+    pub(crate) epoch: u64,
+    pub(crate) status: ApplyStatus,
+    /// Why the apply failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) error: Option<String>,
+    /// The stages that ran. Without the field, the apply changed nothing on the node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) applied_subsystems: Vec<String>,
+}
+
+/// The payload of `config_revision_undone`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RevisionUndone {
+    /// The revision that was undone.
+    pub(crate) undone: String,
+    /// The revision that is active instead.
+    pub(crate) revision_id: String,
+    pub(crate) epoch: u64,
+    pub(crate) by: String,
+}
+
+/// The payload of `config_revision_confirmed` and `config_reloaded`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct RevisionKept {
+    pub(crate) revision_id: String,
+    pub(crate) epoch: u64,
+    pub(crate) by: String,
+}
+
+/// The payload of `secret_revealed` and `secret_unset`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct SecretUsed {
+    pub(crate) name: String,
+    pub(crate) by: String,
+}

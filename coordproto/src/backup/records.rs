@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::marker;
+use super::{last, marker};
 use crate::record::budget::{Batches, BudgetRecord};
 use crate::record::lease::EpochRecord;
 use crate::slot::{BUDGETS, EPOCHS, OBJECTS, Slot};
@@ -25,7 +25,8 @@ pub fn is_copied(slot: &Slot, key: &str) -> bool {
 
 /// Whether a restore refuses a store with this record. Nodes without a company have counters too, but none of a seat.
 pub fn is_data(slot: &Slot, key: &str) -> bool {
-    is_copied(slot, key) && (slot.name != EPOCHS.name || class(key) == "seat")
+    let is_last_backup = slot.name == OBJECTS.name && key == last::KEY;
+    is_copied(slot, key) && !is_last_backup && (slot.name != EPOCHS.name || class(key) == "seat")
 }
 
 /// The fencing token that a record counts, 0 for any other record.

@@ -8,6 +8,7 @@ mod files;
 mod fill;
 pub(crate) mod gate;
 mod hold;
+pub(crate) mod last;
 mod pages;
 pub(crate) mod transfer;
 

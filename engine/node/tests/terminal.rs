@@ -80,6 +80,7 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
     match path[..] {
         ["backup", _] => json!({"at": AT, "records": 0, "highest": 0, "key_ids": [], "next": null}),
         ["backup-keys"] => json!({"proofs": {}, "needs": t, "lacked": t}),
+        ["backup-record"] => json!({}),
         ["restore", _, "finish"] => json!({"floor": 1, "revision": t, "epoch": 1}),
         ["budgets"] => json!([{"seat": t, "windows": [{"period": t, "ends_at": AT, "spent": 1}]}]),
         ["query", "changes"] => {

@@ -26,7 +26,7 @@ force, and the node logs a difference. It refuses a bucket with too few replicas
 
 A node stores nothing in `rate`, `rebases`, `sandbox_runs`, `integrations`, `follows` and `custody`, and opens no channel. Those
 records are for programs that use [the library](../library.md). In `positions` it keeps only pauses, and in `objects` only the fleet's
-keys and the marker of a restore.
+keys, the marker of a restore and the time of the last backup.
 
 ## What they hold, and for how long
 

@@ -67,7 +67,10 @@ pub(crate) async fn backup(BackupArgs { dir, verify, connection }: BackupArgs) -
         let dir = dir.clone();
         tasks::blocking(move || backup::verify(&dir)).await?
     } else {
-        transfer::take(&Remote::new(&connection)?, &dir).await?
+        let remote = Remote::new(&connection)?;
+        let manifest = transfer::take(&remote, &dir).await?;
+        remote.record(&manifest).await;
+        manifest
     };
     if let Some(lacked) = &manifest.keys.lacked {
         tell!("crewlet: warning: this backup restores only with a key that was missing (key_missing): {lacked}");
@@ -96,6 +99,7 @@ pub(crate) async fn restore(RestoreArgs { dir, cold, connection }: RestoreArgs) 
             tell!("  The restore is unfinished, and no node serves. Run `crewlet restore` again.");
         }
     })?;
+    remote.record(&manifest).await;
     print(connection.output, &Answer::from(restored), |Restored { floor, revision, epoch, .. }| {
         let (at, records) = (time(manifest.began_at), manifest.parts.iter().map(|part| part.records).sum::<u64>());
         let active = match revision.as_ref().zip(*epoch) {
@@ -148,6 +152,13 @@ impl Remote {
     fn new(connection: &Connection) -> CommandResult<Remote> {
         let (has_answered, has_begun) = Default::default();
         Ok(Remote { env: Env::system(), client: Client::new(connection)?, has_answered, has_begun })
+    }
+
+    /// Tells the fleet that it has this backup. The command's own work is done, so a failure is only a warning.
+    async fn record(&self, manifest: &Manifest) {
+        if self.step(Method::PUT, "/backup-record", with_json(manifest)).await.is_err() {
+            tell!("crewlet: warning: the backup is complete, but the fleet's metrics may not show its age");
+        }
     }
 
     /// Sends a step, and repeats it through an election or a restart.

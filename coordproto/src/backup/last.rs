@@ -1,0 +1,33 @@
+//! The record of a fleet's newest complete backup, in the bucket `objects`. Tests: `engine/node/src/backup/last.rs`.
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::answer::Cause;
+
+/// The record's key. Release 0.1.0 reads other keys of its bucket, and lists none.
+pub const KEY: &str = "backup";
+
+/// The newest complete backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LastBackup {
+    /// When its copy began. It has all that was stored before.
+    pub began_at: Timestamp,
+}
+
+impl LastBackup {
+    /// Reads a record.
+    ///
+    /// # Errors
+    /// A value that does not decode.
+    pub fn decode(value: &[u8]) -> Result<LastBackup, Cause> {
+        serde_json::from_slice(value).map_err(Cause::undecodable)
+    }
+
+    /// Writes the record.
+    pub fn encode(&self) -> Bytes {
+        serde_json::to_vec(self).expect("it has a JSON form").into()
+    }
+}

@@ -1,0 +1,119 @@
+//! The time of the fleet's newest complete backup. The command that took or restored a backup reports it.
+//!
+//! Uses the bucket `objects`. Tests: in this file, and `engine/node/tests/gauges.rs`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::{Cause, Unknown};
+use coordproto::backup::last::{KEY, LastBackup};
+use coordproto::key::Key;
+use coordproto::slot::OBJECTS;
+use engine::env::Env;
+use engine::store::modify::{Begin, Step, modify};
+use engine::store::{Bucket, Write};
+use jiff::{SignedDuration, Timestamp};
+
+use super::{Error, Manifest, bucket};
+use crate::plane::{Plane, on};
+
+/// How far the clock of another node may be ahead. A later time would hide that backups have stopped.
+const CLOCK_AHEAD: SignedDuration = SignedDuration::from_secs(300);
+
+fn key() -> Key {
+    Key::parse(KEY).expect("it is made of literal bytes")
+}
+
+/// Records a complete backup, unless a newer one is recorded.
+pub(crate) async fn record(env: &Env, plane: &Plane, manifest: &Manifest) -> Result<(), Error> {
+    manifest.check().map_err(|why| Error::Invalid(format!("the manifest: {why}")))?;
+    let (mut new, now) = (LastBackup::default(), env.wall());
+    new.began_at = manifest.began_at;
+    if is_ahead(&new, now) {
+        return Err(Error::Invalid(format!(
+            "the backup began at {:.0}, and this node's clock says {now:.0}",
+            new.began_at
+        )));
+    }
+    let decide = |stored: Option<&Bytes>| {
+        Ok(match stored.map(|value| LastBackup::decode(value)) {
+            Some(Ok(known)) if known.began_at >= new.began_at && !is_ahead(&known, now) => Step::Keep(()),
+            // The next backup repairs a record that is unreadable or from the future.
+            Some(_) | None => Step::Put(Write::Value(new.encode()), ()),
+        })
+    };
+    let (key, about) = (key(), ("record", KEY));
+    Ok(
+        on!(plane, store => Box::pin(modify(bucket(store.buckets(), &OBJECTS), &key, Begin::Reading, about, decide)).await)?,
+    )
+}
+
+/// The time since the newest complete backup began. `None` before the first.
+pub(crate) async fn age(env: &Env, plane: &Plane) -> Result<Option<Duration>, Unknown> {
+    let key = key();
+    let found = on!(plane, store => bucket(store.buckets(), &OBJECTS).get(&key).await)?;
+    let Some(value) = found.and_then(|version| version.value) else { return Ok(None) };
+    let unknown = |cause| Unknown::settled("read", KEY, cause);
+    let (last, now) = (LastBackup::decode(&value).map_err(unknown)?, env.wall());
+    if is_ahead(&last, now) {
+        return Err(unknown(Cause::Garbage("a backup from the future".into())));
+    }
+    Ok(Some(Duration::try_from(now.duration_since(last.began_at)).unwrap_or_default()))
+}
+
+fn is_ahead(backup: &LastBackup, now: Timestamp) -> bool {
+    backup.began_at.duration_since(now) > CLOCK_AHEAD
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::backup::{FORMAT, Part, parts, records};
+    use engine::store::Expect;
+    use engine::store::memory::Memory;
+    use engine::{Coordination, coordination};
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn manifest(began_at: Timestamp) -> Manifest {
+        let mut manifest = Manifest::default();
+        (manifest.format, manifest.began_at) = (FORMAT, began_at);
+        for name in parts() {
+            let mut part = Part::default();
+            name.clone_into(&mut part.name);
+            manifest.parts.push(part);
+        }
+        manifest.checksum = manifest.digest();
+        manifest
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn record_keeps_the_newest_complete_backup() {
+        let env = Env::seeded(1);
+        let options = coordination::Options { node: None, prefix: "t".to_owned(), replicas: 1, lease_ttl: HOUR / 80 };
+        let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
+        let (plane, now) = (Plane::from(store.clone()), env.wall());
+        for refused in [Manifest::default(), manifest(now + CLOCK_AHEAD * 2)] {
+            assert!(matches!(record(&env, &plane, &refused).await, Err(Error::Invalid(_))));
+        }
+        let age_in_hours = async || age(&env, &plane).await.map(|age| age.map(|age| age.as_secs() / 3600));
+        assert_eq!(age_in_hours().await, Ok(None));
+        for (hours, expected) in [(3, 3), (1, 1), (2, 1)] {
+            record(&env, &plane, &manifest(now - HOUR * hours)).await.unwrap();
+            assert_eq!(age_in_hours().await, Ok(Some(expected)));
+        }
+        for wrong in ["x", r#"{"began_at": "9000-01-01T00:00:00Z"}"#] {
+            let objects = bucket(store.buckets(), &OBJECTS);
+            let _stored = objects.put(&key(), Write::Value(wrong.into()), Expect::Any).await.unwrap();
+            assert!(age(&env, &plane).await.is_err(), "{wrong}");
+            record(&env, &plane, &manifest(now)).await.unwrap();
+            assert_eq!(age_in_hours().await, Ok(Some(0)));
+        }
+    }
+
+    #[test]
+    fn record_moves_with_a_store_and_keeps_no_restore_out() {
+        assert_eq!((records::is_copied(&OBJECTS, KEY), records::is_data(&OBJECTS, KEY)), (true, false));
+    }
+}

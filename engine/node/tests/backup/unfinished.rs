@@ -50,7 +50,10 @@ async fn unfinished_restore_stops_nodes_until_another_backup_replaces_it() {
         assert!(status == 503 && told.contains("restore_unfinished"), "{path}: {told}");
     }
     node.until("it names the restore", ROUTED, is_named).await;
-    assert_eq!((store.list("worker").await.unwrap().len(), store.list("seat").await.unwrap().len()), (0, 0));
+    // The duty of the gauges only reads, and uses no fencing token.
+    let mut duties = store.list("worker").await.unwrap();
+    duties.retain(|duty| duty.resource.name() != "worker:gauges");
+    assert_eq!((duties.len(), store.list("seat").await.unwrap().len()), (0, 0));
 
     stop(&mut node).await;
     let (file, seed) = (files.home(0).join("node.yaml"), dir.path().join("company.json"));

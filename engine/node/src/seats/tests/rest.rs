@@ -6,6 +6,7 @@ use tempfile::TempDir;
 use super::bursts::record;
 use super::*;
 use crate::control::{self, Control};
+use crate::gauges;
 use crate::inbox::{Inboxes, ingress, maintenance, schedule};
 use crate::local::Local;
 use crate::mcp::Servers;
@@ -32,16 +33,23 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
         Monitor::start(monitor::Options { env: env.clone(), node: name.to_owned(), members, lease_ttl, faults });
     let present = tokio::sync::watch::channel(true).1;
     monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present });
+    let gauges = start_gauges(fleet, &plane, control.watch());
     let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
     let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });
     let running = async move {
-        let _monitor = monitor;
+        let _parts = (monitor, gauges);
         let reconcile = async { reconciler.run().await.unwrap() };
         let duties =
             async { tokio::join!(ingress::run(&control), schedule::run(&control), maintenance::run(&control)) };
         tokio::join!(reconcile, duties, inboxes.run());
     };
     (tasks::spawn(running), turns)
+}
+
+fn start_gauges(fleet: &Fleet, plane: &Plane, posture: watch::Receiver<Decision>) -> Task<()> {
+    let (env, plane, runtime) = (fleet.env.clone(), plane.clone(), fleet.runtime.clone());
+    let (faults, sources) = (crate::faults::Faults::new(env.clone()), crate::metrics::Sources::default());
+    tasks::spawn(gauges::run(gauges::Options { env, plane, runtime, posture, faults, sources }, std::future::pending()))
 }
 
 /// A scan creates and deletes a consumer.
@@ -52,6 +60,11 @@ fn requests(calls: Calls) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn node_at_rest_asks_at_most_sixty_requests_a_minute_beside_its_renewals() {
     let (fleet, dir) = (Fleet::new(100), tempfile::tempdir().unwrap());
+    // The duty of the gauges has its own bound, so its holder has a connection of its own here.
+    let (of_gauges, posture) = (Counting::new(fleet.memory.clone()), watch::Sender::new(decision(Posture::Serve)));
+    let store = Faulty::new(of_gauges.clone(), fleet.env.clone(), |_| Fault::None);
+    let holder = Plane::Counted(Coordination::open(fleet.env.clone(), &store, options("holder")).await.unwrap());
+    let _holder = start_gauges(&fleet, &holder, posture.subscribe());
     let nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"));
     let nodes = [("n1", nodes.0), ("n2", nodes.1)];
     let mut rest = Vec::new();
@@ -63,8 +76,11 @@ async fn node_at_rest_asks_at_most_sixty_requests_a_minute_beside_its_renewals()
     for (_, node) in &nodes {
         node.counted.take();
     }
+    of_gauges.take();
     let minutes = 30;
     fleet.env.sleep(Duration::from_secs(60 * minutes)).await;
+    let calls = of_gauges.take();
+    assert!((20..=40).contains(&(requests(calls) / minutes)), "the gauges: {calls:?}");
     for (name, node) in &nodes {
         let calls = node.counted.take();
         // Each seat and the presence are renewed three times within a TTL.

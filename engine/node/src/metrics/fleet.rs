@@ -1,0 +1,97 @@
+//! The rows for the whole fleet. One node exports them, see `gauges.rs`. Tests: `engine/node/tests/gauges.rs`.
+
+use coordproto::window::Period;
+
+use super::{Label, Metric};
+
+/// A seat that a live node may hold, and one that no live node may hold.
+pub(crate) const FREE: &str = "free";
+pub(crate) const UNPLACEABLE: &str = "unplaceable";
+
+const PERIOD: &[Label] = &[Label::new("period", || Period::ALL.map(Period::name).to_vec())];
+
+const OF_HOLDER: &str = "on all nodes but the duty's holder, and while unknown";
+const OF_COMPANY: &str = "on all nodes but the duty's holder, while unknown, and while the holder sheds";
+
+pub(crate) const NODES: Metric =
+    Metric::gauge("crewlet_fleet_nodes", "Nodes in the fleet's list of nodes.").absent(OF_HOLDER);
+
+pub(crate) const SEATS_WANTED: Metric =
+    Metric::gauge("crewlet_fleet_seats_wanted", "Seats of the company.").absent(OF_COMPANY);
+
+pub(crate) const SEATS_HELD: Metric =
+    Metric::gauge("crewlet_fleet_seats_held", "Seats that a node holds, paused ones included.").absent(OF_HOLDER);
+
+pub(crate) const SEATS_UNHELD: Metric = Metric::gauge(
+    "crewlet_fleet_seats_unheld",
+    "Seats of the company without a holder. A live node may claim a free one, and none may hold an unplaceable one.",
+)
+.labels(&[Label::new("reason", || vec![FREE, UNPLACEABLE])])
+.absent(OF_COMPANY);
+
+pub(crate) const DELIVERIES_WAITING: Metric = Metric::gauge(
+    "crewlet_fleet_deliveries_waiting",
+    "Deliveries in the inboxes of all seats, paused ones included. A delivery counts until its turn ends.",
+)
+.absent(OF_HOLDER);
+
+pub(crate) const OLDEST_DELIVERY_AGE: Metric = Metric::gauge(
+    "crewlet_fleet_oldest_delivery_age_seconds",
+    "The age of the oldest delivery, or 0 without one. Paused seats and seats that left the company do not count.",
+)
+.absent(OF_HOLDER);
+
+pub(crate) const DEAD_LETTERS: Metric =
+    Metric::gauge("crewlet_fleet_dead_letters", "Dead letters of all seats.").absent(OF_HOLDER);
+
+pub(crate) const BUDGET_SPENT: Metric =
+    Metric::gauge("crewlet_fleet_budget_spent_tokens", "Tokens that the company has spent in the current window.")
+        .labels(PERIOD)
+        .absent("on all nodes but the duty's holder, while unknown, and without a company");
+
+pub(crate) const BUDGET_CEILING: Metric =
+    Metric::gauge("crewlet_fleet_budget_ceiling_tokens", "The company's ceiling for a window.")
+        .labels(PERIOD)
+        .absent("on all nodes but the duty's holder, while the holder sheds, and for a period without a ceiling");
+
+pub(crate) const MEMBERS: Metric =
+    Metric::gauge("crewlet_fleet_members", "Brokers that keep the fleet's records.").absent(OF_HOLDER);
+
+pub(crate) const MEMBERS_REACHABLE: Metric = Metric::gauge(
+    "crewlet_fleet_members_reachable",
+    "Members whose brokers answer another member. A single one counts.",
+)
+.absent("on all nodes but the duty's holder, while unknown, and with an external cluster");
+
+pub(crate) const MEMBERS_MAY_FAIL: Metric =
+    Metric::gauge("crewlet_fleet_members_may_fail", "How many more members may fail, in the worst choice.")
+        .absent(OF_HOLDER);
+
+pub(crate) const REPLICAS_BEHIND: Metric = Metric::gauge(
+    "crewlet_fleet_replicas_behind",
+    "Replicas that lack records or are away. A member has one replica for each bucket.",
+)
+.absent(OF_HOLDER);
+
+pub(crate) const LAST_BACKUP_AGE: Metric = Metric::gauge(
+    "crewlet_fleet_last_backup_age_seconds",
+    "The time since the newest complete backup began. +Inf before the first backup.",
+)
+.absent(OF_HOLDER);
+
+pub(super) const ALL: &[&Metric] = &[
+    &NODES,
+    &SEATS_WANTED,
+    &SEATS_HELD,
+    &SEATS_UNHELD,
+    &DELIVERIES_WAITING,
+    &OLDEST_DELIVERY_AGE,
+    &DEAD_LETTERS,
+    &BUDGET_SPENT,
+    &BUDGET_CEILING,
+    &MEMBERS,
+    &MEMBERS_REACHABLE,
+    &MEMBERS_MAY_FAIL,
+    &REPLICAS_BEHIND,
+    &LAST_BACKUP_AGE,
+];

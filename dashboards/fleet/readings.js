@@ -1,7 +1,7 @@
 /* The newest reading of each view, with its age. It alone decides whether a value is current.
    Times are milliseconds on the page's own clock, which is never compared with the node's. Tests: tests/readings.test.js. */
 
-/** @import { Link, Reading, Readings, Refusal } from "./types.js" */
+/** @import { Fault, Link, Reading, Readings, Refusal } from "./types.js" */
 
 /**
  * @typedef {{ name: string, read_at: string, age_ms: number, every_ms: number | null, value?: unknown, error?: Refusal }} ViewMessage
@@ -10,6 +10,8 @@
 
 /** How late a reading may be. The node reports a reading that hangs for 5 s by itself. */
 export const OVERDUE_AFTER_MS = 8_000;
+
+const NO_QUORUM = { status: 503, error: "unavailable", detail: "this node has no quorum" };
 
 export class Store {
   /** @type {Map<string, Entry>} */
@@ -68,9 +70,14 @@ export class Store {
    * @returns {{ now: number, link: Link, readings: Readings }}
    */
   at(now) {
+    /** @type {Fault[]} */
+    const faults = this.#entries.get("health")?.value?.faults ?? [];
+    // The next reading of a slow view is seconds away, and a minority of the brokers still answers from its old replicas.
+    const cutOff = faults.some(({ kind }) => kind === "no_quorum") ? NO_QUORUM : null;
     /** @type {(name: string) => Reading<any>} */
     const reading = (name) => {
-      const { value = null, error = null, readAt = null, dueAt = -Infinity } = this.#entries.get(name) ?? {};
+      const { value = null, error: own = null, readAt = null, dueAt = -Infinity } = this.#entries.get(name) ?? {};
+      const error = own ?? (name === "health" ? null : cutOff);
       const current = value !== null && !error && now <= dueAt + OVERDUE_AFTER_MS;
       return { value, error, age: value === null || readAt === null ? null : now - readAt, current };
     };

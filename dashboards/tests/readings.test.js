@@ -5,7 +5,7 @@ import { test } from "node:test";
 
 import { EVENTS_MAX, Recorder, SAMPLES_MAX, SAMPLE_STEP_MS } from "../fleet/memory.js";
 import { OVERDUE_AFTER_MS, Store, pageClock } from "../fleet/readings.js";
-import { NOW, ago, day } from "./fleet-state.js";
+import { NOW, ago, day, fault } from "./fleet-state.js";
 
 const VALUE = { nodes: [] }, ERROR = { status: 503, error: "unavailable" };
 const message = (more) => ({ name: "fleet", read_at: ago(0), age_ms: 0, every_ms: 2000, ...more });
@@ -48,6 +48,15 @@ test("a lost connection makes every value old, also once the node is heard again
   store.heard(1000);
   assert.deepEqual([store.at(1000).link.isNew, store.at(1000).readings.fleet.current], [true, false]);
   assert.equal(store.at(1001 + OVERDUE_AFTER_MS).link.isNew, false);
+});
+
+test("while its node has no quorum, only the health is current", () => {
+  const store = storeWith();
+  const currents = (faults) => {
+    store.take(message({ name: "health", value: { faults } }), 0);
+    return [store.at(0).readings.health.current, store.at(0).readings.fleet.current];
+  };
+  assert.deepEqual([currents([fault("no_quorum")]), currents([fault("log_dropped")])], [[true, false], [true, true]]);
 });
 
 test("the state has the node's time, however wrong the browser's clock is", () => {

@@ -15,6 +15,9 @@
 //! - [`changes`]: what changed in the fleet lately.
 //! - [`turn`]: one run of an agent.
 //! - `monitor`: watches the broker, its links and the fleet, and names their faults.
+//! - `metrics`: the table of the node's metrics.
+//! - `gauges`: the duty that reads the gauges of the whole fleet.
+//! - `views`: repeated readings, which the clients of the event stream share.
 //! - [`http`]: the operator's API and the probes.
 //! - [`config`]: the node file.
 //! - [`run`]: builds the parts, starts them, and stops them.
@@ -31,6 +34,7 @@ pub mod cli;
 pub mod config;
 pub mod control;
 mod faults;
+mod gauges;
 mod group;
 pub mod http;
 pub mod inbox;
@@ -39,6 +43,7 @@ pub mod local;
 mod log;
 pub mod mcp;
 mod members;
+mod metrics;
 mod monitor;
 #[cfg(test)]
 #[path = "../../../coordproto/tests/parsers/mutants.rs"]
@@ -53,4 +58,5 @@ pub mod seal;
 pub mod seats;
 pub mod turn;
 pub mod values;
+mod views;
 mod waits;

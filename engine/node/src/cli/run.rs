@@ -62,6 +62,15 @@ pub(crate) struct Args {
     roles: Vec<String>,
 }
 
+impl Args {
+    /// Follows `logging.format` from the first line on.
+    pub(crate) fn choose_log_format(&self) {
+        if let Some(node) = self.file.as_deref().and_then(config::json_log) {
+            log::use_json(&node);
+        }
+    }
+}
+
 /// Runs the command and returns its exit code.
 pub(crate) async fn run(args: Args) -> ExitCode {
     let usage = |error: &dyn std::fmt::Display| {
@@ -80,6 +89,10 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     };
     if !args.roles.is_empty() {
         settings.about.roles = args.roles;
+    }
+    // The file may be a pipe, which only the settings have read.
+    if additions.json_log {
+        log::use_json(&settings.node);
     }
     if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER), true) {
         return exit;
@@ -185,13 +198,19 @@ fn seed(args: &Args) -> Result<Option<Seed>, String> {
 /// What an operator has to know to use the API.
 fn describe(node: &str, api: &Api, has_tls: bool) -> String {
     let scheme = if has_tls { "https" } else { "http" };
-    let host = if api.host == "0.0.0.0" { "127.0.0.1" } else { &api.host };
-    let mut text = format!("{node} serves {scheme}://{host}:{}\n", api.port);
+    let host = match &*api.host {
+        "0.0.0.0" => "127.0.0.1".to_owned(),
+        "::" => "[::1]".to_owned(),
+        host if host.contains(':') => format!("[{host}]"),
+        host => host.to_owned(),
+    };
+    let url = format!("{scheme}://{host}:{}", api.port);
+    let mut text = format!("{node} serves {url}\nits page is {url}/dashboard\n");
     if let Some(token) = &api.own_token {
         let token = token.display();
         text += &format!("its API token is in {token}\n\n  export CREWLET_API_TOKEN=\"$(cat '{token}')\"\n");
         if has_tls || api.port != 8080 || host != "127.0.0.1" {
-            text += &format!("  export CREWLET_API={scheme}://{host}:{}\n", api.port);
+            text += &format!("  export CREWLET_API={url}\n");
         }
     }
     text

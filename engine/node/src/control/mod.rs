@@ -55,19 +55,23 @@ pub use self::fleet::{BrakedView, FleetView, HeldView, NodeView, PausedView, Ser
 pub(crate) use self::fleet::{FleetReport, report};
 pub use self::history::RedactedRevision;
 pub(crate) use self::history::{preview, revision_page};
-pub(crate) use self::margin::Margin;
+pub(crate) use self::margin::{Margin, Survey, survey};
+pub(crate) use self::margin::now as margin_now;
 pub use self::offline::Offline;
 pub use self::placement::{Eligibility, SeatPlacement, UnplaceableView};
 pub(crate) use self::reconcile::ACTIVATED;
 pub use self::rehearse::{Outcome, Rehearsal, Verdict};
 pub use self::rekey::{KEY_IDS, NotResealed, Rekeyed};
+pub(crate) use self::rollout::{ActiveRollout, active as active_rollout};
 pub use self::rollout::{NodeProgress, Progress, Rollout};
 pub(crate) use self::secrets::SECRETS_COUNT;
 pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
 pub use self::stopping::{BROKERS, MayStop, StopCheck, StopReason};
+pub(crate) use self::trial::{confirm_if, undo_if};
 use crate::changes::Changes;
 use crate::local::Local;
+use crate::metrics::{self, Metric};
 use crate::plane::Plane;
 use crate::runtime::Runtime;
 use crate::seal::Keyring;
@@ -289,7 +293,7 @@ impl Shared {
         let now = self.now();
         let next = self.state.lock().tracker.decide(now);
         let before = self.decision.send_replace(next.clone());
-        measure(&next);
+        metrics::node::of_decision(&next, true, Metric::record);
         if (before.posture, before.rule) != (next.posture, next.rule) {
             let (node, posture, epoch) = (&*self.options.node, next.posture, next.evidence.epoch);
             let why = next.explain(node);
@@ -319,16 +323,4 @@ impl Shared {
         let inputs = state.tracker.inputs();
         matches!(inputs.pointer, Pointer::Epoch(epoch) if inputs.applied < Some(epoch))
     }
-}
-
-/// Shows a decision in the metrics.
-fn measure(decision: &Decision) {
-    for posture in Posture::ALL {
-        let is_this = if posture == decision.posture { 1.0 } else { 0.0 };
-        metrics::gauge!("crewlet_posture", "posture" => posture.name()).set(is_this);
-    }
-    // An epoch is below 2^53, so a float keeps it exactly. 0 means no epoch, and NaN means unknown.
-    let absent = if decision.rule == Rule::NothingActivated { 0.0 } else { f64::NAN };
-    metrics::gauge!("crewlet_config_target_epoch").set(decision.evidence.epoch.map_or(absent, |epoch| epoch as f64));
-    metrics::gauge!("crewlet_config_epoch").set(decision.evidence.applied.unwrap_or_default() as f64);
 }

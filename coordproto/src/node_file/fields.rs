@@ -197,5 +197,7 @@ const TOKEN: Shape = Shape::Fields(&[
     ),
 ]);
 
-const LOGGING: Shape =
-    Shape::Fields(&[field("level", FREE, "The log's filter, as in `RUST_LOG`, which wins. `info` by default.")]);
+const LOGGING: Shape = Shape::Fields(&[
+    field("level", FREE, "The log's filter, as in `RUST_LOG`, which wins. `info` by default."),
+    field("format", Shape::OneOf(&["text", "json"]), "`json` writes one object on each line. `text` by default."),
+]);

@@ -7,6 +7,7 @@ mod api;
 mod cluster;
 mod external;
 mod keys;
+mod logging;
 mod references;
 mod report;
 
@@ -24,6 +25,7 @@ use engine::input;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
 use crate::control::document::{self, Kind, Parsed, Syntax, TEXT_BYTES_MAX};
 use crate::http::auth::Tokens;
@@ -72,6 +74,8 @@ pub(crate) struct Additions {
     pub(crate) local_leases: bool,
     /// The API's certificate. `None`: plain HTTP.
     pub(crate) certificate: Option<Certificate>,
+    /// Whether the log is JSON.
+    pub(crate) json_log: bool,
     /// The settings that have no effect, or another one than they seem to have.
     warnings: Vec<Problem>,
 }
@@ -260,6 +264,7 @@ impl<'a> Resolver<'a> {
         };
         let broker = self.broker(&file, &node);
         let keyring = self.keyring(&file.secrets, &broker, &store);
+        self.log_format();
         Settings {
             broker,
             replicas: file.stream.replicas,

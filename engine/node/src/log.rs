@@ -3,6 +3,8 @@
 //! Lines wait in a bounded queue. What does not fit, or cannot be written, is dropped and counted. Uses [`crate::faults`].
 //! Tests: `engine/node/tests/process.rs`.
 
+mod json;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
@@ -16,10 +18,12 @@ use engine::tasks;
 use parking_lot::{Condvar, Mutex};
 use rustix::io::Errno;
 use tokio::sync::Notify;
+use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
+use self::json::Json;
 use crate::faults::Faults;
 
 /// The filter of a node without `logging.level`.
@@ -34,9 +38,11 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 /// The wait after a full pipe that does not block. The parent chooses that mode.
 const FULL_WAIT: Duration = Duration::from_millis(10);
 
-/// The least time between two updates of the metric and the fault.
+/// The least time between two updates of the fault.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
 
+/// Set if the log is JSON.
+static JSON: OnceLock<Json> = OnceLock::new();
 static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0, told: 0 });
 /// Wakes the writer.
 static FILLED: Condvar = Condvar::new();
@@ -54,6 +60,11 @@ struct Queue {
     told: u64,
 }
 
+/// Writes every later line as JSON, with this node's id. Call it before [`start`].
+pub(crate) fn use_json(node: &str) {
+    JSON.get_or_init(|| Json { node: node.to_owned() });
+}
+
 /// Starts the log with the filter of `RUST_LOG`, or else with `default`.
 /// With `warns`, it names the parts of `RUST_LOG` that have no effect.
 ///
@@ -64,17 +75,21 @@ pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
     let given = given.filter(|given| !given.is_empty()).map(|given| coordproto::input::log_filter(&given, default));
     let (name, filter) = given.as_ref().map_or(("logging.level", default), |given| ("RUST_LOG", &*given.filter));
     let filter = parse(filter).map_err(|error| format!("{name}: {error}"))?;
-    let ansi = io::stderr().is_terminal();
-    tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_ansi(ansi).with_writer(|| Event).init();
+    let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_writer(|| Event);
+    match JSON.get() {
+        Some(json) => log.with_ansi(false).event_format(json.clone()).init(),
+        None => log.with_ansi(io::stderr().is_terminal()).init(),
+    }
     // The filter itself could hide these.
     for note in given.iter().filter(|_| warns).flat_map(|given| &given.warnings) {
-        say(&format!("crewlet: warning: RUST_LOG: {note}"));
+        warn(&format!("RUST_LOG: {note}"));
     }
     // The standard hook writes to standard error itself.
     std::panic::set_hook(Box::new(|panic| {
         let (thread, trace) = (std::thread::current(), Backtrace::capture());
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
-        say(&format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>")));
+        let text = format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>"));
+        say_as(Level::ERROR, "panic", &text);
         if thread.name() == Some("main") {
             flush();
         }
@@ -89,7 +104,26 @@ pub(crate) fn parse(filter: &str) -> Result<EnvFilter, String> {
 
 /// Writes a line after those that wait, at every level. It says why the process ends, so it may exceed the queue's limit.
 pub(crate) fn say(text: &str) {
-    push(format!("{}\n", terminal::message(text)).into_bytes(), 2 * WAITING_MAX);
+    say_as(Level::ERROR, "process_failed", text);
+}
+
+/// As [`say`], for a doubtful variable.
+pub(crate) fn warn(text: &str) {
+    say_as(Level::WARN, "variable_warning", &format!("crewlet: warning: {text}"));
+}
+
+/// As [`say`]. A line of JSON gets this level and this name.
+pub(crate) fn say_as(level: Level, event: &str, text: &str) {
+    let line = match JSON.get() {
+        Some(json) => json.said(level, event, text),
+        None => format!("{}\n", terminal::message(text)),
+    };
+    push(line.into_bytes(), 2 * WAITING_MAX);
+}
+
+/// How many lines were dropped.
+pub(crate) fn dropped() -> u64 {
+    QUEUE.lock().dropped
 }
 
 /// Waits until every line is written, but not for a reader that stalls.
@@ -102,6 +136,10 @@ pub(crate) fn flush() {
 
 /// Prints a text to standard output, which may be the same full pipe. Waits for it only briefly.
 pub(crate) fn print(text: String) {
+    // A collector often reads both outputs as one.
+    if JSON.get().is_some() {
+        return say_as(Level::INFO, "node_greeting", text.trim_end());
+    }
     let (written, is_written) = mpsc::channel();
     if tasks::thread("output", move || written.send(write_all(io::stdout(), terminal::lines(&text).as_bytes()))).is_ok()
     {
@@ -110,15 +148,13 @@ pub(crate) fn print(text: String) {
     }
 }
 
-/// Shows dropped lines in the metric, and as a fault until the reader is back. It never ends.
+/// Shows dropped lines as a fault until the reader is back. It never ends.
 pub(crate) async fn report(env: Env, faults: Faults) {
-    metrics::describe_counter!("crewlet_log_lines_dropped_total", "Lines that standard error did not take.");
     loop {
         let (dropped, told) = {
             let queue = QUEUE.lock();
             (queue.dropped, queue.told)
         };
-        metrics::counter!("crewlet_log_lines_dropped_total").absolute(dropped);
         if dropped > told {
             let detail =
                 format!("standard error takes no lines, and {} were dropped: check its reader", dropped - told);
@@ -220,6 +256,26 @@ fn write_all(to: impl std::os::fd::AsFd, mut bytes: &[u8]) -> Result<(), Errno> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Runs itself again, because a process has one log.
+    #[test]
+    fn panic_is_one_line_of_json_at_every_level() {
+        if std::env::var_os("TEST_ALONE").is_some() {
+            use_json("n1");
+            start("off", false).unwrap();
+            tasks::thread("worker", || panic!("two\n\"lines\"")).unwrap().join().unwrap_err();
+            return flush();
+        }
+        let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
+        alone.args(["--exact", "log::tests::panic_is_one_line_of_json_at_every_level"]);
+        let log =
+            alone.env("TEST_ALONE", "1").env("RUST_BACKTRACE", "1").env_remove("RUST_LOG").output().unwrap().stderr;
+        let line: serde_json::Value = serde_json::from_slice(&log).unwrap();
+        assert_eq!([&line["level"], &line["event"], &line["node"]], ["error", "panic", "n1"]);
+        let message = line["message"].as_str().unwrap();
+        assert!(message.starts_with("thread 'worker' panicked") && message.contains("two\n\"lines\"\n"), "{message}");
+        assert_eq!(log.split_inclusive(|byte| *byte == b'\n').count(), 1);
+    }
 
     /// ESC, CR and a line end in a provider's error.
     #[test]

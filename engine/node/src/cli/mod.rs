@@ -132,9 +132,12 @@ pub async fn run() -> ExitCode {
     if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {
         return init::run();
     }
+    if let Command::Run(args) = &cli.command {
+        args.choose_log_format();
+    }
     // The parent of a guard has warned.
     if !matches!(cli.command, Command::Guard | Command::LockGuard(_)) {
-        variables::slips().iter().for_each(|slip| log::say(&format!("crewlet: warning: {slip}")));
+        variables::slips().iter().for_each(|slip| log::warn(slip));
     }
     let exit = Box::pin(dispatch(cli)).await;
     log::flush();

@@ -132,9 +132,10 @@ impl Drop for Watchdog {
 /// Ends the process without unwinding, because a destructor could wait for what stands still.
 fn end(lag: Duration, most: Duration) -> ! {
     let (lag, most) = (lag.as_secs_f32(), most.as_secs_f32());
-    log::say(&format!(
+    let text = format!(
         "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {most:.1} s"
-    ));
+    );
+    log::say_as(tracing::Level::ERROR, "watchdog_ended_the_process", &text);
     log::flush();
     process::exit(STATUS.into())
 }

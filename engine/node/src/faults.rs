@@ -26,9 +26,6 @@ pub(crate) struct Faults {
 
 impl Faults {
     pub(crate) fn new(env: Env) -> Faults {
-        for kind in Kind::ALL {
-            export(kind, 0);
-        }
         Faults { env, all: watch::Sender::default() }
     }
 
@@ -80,16 +77,9 @@ impl Faults {
                     }
                 }
             }
-            if changed {
-                export(kind, all.iter().filter(|fault| fault.kind == *kind).count());
-            }
             changed
         });
     }
-}
-
-fn export(kind: &Kind, count: usize) {
-    metrics::gauge!("crewlet_faults", "kind" => kind.name()).set(u32::try_from(count).unwrap_or(u32::MAX));
 }
 
 #[cfg(test)]

@@ -6,12 +6,14 @@
 //!
 //! Uses every other part. Tests: `engine/node/tests/run.rs` and in this file.
 
+mod gauges;
 mod grow;
 mod join;
 mod local_leases;
 pub(crate) mod presence;
 mod pulse;
 mod seat;
+mod worker_gauges;
 
 use std::future::Future;
 use std::io;
@@ -44,6 +46,7 @@ use crate::inbox::{ingress, maintenance, schedule};
 use crate::local::{Local, LocalError};
 use crate::mcp::Servers;
 use crate::members::{self, Members};
+use crate::metrics::store::Export;
 use crate::monitor::{self, Joined, Monitor};
 use crate::plane::on;
 use crate::runtime::Runtime;
@@ -133,6 +136,7 @@ pub(crate) async fn run_with(
     let ingress = settings.about.roles.iter().any(|role| role == "ingress");
     let options = http::Options { node: settings.node.clone(), tokens, anonymous_read, ingress };
     let api = Api::new(env.clone(), options, metrics::install());
+    let counts = Export::new(api.sources());
     wait_for(&api, "its coordination store");
     let (end, ended) = oneshot::channel::<()>();
     let serving = match &settings.api {
@@ -148,7 +152,7 @@ pub(crate) async fn run_with(
     let _dropped_lines = tasks::spawn(crate::log::report(env.clone(), api.faults().clone()));
     let stop = pin!(stop);
     let worked = tokio::select! {
-        worked = Box::pin(work(&env, (settings, additions), seed, &api, started, stop)) => worked,
+        worked = Box::pin(work(&env, (settings, additions), seed, (&api, &counts), started, stop)) => worked,
         never = pulse::run(&env, || api.stall_lag()) => match never {},
     };
     drop(end);
@@ -172,11 +176,12 @@ async fn work(
     env: &Env,
     (settings, additions): (Settings, Additions),
     seed: Option<Seed>,
-    api: &Api,
+    (api, counts): (&Api, &Export),
     started: impl FnOnce(&Control),
     mut stop: Pin<&mut impl Future<Output = Duration>>,
 ) -> Result<(), RunError> {
     let by = env.now() + BOOT_WITHIN;
+    let serves_metrics = settings.api.is_some();
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
     let previous_secret = additions.previous_secret.clone();
     let brokers = broker.members(&node);
@@ -191,6 +196,7 @@ async fn work(
         Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, previous_secret, by };
     let boot = async {
         let (server, plane) = Box::pin(fleet.join(broker, api)).await?;
+        counts.joined(&plane);
         if additions.local_leases {
             local_leases::begin(&plane).await;
         }
@@ -293,8 +299,9 @@ async fn work(
     let mut hosting = None;
     if let Some(servers) = &servers {
         let about = Node { roles, labels, ..Node::default() };
+        let (status, sources) = (seats.status(), api.sources());
         let worker =
-            seat::worker(&control, servers.clone(), max_concurrent, activity.clone(), seats.status(), waits.clone());
+            seat::worker(&control, servers.clone(), max_concurrent, activity.clone(), status, waits.clone(), sources);
         let (status, turns, drains) = (seats.status(), activity.turns(), draining.subscribe());
         let held_back = move || held_back(*status.borrow(), *drains.borrow(), *turns.borrow(), max_concurrent);
         let (broadcast, node) = (store.broadcast().clone(), control.node().to_owned());
@@ -308,6 +315,8 @@ async fn work(
     let running: Task<_> = tasks::spawn(reconciler.run());
     let mut running = Box::pin(running.join());
     api.connect(control.clone());
+    let (hand_over, handed_over) = oneshot::channel();
+    let exporting = serves_metrics.then(|| gauges::start(&control, api, handed_over));
     wait_for(api, "its first look at the fleet's configuration");
     let serve = async {
         control.polled().await;
@@ -356,10 +365,14 @@ async fn work(
         }
     };
 
+    drop(hand_over);
     if let Some((watchdog, hosting, _answering)) = hosting {
         drop(watchdog);
         seats.drain();
         hosting.join().await;
+    }
+    if let Some(exporting) = exporting {
+        exporting.join().await;
     }
     env.sleep_until(leave_at).await;
     drop(running);

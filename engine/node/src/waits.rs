@@ -21,18 +21,6 @@ use self::causes::{Causes, Key};
 /// The longest cause that is kept for a seat.
 const WHY_BYTES_MAX: usize = 2000;
 
-/// The reasons whose gauges exist from the start, so that an alert has a series to watch.
-const REASONS: [Reason; 8] = [
-    Reason::Configuration,
-    Reason::Keys,
-    Reason::Outage,
-    Reason::Budget,
-    Reason::Tools,
-    Reason::Store,
-    Reason::Failure,
-    Reason::Seat,
-];
-
 /// The waits of the seats that this node holds. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Waits {
@@ -50,7 +38,6 @@ struct State {
 
 impl Waits {
     pub(crate) fn new(env: Env) -> Waits {
-        REASONS.into_iter().for_each(|reason| measure(reason, 0));
         Waits { env, state: Arc::default(), changes: watch::Sender::new(()) }
     }
 
@@ -67,7 +54,7 @@ impl Waits {
             None => {}
         }
         let is_new = state.causes.add(&key, seat, &wait, now);
-        self.publish(&state);
+        self.changes.send_replace(());
         drop(state);
         if is_new {
             log(seat, reason, why);
@@ -79,7 +66,7 @@ impl Waits {
         let mut state = self.state.lock();
         if let Some((_, key)) = state.seats.remove(seat) {
             state.causes.remove(&key, seat, self.env.now());
-            self.publish(&state);
+            self.changes.send_replace(());
         }
     }
 
@@ -121,15 +108,6 @@ impl Waits {
         work.wait = self.of(seat);
         work
     }
-
-    fn publish(&self, state: &State) {
-        state.causes.counts().iter().for_each(|(reason, count)| measure(*reason, *count));
-        self.changes.send_replace(());
-    }
-}
-
-fn measure(reason: Reason, seats: usize) {
-    metrics::gauge!("crewlet_seats_waiting", "reason" => reason.name()).set(seats as f64);
 }
 
 fn log(seat: &str, kind: Reason, why: &str) {

@@ -22,6 +22,7 @@ use super::Shared;
 use super::document::Content;
 use super::stage::Stage;
 use crate::local::{Active, LocalError};
+use crate::metrics::node::{APPLIES, CONVERGE_SECONDS};
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 use crate::values::Values;
@@ -89,7 +90,7 @@ impl Shared {
                 // The activation that a node finds at its start tells how long the node was stopped.
                 if self.state.lock().initial != Some(epoch) {
                     let took = target.activated_at.duration_until(self.deps.env.wall());
-                    metrics::histogram!("crewlet_config_converge_seconds").record(took.as_secs_f64().max(0.0));
+                    CONVERGE_SECONDS.observe(took.as_secs_f64().max(0.0));
                 }
                 tracing::info!(epoch, revision = target.revision, "config_applied");
                 (ApplyStatus::Ok, String::new(), stages, Some(copy))
@@ -110,7 +111,7 @@ impl Shared {
             }
         };
         let result = if status == ApplyStatus::Ok { "ok" } else { "error" };
-        metrics::counter!("crewlet_config_applies_total", "result" => result).increment(1);
+        APPLIES.add(&[result], 1);
         let report = StatusRecord { epoch, revision: target.revision.clone(), status, error };
         self.state.lock().report = Some(report.clone());
         self.finish(epoch).await;

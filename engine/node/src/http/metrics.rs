@@ -1,76 +1,116 @@
 //! The metrics of this process, in Prometheus's text format.
 //!
-//! No metric has a label for each seat, so the page does not grow with the company. Uses [`metrics`]. Tests: in this file.
+//! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crate::metrics`. Tests:
+//! `engine/node/tests/metrics.rs`, and in this file.
 
-use std::sync::OnceLock;
+use axum::extract::Request;
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use coordproto::fault::Kind;
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use super::Api;
+use super::error::Code;
+use crate::metrics::{Page, node};
 
 /// Renders the metrics.
 pub type Render = Box<dyn Fn() -> String + Send + Sync>;
 
-/// The shortest time that a histogram tells apart, and the longest, in seconds.
-const TIMES: (f64, f64) = (40e-6, 60.0);
-
-/// The next bucket is this much larger. A quantile is then off by less than a tenth.
-const STEP: f64 = 1.19;
-
 /// Collects the metrics of this process from now on, and renders them. `None` when another program's recorder is installed.
+///
+/// `/metrics` adds the gauges that an [`Api`] reads at each scrape.
 pub fn install() -> Option<Render> {
-    static HANDLE: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
-    let installed = HANDLE.get_or_init(|| {
-        let builder =
-            PrometheusBuilder::new().set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), &buckets());
-        let handle = builder.ok()?.install_recorder().ok()?;
-        metrics::describe_histogram!(
-            "crewlet_config_converge_seconds",
-            "From an activation to its apply on this node."
-        );
-        metrics::describe_counter!("crewlet_config_applies_total", "Applies of this node, by their result.");
-        metrics::describe_gauge!("crewlet_config_epoch", "The epoch that this node serves.");
-        metrics::describe_gauge!(
-            "crewlet_config_target_epoch",
-            "The epoch of the fleet's current revision. NaN while it is unknown."
-        );
-        metrics::describe_gauge!("crewlet_posture", "1 for the posture that this node has, and 0 for the others.");
-        metrics::describe_gauge!("crewlet_faults", "Faults that this node knows of, by their kind.");
-        metrics::describe_counter!("crewlet_turns_total", "Turns of this node, by their outcome.");
-        metrics::describe_counter!("crewlet_turn_tokens_total", "Tokens that this node's turns have spent.");
-        metrics::describe_histogram!("crewlet_turn_seconds", "The length of a turn that called a provider.");
-        metrics::describe_gauge!("crewlet_seats_waiting", "Seats of this node whose deliveries wait, by the reason.");
-        metrics::describe_counter!(
-            "crewlet_intake_refused_total",
-            "Messages and webhooks that this node refused, by the reason."
-        );
-        Some(handle)
-    });
-    let handle = installed.clone()?;
+    let handle = crate::metrics::install()?;
     Some(Box::new(move || {
         handle.run_upkeep();
-        handle.render()
+        handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
     }))
 }
 
-fn buckets() -> Vec<f64> {
-    let (shortest, longest) = TIMES;
-    std::iter::successors(Some(shortest), |bucket| Some(bucket * STEP))
-        .take_while(|bucket| *bucket <= longest * STEP)
-        .collect()
+impl Api {
+    /// The text of `/metrics`, from the node's memory. `None` without a recorder.
+    pub(super) fn scrape(&self) -> Option<String> {
+        let mut page = Page::default();
+        page.recorded(&self.0.metrics.as_ref()?());
+        self.show_process(&mut page);
+        self.show_seats(&mut page);
+        self.sources().read(&mut page);
+        Some(page.render())
+    }
+
+    fn show_process(&self, page: &mut Page) {
+        let is_starting = self.0.waiting_for.lock().is_some();
+        page.set(&node::BUILD_INFO, &[&self.0.node, env!("CARGO_PKG_VERSION")], 1.0);
+        page.set(&node::START_TIME, &[], self.0.started_at.as_second() as f64);
+        page.set(&node::STARTING, &[], is_starting.into());
+        page.set(&node::READY, &[], self.probe().not_ready().is_none().into());
+        page.set(&node::DRAINING, &[], self.is_draining().into());
+        page.set(&node::LOG_LINES_DROPPED, &[], crate::log::dropped() as f64);
+        let faults = self.faults().all();
+        for kind in Kind::ALL {
+            page.set(&node::FAULTS, &[kind.name()], faults.iter().filter(|fault| fault.kind == *kind).count() as f64);
+        }
+        if let Some(control) = self.control().filter(|_| !is_starting) {
+            let is_connected = self.broker_fault().is_none() && faults.iter().all(|fault| fault.kind != Kind::NoQuorum);
+            node::of_decision(&control.decision(), is_connected, |row, labels, value| {
+                page.set_known(row, labels, value)
+            });
+        }
+    }
+
+    fn show_seats(&self, page: &mut Page) {
+        let (seats, waits) = (self.0.seats.lock().clone(), self.0.waits.lock().clone());
+        if let Some(seats) = seats {
+            page.set(&node::SEATS_HELD, &[], seats.host.status().borrow().seats as f64);
+            page.set(&node::TURNS_RUNNING, &[], *seats.activity.turns().borrow() as f64);
+        }
+        if let Some(counts) = waits.map(|waits| waits.counts()) {
+            for reason in node::WAITS {
+                page.set(
+                    &node::SEATS_WAITING,
+                    &[reason.name()],
+                    counts.get(&reason).map_or(0.0, |seats| *seats as f64),
+                );
+            }
+        }
+    }
+}
+
+/// Counts each refused webhook. It wraps the limits and the check of tokens, which refuse before the route runs.
+pub(super) async fn count_refused_webhooks(request: Request, next: Next) -> Response {
+    let is_webhook = request.method() == Method::POST && request.uri().path().starts_with("/webhooks/");
+    let response = next.run(request).await;
+    if is_webhook && !response.status().is_success() {
+        let code = response.extensions().get::<Code>().map(|Code(code)| &**code);
+        node::WEBHOOKS_REFUSED.add(&[reason(response.status(), code)], 1);
+    }
+    response
+}
+
+fn reason(status: StatusCode, code: Option<&str>) -> &'static str {
+    match (status, code) {
+        (_, Some("bad_signature")) => "signature",
+        (_, Some("bad_header")) => "header",
+        (_, Some("busy")) => "busy",
+        (StatusCode::UNAUTHORIZED, _) => "token",
+        (StatusCode::NOT_FOUND, _) => "unknown_integration",
+        (StatusCode::REQUEST_TIMEOUT, _) => "timeout",
+        (StatusCode::PAYLOAD_TOO_LARGE, _) => "too_large",
+        (StatusCode::TOO_MANY_REQUESTS, _) => "full",
+        (status, _) if status.is_client_error() => "body",
+        _ => "unavailable",
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A quantile equals a bucket's edge at worst, so an edge has to be near every time.
+    /// The tests with a real node reach the other reasons.
     #[test]
-    fn every_time_is_near_a_bucket() {
-        let buckets = buckets();
-        for seconds in [0.003, 0.048, 11.0] {
-            let above = buckets.iter().copied().find(|bucket| *bucket >= seconds).expect("a bucket above it");
-            let middle = above / STEP.sqrt();
-            assert!((middle / seconds - 1.0).abs() < 0.1, "{seconds} s is read as {middle} s");
-        }
-        assert!(buckets.len() < 100 && buckets.last() >= Some(&TIMES.1));
+    fn slow_webhook_and_full_inbox_have_their_own_reasons() {
+        assert_eq!(reason(StatusCode::REQUEST_TIMEOUT, Some("timeout")), "timeout");
+        assert_eq!(reason(StatusCode::TOO_MANY_REQUESTS, Some("inbox_full")), "full");
+        assert_eq!(reason(StatusCode::INTERNAL_SERVER_ERROR, None), "unavailable");
     }
 }

@@ -22,6 +22,7 @@ use super::intake::proof::recipient;
 use super::signature::hex;
 use super::{ASK_AFTER, Retry, Wake, announce, is_current, listen};
 use crate::control::{Control, Dependencies};
+use crate::metrics::node::WEBHOOKS_REFUSED;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 
@@ -125,7 +126,10 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
         // A newer company may have another secret, also before this node hears of it.
         match is_current(plane, applied).await {
             Ok(true) => done.extend(refused.into_iter().map(|(row, why)| {
-                tracing::warn!(integration = row.record.hook.integration, why, "webhook_dropped");
+                let integration = &row.record.hook.integration;
+                let is_known = applied.company.integrations.contains_key(integration);
+                WEBHOOKS_REFUSED.add(&[if is_known { "signature" } else { "unknown_integration" }], 1);
+                tracing::warn!(integration, why, "webhook_dropped");
                 row
             })),
             // A nudge for an epoch that is known here would repeat a failed apply too early.
@@ -157,6 +161,7 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
 async fn valid(hook: &Hook, step: impl Future<Output = Result<bool, Error>>) -> Result<bool, Error> {
     match step.await {
         Err(Error::BadArgument(error)) => {
+            WEBHOOKS_REFUSED.add(&["body"], 1);
             tracing::warn!(integration = hook.integration, why = %error, "webhook_dropped");
             Ok(false)
         }

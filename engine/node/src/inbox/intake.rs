@@ -19,6 +19,7 @@ use hyper::HeaderMap;
 use self::body::{BadBody, Body};
 use self::senders::Read;
 use super::{announce, ingress, subject};
+use crate::metrics::node::INTAKE_REFUSED;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 
@@ -52,7 +53,7 @@ impl Refusal {
             Refusal::Full(_) => "full",
             Refusal::Store(Error::Unknown(_)) => "unavailable",
         };
-        metrics::counter!("crewlet_intake_refused_total", "reason" => reason).increment(1);
+        INTAKE_REFUSED.add(&[reason], 1);
     }
 }
 

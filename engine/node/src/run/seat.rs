@@ -13,6 +13,7 @@ use crate::brake::Brakes;
 use crate::control::{Control, Dependencies};
 use crate::inbox::{Agents, Inboxes};
 use crate::mcp::{Rows, Servers, State};
+use crate::metrics::Sources;
 use crate::runtime::Applied;
 use crate::seats::{self, Block, End, Seat};
 use crate::turn::{self, Turns};
@@ -26,17 +27,19 @@ pub(super) fn worker(
     activity: Activity,
     status: watch::Receiver<seats::Status>,
     waits: Waits,
+    sources: &Sources,
 ) -> seats::Worker {
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits);
     let changes = control.changes().clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
+    let shown = sources.add(super::worker_gauges::source(turns.clone(), &servers, max_concurrent));
     let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
     let looking: Task<()> = tasks::spawn(async move { looking.run().await });
     Arc::new(move |seat: Seat| {
-        // It ends with the last clone of this worker.
-        let _looking = &looking;
+        // Both end with the last clone of this worker.
+        let _kept = (&looking, &shown);
         let (inboxes, agents, servers, runtime) = (inboxes.clone(), agents.clone(), servers.clone(), runtime.clone());
         let (changes, status) = (changes.clone(), status.clone());
         Box::pin(async move {

@@ -279,6 +279,10 @@ impl<S: Store> Host<S> {
                 () = is_set(&mut drain), if self.drained_by.is_none() => self.drain(),
             }
         }
+        // The node answers its probes for some seconds more.
+        self.handle
+            .status
+            .send_if_modified(|known| std::mem::replace(&mut known.seats, self.seats.len()) != known.seats);
         if self.seats_and_claims() > 0 {
             let seats: Vec<&str> = self.handles();
             tracing::error!(?seats, "seats_not_ended");

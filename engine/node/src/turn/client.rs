@@ -21,9 +21,10 @@ use reqwest::redirect::Policy;
 
 use self::limits::{Next, Seen};
 use self::provider::Key;
-pub(super) use self::provider::Provider;
+pub(super) use self::provider::{Provider, credentials};
 use super::cooling::Cooling;
 use crate::json;
+use crate::metrics::node::PROVIDER_FAULTS;
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -91,7 +92,8 @@ impl Client {
                 }
             }
             let sent_at = self.env.now();
-            let (status, headers, body) = self.send(provider, key, request).await?;
+            let (status, headers, body) =
+                self.send(provider, key, request).await.inspect_err(|none| count(none.owner))?;
             let header = |name: &str| headers.get(name)?.to_str().ok();
             let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.env.wall()) {
                 Ok(read) => {
@@ -111,6 +113,7 @@ impl Client {
                 Owner::Key if failure.tokens > 0 => Owner::Outage,
                 owner => owner,
             };
+            count(owner);
             if owner != Owner::Key {
                 return Err(NoAnswer::new(provider, owner, &last_words, failure.tokens));
             }
@@ -202,6 +205,17 @@ impl Client {
             },
         }
     }
+}
+
+/// Counts a failed request.
+fn count(owner: Owner) {
+    let owner = match owner {
+        Owner::Key => "key",
+        Owner::Request => "request",
+        Owner::Configuration => "configuration",
+        _ => "outage",
+    };
+    PROVIDER_FAULTS.add(&[owner], 1);
 }
 
 /// The limit that a reply exceeds.

@@ -22,11 +22,8 @@ async fn lost_quorum_is_named_and_restarts_no_broker() {
     end(&mut nodes[1], Signal::KILL).await;
     named(&nodes[0], "no_quorum").await;
     let by = nodes[0].env.now() + ROUTED;
-    loop {
-        match &*metric(&nodes[0], "crewlet_config_target_epoch").await {
-            "NaN" => break,
-            epoch => assert!(epoch != "0" && nodes[0].env.now() < by, "{epoch}"),
-        }
+    while let Some(epoch) = sample(&nodes[0], "crewlet_config_target_epoch").await {
+        assert!(epoch.parse::<u64>().unwrap() > 0 && nodes[0].env.now() < by, "{epoch}");
         nodes[0].env.sleep(Duration::from_millis(250)).await;
     }
     assert_eq!(nodes[0].ready().await.0, 200);

@@ -54,6 +54,17 @@ struct Request<'a> {
     tools: &'a [Value],
 }
 
+/// The credential of each API key that [`Provider::resolve`] can give to a seat.
+pub(crate) fn credentials(applied: &Applied) -> Vec<Credential> {
+    let mut credentials = Vec::new();
+    for (name, stated) in &applied.company.providers {
+        let keys = stated.api_keys.iter().flat_map(|key| applied.values.resolve(key));
+        let keys = keys.chain(stated.api_keys.is_empty().then(Zeroizing::default));
+        credentials.extend(keys.flat_map(|key| Credential::new(name, key.trim().as_bytes())));
+    }
+    credentials
+}
+
 impl Provider {
     /// Resolves the provider of a seat. The error is a fault of the configuration, and has no secret.
     pub(crate) fn resolve(applied: &Applied, handle: &str) -> Result<Provider, String> {

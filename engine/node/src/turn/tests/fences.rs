@@ -1,5 +1,7 @@
 //! Two holders of one seat at its journal, and writes whose replies are lost or that land late.
 
+use std::collections::BTreeSet;
+
 use coordproto::chat::{Answer, Call};
 use coordproto::record::journal::{Entry, Head, Round};
 use coordproto::record::outcome::CallResult;

@@ -1,0 +1,115 @@
+//! The table of the node's metrics. The page `/metrics` and `docs/reference/metrics.md` both come from it.
+//!
+//! A part counts an event with [`Metric::add`] or [`Metric::observe`]. A gauge is read from memory at each scrape, by one of the
+//! [`Sources`], so it cannot keep an old value. Uses [`::metrics`]. Tests: `metrics/tests.rs`, `engine/node/tests/metrics.rs`.
+
+mod buckets;
+pub(crate) mod fleet;
+pub(crate) mod node;
+mod page;
+mod recorder;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::page::{Page, Shown, Sources};
+pub(crate) use self::recorder::install;
+
+/// One row of the table.
+#[derive(Debug)]
+pub(crate) struct Metric {
+    name: &'static str,
+    help: &'static str,
+    kind: Kind,
+    labels: &'static [Label],
+    /// Which combinations of the labels' values exist.
+    exists: fn(&[&str]) -> bool,
+    /// When the page has no sample.
+    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes it into the reference"))]
+    absent: Option<&'static str>,
+    /// More words for the reference.
+    #[cfg_attr(not(test), allow(dead_code, reason = "a test writes it into the reference"))]
+    note: Option<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Counter,
+    Gauge,
+    /// With the upper bounds of its buckets.
+    Histogram(fn() -> Vec<f64>),
+}
+
+/// A label. Its values are fixed, so the page has one size for every company. A series with the value "" lacks the label.
+#[derive(Debug)]
+pub(crate) struct Label {
+    name: &'static str,
+    values: fn() -> Vec<&'static str>,
+}
+
+impl Label {
+    pub(crate) const fn new(name: &'static str, values: fn() -> Vec<&'static str>) -> Label {
+        Label { name, values }
+    }
+}
+
+impl Kind {
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Histogram(_) => "histogram",
+        }
+    }
+}
+
+impl Metric {
+    pub(crate) const fn counter(name: &'static str, help: &'static str) -> Metric {
+        Metric { name, help, kind: Kind::Counter, labels: &[], exists: |_| true, absent: None, note: None }
+    }
+
+    pub(crate) const fn gauge(name: &'static str, help: &'static str) -> Metric {
+        Metric { kind: Kind::Gauge, ..Metric::counter(name, help) }
+    }
+
+    pub(crate) const fn histogram(name: &'static str, help: &'static str, buckets: fn() -> Vec<f64>) -> Metric {
+        Metric { kind: Kind::Histogram(buckets), ..Metric::counter(name, help) }
+    }
+
+    pub(crate) const fn labels(self, labels: &'static [Label]) -> Metric {
+        Metric { labels, ..self }
+    }
+
+    /// Limits the series to some combinations of the labels' values.
+    pub(crate) const fn only(self, exists: fn(&[&str]) -> bool) -> Metric {
+        Metric { exists, ..self }
+    }
+
+    /// Says when a gauge has no sample. The text completes "The sample is absent".
+    pub(crate) const fn absent(self, when: &'static str) -> Metric {
+        Metric { absent: Some(when), ..self }
+    }
+
+    pub(crate) const fn note(self, note: &'static str) -> Metric {
+        Metric { note: Some(note), ..self }
+    }
+
+    /// The values of the labels, for each series.
+    fn series(&self) -> Vec<Vec<&'static str>> {
+        let mut series = vec![Vec::new()];
+        for label in self.labels {
+            let values = (label.values)();
+            let longer = |start: &Vec<&'static str>| -> Vec<Vec<&'static str>> {
+                values.iter().map(|value| [start.as_slice(), &[*value]].concat()).collect()
+            };
+            series = series.iter().flat_map(longer).collect();
+        }
+        series.retain(|values| (self.exists)(values));
+        series
+    }
+}
+
+/// Every row, in the order of the page.
+fn all() -> impl Iterator<Item = &'static Metric> {
+    [node::ALL, fleet::ALL, store::ALL].into_iter().flatten().copied()
+}

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use coordproto::key::Key;
 use coordproto::record::brake::Brake;
 use coordproto::record::config::{Origin, Proposal};
-use coordproto::record::delivery::Delivery;
+use coordproto::record::delivery::{Delivery, Hook};
+use coordproto::record::keyed::Keyed;
 use coordproto::slot::{DUTIES, LEDGER};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
@@ -21,6 +22,7 @@ use engine::jetstream::Kind;
 use engine::metrics::Metrics;
 use engine::slots::buckets::Buckets;
 use engine::slots::budgets::Caps;
+use engine::slots::table::Table;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::store::{Bucket, Expect, Write};
@@ -150,6 +152,10 @@ async fn slot_operation_counts_once_with_its_answer() {
     let _ = counts!(node, node.inbox().offer("ada", &message), "inbox yes 1");
     let _ = counts!(node, node.inbox().offer("ada", &message), "inbox no 1");
     let _ = counts!(node, node.inbox().send("ada", &message), "inbox no 1");
+    let (integration, id) = ("chat".to_owned(), "h1".to_owned());
+    let hook = Hook { integration, id, sender_id: None, signature: None, body: "{}".into(), at: now };
+    let _ = counts!(node, node.inbox().receive(&hook), "inbox yes 1");
+    let _ = counts!(node, node.inbox().receive(&hook), "inbox no 1");
     let _ = counts!(node, node.brakes().set(&brake, 0), "changes yes 1");
     let _ = counts!(node, node.brakes().set(&brake, 0), "changes no 1");
     let _ = counts!(node, node.brakes().crashes(), "changes yes 1");
@@ -296,6 +302,35 @@ async fn lease_whose_record_was_removed_is_lost_by_its_renewal() {
     counts!(node, lease.lost(), "lease_renew no 1");
     let _ = counts!(node, lease.release(), "lease_release no 1");
     assert_eq!(held_and_lost(&node, "lock"), (0, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_whose_record_was_removed_since_its_renewal_is_lost_by_its_release_or_drop() {
+    let Fleet { env, node, .. } = fleet().await;
+    let (_, duties) = node.buckets().iter().find(|(slot, _)| **slot == DUTIES).unwrap();
+    let removed = async |name: &str| {
+        let lease = node.wait_for(name, TTL).await.unwrap();
+        let _stored = duties.put(lease.handle().resource().key(), Write::Removal, Expect::Any).await.unwrap();
+        assert!(lease.is_held());
+        lease
+    };
+    assert!(!removed("lock:a").await.release().await.unwrap());
+    assert_eq!(held_and_lost(&node, "lock"), (0, 1));
+    drop(removed("lock:b").await);
+    drop(node.wait_for("lock:c", TTL).await.unwrap());
+    counts!(node, env.sleep(TTL), "lease_release yes 1", "lease_release no 1");
+    assert_eq!(held_and_lost(&node, "lock"), (0, 2));
+}
+
+/// The compiler checks this: generic code can spawn a table's operations without a bound `Sync` on the name.
+#[expect(dead_code, reason = "it only has to compile")]
+fn table_operation_is_send_if_its_name_is<R>(table: &Table<Memory, R>, name: R::Name<'_>)
+where
+    R: Keyed + Send + Sync,
+    for<'a> R::Name<'a>: Send,
+{
+    fn send(_: impl Send) {}
+    send((table.get(name), table.has_room_for(name, 1), table.delete(name, 1), table.delete_current(name)));
 }
 
 #[tokio::test]

@@ -104,13 +104,18 @@ struct Kept {
 
 impl Kept {
     /// Stops the renewals of a lease, and reports it as lost to its holder. The metrics count it if it `is_loss`.
-    fn end(&mut self, id: u64, is_loss: bool) {
-        if let Some(entry) = self.leases.remove(&id) {
-            if is_loss {
-                self.lost[class_index(entry.handle.resource().class())] += 1;
-            }
-            entry.lost.send_replace(true);
+    /// Returns whether this call ended it without a loss.
+    fn end(&mut self, id: u64, is_loss: bool) -> bool {
+        let Some(entry) = self.leases.remove(&id) else { return false };
+        if is_loss {
+            self.count_loss(&entry.handle);
         }
+        entry.lost.send_replace(true);
+        !is_loss
+    }
+
+    fn count_loss(&mut self, handle: &Handle) {
+        self.lost[class_index(handle.resource().class())] += 1;
     }
 }
 
@@ -202,6 +207,15 @@ impl<S: Store> Keeper<S> {
 }
 
 impl<S: Store> Shared<S> {
+    /// Releases a lease. If it `seemed_held`, only the reply can show that it was lost since its last renewal.
+    async fn release(&self, handle: &Handle, seemed_held: bool) -> Result<Release, Unknown> {
+        let release = self.leases.release(handle).await?;
+        if seemed_held && release == Release::NotHeld {
+            self.kept.lock().count_loss(handle);
+        }
+        Ok(release)
+    }
+
     /// The first burst that is at least a quarter of the interval after `at`. A lease that was just granted needs no
     /// renewal.
     fn beat_after(&self, at: Instant, ttl: Duration) -> Instant {
@@ -275,7 +289,7 @@ impl<S: Store> Shared<S> {
                 (Some(at), Some(entry)) => {
                     (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false)
                 }
-                _ => kept.end(due.id, true),
+                _ => _ = kept.end(due.id, true),
             }
             Renewed { renewal, requests: 1 + std::mem::take(&mut extra), next }
         });
@@ -386,8 +400,8 @@ impl<S: Store> Lease<S> {
     /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
     pub async fn release(mut self) -> Result<bool, Unknown> {
         self.released = Released::Unknown;
-        self.end();
-        let release = self.keeper.shared.leases.release(&self.handle).await?;
+        let seemed_held = self.end();
+        let release = self.keeper.shared.release(&self.handle, seemed_held).await?;
         self.released = Released::Yes;
         Ok(release == Release::Released)
     }
@@ -397,26 +411,27 @@ impl<S: Store> Lease<S> {
         &self.handle
     }
 
-    fn end(&self) {
+    /// Stops the renewals. Returns whether the lease seemed held until now.
+    fn end(&self) -> bool {
         // A holder can notice the expiry before the keeper does. Its release then follows a loss.
         let is_loss = !self.is_held();
-        self.keeper.shared.kept.lock().end(self.id, is_loss);
+        self.keeper.shared.kept.lock().end(self.id, is_loss)
     }
 }
 
 impl<S: Store> Drop for Lease<S> {
     fn drop(&mut self) {
         let was_lost = *self.is_lost.borrow();
-        self.end();
-        let (leases, handle) = (self.keeper.shared.leases.clone(), self.handle.clone());
+        let seemed_held = self.end();
+        let (shared, handle) = (self.keeper.shared.clone(), self.handle.clone());
         match self.released {
             Released::Yes => return,
-            Released::Unknown => return leases.release_later(handle),
+            Released::Unknown => return shared.leases.release_later(handle),
             Released::No if was_lost => {
                 // The renewal may still be applied, and keep a record that no work stands behind.
-                let is_abandoned = self.id <= self.keeper.shared.kept.lock().abandoned;
+                let is_abandoned = self.id <= shared.kept.lock().abandoned;
                 if handle.is_in_doubt() && !is_abandoned {
-                    leases.release_later(handle);
+                    shared.leases.release_later(handle);
                 }
                 return;
             }
@@ -426,9 +441,9 @@ impl<S: Store> Drop for Lease<S> {
         tasks::detach(async move {
             // Free the name after the release, so that the next task gets a lease of its own.
             let _reserved = reserved;
-            if let Err(unknown) = leases.release(&handle).await {
+            if let Err(unknown) = shared.release(&handle, seemed_held).await {
                 tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
-                leases.release_later(handle);
+                shared.leases.release_later(handle);
             }
         });
     }

@@ -288,7 +288,8 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long name, or a body too large, before anything is sent. Unknown.
     pub async fn receive(&self, hook: &Hook) -> Result<(), Error> {
-        operation::write(&self.bucket, async { self.add("receive", hook, DEAD_LETTER_BYTES).await.map(drop) }).await
+        let added = self.add("receive", hook, DEAD_LETTER_BYTES);
+        operation::write(&self.bucket, added).no_if(Option::is_none).await.map(drop)
     }
 
     /// The oldest webhooks that were stored after the revision `after`, at most `limit`, in the order of their revisions.

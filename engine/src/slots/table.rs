@@ -70,7 +70,8 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn get(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
-        operation::read(&self.bucket, async {
+        // Each method moves its name. With a borrowed one, the future is `Send` only if the name is `Sync`.
+        operation::read(&self.bucket, async move {
             let key = R::key_of(name)?;
             let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
             Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
@@ -117,7 +118,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name. Unknown.
     pub async fn has_room_for(&self, name: R::Name<'_>, most: usize) -> Result<bool, Error> {
-        operation::read(&self.bucket, async {
+        operation::read(&self.bucket, async move {
             let state = self.bucket.standing(self.bucket.deadline()).await;
             // The leader's count includes removal markers.
             let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
@@ -200,7 +201,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the current record cannot be read.
     pub async fn delete(&self, name: R::Name<'_>, revision: u64) -> Result<Change<R>, Error> {
-        operation::write(&self.bucket, async {
+        operation::write(&self.bucket, async move {
             let key = R::key_of(name)?;
             let deleted = remove(&self.bucket, &key, revision).await;
             let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
@@ -215,7 +216,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown.
     pub async fn delete_current(&self, name: R::Name<'_>) -> Result<bool, Error> {
-        operation::write(&self.bucket, async {
+        operation::write(&self.bucket, async move {
             let key = R::key_of(name)?;
             let deleted = delete_current(&self.bucket, &key).await;
             Ok(deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?)

@@ -68,14 +68,14 @@ const distinct = (names) => [...new Set(names)].filter((name) => name !== "").so
  * @returns {Item}
  */
 function faultItem(kind, all) {
-  const { level, title, advice, commands = () => [crewlet("fleet")] } = entry(FAULTS, kind) ?? OTHER_FAULT;
+  const { level, title, advice, commands = [crewlet("fleet")] } = entry(FAULTS, kind) ?? OTHER_FAULT;
   const own = all.filter((fault) => fault.kind === kind), others = all.filter((fault) => fault.kind !== kind);
   const [nodes, subjects] = [distinct(own.map(({ seenBy }) => seenBy)), distinct(own.map((fault) => fault.subject))];
   const unreachable = distinct(others.filter((fault) => fault.kind === "member_unreachable").map((fault) => fault.subject));
   const reported = own.filter(({ seenBy }) => seenBy !== "");
   const said = reported.map(({ seenBy, subject: about, detail }) => /** @type {[string, string]} */ ([seenBy, detail.includes(about) ? detail : `${about}: ${detail}`]));
   return {
-    key: kind, level, title: title(nodes, subjects), advice, commands: commands(subjects[0] ?? ""),
+    key: kind, level, title: title(nodes, subjects), advice, commands,
     details: [
       ...kind === "node_silent" ? [] : quoted(said),
       ...unreachable.length > 0 ? [`The ${unreachable.length > 1 ? "brokers" : "broker"} of ${some(unreachable)} cannot be reached.`] : [],
@@ -117,7 +117,7 @@ function withMargin(items, byCause, { members, may_fail, reasons } = { members: 
   const words = new Set(reasons.flatMap((reason) => reason.split(" ")));
   const explains = (/** @type {SeenFault} */ fault) => may_fail === null || words.has(SEEN.includes(fault.kind) ? fault.subject : fault.seenBy);
   const cause = items.find(({ key }) => [...STORE_CAUSES, ...SEEN].includes(key) && byCause.get(key)?.some(explains));
-  cause?.details.push(`${title}.`);
+  cause?.details.push(`${title}. Stop no other node that has a broker.`);
   return cause ? items : [...items, {
     key: "margin", level: may_fail === null ? "unknown" : "warn", title, details: reasons,
     advice: "Stop no member until this has ended.", commands: [crewlet("fleet")], route: routeTo("nodes", []),

@@ -4,13 +4,16 @@
 import { earliest, quoted, routeTo } from "./attention-item.js";
 import { entry, liveNodes } from "./node-state.js";
 import { fill, ranked } from "./spending.js";
-import { OTHER_WAIT, WAITS, waitHelp } from "./waits.js";
-import { count, crewlet, groups, percent, plural, some, span, subject } from "./words.js";
+import { OTHER_WAIT, RAISE_CEILING, WAITS, waitHelp } from "./waits.js";
+import { count, crewlet, deliveryCommand, groups, percent, plural, some, span, subject } from "./words.js";
 
 /** @import { Budget, Fleet, Full, Item, Readings } from "./types.js" */
 
 /** In a good rollout, seats wait for a new MCP server for this long at most. */
 const SERVER_STARTS_WITHIN_MS = 30_000;
+
+/** A node gives up a seat that a newer holder has written, unless the fleet's fencing counters went back. */
+const FENCED_SEAT_ENDS_WITHIN_MS = 60_000;
 
 /**
  * @param {Fleet} fleet
@@ -59,8 +62,11 @@ export function freeSeats({ free, braked }) {
   return free?.filter((seat) => !explained.has(seat)) ?? [];
 }
 
+/** @type {(why: string, since: string, now: number) => boolean} Only the node's words tell this wait from a pause. */
+const isFencedOut = (why, since, now) => why.includes("a higher fencing token") && now - Date.parse(since) > FENCED_SEAT_ENDS_WITHIN_MS;
+
 /**
- * One item for each reason. The reason `seat` is a pause or a drain, which an operator wanted.
+ * One item for each reason. The reason `seat` is mostly a pause or a drain, which an operator wanted.
  * @param {Fleet} fleet
  * @param {number} now
  * @returns {Item[]}
@@ -68,7 +74,7 @@ export function freeSeats({ free, braked }) {
 export function waitItems(fleet, now) {
   const waits = liveNodes(fleet).flatMap((node) => {
     const isStarting = node.mcp?.some(({ state, since }) => state === "starting" && now - Date.parse(since) < SERVER_STARTS_WITHIN_MS);
-    return (node.waits ?? []).filter(({ reason }) => reason !== "seat" && !(reason === "tools" && isStarting));
+    return (node.waits ?? []).filter(({ reason, why, since }) => reason === "seat" ? isFencedOut(why, since, now) : !(reason === "tools" && isStarting));
   });
   return [...groups(waits, ({ reason }) => reason)].map(([reason, all]) => {
     const { label, tone, advice } = entry(WAITS, reason) ?? OTHER_WAIT;
@@ -124,7 +130,7 @@ export function deadLetterItems({ dead_letters: letters, next }) {
     title: `${next ? "More than " : ""}${plural(letters.length, "delivery is a dead letter", "deliveries are dead letters")}`,
     details: quoted(letters.map(({ seat, error }) => [seat, error])), since: earliest(letters.map(({ given_up_at }) => given_up_at)),
     advice: "Correct the cause, then replay or drop each one.",
-    commands: [crewlet("seats", "dead-letters"), crewlet("seats", "replay", first.seat, first.id), crewlet("seats", "drop", first.seat, first.id)],
+    commands: [crewlet("seats", "dead-letters"), deliveryCommand("replay", first.seat, first.id), deliveryCommand("drop", first.seat, first.id)],
   }];
 }
 
@@ -143,7 +149,7 @@ export function budgetItems(budgets, now) {
       `${names[i]}: ${count(spent)} of ${count(ceiling)} tokens (${percent(spent / (ceiling ?? NaN))}). The ${period} ends in ${span(Date.parse(ends_at) - now)}.`);
     return {
       key: `budget_${key}`, level: key === "company_spent" ? "bad" : "warn", title: `${whose} ${state}`, details: lines, route: routeTo("budgets", []),
-      advice: `${isSpent ? "Deliveries wait until the next window." : "At the ceiling, deliveries wait."} To go on, raise the ceiling in the company document and apply it.`,
+      advice: `${isSpent ? "Deliveries wait until the next window." : "At the ceiling, deliveries wait."} ${RAISE_CEILING}`,
       commands: waitHelp("budget"),
     };
   });

@@ -8,7 +8,7 @@ import { crewlet, subject } from "./words.js";
  * @property {"bad" | "warn"} level
  * @property {(nodes: string[], subjects: string[]) => string} title From the nodes that see it, and from what it concerns.
  * @property {string} advice
- * @property {(subject: string) => string[]} [commands] `crewlet fleet` by default.
+ * @property {string[]} [commands] `crewlet fleet` by default.
  */
 
 /** @type {FaultKind} */
@@ -23,11 +23,11 @@ export const FAULTS = {
     level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} a damaged store`,
     advice: "Check the disk. Stop the node, move “server” out of its stream.store_dir, and start it: the other members refill it. " +
       "Repair one member at a time. A single node needs its backup.",
-    commands: () => [crewlet("fleet"), crewlet("restore", "DIR")],
+    commands: [crewlet("fleet"), crewlet("restore", "DIR")],
   },
   disk: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} a full or failing disk`,
-    advice: "Free space under stream.store_dir, or repair the disk. The node then restarts its broker.",
+    advice: "Find the directory under stream.store_dir in the node file. Free space there, and check quotas and limits on file size. The node needs no restart.",
   },
   broker_down: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} no broker`,
@@ -36,7 +36,7 @@ export const FAULTS = {
   no_quorum: {
     level: "bad", title: () => "The brokers have no quorum",
     advice: "Start the missing members on their own data, or repair the network. Do not restart those that run.",
-    commands: () => [crewlet("run", "NODE_FILE"), crewlet("fleet")],
+    commands: [crewlet("run", "NODE_FILE"), crewlet("fleet")],
   },
   write_refused: {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
@@ -45,11 +45,12 @@ export const FAULTS = {
   key_missing: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "lacks", "lack")} a key`,
     advice: "Put the key back, and restart the node. Forget the key only if it is lost for good: that deletes what it sealed.",
-    commands: (key) => [crewlet("fleet"), ...key ? [crewlet("secrets", "forget-key", key)] : []],
+    // The command deletes data and asks no question, so a paste alone must not run it.
+    commands: [crewlet("fleet"), crewlet("secrets", "forget-key", "KEY_ID")],
   },
   restore_unfinished: {
     level: "bad", title: () => "A restore has not ended",
-    advice: "Unless it still runs, start it again with the same backup.", commands: () => [crewlet("restore", "DIR")],
+    advice: "Unless it still runs, start it again with the same backup.", commands: [crewlet("restore", "DIR")],
   },
   database: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "cannot use its", "cannot use their")} database`,
@@ -58,12 +59,12 @@ export const FAULTS = {
   node_silent: {
     level: "bad", title: (_, nodes) => `${subject("node", nodes, "is", "are")} silent`,
     advice: "Check the process and the host, and start the node again. Other nodes take its seats once its leases have ended.",
-    commands: () => [crewlet("changes", "--since", "1h"), crewlet("run", "NODE_FILE")],
+    commands: [crewlet("changes", "--since", "1h"), crewlet("run", "NODE_FILE")],
   },
   member_unreachable: {
     level: "bad", title: (_, members) => `${subject("member", members, "does", "do")} not answer`,
     advice: "Start its node, or replace the member. Stop no other member meanwhile.",
-    commands: () => [crewlet("fleet"), crewlet("run", "NODE_FILE")],
+    commands: [crewlet("fleet"), crewlet("run", "NODE_FILE")],
   },
   route_missing: {
     level: "warn", title: (_, members) => `${subject("member", members, "lacks", "lack")} a link to another broker`,
@@ -76,7 +77,7 @@ export const FAULTS = {
   members_differ: {
     level: "warn", title: () => "The node files and the brokers list different members",
     advice: "Give all nodes the same stream.cluster.peers. Retire a member only after its replacement runs.",
-    commands: () => [crewlet("fleet"), crewlet("retire", "MEMBER")],
+    commands: [crewlet("fleet"), crewlet("retire", "MEMBER")],
   },
   log_dropped: {
     level: "warn", title: (nodes) => `${subject("node", nodes, "drops", "drop")} log lines`,

@@ -16,7 +16,7 @@ import { Session } from "./session.js";
 import { askForToken, storeToken, storedToken } from "./token.js";
 import { span } from "./words.js";
 
-/** @import { FleetEvent, Page, Readings, Refusal, State, View } from "./types.js" */
+/** @import { Page, Readings, Refusal, State, View } from "./types.js" */
 
 /** @type {Record<string, { mount: (place: HTMLElement, page: Page) => View, reading: keyof Readings, what: string }>} */
 const VIEWS = {
@@ -32,8 +32,6 @@ const DRAW_AFTER_MS = 100;
 
 /** @type {Map<string, { view: View, note: HTMLElement, place: HTMLElement }>} */
 const mounted = new Map();
-/** @type {((event: FleetEvent) => void)[]} */
-const listeners = [];
 /** @type {Session | null} */
 let session = null;
 let isDrawDue = false;
@@ -42,7 +40,6 @@ let isDrawDue = false;
 const page = {
   call: (method, path, options) => call(session?.token ?? null, method, path, options),
   go: (view, name) => { location.hash = href(view, name); },
-  onEvent: (listener) => { listeners.push(listener); },
 };
 
 const route = () => parseRoute(location.hash);
@@ -57,7 +54,6 @@ function start(token) {
       const state = session && { ...session.state(), route: route() };
       if (state) drawTitle(attention(state), state.now);
     },
-    event: (event) => listeners.forEach((listener) => listener(event)),
     denied: signOut,
   });
   byId("forget").textContent = token ? "Forget the token" : "Enter a token";

@@ -16,7 +16,7 @@ export function mountDetail(page) {
   const element = h("div", { id: "node", class: "panel", hidden: true });
   /** @type {string | null} */
   let shown = null;
-  /** The node's own explanation. The page asks again when what it explains has changed. */
+  /** The node's own explanation. The page asks again when the panel opens, and when what it explains has changed. */
   let explanation = { about: "", text: "" };
 
   /**
@@ -38,7 +38,7 @@ export function mountDetail(page) {
   function update({ route: { name: id }, now }, fleet, all) {
     const standing = all.find((one) => one.id === id), node = standing?.presence === "live" ? standing.node : null;
     const about = JSON.stringify([id, node?.posture, node?.config_epoch, node?.config_status, fleet.target_epoch]);
-    if (node && about !== explanation.about) void ask(node.id, about, now);
+    if (node && (about !== explanation.about || id !== shown)) void ask(node.id, about, now);
     element.hidden = id === null;
     patch(element, id !== null && [
       h("div", { class: "bar spread" }, h("h3", { tabindex: -1 }, `Node ${id}`), h("a", { href: href("nodes") }, "Close")),

@@ -28,6 +28,7 @@ export class Store {
   /** @param {number} now */
   opened(now) {
     this.#openedAt = now;
+    if (this.#link === "live") this.#link = "connecting";
   }
 
   /** @param {number} now */

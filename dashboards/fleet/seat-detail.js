@@ -5,7 +5,7 @@ import { command, staleNote } from "./parts.js";
 import { href } from "./route.js";
 import { pauseControls, sendBox } from "./seat-actions.js";
 import { OTHER_WAIT, WAITS, waitHelp } from "./waits.js";
-import { UNKNOWN, capital, count, crewlet, groups, moment, plural, some } from "./words.js";
+import { UNKNOWN, capital, count, crewlet, deliveryCommand, groups, moment, plural, some } from "./words.js";
 
 /** @import { Seat } from "./seat-index.js" */
 /** @import { Page, SeatLog, SeatState, State } from "./types.js" */
@@ -84,7 +84,7 @@ const deadLetters = ({ seat, dead_letters, dead_letter_count }) =>
     h("ul", { class: "warnings" }, dead_letters.map(({ id, error, given_up_at }) => h("li", { key: id },
       h("b", null, `Given up at ${moment(given_up_at)}`),
       h("p", null, error),
-      command(crewlet("seats", "replay", seat, ...(id.startsWith("-") ? ["--"] : []), id))))),
+      command(deliveryCommand("replay", seat, id))))),
     dead_letter_count !== dead_letters.length && command(crewlet("seats", "dead-letters")));
 
 /** @param {Page} page */

@@ -1,13 +1,13 @@
 /* The page's connection to its node: one stream, and what it has delivered.
 
    A browser has six connections to a host, so a hidden tab closes its stream. It looks once a minute, to keep its title.
-   Tests: tests/browser. */
+   Tests: tests/session.test.js, tests/browser. */
 
 import { Recorder } from "./memory.js";
 import { Store, pageClock } from "./readings.js";
 import { Stream } from "./stream.js";
 
-/** @import { FleetEvent, Refusal } from "./types.js" */
+/** @import { Refusal } from "./types.js" */
 
 const VIEWS = "health,fleet,budgets,rollout,changes,dead_letters";
 
@@ -18,7 +18,6 @@ const LOOK_FOR_MS = 4_000;
  * @typedef {object} Watcher
  * @property {() => void} changed
  * @property {() => void} looked A hidden tab has new readings, and closes its stream now.
- * @property {(event: FleetEvent) => void} event
  * @property {(refusal: Refusal) => void} denied
  */
 
@@ -94,7 +93,11 @@ export class Session {
 
   #look() {
     this.#open();
-    this.#timer = setTimeout(() => this.#rest(), LOOK_FOR_MS);
+    this.#timer = setTimeout(() => {
+      // A look ends before the stream notices a silence.
+      if (this.state().link.state === "connecting") this.#store.lost("The node does not answer.");
+      this.#rest();
+    }, LOOK_FOR_MS);
   }
 
   #rest() {
@@ -114,10 +117,8 @@ export class Session {
       const { now, readings: { fleet, budgets } } = this.state();
       if (data.name === "fleet" && fleet.current && fleet.value) this.#recorder.fleet(fleet.value, now);
       if (data.name === "budgets" && budgets.current && budgets.value) this.#recorder.budgets(budgets.value, now);
-    } else if (type === "event") {
-      this.#recorder.event(data);
-      this.#watcher.event(data);
-    } else if (type === "gap") this.#recorder.gap(data.why);
+    } else if (type === "event") this.#recorder.event(data);
+    else if (type === "gap") this.#recorder.gap(data.why);
     this.#watcher.changed();
   }
 }

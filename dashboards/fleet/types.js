@@ -21,8 +21,6 @@
  * @property {Fault[]} faults
  * @property {Full[]} [inbox_full]
  * @property {string} [waiting_for]
- * @property {string} [broker_fault]
- * @property {string} [store_fault]
  */
 
 /**
@@ -172,7 +170,6 @@
  * @typedef {object} Page
  * @property {(method: string, path: string, options?: CallOptions) => Promise<Reply>} call
  * @property {(view: string, name?: string | null) => void} go
- * @property {(listener: (event: FleetEvent) => void) => void} onEvent
  * @typedef {{ update: (state: State) => void }} View
  * @typedef {"good" | "warn" | "bad" | "soft"} Tone
  */

@@ -6,6 +6,8 @@ import { crewlet } from "./words.js";
 /** @import { Tone } from "./types.js" */
 /** @typedef {{ label: string, tone: Tone, advice: string }} WaitKind */
 
+export const RAISE_CEILING = "To go on, save the company document as FILE, raise its “budget” or that of the seat under “roles”, and apply it.";
+
 /** @type {WaitKind} */
 export const OTHER_WAIT = { label: "a reason that this page does not know", tone: "warn", advice: "Ask the seat's holder." };
 
@@ -15,13 +17,21 @@ export const WAITS = {
     label: "the provider's settings are wrong", tone: "bad",
     advice: "Correct the provider's model, URL or parameters in the company document, and apply it. Or undo the change that caused it.",
   },
-  keys: { label: "the provider refuses every key", tone: "bad", advice: "Add credit, or set another key and reload. The deliveries then run." },
+  keys: {
+    label: "the provider refuses every key", tone: "bad",
+    advice: "Replace the key, or add credit if the provider asks for it. The provider's api_keys in the company document name the secret, as ${NAME}: " +
+      "set it, and reload. If they show “redacted”, write ${NAME} there and apply the document.",
+  },
   outage: { label: "the provider is away", tone: "warn", advice: "The seats try again by themselves. If it lasts, check the provider and its URL." },
-  budget: { label: "a budget is spent", tone: "warn", advice: "Wait for the next window, or raise the ceiling in the company document and apply it." },
+  budget: { label: "a budget is spent", tone: "warn", advice: `Wait for the next window. ${RAISE_CEILING}` },
   tools: { label: "an MCP server does not run", tone: "warn", advice: "Read the server's error. After 60 s a turn runs without it." },
   store: { label: "the store does not answer", tone: "warn", advice: "The seats try again by themselves. If it lasts, check the brokers." },
   failure: { label: "the last turn failed", tone: "warn", advice: "Read the error. After more failures the delivery becomes a dead letter." },
-  seat: { label: "the seat starts no turn", tone: "soft", advice: "Resume the seat if it is paused." },
+  seat: {
+    label: "the seat starts no turn", tone: "soft",
+    advice: "Resume the seat if it is paused. If a higher fencing token keeps it waiting, the fleet's counters went back. " +
+      "A backup that is restored into an empty store raises them.",
+  },
   other: OTHER_WAIT,
 };
 
@@ -31,11 +41,11 @@ export const WAITS = {
  * @param {string} [seat]
  */
 export function waitHelp(reason, seat = "HANDLE") {
-  const apply = crewlet("config", "apply", "FILE", "--wait");
+  const [show, apply] = [crewlet("config", "show"), crewlet("config", "apply", "FILE", "--wait")];
   switch (reason) {
-    case "configuration": return [apply, crewlet("config", "undo", "--wait")];
-    case "keys": return [crewlet("secrets", "set", "NAME"), crewlet("config", "reload", "--wait")];
-    case "budget": return [crewlet("budgets"), apply];
+    case "configuration": return [show, apply, crewlet("config", "undo", "--wait")];
+    case "keys": return [show, crewlet("secrets", "set", "NAME", "--file", "KEY_FILE"), crewlet("config", "reload", "--wait")];
+    case "budget": return [crewlet("budgets"), show, apply];
     case "tools": case "store": return [crewlet("fleet")];
     case "failure": return [crewlet("seats", "log", seat)];
     default: return [crewlet("explain", "seat", seat)];

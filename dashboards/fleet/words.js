@@ -97,6 +97,14 @@ export const quote = (argument) => /^[\w@%+:,./-]+$/.test(argument) ? argument :
 export const crewlet = (...words) => ["crewlet", ...words.map(quote)].join(" ");
 
 /**
+ * The sender chooses a delivery's id. Without `--`, the id "--waiting" would drop every delivery of the seat.
+ * @param {"replay" | "drop"} action
+ * @param {string} seat
+ * @param {string} id
+ */
+export const deliveryCommand = (action, seat, id) => crewlet("seats", action, seat, ...id.startsWith("-") ? ["--"] : [], id);
+
+/**
  * Groups a list, in the order of each key's first entry.
  * @template T
  * @param {Iterable<T>} list

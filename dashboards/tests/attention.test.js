@@ -138,7 +138,7 @@ test("a killed member is one item, with all that follows from it", () => {
     Object.assign(fleet, { silent_seconds: { n3: 50 }, free: ["eve"], margin: { members: 3, may_fail: 0, reasons: ["n3 is away or behind"] } });
   });
   assert.equal(item.title, "Node n3 is gone");
-  assert.deepEqual(item.details, ["No word from n3 for 50 s.", "The broker of n3 cannot be reached.", "No more of the 3 members may fail.", "Seat eve has no holder."]);
+  assert.deepEqual(item.details, ["No word from n3 for 50 s.", "The broker of n3 cannot be reached.", "No more of the 3 members may fail. Stop no other node that has a broker.", "Seat eve has no holder."]);
 });
 
 test("a node is silent, gone, known only from a fault, or a stopped member", () => {
@@ -251,6 +251,13 @@ test("waits are one item for each reason, over all nodes", () => {
   }
 });
 
+test("a seat that stays behind a higher fencing token is not well, and a long pause is", () => {
+  const worker = readFileSync(new URL("../../engine/node/src/inbox/worker.rs", import.meta.url), "utf8");
+  const [, why] = /Reason::Seat, "([^"]*fencing[^"]*)"/.exec(worker);
+  const waiting = (words, seconds) => titles(({ fleet }) => { fleet.nodes[0].waits = [{ ...wait("seat", ["ada"], words), since: ago(seconds) }]; });
+  assert.deepEqual([waiting(why, 59), waiting(why, 61), waiting("the seat is paused", 3600)], [[], ["Seat ada waits: the seat starts no turn"], []]);
+});
+
 test("a failed server and a spent budget explain the seats that wait for them", () => {
   const tools = only(({ fleet }) => Object.assign(fleet.nodes[0], { mcp: [server("failed")], waits: [wait("tools", ["ada"])] }));
   assert.deepEqual([tools.title, tools.details], ["MCP server wiki has failed on node n1", ["n1: wiki: it ended", "Seat ada waits: an MCP server does not run."]]);
@@ -281,6 +288,20 @@ test("a full inbox and dead letters", () => {
   assert.equal(letters("ada/m2").title, "More than 2 deliveries are dead letters");
 });
 
+test("a pasted command deletes no more than the item names", () => {
+  const letter = only(({ dead_letters }) => dead_letters.dead_letters.push({ seat: "ada", id: "--waiting", error: "too long", given_up_at: ago(60) }));
+  assert.deepEqual(letter.commands.slice(1), ["crewlet seats replay ada -- --waiting", "crewlet seats drop ada -- --waiting"]);
+  const key = only(({ fleet }) => { fleet.faults.n2 = [fault("key_missing", "k7")]; });
+  assert.equal(key.commands.at(-1), "crewlet secrets forget-key KEY_ID");
+  assert.match(key.details[0], /k7/);
+});
+
+test("advice that needs the company document begins its change by showing it", () => {
+  for (const reason of ["configuration", "keys", "budget"]) {
+    assert.equal(waitHelp(reason).find((line) => /^crewlet (config|secrets)/.test(line)), "crewlet config show", reason);
+  }
+});
+
 test("the worst item comes first", () => {
   assert.deepEqual(answer(({ fleet, budgets }) => {
     fleet.braked = null;
@@ -292,7 +313,7 @@ test("the worst item comes first", () => {
 
 test("every command and flag in the page's advice is in the reference", () => {
   const sections = docs("reference/commands.md").split("\n### ").map((text) => ({ name: text.split("\n")[0], text }));
-  const sources = ["attention", "attention-brokers", "attention-config", "attention-work", "faults", "node-detail", "revisions", "waits"]
+  const sources = ["attention", "attention-brokers", "attention-config", "attention-work", "faults", "node-detail", "revisions", "seat-detail", "waits"]
     .map((name) => readFileSync(new URL(`../fleet/${name}.js`, import.meta.url), "utf8")).join("");
   const written = [...sources.matchAll(/crewlet\(((?:"[^"]*"(?:, )?)+)/g)].map(([, words]) => `crewlet ${words.replace(/[",]/g, "")}`);
   assert.ok(written.length > 30);

@@ -50,6 +50,17 @@ test("updates keep the selected text, and the page sends no request beside its s
   assert.deepEqual(requests.filter((url) => !url.includes("/events/stream")), []);
 });
 
+test("a node's panel asks again when it is opened again", async (t) => {
+  const page = await open(t, browser, node, { failures: /net::ERR_/ });
+  await page.route("**/posture", (route) => route.abort(), { times: 1 });
+  await page.locator("tr[data-node=n1] a").click();
+  await shows(page.locator("#node"), "The node did not reply");
+  await page.getByRole("link", { name: "Close" }).click();
+  await page.locator("#node").waitFor({ state: "hidden" });
+  await page.locator("tr[data-node=n1] a").click();
+  await shows(page.locator("#node"), "n1 serves epoch");
+});
+
 test("a hidden tab closes its stream and dates its title, and is live again once it is shown", async (t) => {
   const page = await open(t, browser, node);
   await shows(page.locator("#answer"), /^All is well$/);

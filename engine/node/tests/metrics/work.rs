@@ -63,7 +63,8 @@ async fn provider_fault_counts_for_its_owner_and_a_wrong_model_shows_until_it_is
     apply(&node, &document).await;
     send(&node, "s0", "hello").await;
     let cooling = [(blocked, 1), ("provider_keys_cooling", 1), ("provider_faults_total{owner=\"key\"}", 1)];
-    let mut samples = shows(&node, &cooling).await;
+    shows(&node, &cooling).await;
+    let mut samples = scrape(&node).await;
     // The seat tries again, and stays visible meanwhile.
     let (first, by) = (faults(&samples, "configuration"), node.env.now() + ROUTED);
     while faults(&samples, "configuration") <= first {
@@ -78,7 +79,9 @@ async fn provider_fault_counts_for_its_owner_and_a_wrong_model_shows_until_it_is
     let samples = shows(&node, &corrected).await;
     assert!(faults(&samples, "request") + faults(&samples, "outage") < 1.0);
     send(&node, "s1", "away").await;
-    let samples = shows(&node, &[("seats_waiting{reason=\"outage\"}", 1)]).await;
+    shows(&node, &[("seats_waiting{reason=\"outage\"}", 1)]).await;
+    // A scrape reads the counters before the gauges.
+    let samples = scrape(&node).await;
     assert!(faults(&samples, "outage") > 0.0 && faults(&samples, "request") < 1.0);
     let (exit, told) = node.crewlet(&["seats", "send", "s2", "invalid", "--wait"], "").await;
     assert!(exit == 24 && faults(&scrape(&node).await, "request") > 0.0, "{told}");

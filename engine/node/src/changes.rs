@@ -150,6 +150,7 @@ impl Changes {
             };
             // A process that replaced another one of its node has recorded that itself.
             if names == listed && members.missing.is_empty() {
+                members.still_listed(env.wall());
                 continue;
             }
             let leases = match on!(plane, store => store.list("node").await) {
@@ -179,6 +180,11 @@ struct Members {
 }
 
 impl Members {
+    /// Every process is listed at this time. Its renewals have moved the end that the last list gave.
+    fn still_listed(&mut self, now: Timestamp) {
+        self.known.values_mut().for_each(|end| *end = now.max(*end));
+    }
+
     /// Compares two lists. Returns the processes that are gone, and the ends of their leases, if this process has to record them.
     fn see(&mut self, own: &str, leases: &[LeaseView]) -> Vec<(String, Timestamp)> {
         let listed: BTreeMap<&str, Timestamp> = leases.iter().map(|lease| (&*lease.owner, lease.deadline)).collect();
@@ -242,6 +248,31 @@ mod tests {
         let expected = [Kind::NodeJoined, Kind::SeatsTaken, Kind::NodeLost, Kind::NodeJoined].map(at);
         assert_eq!(listed(began).await, expected);
         assert_eq!(listed(Timestamp::MAX).await, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_lost_after_a_quiet_hour_has_the_time_of_its_end() {
+        let store = Memory::new(Env::seeded(1));
+        let (n1, n2) = (node(&store, "n1", 1).await, node(&store, "n2", 2).await);
+        let env = n1.0.env.clone();
+        let join = async |changes: &Changes, resource: &str| {
+            on!(&changes.0.plane, store => match store.acquire(resource, Duration::from_secs(45)).await.unwrap() {
+                engine::Acquire::Held(lease) => Box::new(lease) as Box<dyn Send>,
+                engine::Acquire::Refused(by) => panic!("{by}"),
+            })
+        };
+        let (_own, other) = (join(&n1, "node:n1").await, join(&n2, "node:n2").await);
+        let watcher = n1.clone();
+        let _watching = tasks::spawn(async move { watcher.watch_nodes().await });
+        env.sleep(Duration::from_secs(3600)).await;
+
+        let ended = env.wall();
+        drop(other);
+        env.sleep(Duration::from_secs(120)).await;
+        let noted = n1.0.noted.lock().clone();
+        assert_eq!(noted.iter().map(|change| change.kind).collect::<Vec<_>>(), [Kind::NodeLost]);
+        let off = noted[0].at.duration_since(ended).unsigned_abs();
+        assert!(off < Duration::from_secs(60), "the time is off by {off:?}");
     }
 
     #[test]

@@ -4,7 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordproto::fault::Fault;
+use coordproto::answer::{Cause, Unknown};
+use coordproto::fault::{Fault, Kind};
 use coordproto::placement::Node;
 use coordproto::posture::Posture;
 use coordproto::record::brake::Brake;
@@ -189,7 +190,12 @@ pub(crate) struct FleetReport {
 pub(crate) async fn report(control: &Control, own: &Faults, with_margin: bool) -> Result<FleetReport, engine::Error> {
     let Shared { deps, options, .. } = &*control.0;
     let (mut report, present) = Box::pin(read(control)).await?;
-    report.faults.insert(options.node.clone(), own.all());
+    let faults = own.all();
+    // A leader that is cut off answers for up to 20 s more, with leases that seem to have ended.
+    if faults.iter().any(|fault| fault.kind == Kind::NoQuorum) {
+        return Err(Unknown::settled("list", "node", Cause::Leaderless).into());
+    }
+    report.faults.insert(options.node.clone(), faults);
     if with_margin {
         report.margin = Some(Box::pin(margin::read(&deps.env, &deps.plane, &options.node, &present)).await);
     }

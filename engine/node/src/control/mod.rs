@@ -55,8 +55,8 @@ pub use self::fleet::{BrakedView, FleetView, HeldView, NodeView, PausedView, Ser
 pub(crate) use self::fleet::{FleetReport, report};
 pub use self::history::RedactedRevision;
 pub(crate) use self::history::{preview, revision_page};
-pub(crate) use self::margin::{Margin, Survey, survey};
 pub(crate) use self::margin::now as margin_now;
+pub(crate) use self::margin::{Margin, Survey, survey};
 pub use self::offline::Offline;
 pub use self::placement::{Eligibility, SeatPlacement, UnplaceableView};
 pub(crate) use self::reconcile::ACTIVATED;

@@ -73,7 +73,7 @@ pub(super) fn note_opening(connection: &mut Connection) -> Result<(), Fault> {
 }
 
 impl Local {
-    /// Changes after each new event.
+    /// Changes after each new event, after a sweep, and when a fault begins or ends.
     pub(crate) fn arrivals(&self) -> watch::Receiver<()> {
         self.0.arrivals.subscribe()
     }

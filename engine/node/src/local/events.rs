@@ -118,6 +118,8 @@ impl Local {
                     break;
                 }
                 swept += deleted as u64;
+                // A stream must learn of an ended cursor now. At its next event, the gap would swallow that event.
+                self.0.arrivals.send_replace(());
             }
         }
         if swept > 0 {

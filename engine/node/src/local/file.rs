@@ -73,8 +73,11 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
         Check::Everything => undamaged(&connection, "")?,
     }
     write_page(&connection)?;
-    super::cursor::note_opening(&mut connection)?;
-    Ok(connection)
+    match (super::cursor::note_opening(&mut connection), check) {
+        // A node starts with damaged events. Each read of a cursor meets the same damage, so no cursor proves anything.
+        (Ok(()), _) | (Err(Fault::Corrupt(_)), Check::Start) => Ok(connection),
+        (Err(fault), _) => Err(fault),
+    }
 }
 
 /// Writes one page, so that a disk that is full or read-only shows itself.

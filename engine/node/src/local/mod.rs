@@ -45,7 +45,7 @@ struct Shared {
     path: PathBuf,
     messages: mpsc::Sender<Message>,
     fault: watch::Receiver<Option<Fault>>,
-    /// Signals each new event.
+    /// Signals each change that a cursor can show: a new event, a sweep, a fault or its end.
     arrivals: watch::Sender<()>,
 }
 
@@ -66,10 +66,11 @@ impl Local {
             })
         };
         let (connection, lock) = opened.await.map_err(|fault| fault.at(&path))?;
-        let heal_at = env.now();
-        let owner = Owner { path: path.clone(), env, connection: Some(connection), fault, heal_at, _lock: lock };
+        let (heal_at, connection, arrivals) = (env.now(), Some(connection), watch::Sender::new(()));
+        let owner =
+            Owner { path: path.clone(), env, connection, fault, arrivals: arrivals.clone(), heal_at, _lock: lock };
         tasks::thread("local-store", move || owner.run(&inbox)).map_err(|error| Fault::from(error).at(&path))?;
-        Ok(Local(Arc::new(Shared { path, messages, fault: state, arrivals: watch::Sender::new(()) })))
+        Ok(Local(Arc::new(Shared { path, messages, fault: state, arrivals })))
     }
 
     /// What is wrong with the disk or the file, for `/health`. `None` while all is well.

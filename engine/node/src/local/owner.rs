@@ -40,6 +40,8 @@ pub(super) struct Owner {
     /// `None` while the file cannot be opened.
     pub(super) connection: Option<Connection>,
     pub(super) fault: watch::Sender<Option<Fault>>,
+    /// Wakes the readers of cursors when `fault` changes.
+    pub(super) arrivals: watch::Sender<()>,
     pub(super) heal_at: Instant,
     /// Holds the lock.
     pub(super) _lock: File,
@@ -62,7 +64,10 @@ impl Owner {
                     let _unheard = closed.send(());
                     return;
                 }
-                Err(RecvTimeoutError::Timeout) => self.heal(),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.heal();
+                    self.heal_at = self.env.now() + HEAL_EVERY;
+                }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
         }
@@ -108,7 +113,8 @@ impl Owner {
     }
 
     fn state(&mut self, fault: Option<Fault>) {
-        if fault.is_some() {
+        // Only the first failure sets the time. A caller that keeps trying, as a stream does, must not put the attempt off.
+        if fault.is_some() && self.fault.borrow().is_none() {
             self.heal_at = self.env.now() + HEAL_EVERY;
         }
         self.fault.send_if_modified(|state| {
@@ -120,6 +126,7 @@ impl Owner {
                     None => tracing::info!(%path, "local_store_recovered"),
                 }
                 *state = fault;
+                self.arrivals.send_replace(());
             }
             changed
         });

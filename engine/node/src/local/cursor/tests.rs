@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use engine::env::Env;
 use jiff::Timestamp;
@@ -92,6 +93,59 @@ async fn cursor_in_a_copy_is_valid_up_to_the_copy_and_in_no_other_log() {
     assert_eq!(after(&restored, late).await, (Some(Gap::Restored), vec![]));
     assert_eq!(after(&other, late).await, (Some(Gap::Unknown), vec![]));
     assert_eq!(after(&local, Cursor { row: i64::MAX, ..late }).await, (Some(Gap::Restored), vec![]));
+}
+
+#[tokio::test]
+async fn arrivals_signal_a_sweep_a_fault_and_its_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let local = open(&dir.path().join("a")).await;
+    store(&local, [10]).await;
+    let mut arrivals = local.arrivals();
+    sweep(&local, 15).await;
+    assert!(arrivals.has_changed().unwrap(), "the sweep has ended every cursor");
+
+    arrivals.mark_unchanged();
+    local.read(|_| Err::<(), _>(Fault::Full)).await.unwrap_err();
+    assert!(arrivals.has_changed().unwrap(), "the fault has begun");
+    // The database may have healed by itself meanwhile.
+    arrivals.mark_unchanged();
+    let was_faulty = local.fault().is_some();
+    local.write(|_| Ok(())).await.unwrap();
+    assert!(!was_faulty || arrivals.has_changed().unwrap(), "the fault has ended");
+}
+
+#[tokio::test]
+async fn file_with_damaged_events_or_openings_opens_and_gives_no_cursor() {
+    for table in ["events", "openings"] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let local = open(&path).await;
+        store(&local, [1]).await;
+        let cursor = end(&local).await;
+        let root = "SELECT (rootpage - 1) * page_size FROM sqlite_schema, pragma_page_size WHERE name = ?1";
+        let root = local.read(move |db| Ok(db.query_row(root, [table], |row| row.get::<_, u32>(0))?)).await.unwrap();
+        local.close().await;
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[root as usize..][..100].fill(0xff);
+        fs::write(&path, bytes).unwrap();
+
+        let local = open(&path).await;
+        assert_eq!(local.active().await.unwrap(), None, "{table}");
+        assert!(matches!(local.events_after(Some(cursor)).await.unwrap_err().fault, Fault::Corrupt(_)), "{table}");
+    }
+}
+
+#[tokio::test]
+async fn reader_that_keeps_failing_lets_the_database_heal() {
+    let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+    let local = Local::open(&dir.path().join("a"), env.clone()).await.unwrap();
+    let (opened, by) = (end(&local).await, env.now() + Duration::from_secs(60));
+    // An attempt to heal opens the file again, which changes the cursor.
+    while end(&local).await == opened {
+        assert!(env.now() < by, "the failures put off each attempt");
+        local.read(|_| Err::<(), _>(Fault::Corrupt("a page".to_owned()))).await.unwrap_err();
+        env.sleep(Duration::from_millis(100)).await;
+    }
 }
 
 #[test]

@@ -38,6 +38,8 @@ use super::{Api, ApiError};
 
 /// The most streams at once. They take no place of another request.
 const STREAMS_MAX: usize = 64;
+/// How many of them anonymous readers may hold. A stream has no end, so they could otherwise lock the operators out.
+const ANONYMOUS_STREAMS_MAX: usize = 32;
 /// How long a client may read nothing while the connection's buffers are full.
 const STALLED_MAX: Duration = Duration::from_secs(60);
 /// The longest silence of a stream. Proxies and clients take a longer one for a lost connection.
@@ -50,12 +52,14 @@ pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event
 #[derive(Clone)]
 pub(super) struct Streams {
     places: Arc<Semaphore>,
+    anonymous_places: Arc<Semaphore>,
     readings: Readings,
 }
 
 impl Streams {
     pub(super) fn new(api: &Api) -> Streams {
-        Streams { places: Arc::new(Semaphore::new(STREAMS_MAX)), readings: Readings::new(api) }
+        let [places, anonymous_places] = [STREAMS_MAX, ANONYMOUS_STREAMS_MAX].map(Semaphore::new).map(Arc::new);
+        Streams { places, anonymous_places, readings: Readings::new(api) }
     }
 }
 
@@ -133,7 +137,7 @@ impl FromRequestParts<Api> for CleanUrl {
 pub(super) async fn stream(
     (_clean, reader, viewer): (CleanUrl, Reader, Result<Viewer, Denied>),
     State(api): State<Api>,
-    Extension(Streams { places, readings }): Extension<Streams>,
+    Extension(Streams { places, anonymous_places, readings }): Extension<Streams>,
     peer: Option<Extension<Peer>>,
     Query(selection): Query<Selection>,
     headers: HeaderMap,
@@ -143,7 +147,9 @@ pub(super) async fn stream(
         let why = format!("the node has reached its limit of {what} at once");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy").detail(why).hint("try again in a moment")
     };
-    let place = places.try_acquire_owned().map_err(|_| busy(format!("{STREAMS_MAX} streams")))?;
+    let anonymous = (!reader.has_token()).then(|| anonymous_places.try_acquire_owned()).transpose();
+    let anonymous = anonymous.map_err(|_| busy(format!("{ANONYMOUS_STREAMS_MAX} anonymous streams")))?;
+    let place = (places.try_acquire_owned().map_err(|_| busy(format!("{STREAMS_MAX} streams")))?, anonymous);
     let denied = match viewer {
         Ok(Viewer) => None,
         Err(denied) => Some(Refusal::of(denied.into_response()).await),

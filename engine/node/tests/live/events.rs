@@ -137,6 +137,23 @@ async fn streams_above_their_limit_are_refused_and_lock_out_no_request() {
     }
 }
 
+#[tokio::test]
+async fn anonymous_streams_at_their_limit_leave_places_for_tokens() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = alone(dir.path());
+    fleet.files[0]["api"]["auth"]["allow_anonymous_read"] = true.into();
+    let node = started(&fleet).await;
+    let open = || node.http.get(format!("{}/events/stream", node.url)).timeout(SOON * 2);
+    let mut streams = Vec::new();
+    for _ in 0..32 {
+        streams.push(open().send().await.unwrap().error_for_status().unwrap());
+    }
+    let refused = open().send().await.unwrap();
+    assert_eq!(refused.status(), 503);
+    assert!(refused.text().await.unwrap().contains("limit of 32 anonymous streams"));
+    assert_eq!(open().bearer_auth(TOKEN).send().await.unwrap().status(), 200);
+}
+
 /// The server waits 10 s for other requests, and then logs `http_requests_cut_off`.
 #[tokio::test]
 async fn stream_whose_client_reads_nothing_does_not_delay_the_exit() {

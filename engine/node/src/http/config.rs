@@ -190,7 +190,10 @@ pub(crate) struct Confirmed {
 #[utoipa::path(post, path = "/config/confirm", operation_id = "confirm_revision", tag = "config",
     security(("token" = ["operate"])),
     params(Precondition),
-    responses((status = 200, body = Confirmed), (status = 409, body = ApiError), (status = 412, body = ApiError))
+    responses(
+        (status = 200, body = Confirmed), (status = 404, body = ApiError), (status = 409, body = ApiError),
+        (status = 412, body = ApiError),
+    )
 )]
 pub(super) async fn confirm(
     operator: Operator,

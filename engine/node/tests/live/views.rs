@@ -111,6 +111,12 @@ async fn active_rollout_names_its_trial_and_undo_and_confirm_expect_their_revisi
     let node = started(&alone(dir.path())).await;
     let (status, refusal) = node.get("/config/rollout/active").await.unwrap();
     assert_eq!((status, &refusal["error"]), (404, &json!("unconfigured")));
+    let description = get(&node, "/openapi.json").await;
+    for path in ["/config/undo", "/config/confirm"] {
+        let request = request(&node, Method::POST, path).bearer_auth(TOKEN).header("if-match", "\"cfg-1\"");
+        assert_eq!(answer(request).await.0, 404, "{path}");
+        assert!(description["paths"][path]["post"]["responses"]["404"].is_object(), "{path}");
+    }
     let first = apply(&node, &json!({"name": "First"})).await;
     let patch = request(&node, Method::PATCH, "/config?confirm_within=600").bearer_auth(TOKEN).header("x-summary", "s");
     let second = answer(patch.json(&json!({"name": "Second"}))).await.1;

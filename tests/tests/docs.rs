@@ -30,8 +30,8 @@ const FOREIGN_FLAGS: [&str; 17] = [
     "--include-ignored",
 ];
 
-/// NATS's own names, which appear in no source here.
-const FOREIGN_NAMES: [&str; 2] = ["subject_delete_marker_ttl", "client_advertise"];
+/// Names of NATS and of a generated client, which appear in no source here.
+const FOREIGN_NAMES: [&str; 3] = ["subject_delete_marker_ttl", "client_advertise", "raise_on_unexpected_status"];
 
 /// Text that no file may contain. Names of private notes are concatenated, so that this file passes too.
 fn forbidden() -> Vec<String> {

@@ -1,6 +1,7 @@
 # Alerts for Prometheus 2.42 or later. Each job whose name contains "crewlet" is one fleet.
 # `critical`: work has stopped, or records are at risk. `warning`: the fleet still works.
 # An alert holds back those of its effects with `unless`, so one cause alerts once.
+# An `unless` restarts the wait of `for`. So where a cause can come and go, only its firing alert holds another back.
 # `keep_firing_for` bridges the time in which a seat or the duty of the fleet's gauges moves to another node.
 # `runbook` is a path in Crewlet's sources. Tests: in tests/.
 groups:
@@ -11,12 +12,21 @@ groups:
       - record: instance_kind:crewlet_disk_faults:max1m
         expr: max by (job, instance, kind) (max_over_time(crewlet_faults{kind=~"disk|store_damaged"}[1m])) > 0
 
+      # A node that starts without its external NATS names no fault. The two excluded faults have their own alert.
+      - record: instance:crewlet_without_store:group
+        expr: |
+          group by (job, instance) (
+            crewlet_faults{kind=~"no_quorum|broker_down"} > 0
+            or crewlet_starting == 1 and min_over_time(crewlet_starting[2m]) == 1
+            unless on (job, instance) crewlet_faults{kind=~"restore_unfinished|key_missing"} > 0
+          )
+
       # The nodes that do not answer, or cannot use the store.
       - record: instance:crewlet_lost:group
         expr: |
           group by (job, instance) (
             up{job=~".*crewlet.*"} == 0
-            or crewlet_faults{kind=~"no_quorum|broker_down"} > 0
+            or instance:crewlet_without_store:group
             or instance_kind:crewlet_disk_faults:max1m
           )
 
@@ -50,7 +60,7 @@ groups:
       - alert: CrewletNoQuorum
         expr: |
           job:crewlet_stopped:group and on (job) (
-            crewlet_faults{kind=~"no_quorum|broker_down"} > 0
+            instance:crewlet_without_store:group
             unless on (job, instance) instance_kind:crewlet_disk_faults:max1m
           )
         for: 1m
@@ -73,15 +83,19 @@ groups:
           runbook: docs/operating/runbook.md#crewletdiskfault
 
       - alert: CrewletSeatsUnheld
+        # If no node can apply the company, none knows its seats. The value is then 0.
         expr: |
-          sum by (job) (max by (job, reason) (crewlet_fleet_seats_unheld)) > 0
+          (
+            sum by (job) (max by (job, reason) (crewlet_fleet_seats_unheld)) > 0
+            or max by (job) (crewlet_fleet_seats_held) == 0 unless on (job) crewlet_fleet_seats_wanted
+          )
           unless on (job) job:crewlet_stopped:group
         for: 5m
         keep_firing_for: 2m
         labels: { severity: critical }
         annotations:
           summary: Seats have no holder.
-          description: "Seats of {{ $labels.job }} that no node holds: {{ $value }}. Their deliveries wait."
+          description: 'Seats of {{ $labels.job }} that no node holds: {{ or $value "all" }}. Their deliveries wait.'
           runbook: docs/operating/runbook.md#crewletseatsunheld
 
       - alert: CrewletSeatsBlocked
@@ -100,15 +114,17 @@ groups:
           runbook: docs/operating/runbook.md#crewletseatsblocked
 
       - alert: CrewletNodeLost
+        # A node that crashes again and again is never away for five minutes.
         expr: |
           instance:crewlet_lost:group
           unless on (job, instance) instance_kind:crewlet_disk_faults:max1m
           unless on (job) job:crewlet_stopped:group
+          or group by (job, instance) (changes(crewlet_start_time_seconds[15m]) > 3)
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A node is down, or cut off from its fleet.
-          description: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus, or does not reach the store."
+          summary: A node is down, cut off from its fleet, or keeps restarting.
+          description: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus, does not reach the store, or keeps restarting."
           runbook: docs/operating/runbook.md#crewletnodelost
 
       - alert: CrewletFault
@@ -131,10 +147,11 @@ groups:
       - alert: CrewletStoreUnreliable
         expr: |
           sum by (job) (
-            rate(crewlet_store_operations_total{answer="unknown"}[2m]) unless on (job, instance) instance:crewlet_lost:group
+            rate(crewlet_store_operations_total{answer="unknown"}[2m])
+            unless on (job, instance) ALERTS{alertname=~"CrewletNodeLost|CrewletDiskFault", alertstate="firing"}
           ) / sum by (job) (rate(crewlet_store_operations_total[2m])) > 0.05
-          unless on (job) job:crewlet_stopped:group
-          unless on (job) crewlet_faults{kind="write_refused"} > 0
+          unless on (job) ALERTS{alertname="CrewletNoQuorum", alertstate="firing"}
+          unless on (job) ALERTS{alertname="CrewletDiskFault", kind="write_refused", alertstate="firing"}
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -167,9 +184,9 @@ groups:
       - alert: CrewletDeliveriesLate
         expr: |
           max by (job) (crewlet_fleet_oldest_delivery_age_seconds) > 15 * 60
-          unless on (job) crewlet_seats_waiting{reason=~"configuration|keys|outage|budget"} > 0
-          unless on (job) crewlet_fleet_seats_unheld > 0
-          unless on (job) crewlet_faults{kind="write_refused"} > 0
+          unless on (job) crewlet_seats_waiting{reason="budget"} > 0
+          unless on (job) ALERTS{alertname=~"CrewletSeatsBlocked|CrewletSeatsUnheld", alertstate="firing"}
+          unless on (job) ALERTS{alertname="CrewletDiskFault", kind="write_refused", alertstate="firing"}
         for: 10m
         keep_firing_for: 2m
         labels: { severity: warning }

@@ -298,8 +298,8 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: crewlet, instance: n3 }
             exp_annotations:
-              summary: A node is down, or cut off from its fleet.
-              description: 'n3 of crewlet does not answer Prometheus, or does not reach the store.'
+              summary: A node is down, cut off from its fleet, or keeps restarting.
+              description: 'n3 of crewlet does not answer Prometheus, does not reach the store, or keeps restarting.'
               runbook: docs/operating/runbook.md#crewletnodelost
 
   - name: one node is cut off

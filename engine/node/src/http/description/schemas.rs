@@ -29,7 +29,17 @@ pub(super) fn complete(description: &mut Value) {
         leave_open(schema);
     }
     description["components"]["schemas"] = schemas.into();
+    keep_verbatim(&mut description["components"]["schemas"]["BackupManifest"]);
     reword(&mut description["components"]["schemas"]);
+}
+
+/// A client cuts a `date-time` to its own precision, which would break the manifest's checksum. It keeps a plain string.
+fn keep_verbatim(schema: &mut Value) {
+    for field in parts(&mut schema["properties"]).into_iter().filter(|field| field["format"] == "date-time") {
+        remove(field, "format");
+        let about = field["description"].as_str().unwrap_or_default();
+        field["description"] = format!("{about} The form is RFC 3339. The checksum covers every digit.").into();
+    }
 }
 
 /// The texts come from rustdoc, which says `None` for null and links names.

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-from nodes import SOON, Node, provider
+from nodes import CREWLET, SOON, Node, provider
 
 MANUAL = (Path(__file__).parents[2] / "docs/operating/api.md").read_text().split("## Generate a client")[1]
 
@@ -18,11 +18,11 @@ def example(language):
     return re.search(f"```{language}\n(.*?)```", MANUAL, re.DOTALL)[1]
 
 
-def run(node, *command):
+def run(node, *command, status=0):
     """Runs a command in the node's directory, with this environment's tools on `PATH`."""
     env = node.env | {"PATH": f"{Path(sys.executable).parent}:{node.env['PATH']}"}
     done = subprocess.run(command, cwd=node.home, env=env, capture_output=True, text=True, timeout=SOON * 3)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
@@ -67,8 +67,17 @@ def test_client_applies_a_company_and_reads_an_answer(node, generated):
         (node.home / "company.json").write_text(json.dumps(company))
         assert run(node, sys.executable, "-c", example("python")) == "pong\n"
 
+        # The first company would still answer, so the example must notice that these two fail.
+        unset = {"providers": {"p": {"base_url": base_url, "model": "${NOT_SET}"}}}
+        for change, says in [({"rolls": {}}, "invalid_company: rolls"), (unset, "the rollout is refused_by_all")]:
+            (node.home / "company.json").write_text(json.dumps(company | change))
+            assert run(node, sys.executable, "-c", example("python"), status=1).startswith(says)
+        (node.home / "company.json").write_text(json.dumps(company))
+        assert run(node, sys.executable, "-c", example("python")) == "pong\n"
+
     sys.path.insert(0, str(node.home))
     from crewlet_client import AuthenticatedClient, models
+    from crewlet_client.api.backup import record_backup
     from crewlet_client.api.config import apply_company, get_company
     from crewlet_client.api.fleet import get_fleet, list_budgets
     from crewlet_client.api.secrets import list_secrets, set_secret
@@ -86,6 +95,12 @@ def test_client_applies_a_company_and_reads_an_answer(node, generated):
 
     assert set_secret.sync_detailed("KEY", client=client, body=File(b"a secret value")).status_code == 204
     assert list_secrets.sync(client=client, reveal=True).secrets[0].value == "a secret value"
+
+    # Its checksum covers times in nanoseconds, which Python's `datetime` would cut.
+    run(node, CREWLET, "backup", "backup")
+    manifest = json.loads((node.home / "backup/manifest.json").read_text())
+    assert models.BackupManifest.from_dict(manifest).to_dict() == manifest
+    assert record_backup.sync_detailed(client=client, body=models.BackupManifest.from_dict(manifest)).status_code == 204
 
     later = node.get("/health").json() | {"posture": "of_a_later_release", "new": 1}
     health = models.Health.from_dict(later)

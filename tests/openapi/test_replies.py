@@ -192,12 +192,13 @@ def test_node_without_a_company_and_its_restore(home, node, api, company):
         api.call(empty, "finish_restore", 200, run=7)
 
 
-def test_cluster(home, api):
+def test_cluster_also_without_a_quorum(home, api):
     names, ports = ["m1", "m2", "m3"], free_ports(6)
     peers = {name: f"127.0.0.1:{port}" for name, port in zip(names, ports[3:], strict=True)}
     cluster = {"name": "test", "peers": peers, "secret": "the secret of the test's cluster"}
     with ExitStack() as stack:
-        first, *_, last = [stack.enter_context(Node(home, name, ports[n], cluster)) for n, name in enumerate(names)]
+        nodes = [stack.enter_context(Node(home, name, ports[n], cluster)) for n, name in enumerate(names)]
+        first, second, last = nodes
         first.started(nodes=3)
         first.until("/query/fleet?margin=true", lambda fleet: fleet["margin"]["may_fail"] == 1)
         api.call(first, "get_fleet", 200, query={"margin": "true"})
@@ -206,6 +207,17 @@ def test_cluster(home, api):
         api.call(first, "retire_member", 200, member="gone")
         api.call(first, "drain_node", 202, node=last.name, query={"force": "true"})
         assert last.process.wait(SOON) == 0
+
+        second.process.kill()
+        first.until("/health", lambda health: "no_quorum" in [fault["kind"] for fault in health["faults"]])
+        assert api.call(first, "get_health", 200).json()["faults"]
+        assert not api.call(first, "get_readiness", 503).json()["ready"]
+        api.call(first, "set_secret", 503, name="KEY", body=b"a secret value")
+        # A bucket that this broker led still answers for some seconds.
+        by = time.monotonic() + SOON
+        while first.get("/query/fleet").status_code == 200 and time.monotonic() < by:
+            time.sleep(0.2)
+        assert "no_quorum" in [problem["path"] for problem in api.call(first, "get_fleet", 503).json()["problems"]]
 
 
 def test_every_operation_had_a_success(api):

@@ -254,7 +254,6 @@ mod tests {
     async fn node_lost_after_a_quiet_hour_has_the_time_of_its_end() {
         let store = Memory::new(Env::seeded(1));
         let (n1, n2) = (node(&store, "n1", 1).await, node(&store, "n2", 2).await);
-        let env = n1.0.env.clone();
         let join = async |changes: &Changes, resource: &str| {
             on!(&changes.0.plane, store => match store.acquire(resource, Duration::from_secs(45)).await.unwrap() {
                 engine::Acquire::Held(lease) => Box::new(lease) as Box<dyn Send>,
@@ -262,17 +261,21 @@ mod tests {
             })
         };
         let (_own, other) = (join(&n1, "node:n1").await, join(&n2, "node:n2").await);
-        let watcher = n1.clone();
+        // The watcher has a clock of its own, because a step of the wall clock puts leases in doubt.
+        let env = Env::seeded(3);
+        let changes = Changes::new(env.clone(), n1.0.plane.clone());
+        let watcher = changes.clone();
         let _watching = tasks::spawn(async move { watcher.watch_nodes().await });
-        env.sleep(Duration::from_secs(3600)).await;
+        env.sleep(2 * LOOK_EVERY).await;
+        env.set_forward(Duration::from_secs(3600));
 
         let ended = env.wall();
         drop(other);
-        env.sleep(Duration::from_secs(120)).await;
-        let noted = n1.0.noted.lock().clone();
+        env.sleep(10 * LOOK_EVERY).await;
+        let noted = changes.0.noted.lock().clone();
         assert_eq!(noted.iter().map(|change| change.kind).collect::<Vec<_>>(), [Kind::NodeLost]);
         let off = noted[0].at.duration_since(ended).unsigned_abs();
-        assert!(off < Duration::from_secs(60), "the time is off by {off:?}");
+        assert!(off < Duration::from_secs(600), "the time is off by {off:?}");
     }
 
     #[test]

@@ -192,7 +192,9 @@ impl Fuzz<'_> {
         assert!(!status.is_server_error() || may_be_unready && status == 503, "{what}: {status} {text}");
         assert!(status != StatusCode::REQUEST_TIMEOUT, "{what}: no answer in time");
         assert!(!text.contains(PLANTED), "{what}: {text}");
-        if !status.is_success() {
+        // `If-None-Match: *` matches the page, and that reply has no body.
+        let is_unchanged = path == "/dashboard" && status == StatusCode::NOT_MODIFIED;
+        if !status.is_success() && !is_unchanged {
             assert!(answer["error"].is_string() || answer["ready"].is_boolean(), "{what}: {text}");
         }
         let mut ids = self.ids.lock();

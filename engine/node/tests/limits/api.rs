@@ -66,7 +66,7 @@ async fn webhook_of_tiny_values(rig: &Rig) {
     assert_eq!(rig.webhook("first", body(99).into_bytes()).await.0, 202);
     let (before, most) = (rig.peak(), limit("a webhook's body, also after gzip is inflated").most);
     assert_eq!(rig.webhook("tiny", body(most - 99).into_bytes()).await.0, 202);
-    assert!(rig.peak() - before < 40 * most, "{} MiB more", (rig.peak() - before) / MIB);
+    assert!(rig.grown(before) < 40 * most, "{} MiB more", rig.grown(before) / MIB);
 }
 
 async fn request_body(rig: &Rig) {

@@ -34,7 +34,7 @@ async fn reply_values(rig: &Rig) {
     rig.still_serves().await;
     let before = rig.peak();
     rig.is_given_up(json!({"values": (bytes.most - 200) / 4}), &values).await;
-    assert!(rig.peak() - before < 6 * bytes.most, "{} MiB more", (rig.peak() - before) / MIB);
+    assert!(rig.grown(before) < 6 * bytes.most, "{} MiB more", rig.grown(before) / MIB);
     assert_eq!(rig.turn(json!({"values": values.most - 20})).await["reply"], "x");
 }
 
@@ -69,7 +69,7 @@ async fn compressed_reply(rig: &Rig) {
     let why = |state: &Value| state["waiting"]["since"].is_string().then(|| state["waiting"]["why"].clone());
     let why = rig.until_message(&id, why).await;
     assert!(why.as_str().unwrap().contains("the provider p"), "{why}");
-    assert!(rig.peak() - before < 64 * MIB, "{} MiB more", (rig.peak() - before) / MIB);
+    assert!(rig.grown(before) < 64 * MIB, "{} MiB more", rig.grown(before) / MIB);
 }
 
 #[tokio::test]

@@ -135,6 +135,11 @@ impl Rig {
         line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
     }
 
+    /// How far the peak has risen since `before`. The kernel's count is approximate, so a later peak can read lower.
+    pub(crate) fn grown(&self, before: usize) -> usize {
+        self.peak().saturating_sub(before)
+    }
+
     /// Expects that the node still runs a turn, and has stayed below its cap.
     pub(crate) async fn still_serves(&self) {
         assert_eq!(self.turn(json!({"text": 2})).await["reply"], "xx");

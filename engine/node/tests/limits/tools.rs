@@ -39,7 +39,7 @@ async fn large_structured_result_costs_little_memory() {
         let (bytes, text) = rig.call(server, json!({"structure": 15_000_000})).await;
         assert!(bytes == kept && text.starts_with(r#"{"rows":[{"n":0},{"n":0},"#), "{server}: {bytes} {text}");
         // The allocator takes huge pages for each thread, so even a small result can add 10 MiB.
-        assert!(rig.peak() - before < 32 * MIB, "{server}: {} MiB more", (rig.peak() - before) / MIB);
+        assert!(rig.grown(before) < 32 * MIB, "{server}: {} MiB more", rig.grown(before) / MIB);
     }
     rig.still_serves().await;
 }

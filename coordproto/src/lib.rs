@@ -18,7 +18,10 @@
 //! - [`input`]: texts, durations, counts and sizes as people save and type them.
 //! - [`node_file`]: the file that describes one node to itself.
 //! - [`expected`]: which type belongs at each place of a company document or a node file.
+//! - [`events`]: events between nodes, and the questions about them.
 //! - [`fault`]: the faults that a node knows of.
+//! - [`presence`]: what a node says about itself, and which roles a fleet lacks.
+//! - [`runs`]: the messages that schedules have sent.
 //! - [`placement`]: which node holds which seat.
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
 //! - [`cluster`]: what the brokers of a cluster report, and how many of them may fail.
@@ -35,6 +38,7 @@ pub mod batch;
 pub mod chat;
 pub mod cluster;
 pub mod company;
+pub mod events;
 pub mod expected;
 pub mod fault;
 pub mod input;
@@ -45,7 +49,9 @@ pub mod members;
 pub mod node_file;
 pub mod placement;
 pub mod posture;
+pub mod presence;
 pub mod record;
+pub mod runs;
 pub mod slot;
 pub mod tally;
 pub mod terminal;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use coordproto::presence::Presence;
 use crewlet::control::stage::{Part, Stage, Step};
 use crewlet::control::{self, ActivateError, Control, Dependencies};
 use crewlet::local::Local;
@@ -107,7 +108,7 @@ impl Rollout {
         let (node, lease_ttl) = (Some(id.clone()), Duration::from_secs(45));
         let options = coordination::Options { node, prefix: run.prefix.clone(), replicas: run.replicas, lease_ttl };
         let store = Box::pin(Coordination::open(run.env.clone(), &store, options)).await?;
-        let Acquire::Held(presence) = store.announce(json!({})).await? else {
+        let Acquire::Held(presence) = store.announce(Presence::default().meta()).await? else {
             unreachable!("the buckets of this run are new");
         };
         let local = Local::open(&dir.join(&id), run.env.clone()).await;

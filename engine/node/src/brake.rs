@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Error;
+use coordproto::presence::Presence;
 use coordproto::record::brake::{AtWork, Brake, CRASHES_MIN, Ended, Live};
 use coordproto::record::change::Kind;
 use engine::env::{Env, Instant};
@@ -20,11 +21,10 @@ use engine::safe_default::OrSafeDefault;
 use engine::slots::brakes::Crashes;
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use self::at_work::Seats;
 pub use self::at_work::Working;
-use crate::changes::{Changes, STARTED_AT};
+use crate::changes::Changes;
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
 
@@ -195,8 +195,10 @@ impl Shared {
             engine::Error::Unknown(unknown) => Error::Unknown(unknown),
             error => unreachable!("listing a class of this build: {error}"),
         })?;
-        let started_at = |about: Value| about.get(STARTED_AT)?.as_str()?.parse().ok();
-        let live = |lease: LeaseView| Live { process: lease.owner, started_at: lease.meta.and_then(started_at) };
+        let live = |lease: LeaseView| Live {
+            started_at: Presence::read(lease.meta.as_ref()).started_at,
+            process: lease.owner,
+        };
         Ok(leases.into_iter().map(live).collect())
     }
 

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::presence::Presence;
 use coordproto::record::change::{Change, FleetChange, Journal, Kind, merge};
 use engine::env::Env;
 use engine::lease::LeaseView;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::plane::{Plane, on};
@@ -196,9 +196,7 @@ impl Members {
         self.known.extend(listed.into_iter().map(|(process, deadline)| (process.to_owned(), deadline)));
         self.missing = missing;
         // The process that has run for the longest time has seen every other one.
-        let started_at = |lease: &LeaseView| -> Option<Timestamp> {
-            lease.meta.as_ref()?.get(STARTED_AT).and_then(Value::as_str)?.parse().ok()
-        };
+        let started_at = |lease: &LeaseView| Presence::read(lease.meta.as_ref()).started_at;
         let eldest = leases.iter().min_by_key(|lease| (started_at(lease).is_none(), started_at(lease), &lease.owner));
         if eldest.is_some_and(|lease| lease.owner == own) { lost } else { Vec::new() }
     }

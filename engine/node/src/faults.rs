@@ -6,15 +6,12 @@ use coordproto::fault::{Fault, Kind};
 use engine::env::Env;
 use tokio::sync::watch;
 
-/// The field of a node's presence that has its faults. Release 0.1.0 lacks it.
-pub(crate) const FAULTS: &str = "faults";
-
 /// How many faults of one kind a presence names. Every renewal writes them again.
 const SHARED_MAX: usize = 4;
 
 /// The faults that a node tells its fleet.
-pub(crate) fn shared(all: &[Fault]) -> Vec<&Fault> {
-    all.chunk_by(|a, b| a.kind == b.kind).flat_map(|same| same.iter().take(SHARED_MAX)).collect()
+pub(crate) fn shared(all: &[Fault]) -> Vec<Fault> {
+    all.chunk_by(|a, b| a.kind == b.kind).flat_map(|same| same.iter().take(SHARED_MAX)).cloned().collect()
 }
 
 /// The node's faults, sorted by kind and subject. Clones share them.

@@ -10,13 +10,9 @@ use coordproto::fault::Kind;
 use coordproto::members::{Listed, Retired, Step, Survey};
 use engine::broker::Membership;
 use engine::env::Env;
-use serde::Deserialize;
 
 use crate::faults::Faults;
 use crate::plane::Plane;
-
-/// The field of a node's presence with its `stream.replicas`, see [`Listed`].
-pub(crate) const REPLICAS: &str = "replicas";
 
 /// The time between two surveys while the files and the brokers agree.
 const AT_REST: Duration = Duration::from_secs(30);
@@ -106,9 +102,8 @@ impl Members {
     async fn full_survey(&self) -> Result<Survey, engine::Error> {
         let (meta, streams) = (self.brokers.members().await?, self.brokers.streams().await?);
         // A node whose list cannot be read counts as absent, which stops every step.
-        let listed = |(node, about)| Some((node, Listed::deserialize(&about).ok()?));
-        let presence: BTreeMap<String, serde_json::Value> = self.plane.presence().await?;
-        let mut announced: BTreeMap<_, _> = presence.into_iter().filter_map(listed).collect();
+        let nodes = self.plane.nodes().await?.into_iter();
+        let mut announced: BTreeMap<_, _> = nodes.filter_map(|(node, about)| Some((node, about.listed()?))).collect();
         announced.insert(self.node.clone(), self.listed.clone());
         Ok(Survey::new(self.listed.clone(), announced, &meta, streams))
     }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use coordproto::presence::Presence;
 use engine::broadcast::Broadcast;
 use engine::bursts::Bursts;
 use engine::lease::LeaseView;
@@ -73,7 +74,7 @@ impl Plane {
         Ok(self.presence().await?.into_keys().collect())
     }
 
-    /// What each live node says about itself.
+    /// What each live node says about itself, as it is stored. [`Presence::read`] decodes it.
     ///
     /// # Errors
     /// As [`Plane::live_nodes`].
@@ -85,6 +86,22 @@ impl Plane {
         };
         Ok(leases.into_iter().filter_map(node).collect())
     }
+
+    /// What each live node says about itself, by its id. An error is that of [`Plane::live_nodes`].
+    pub(crate) async fn nodes(&self) -> Result<Nodes, Error> {
+        Ok(nodes_of(&on!(self, store => store.list("node").await)?))
+    }
+}
+
+/// What live nodes say about themselves, by id.
+pub(crate) type Nodes = BTreeMap<String, Presence>;
+
+/// Reads a listing of the class `node`.
+pub(crate) fn nodes_of(leases: &[LeaseView]) -> Nodes {
+    let node = |lease: &LeaseView| {
+        Some((lease.resource.name().strip_prefix("node:")?.to_owned(), Presence::read(lease.meta.as_ref())))
+    };
+    leases.iter().filter_map(node).collect()
 }
 
 /// The node of a lease's owner: an owner is a node and the number of its process.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use coordproto::presence::Presence;
 use coordproto::record::budget::Scope;
 use coordproto::record::outcome::Outcome as Ended;
 use coordproto::tally;
@@ -133,8 +134,8 @@ impl Company {
         while env.now() < by {
             if let Ok(leases) = fleet.list("node").await {
                 let left = self.tenures.lock().left.clone();
-                let works = |about: &Value| about["withdrawn"] == false;
-                let present = leases.into_iter().filter(|lease| lease.meta.as_ref().is_some_and(works));
+                let present =
+                    leases.into_iter().filter(|lease| Presence::read(lease.meta.as_ref()).withdrawn == Some(false));
                 let present = present.filter(|lease| !left.contains_key(&lease.owner));
                 let owner = |owner: String| Some((owner.split(':').next()?.to_owned(), owner));
                 let owners: BTreeMap<_, _> = present.filter_map(|lease| owner(lease.owner)).collect();

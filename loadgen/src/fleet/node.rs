@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::key::Resource;
+use coordproto::presence::Presence;
 use engine::coordination::keeper::{Burst, Due, Keeper, Renewed};
 use engine::env::Instant;
 use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
@@ -16,7 +17,6 @@ use engine::store::{ReadConsistency, Store};
 use futures_util::future::ready;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use serde_json::json;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::{Context, membership};
@@ -107,7 +107,9 @@ impl<S: Store> Node<S> {
         }
         let mut request = LeaseRequest::new(resource.clone(), self.owner.as_str(), self.leases.lease_ttl());
         if *resource == self.presence {
-            request.meta = Some(json!({ "node": self.id, "seats": self.seats.len() }));
+            let mut about = Presence::default();
+            about.seats = Some(self.seats.len());
+            request.meta = Some(about.meta());
         } else {
             request.preferred = Some(self.id.clone());
         }

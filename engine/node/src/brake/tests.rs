@@ -41,7 +41,8 @@ impl Fleet {
             lease_ttl: Duration::from_secs(45),
         };
         let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
-        let Acquire::Held(presence) = fleet.announce(json!({STARTED_AT: started_at})).await.unwrap() else {
+        let Acquire::Held(presence) = fleet.announce(json!({crate::changes::STARTED_AT: started_at})).await.unwrap()
+        else {
             panic!("{name} is there twice")
         };
         let plane = Plane::Faulty(fleet);

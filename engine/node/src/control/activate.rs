@@ -407,21 +407,18 @@ impl Shared {
         if version <= 1 {
             return Ok(());
         }
-        let nodes = on!(&self.deps.plane, store => store.list("node").await);
-        let nodes = nodes.map_err(|error| match error {
+        let nodes = self.deps.plane.nodes().await.map_err(|error| match error {
             engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
             error => ActivateError::NotFound(error.to_string()),
         })?;
-        let known =
-            |meta: &Option<Value>| meta.as_ref().and_then(|meta| meta.get(COMPANY_VERSION)?.as_u64()).unwrap_or(1);
-        let older = nodes.iter().filter(|node| known(&node.meta) < version.into());
-        let older: Vec<String> =
-            older.map(|node| node.resource.name().trim_start_matches("node:").to_owned()).collect();
+        // A node that names no version is known to read only the first.
+        let older = nodes.into_iter().filter(|(_, about)| about.company_version.unwrap_or(1) < version);
+        let older: Vec<String> = older.map(|(id, _)| id).collect();
         if older.is_empty() { Ok(()) } else { Err(ActivateError::OlderNodes(older)) }
     }
 
     /// Keeps the current revision where an undo of `next` finds it.
-    async fn keep_for_undo(&self, current: &Target, next: &str) -> Result<(), ActivateError> {
+    pub(super) async fn keep_for_undo(&self, current: &Target, next: &str) -> Result<(), ActivateError> {
         let (body, _) = self.content(current).await?;
         let Target { revision, epoch, origin, activated_at } = current.clone();
         let copy = KeptRecord { was: EarlierActivation { revision, epoch, activated_at, origin }, body };

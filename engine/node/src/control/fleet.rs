@@ -6,24 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::{Fault, Kind};
-use coordproto::placement::Node;
 use coordproto::posture::Posture;
+use coordproto::presence::{self, MissingRole, Presence, missing_roles};
 use coordproto::record::brake::Brake;
 use coordproto::record::delivery::Full;
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::wait::Group;
 use engine::lease::LeaseView;
 use jiff::Timestamp;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::margin::{self, Margin, Presence};
+use super::margin::{self, Margin};
 use super::placement::unheld;
 use super::{Control, Shared, UnplaceableView};
-use crate::faults::{FAULTS, Faults};
+use crate::faults::Faults;
 use crate::monitor::nodes::silence;
-use crate::plane::{node_of, on};
+use crate::plane::{Nodes, node_of, nodes_of, on};
 
 /// A node of the fleet.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
@@ -178,6 +176,8 @@ pub(crate) struct FleetReport {
     #[serde(default)]
     #[schema(required = true)]
     pub(crate) faults: BTreeMap<String, Vec<Fault>>,
+    /// The roles that no live node has now. Null if that is unknown. One that lasts becomes the fault `role_missing`.
+    pub(crate) missing_roles: Option<Vec<MissingRole>>,
     /// For how many seconds each silent node has not reported. Null if the broker's clock is unknown.
     pub(crate) silent_seconds: Option<BTreeMap<String, u64>>,
     /// How many more members may fail, if the caller asked.
@@ -227,32 +227,53 @@ impl NodeView {
         self.config_error = (!report.error.is_empty()).then_some(report.error);
     }
 
-    fn present(lease: LeaseView, now: Timestamp) -> NodeView {
-        let about = lease.meta.as_ref();
+    fn present(lease: LeaseView, about: Presence, now: Timestamp) -> NodeView {
         NodeView {
             id: bare(&lease),
-            roles: said(about, "roles"),
-            labels: said(about, "labels"),
+            roles: about.roles.map(BTreeSet::from_iter),
+            labels: about.labels,
             protocol: Some(lease.protocol),
-            company_version: said(about, "company_version"),
-            key_ids: said(about, "key_ids"),
-            started_at: said(about, "started_at"),
+            company_version: about.company_version,
+            key_ids: about.key_ids.map(Vec::from_iter),
+            started_at: about.started_at,
             expires_in: Some(now.duration_until(lease.deadline).as_secs()),
-            posture: said(about, "posture"),
-            draining: said(about, "draining"),
-            turns: said(about, "turns"),
-            max_concurrent: said(about, "max_concurrent"),
-            mcp: said(about, "mcp"),
-            waits: said(about, "waits"),
+            posture: about.posture,
+            draining: about.draining,
+            turns: about.turns,
+            max_concurrent: about.max_concurrent,
+            mcp: about.mcp.and_then(|servers| servers.into_iter().map(ServerView::of).collect()),
+            waits: about.waits,
             owner: Some(lease.owner),
             ..NodeView::default()
         }
     }
 }
 
-/// A field of what a node says about itself. A newer build may mean something else by it.
-fn said<T: DeserializeOwned>(about: Option<&Value>, name: &str) -> Option<T> {
-    T::deserialize(about?.get(name)?).ok()
+impl ServerView {
+    /// Its form in a presence.
+    pub(crate) fn said(self) -> presence::Server {
+        let mut said = presence::Server::default();
+        said.state = match self.state {
+            ServerState::Running => presence::ServerState::Running,
+            ServerState::Starting => presence::ServerState::Starting,
+            ServerState::Failed => presence::ServerState::Failed,
+        };
+        (said.server, said.shared, said.error, said.since) = (self.server, self.shared, self.error, self.since);
+        (said.running, said.failed, said.tools) = (self.running, self.failed, self.tools);
+        said
+    }
+
+    /// `None` for a state that the released [`ServerState`] lacks.
+    fn of(said: presence::Server) -> Option<ServerView> {
+        let presence::Server { server, shared, state, running, failed, tools, error, since, .. } = said;
+        let state = match state {
+            presence::ServerState::Running => ServerState::Running,
+            presence::ServerState::Starting => ServerState::Starting,
+            presence::ServerState::Failed => ServerState::Failed,
+            _ => return None,
+        };
+        Some(ServerView { server, shared, state, running, failed, tools, error, since })
+    }
 }
 
 impl Control {
@@ -266,7 +287,7 @@ impl Control {
 }
 
 /// The fleet without its margin, and what its live nodes say.
-async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Error> {
+async fn read(control: &Control) -> Result<(FleetReport, Nodes), engine::Error> {
     let plane = &control.0.deps.plane;
     let (present, seats, duties) = on!(plane, store => {
         tokio::try_join!(store.list("node"), store.list("seat"), store.list("worker"))
@@ -281,11 +302,13 @@ async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Erro
             .collect()
     };
     let (seats, duties, now) = (held(seats), held(duties), control.0.deps.env.wall());
-    let live = present.iter().map(|lease| (bare(lease), Node::read(lease.meta.as_ref()))).collect();
+    let about = nodes_of(&present);
+    let live = about.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
     let (free, unplaceable) = control.0.deps.runtime.current().map(|applied| unheld(&applied, &live, &seats)).unzip();
 
-    let about: Presence = present.iter().map(|lease| (bare(lease), lease.meta.clone().unwrap_or_default())).collect();
-    let faults = about.iter().filter_map(|(id, about)| Some((id.clone(), said(Some(about), FAULTS)?))).collect();
+    // A listing without this node is from its start, or from the end of an outage.
+    let missing_roles = missing_roles(about.values()).filter(|_| about.contains_key(&control.0.options.node));
+    let faults = about.iter().filter_map(|(id, about)| Some((id.clone(), about.faults.clone()?))).collect();
     let lease_ttl = on!(plane, store => store.lease_ttl());
     let silent_seconds = status.as_ref().ok().map(|status| {
         let gone = status.nodes.iter().filter(|row| !about.contains_key(&row.node));
@@ -296,11 +319,11 @@ async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Erro
 
     let mut nodes: BTreeMap<String, NodeView> = present
         .into_iter()
-        .map(|mut lease| {
-            lease.meta.iter_mut().for_each(|about| control.0.deps.keyring.open_presence(about));
-            lease
+        .map(|lease| {
+            let mut about = Presence::read(lease.meta.as_ref());
+            control.0.deps.keyring.open_presence(&mut about);
+            NodeView::present(lease, about, now)
         })
-        .map(|lease| NodeView::present(lease, now))
         .map(|node| (node.id.clone(), node))
         .collect();
     nodes.values_mut().for_each(|node| node.seats = Some(0));
@@ -326,7 +349,7 @@ async fn read(control: &Control) -> Result<(FleetReport, Presence), engine::Erro
         target_epoch: target.ok().flatten().map(|target| target.epoch),
         inbox_full: full.ok(),
     };
-    Ok((FleetReport { fleet, faults, silent_seconds, margin: None }, about))
+    Ok((FleetReport { fleet, faults, missing_roles, silent_seconds, margin: None }, about))
 }
 
 /// The name of a lease without its class.

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use coordproto::record::keys::Opens;
 use engine::env::Env;
 use serde::{Deserialize, Serialize};
 
@@ -47,10 +46,10 @@ pub(crate) async fn forget_key(
     if keyring.key_ids().iter().any(|own| own == id) {
         return Err(ForgetError::Held("this node".to_owned()));
     }
-    for (node, about) in plane.presence().await.map_err(SecretError::from)? {
+    for (node, about) in plane.nodes().await.map_err(SecretError::from)? {
         // This node's earlier process may still be listed.
         let is_other = node != on!(plane, store => store.node());
-        if is_other && Opens::deserialize(&about).is_ok_and(|opens| opens.key_ids.contains(id)) {
+        if is_other && about.key_ids.is_some_and(|ids| ids.contains(id)) {
             return Err(ForgetError::Held(node));
         }
     }

@@ -9,14 +9,10 @@ use coordproto::cluster::{Links, may_fail, pairs};
 use engine::Coordination;
 use engine::env::Env;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::fleet::bare;
-use super::stopping::{BROKERS, names};
 use super::{Control, Shared};
-use crate::faults::FAULTS;
 use crate::monitor::links;
-use crate::plane::{Plane, on};
+use crate::plane::{Nodes, Plane};
 
 /// How often the replicas are read, and the wait in between. Each is behind for a moment after a write.
 const READS: u32 = 4;
@@ -44,12 +40,9 @@ pub(crate) struct Survey {
     pub(crate) is_sound: bool,
 }
 
-/// What live nodes say about themselves, by id.
-pub(super) type Presence = BTreeMap<String, Value>;
-
 /// The links between these members, as the members see them now.
-pub(super) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, present: &Presence) -> Links {
-    let is_old = |member: &&String| present.get(*member).is_none_or(|about| about.get(FAULTS).is_none());
+pub(super) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, present: &Nodes) -> Links {
+    let is_old = |member: &&String| present.get(*member).is_none_or(|about| !about.reports_faults());
     let is_complete = |links: &Links| pairs(members).all(|(a, b)| links.between(a, b).is_some());
     links::ask(env, plane.broadcast(), members.iter().filter(is_old).cloned().collect(), is_complete).await
 }
@@ -57,18 +50,17 @@ pub(super) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, 
 /// The margin alone, without a reading of the seats.
 pub(crate) async fn now(control: &Control) -> Result<Margin, engine::Error> {
     let Shared { deps, options, .. } = &*control.0;
-    let present = on!(&deps.plane, store => store.list("node").await)?;
-    let present = present.into_iter().map(|lease| (bare(&lease), lease.meta.unwrap_or_default())).collect();
+    let present = deps.plane.nodes().await?;
     Ok(Box::pin(read(&deps.env, &deps.plane, &options.node, &present)).await)
 }
 
 /// The margin of the fleet, as `node` sees it.
-pub(super) async fn read(env: &Env, plane: &Plane, node: &str, present: &Presence) -> Margin {
+pub(super) async fn read(env: &Env, plane: &Plane, node: &str, present: &Nodes) -> Margin {
     survey(env, plane, node, present).await.margin
 }
 
 /// The state of the members, as `node` sees it. It takes a request for each bucket, and more while a replica is behind.
-pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Presence) -> Survey {
+pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Nodes) -> Survey {
     let unknown = |members, why: String| Survey {
         margin: Margin { members, may_fail: None, reasons: vec![why] },
         reachable: None,
@@ -86,7 +78,7 @@ pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Prese
         is_sound: true,
     };
     let Plane::Nats(store) = plane else { return unreplicated(1) };
-    let Some(members) = present.get(node).and_then(|about| names(about, BROKERS)) else {
+    let Some(members) = present.get(node).and_then(|about| about.brokers.as_ref()) else {
         return unknown(None, format!("{node} is not in the list of nodes"));
     };
     let listed = (!members.is_empty()).then_some(members.len());

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error};
+use coordproto::presence::Presence;
 use coordproto::record::kept::{TrialRecord, undone_key};
 use coordproto::record::secret::{Sealed, Secret};
 use engine::slots::table::Change;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::secrets::purpose;
 use super::{Control, SecretError, Shared, Verdict, document, trial};
@@ -77,7 +77,7 @@ impl Control {
     pub async fn rekey(&self) -> Result<Rekeyed, SecretError> {
         let shared = &self.0;
         let key = shared.deps.keyring.wanted().ok_or(SecretError::NoKeyring)?.to_owned();
-        let present = shared.deps.plane.presence().await?;
+        let present = shared.deps.plane.nodes().await?;
         let nodes: BTreeMap<String, Verdict> =
             present.iter().filter_map(|(node, about)| Some((node.clone(), lacks(about, &key)?))).collect();
         if !nodes.is_empty() {
@@ -93,9 +93,9 @@ impl Control {
 }
 
 /// Why a node may not have a key. `None` if it has.
-fn lacks(about: &Value, key: &str) -> Option<Verdict> {
-    match about.get(KEY_IDS).and_then(Value::as_array) {
-        Some(ids) if ids.iter().any(|id| id == key) => None,
+fn lacks(about: &Presence, key: &str) -> Option<Verdict> {
+    match &about.key_ids {
+        Some(ids) if ids.contains(key) => None,
         Some(_) => Some(Verdict::Faults(vec![format!("has no key {key:?}")])),
         None => Some(Verdict::Unknown("does not say which keys it has".to_owned())),
     }

@@ -10,14 +10,13 @@ use std::time::Duration;
 use coordproto::api::info::ReplicaState;
 use coordproto::cluster::pairs;
 use coordproto::placement::{Fleet, Node};
+use coordproto::presence::Presence;
 use engine::Acquire;
 use engine::slots::config::Payload;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::margin::{self, Presence};
-use super::{Control, Dependencies, KEY_IDS, Shared};
-use crate::plane::{Plane, on};
+use super::{Control, Dependencies, Shared, margin};
+use crate::plane::{Nodes, Plane, on};
 use crate::seal::sealed_with;
 
 /// The field of a node's presence that names the nodes whose brokers keep the fleet's records. Empty: other brokers keep them.
@@ -87,14 +86,14 @@ impl Control {
     /// # Errors
     /// Unknown, when the list of nodes cannot be read.
     pub async fn may_stop(&self, node: &str) -> Result<Option<StopCheck>, engine::Error> {
-        let mut present = self.0.deps.plane.presence().await?;
+        let mut present = self.0.deps.plane.nodes().await?;
         // A node that stops already takes nothing over.
-        present.retain(|id, about| id == node || about.get("draining") != Some(&Value::Bool(true)));
+        present.retain(|id, about| id == node || about.draining != Some(true));
         let Some(about) = present.get(node) else { return Ok(None) };
         let mut reasons: Vec<StopReason> = self.0.seats_without_a_place(node, &present).await.into_iter().collect();
         reasons.extend(roles_left(node, about, &present));
         reasons.extend(self.0.keys_without_a_holder(node, &present).await);
-        match names(about, BROKERS) {
+        match about.brokers.clone() {
             None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
             Some(brokers) if brokers.contains(node) => {
                 let brokers = Box::pin(self.0.after_replacement(brokers, &present)).await;
@@ -125,10 +124,8 @@ impl Control {
         let Dependencies { env, plane, .. } = &self.0.deps;
         let by = env.now() + SHOWN_WITHIN;
         while env.now() < by {
-            let stops = |present: &Presence| {
-                present.get(node).is_none_or(|about| about.get("draining") == Some(&Value::Bool(true)))
-            };
-            match plane.presence().await {
+            let stops = |present: &Nodes| present.get(node).is_none_or(|about| about.draining == Some(true));
+            match plane.nodes().await {
                 Ok(present) if stops(&present) => return,
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "nodes_not_listed"),
@@ -198,7 +195,7 @@ impl Shared {
     }
 
     /// The seats that only this node may hold.
-    async fn seats_without_a_place(&self, node: &str, present: &Presence) -> Option<StopReason> {
+    async fn seats_without_a_place(&self, node: &str, present: &Nodes) -> Option<StopReason> {
         let target = match on!(&self.deps.plane, store => store.config().target().await) {
             Ok(target) => target?,
             Err(error) => return Some(unknown(format!("the company's current revision is unknown: {error}"))),
@@ -208,7 +205,7 @@ impl Shared {
             return Some(unknown(format!("{} has not applied the current company yet", self.options.node)));
         };
         let mut nodes: BTreeMap<String, Node> =
-            present.iter().map(|(id, about)| (id.clone(), Node::read(Some(about)))).collect();
+            present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
         let dark = |nodes: &BTreeMap<String, Node>| -> BTreeSet<String> {
             let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
             Fleet::new(roles, nodes).unplaceable().map(|(seat, _)| seat.to_owned()).collect()
@@ -220,12 +217,12 @@ impl Shared {
     }
 
     /// The keys that only this node has, if something is sealed with them.
-    async fn keys_without_a_holder(&self, node: &str, present: &Presence) -> Vec<StopReason> {
+    async fn keys_without_a_holder(&self, node: &str, present: &Nodes) -> Vec<StopReason> {
         let plane = &self.deps.plane;
-        let mut own = present.get(node).and_then(|about| names(about, KEY_IDS)).unwrap_or_default();
+        let mut own = present.get(node).and_then(|about| about.key_ids.clone()).unwrap_or_default();
         let mut silent = BTreeSet::new();
         for (id, about) in present.iter().filter(|(id, _)| *id != node) {
-            match names(about, KEY_IDS) {
+            match &about.key_ids {
                 Some(keys) => own.retain(|key| !keys.contains(key)),
                 None => drop(silent.insert(id.clone())),
             }
@@ -269,7 +266,7 @@ impl Shared {
     }
 
     /// The members. A node's file names a retired one until its restart, and the buckets then show its successor.
-    async fn after_replacement(&self, listed: BTreeSet<String>, present: &Presence) -> BTreeSet<String> {
+    async fn after_replacement(&self, listed: BTreeSet<String>, present: &Nodes) -> BTreeSet<String> {
         let Plane::Nats(store) = &self.deps.plane else { return listed };
         if listed.iter().all(|member| present.contains_key(member)) {
             return listed;
@@ -281,7 +278,7 @@ impl Shared {
     }
 
     /// Whether the members that stay reach each other. A request crosses one link at most.
-    async fn links_left(&self, node: &str, brokers: &BTreeSet<String>, present: &Presence) -> Vec<StopReason> {
+    async fn links_left(&self, node: &str, brokers: &BTreeSet<String>, present: &Nodes) -> Vec<StopReason> {
         let Dependencies { env, plane: plane @ Plane::Nats(_), .. } = &self.deps else { return Vec::new() };
         let staying =
             brokers.iter().filter(|broker| *broker != node && present.contains_key(*broker)).cloned().collect();
@@ -313,12 +310,12 @@ impl Shared {
 }
 
 /// The roles that only this node has. Other checks cover its seats and its broker.
-fn roles_left(node: &str, about: &Value, present: &Presence) -> Option<StopReason> {
-    let mut own = names(about, "roles").unwrap_or_default();
+fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReason> {
+    let mut own: BTreeSet<String> = about.roles.iter().flatten().cloned().collect();
     own.retain(|role| matches!(&**role, "ingress" | "workers"));
     let mut says_all = true;
     for (_, about) in present.iter().filter(|(id, _)| *id != node) {
-        match names(about, "roles") {
+        match &about.roles {
             Some(roles) => own.retain(|role| !roles.contains(role)),
             None => says_all = false,
         }
@@ -328,7 +325,7 @@ fn roles_left(node: &str, about: &Value, present: &Presence) -> Option<StopReaso
 }
 
 /// Whether a majority of the brokers is left.
-fn brokers_left(node: &str, brokers: &BTreeSet<String>, present: &Presence) -> Option<StopReason> {
+fn brokers_left(node: &str, brokers: &BTreeSet<String>, present: &Nodes) -> Option<StopReason> {
     let left: BTreeSet<String> =
         brokers.iter().filter(|broker| *broker != node && present.contains_key(*broker)).cloned().collect();
     (left.len() <= brokers.len() / 2).then(|| match brokers.len() {
@@ -363,11 +360,6 @@ fn without_majority(node: &str, buckets: &[(String, Vec<ReplicaState>)]) -> Vec<
     };
     let alone = (!alone.is_empty()).then(|| no(format!("its broker has the only copy of {}", some("bucket", &alone))));
     alone.into_iter().chain(behind.into_iter().map(reason)).collect()
-}
-
-/// A list of names in what a node says about itself.
-pub(super) fn names(about: &Value, field: &str) -> Option<BTreeSet<String>> {
-    BTreeSet::deserialize(about.get(field)?).ok()
 }
 
 /// Names the first of these.

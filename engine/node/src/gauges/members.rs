@@ -3,28 +3,26 @@
 //! Each member's monitor watches its links and replicas, and its presence names their faults. Uses [`crate::control`]'s margin.
 //! Tests: in this file, and `engine/node/tests/gauges.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::fault::{Fault, Kind};
+use coordproto::presence::Presence;
 use engine::env::Instant;
-use serde::Deserialize;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use super::Options;
 use super::readings::{Readings, Sample, Topic};
 use super::seats::Present;
-use crate::control::{BROKERS, Survey, survey};
-use crate::faults::FAULTS;
+use crate::control::{Survey, survey};
 use crate::metrics::fleet::{MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND};
-use crate::plane::{Plane, on};
+use crate::plane::{Nodes, Plane, on};
 
 /// How many rounds a sound survey serves at most.
 const ROUNDS_KEPT: u32 = 40;
 
 /// The live nodes, each with the members that its file lists.
-type Layout = Vec<(String, Option<Value>)>;
+type Layout = Vec<(String, Option<BTreeSet<String>>)>;
 
 pub(super) async fn members(options: &Options, readings: &Readings, mut present: watch::Receiver<Present>) {
     let node = on!(&options.plane, store => store.node());
@@ -49,11 +47,19 @@ pub(super) async fn members(options: &Options, readings: &Readings, mut present:
 }
 
 /// `None` if a node names a fault that may concern the brokers.
-fn calm_layout(nodes: &BTreeMap<String, Value>) -> Option<Layout> {
-    let is_apart = |fault: &Fault| matches!(fault.kind, Kind::Database | Kind::KeyMissing | Kind::LogDropped);
-    let is_calm = |faults: &Value| matches!(Vec::<Fault>::deserialize(faults), Ok(all) if all.iter().all(is_apart));
-    let layout = || nodes.iter().map(|(id, about)| (id.clone(), about.get(BROKERS).cloned())).collect();
-    nodes.values().filter_map(|about| about.get(FAULTS)).all(is_calm).then(layout)
+fn calm_layout(nodes: &Nodes) -> Option<Layout> {
+    let is_apart = |fault: &Fault| {
+        matches!(
+            fault.kind,
+            Kind::Database | Kind::KeyMissing | Kind::LogDropped | Kind::RoleMissing | Kind::EventsDropped
+        )
+    };
+    let is_calm = |about: &Presence| match &about.faults {
+        Some(faults) => faults.iter().all(is_apart),
+        None => !about.reports_faults(),
+    };
+    let layout = || nodes.iter().map(|(id, about)| (id.clone(), about.brokers.clone())).collect();
+    nodes.values().all(is_calm).then(layout)
 }
 
 /// Whether the replicas of the next bucket are current. Any other answer leads to a full survey.
@@ -83,9 +89,10 @@ mod tests {
     fn fault_of_a_broker_or_another_list_of_members_ends_a_sound_survey() {
         let layout = |brokers: &[&str], kind: Kind| {
             let faults = [Fault::new(kind, "", "", Timestamp::UNIX_EPOCH)];
-            calm_layout(&[("n1".to_owned(), json!({BROKERS: brokers, FAULTS: faults}))].into())
+            let about = Presence::read(Some(&json!({"brokers": brokers, "faults": faults})));
+            calm_layout(&[("n1".to_owned(), about)].into())
         };
-        assert!(layout(&["n1"], Kind::LogDropped).is_some());
+        assert!(layout(&["n1"], Kind::LogDropped).is_some() && layout(&["n1"], Kind::RoleMissing).is_some());
         assert_ne!(layout(&["n1"], Kind::LogDropped), layout(&["n1", "n2"], Kind::LogDropped));
         assert_eq!(layout(&["n1"], Kind::RouteMissing), None);
     }

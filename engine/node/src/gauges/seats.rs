@@ -7,22 +7,21 @@ use std::sync::Arc;
 
 use coordproto::placement::{Fleet, Node, SEATS};
 use engine::env::Instant;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use super::Options;
 use super::readings::{Reading, Readings, Sample, Topic};
 use crate::metrics::fleet::{FREE, NODES, SEATS_HELD, SEATS_UNHELD, SEATS_WANTED, UNPLACEABLE};
-use crate::plane::on;
+use crate::plane::{Nodes, on};
 
 /// What each live node says about itself, and when the listing began. `None` while that is unknown.
-pub(super) type Present = Option<(Instant, Arc<BTreeMap<String, Value>>)>;
+pub(super) type Present = Option<(Instant, Arc<Nodes>)>;
 
 /// Lists the nodes, for their gauge and for the topics that follow `present`.
 pub(super) async fn nodes(options: &Options, readings: &Readings, present: &watch::Sender<Present>) {
     loop {
         let began = options.env.now();
-        let listed = options.plane.presence().await.map(Arc::new);
+        let listed = options.plane.nodes().await.map(Arc::new);
         present.send_replace(listed.as_ref().ok().map(|nodes| (began, nodes.clone())));
         readings.set(Topic::Nodes, began, listed.map(|nodes| vec![(&NODES, None, nodes.len() as f64)]));
         options.next_round(began).await;
@@ -39,9 +38,8 @@ pub(super) async fn seats(options: &Options, readings: &Readings, mut present: w
     }
 }
 
-async fn read(options: &Options, present: &BTreeMap<String, Value>) -> Reading {
-    let nodes: BTreeMap<String, Node> =
-        present.iter().map(|(id, about)| (id.clone(), Node::read(Some(about)))).collect();
+async fn read(options: &Options, present: &Nodes) -> Reading {
+    let nodes: BTreeMap<String, Node> = present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
     let hosts = || nodes.values().filter(|node| node.roles.contains(SEATS));
     let counted: Option<usize> = hosts().map(|node| node.seats).sum();
     let Some(applied) = options.company() else {

@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use coordproto::fault::Fault;
 use coordproto::posture::Decision;
+use coordproto::presence::Presence;
+use coordproto::{company, events, node_file};
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::store::Store;
 use engine::{Acquire, Coordination, Lease};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use super::RETRY_MAX;
-use crate::faults::{self, FAULTS};
+use crate::control::ServerView;
+use crate::faults;
 use crate::mcp::{Rows, summary};
 use crate::seal::Keyring;
 use crate::seats;
@@ -37,7 +40,7 @@ const WAITS_EVERY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct About {
     /// What never changes.
-    pub(crate) node: Value,
+    pub(crate) node: Presence,
     /// How its MCP servers stand. `None` on a node that starts none.
     pub(crate) servers: Option<watch::Receiver<Rows>>,
     /// What its seat host says. `None` on a node without one.
@@ -59,49 +62,55 @@ pub(crate) struct About {
     /// The faults that it knows of.
     pub(crate) faults: Option<watch::Receiver<Vec<Fault>>>,
     /// All of that, as it was read last.
-    pub(crate) known: Value,
+    pub(crate) known: Presence,
+}
+
+/// What a node that starts now says about itself for as long as it runs.
+pub(super) fn announced(env: &Env, file: &node_file::Node, brokers: &[String], replicas: Option<u8>) -> Presence {
+    let mut about = Presence::default();
+    (about.roles, about.labels) = (Some(file.roles.clone()), Some(file.labels.clone()));
+    (about.max_concurrent, about.started_at) = (Some(file.max_concurrent), Some(env.wall()));
+    (about.company_version, about.event_protocol) = (Some(company::VERSION), Some(events::PROTOCOL));
+    (about.brokers, about.replicas) = (Some(brokers.iter().cloned().collect()), replicas);
+    about
 }
 
 impl About {
-    fn now(&mut self) -> Value {
+    fn now(&mut self) -> Presence {
         let mut about = self.node.clone();
         if let Some(servers) = &mut self.servers {
-            about["mcp"] = json!(summary(&servers.borrow_and_update()));
+            about.mcp = Some(summary(&servers.borrow_and_update()).into_iter().map(ServerView::said).collect());
         }
         if let Some(status) = &mut self.status {
             let seats::Status { seats, withdrawn, .. } = *status.borrow_and_update();
-            (about["seats"], about["withdrawn"]) = (json!(seats), json!(withdrawn));
+            (about.seats, about.withdrawn) = (Some(seats), Some(withdrawn));
         }
-        if let Some(posture) = &mut self.posture {
-            about["posture"] = json!(posture.borrow_and_update().posture);
-        }
-        if let Some(draining) = &mut self.draining {
-            about["draining"] = json!(*draining.borrow_and_update());
-        }
-        if let Some(turns) = &mut self.turns {
-            about["turns"] = json!(*turns.borrow_and_update());
-        }
+        about.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
+        about.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());
+        about.turns = self.turns.as_mut().map(|turns| *turns.borrow_and_update());
         if let Some((waits, changed)) = self.waits.as_ref().zip(self.waits_changed.as_mut()) {
             changed.mark_unchanged();
-            about["waits"] = json!(waits.groups());
+            about.waits = Some(waits.groups());
         }
         if let Some((keyring, changed)) = self.keyring.as_ref().zip(self.keys_changed.as_mut()) {
             changed.mark_unchanged();
-            if let (Some(about), Value::Object(opens)) = (about.as_object_mut(), json!(keyring.opens())) {
-                about.extend(opens);
-            }
+            about.set_opens(keyring.opens());
         }
-        if let Some(all) = &mut self.faults {
-            about[FAULTS] = json!(faults::shared(&all.borrow_and_update()));
-        }
+        about.faults = self.faults.as_mut().map(|all| faults::shared(&all.borrow_and_update()));
         self.known = about.clone();
         about
     }
 
+    /// Whether it differs from what [`now`](About::now) returned last.
+    fn differs(&mut self) -> bool {
+        std::mem::take(&mut self.known) != self.now()
+    }
+
     /// As [`now`](About::now), in the form for the store.
     fn stored(&mut self) -> Value {
-        let about = self.now();
-        self.keyring.iter().fold(about, |about, keyring| keyring.seal_presence(about))
+        let mut about = self.now();
+        self.keyring.iter().for_each(|keyring| keyring.seal_presence(&mut about));
+        about.meta()
     }
 
     /// Waits until it may differ from what [`now`](About::now) returned last.
@@ -132,10 +141,9 @@ impl About {
     /// Keeps the record of a lease up to date.
     async fn follow<S: Store>(&mut self, env: &Env, lease: &Lease<S>) {
         loop {
-            let known = self.known.clone();
             self.changed(env).await;
             // A posture is decided more often than it changes.
-            if self.now() == known {
+            if !self.differs() {
                 continue;
             }
             while let Err(error) = lease.describe(self.stored()).await {
@@ -238,7 +246,7 @@ mod tests {
         };
         let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
         let servers = watch::Sender::<Rows>::default();
-        let about = About { node: json!({"roles": ["seats"]}), servers: Some(servers.subscribe()), ..About::default() };
+        let about = About { servers: Some(servers.subscribe()), ..About::default() };
         let (leave, left) = oneshot::channel();
         let known = watch::Sender::new(false);
         let presence = tasks::spawn(stay_present(env.clone(), fleet.clone(), about, known.clone(), left));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::presence::Presence;
 use coordproto::record::keyed::Keyed;
 use coordproto::record::keys::FleetKeys;
 use engine::Coordination;
@@ -14,12 +15,11 @@ use engine::slots::keys::Keys;
 use engine::slots::table::Change;
 use engine::store::Store;
 use engine::store::sealing::Sealer;
-use serde_json::Value;
 
 use super::{Keyring, Mode, SealError, envelope};
 
-/// The field of a presence whose causes can quote a message, and its name when it is sealed.
-const WAITS: (&str, &str) = ("waits", "sealed_waits");
+/// The purpose under which the waits of a presence are sealed.
+const WAITS: &str = "waits";
 
 impl Sealer for Keyring {
     fn seal(&self, purpose: &str, plain: &[u8]) -> Result<Option<Bytes>, Cause> {
@@ -62,30 +62,27 @@ impl Keyring {
         fleet.conversations().seal_with(&(Arc::new(self.clone()) as Arc<dyn Sealer>));
     }
 
-    /// The presence to store for what a node says about itself.
-    pub(crate) fn seal_presence(&self, mut about: Value) -> Value {
-        let Some(fields) = about.as_object_mut() else { return about };
-        let waits = fields.get(WAITS.0).filter(|waits| waits.as_array().is_some_and(|waits| !waits.is_empty()));
-        match waits.map(|waits| Sealer::seal(self, WAITS.0, waits.to_string().as_bytes())) {
-            None | Some(Ok(None)) => {}
-            Some(Ok(Some(sealed))) => {
-                fields.remove(WAITS.0);
-                fields.insert(WAITS.1.to_owned(), base64_simd::STANDARD.encode_to_string(sealed).into());
+    /// Seals the part of a presence that can quote a message.
+    pub(crate) fn seal_presence(&self, about: &mut Presence) {
+        let Some(waits) = about.waits.as_ref().filter(|waits| !waits.is_empty()) else { return };
+        match Sealer::seal(self, WAITS, &serde_json::to_vec(waits).expect("it has a JSON form")) {
+            Ok(None) => {}
+            Ok(Some(sealed)) => {
+                (about.waits, about.sealed_waits) = (None, Some(base64_simd::STANDARD.encode_to_string(sealed)));
             }
             // Readers show the waits of this node as unknown.
-            Some(Err(_)) => drop(fields.remove(WAITS.0)),
+            Err(_) => about.waits = None,
         }
-        about
     }
 
     /// Opens what [`Keyring::seal_presence`] sealed. What does not open stays absent, which readers show as unknown.
-    pub(crate) fn open_presence(&self, about: &mut Value) {
-        if let Some(digits) = about.get(WAITS.1).and_then(Value::as_str)
+    pub(crate) fn open_presence(&self, about: &mut Presence) {
+        if let Some(digits) = &about.sealed_waits
             && let Ok(sealed) = base64_simd::STANDARD.decode_to_vec(digits)
-            && let Ok(text) = Keyring::open(self, WAITS.0, &sealed)
+            && let Ok(text) = Keyring::open(self, WAITS, &sealed)
             && let Ok(waits) = serde_json::from_slice(&text)
         {
-            about[WAITS.0] = waits;
+            about.waits = Some(waits);
         }
     }
 }

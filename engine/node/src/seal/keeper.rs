@@ -15,7 +15,6 @@ use coordproto::record::keys::{FleetKeys, Opens};
 use engine::Error;
 use engine::env::{Env, Instant};
 use engine::slots::config::Payload;
-use serde::Deserialize;
 
 use super::source::Shape;
 use super::wraps::{register, wrap};
@@ -176,11 +175,11 @@ impl Keeper {
         if keyring.0.source.shape == Shape::Alone {
             return Ok(Others::new());
         }
-        let mut present = plane.presence().await?;
+        let mut present = plane.nodes().await?;
         // A record in this node's name may be that of its earlier process.
         present.remove(on!(plane, store => store.node()));
         // A presence that cannot be read announces nothing.
-        Ok(present.into_iter().map(|(id, about)| (id, Opens::deserialize(&about).unwrap_or_default())).collect())
+        Ok(present.into_iter().map(|(id, about)| (id, about.opens())).collect())
     }
 
     /// When to look again, if a fleet without a record may not begin to seal now.

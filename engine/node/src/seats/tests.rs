@@ -5,6 +5,7 @@ mod bursts;
 mod late;
 mod rest;
 mod scale;
+mod withheld;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -123,7 +124,8 @@ fn start<S: Store>(env: &Env, fleet: &Coordination<S>, runtime: &Runtime, work: 
         beat: Beat::new(env.clone()),
     };
     let (leave, left) = oneshot::channel();
-    let presence = Presence { node: about, status: Some(handle.status()), ..Presence::default() };
+    let node = coordproto::presence::Presence::read(Some(&about));
+    let presence = Presence { node, status: Some(handle.status()), ..Presence::default() };
     let presence = stay_present(env.clone(), fleet.clone(), presence, watch::Sender::new(false), left);
     let host = Host::new(fleet.clone(), deps, options, handle.clone());
     Running { handle, posture, host: tasks::spawn(host.run(async {})), leave, presence: tasks::spawn(presence) }

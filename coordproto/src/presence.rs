@@ -1,0 +1,213 @@
+//! What a node says about itself in its lease `node:ID`, and which roles a fleet lacks.
+//!
+//! Builds of several releases read it, so each field stands alone: an unknown key is ignored, and a field that does not decode
+//! leaves the others. `None` always means that the node did not say. Tests: `presence/tests.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::fault::Fault;
+use crate::members::Listed;
+use crate::node_file::ROLES;
+use crate::placement::Node;
+use crate::posture::Posture;
+use crate::record::keys::Opens;
+use crate::wait::Group;
+
+#[cfg(test)]
+mod tests;
+
+macro_rules! presence {
+    ($($(#[$doc:meta])* $field:ident: $type:ty,)*) => {
+        /// What a node says about itself.
+        #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+        #[non_exhaustive]
+        pub struct Presence {
+            $($(#[$doc])* #[serde(skip_serializing_if = "Option::is_none")] pub $field: Option<$type>,)*
+            /// The keys whose values did not decode.
+            #[serde(skip)]
+            unread: Vec<&'static str>,
+        }
+
+        impl Presence {
+            /// Reads the `meta` of a node's lease.
+            pub fn read(meta: Option<&Value>) -> Presence {
+                let mut presence = Presence::default();
+                $(if let Some(value) = meta.and_then(|meta| meta.get(stringify!($field))) {
+                    match Deserialize::deserialize(value) {
+                        Ok(said) => presence.$field = said,
+                        Err(_) => presence.unread.push(stringify!($field)),
+                    }
+                })*
+                presence
+            }
+        }
+    };
+}
+
+presence! {
+    /// What it does for the fleet, in the order of its file.
+    roles: Vec<String>,
+    /// What placements ask for.
+    labels: BTreeMap<String, String>,
+    /// How many turns can run at once.
+    max_concurrent: u32,
+    /// The newest company document that its build knows.
+    company_version: u32,
+    /// How its build exchanges events. Release 0.1.0 lacks the field.
+    event_protocol: u32,
+    /// The nodes whose brokers keep the fleet's records. Empty: an external NATS keeps them.
+    brokers: BTreeSet<String>,
+    /// `stream.replicas`, if its file sets it.
+    replicas: u8,
+    /// When its process started.
+    started_at: Timestamp,
+    /// What it does while it is behind.
+    posture: Posture,
+    /// Whether it stops.
+    draining: bool,
+    /// How many seats it holds. Only a node with the role `seats` has this field and the next five.
+    seats: usize,
+    /// Whether it takes no seats.
+    withdrawn: bool,
+    /// How many turns run on it.
+    turns: usize,
+    /// The state of its MCP servers.
+    mcp: Vec<Server>,
+    /// Its seats whose deliveries wait. A cause can quote a message, so a fleet that seals stores only an empty list here.
+    waits: Vec<Group>,
+    /// The sealed JSON of `waits`, in Base64.
+    sealed_waits: String,
+    /// The newest format of records that the fleet may write.
+    record_format: u32,
+    /// The ids of its keys.
+    key_ids: BTreeSet<String>,
+    /// The ids of the wrapping keys that it derives from its cluster's secrets.
+    secret_ids: BTreeSet<String>,
+    /// The faults that it knows of. Release 0.1.0 lacks the field.
+    faults: Vec<Fault>,
+}
+
+/// How an MCP server of the company stands on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Server {
+    /// Its name in the company.
+    pub server: String,
+    /// Whether all seats of the node share one child.
+    pub shared: bool,
+    /// The worst state of its children.
+    pub state: ServerState,
+    /// How many children answer.
+    pub running: usize,
+    /// How many children ended or did not answer.
+    pub failed: usize,
+    /// How many tools a child serves.
+    pub tools: usize,
+    /// Why one of them failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Since when that child has its state.
+    pub since: Timestamp,
+}
+
+/// The state of an MCP server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ServerState {
+    /// It answers.
+    Running,
+    /// It was started, and has not answered yet.
+    #[default]
+    Starting,
+    /// It ended or did not answer.
+    Failed,
+}
+
+impl Presence {
+    /// The `meta` for the node's lease.
+    pub fn meta(&self) -> Value {
+        serde_json::json!(self)
+    }
+
+    /// Whether the node has a role. `None` if it does not name its roles.
+    pub fn has_role(&self, role: &str) -> Option<bool> {
+        self.roles.as_ref().map(|roles| roles.iter().any(|own| own == role))
+    }
+
+    /// Whether its build reports faults, also in a form that this build cannot read. Release 0.1.0 reports none.
+    pub fn reports_faults(&self) -> bool {
+        self.faults.is_some() || self.unread.contains(&"faults")
+    }
+
+    /// The node as placement sees it. All builds must compute the same shares, so one unreadable field makes it hold no seats.
+    pub fn placement(&self) -> Node {
+        if self.unread.iter().any(|key| matches!(*key, "roles" | "labels" | "withdrawn" | "seats")) {
+            return Node::default();
+        }
+        Node {
+            roles: self.roles.iter().flatten().cloned().collect(),
+            labels: self.labels.clone().unwrap_or_default(),
+            withdrawn: self.withdrawn == Some(true),
+            seats: self.seats,
+        }
+    }
+
+    /// What its file says about the members. `None` if that is not known in full.
+    pub fn listed(&self) -> Option<Listed> {
+        let brokers = self.brokers.clone().filter(|_| !self.unread.contains(&"replicas"))?;
+        Some(Listed::new(brokers, self.replicas))
+    }
+
+    /// What it is known to open.
+    pub fn opens(&self) -> Opens {
+        Opens {
+            record_format: self.record_format,
+            key_ids: self.key_ids.clone().unwrap_or_default(),
+            secret_ids: self.secret_ids.clone().unwrap_or_default(),
+        }
+    }
+
+    /// Says what it can open.
+    pub fn set_opens(&mut self, Opens { record_format, key_ids, secret_ids }: Opens) {
+        (self.record_format, self.key_ids, self.secret_ids) = (record_format, Some(key_ids), Some(secret_ids));
+    }
+}
+
+/// A role that no live node has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct MissingRole {
+    /// `seats`, `workers`, `ingress` or `data`.
+    pub role: String,
+    /// The consequence, and what an operator can do.
+    pub detail: String,
+}
+
+/// The roles that none of these live nodes has. `None` if that is unknown: a node that names no roles may have them.
+///
+/// An empty listing is unknown too. It lacks the node that asks, as after an outage of the store.
+pub fn missing_roles<'a>(live: impl IntoIterator<Item = &'a Presence>) -> Option<Vec<MissingRole>> {
+    let live: Vec<&Presence> = live.into_iter().collect();
+    let missing = |role: &&str| {
+        let consequence = match *role {
+            "seats" => "no agent works, and deliveries wait",
+            "workers" => "no schedule is sent, no integration is reconciled, and nothing is cleaned up",
+            "ingress" => "webhooks wait, and reach no seat",
+            "data" => "no node keeps the event log",
+            _ => "its work is not done",
+        };
+        let advice = "Start a node that has it, or add it to node.roles of a node and restart that node";
+        let detail = format!("no live node has the role {role}: {consequence}. {advice}");
+        MissingRole { role: (*role).to_owned(), detail }
+    };
+    let is_missing = |role: &&&str| live.iter().all(|node| node.has_role(role) != Some(true));
+    let missing: Vec<MissingRole> = ROLES.iter().filter(is_missing).map(missing).collect();
+    let is_known = missing.is_empty() || !live.is_empty() && live.iter().all(|node| node.roles.is_some());
+    is_known.then_some(missing)
+}

@@ -11,7 +11,7 @@ use crate::api::info::ReplicaState;
 /// The broadcast subject on which members answer a [`LinksQuestion`].
 pub const LINKS: &str = "links";
 
-/// The broadcast subject on which each member sends its node id at intervals.
+/// The broadcast subject on which each member sends the owner of its leases at intervals.
 pub const MEMBER_ALIVE: &str = "alive.member";
 /// The same for the other nodes.
 pub const NODE_ALIVE: &str = "alive.node";

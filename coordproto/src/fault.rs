@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Fault {
     /// What is wrong.
     pub kind: Kind,
-    /// The member, bucket, file or key that it concerns. Empty if it concerns the whole node.
+    /// The member, bucket, file, key or role that it concerns. Empty if it concerns the whole node.
     pub subject: String,
     /// The cause, and what an operator can do.
     pub detail: String,
@@ -61,6 +61,12 @@ pub enum Kind {
     LogDropped,
     /// An external NATS refuses writes to a bucket: the bucket or the account is full, or its store has failed.
     WriteRefused,
+    /// A node without the role `data` drops events, because no data node takes them.
+    EventsDropped,
+    /// No live node has a role.
+    RoleMissing,
+    /// The fleet cannot register or remove the webhook of an integration.
+    IntegrationFailing,
     /// A kind of a newer release.
     #[serde(other)]
     Other,
@@ -83,6 +89,9 @@ impl Kind {
         Kind::KeyMissing,
         Kind::LogDropped,
         Kind::WriteRefused,
+        Kind::RoleMissing,
+        Kind::EventsDropped,
+        Kind::IntegrationFailing,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -102,6 +111,9 @@ impl Kind {
             Kind::KeyMissing => "key_missing",
             Kind::LogDropped => "log_dropped",
             Kind::WriteRefused => "write_refused",
+            Kind::EventsDropped => "events_dropped",
+            Kind::RoleMissing => "role_missing",
+            Kind::IntegrationFailing => "integration_failing",
             Kind::Other => "other",
         }
     }

@@ -1,7 +1,7 @@
 /* Each kind of fault, the worst first, and what helps. docs/operating/troubleshooting.md has the same advice.
    Tests: tests/attention.test.js, which compares the kinds with that page. */
 
-import { crewlet, subject } from "./words.js";
+import { crewlet, some, subject } from "./words.js";
 
 /**
  * @typedef {object} FaultKind
@@ -42,6 +42,11 @@ export const FAULTS = {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",
   },
+  integration_failing: {
+    level: "warn", title: () => "A webhook cannot be registered or removed",
+    advice: "Read the findings. Repair the integration's “register”, or its sender.",
+    commands: [crewlet("integrations")],
+  },
   key_missing: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "lacks", "lack")} a key`,
     advice: "Put the key back, and restart the node. Forget the key only if it is lost for good: that deletes what it sealed.",
@@ -66,6 +71,11 @@ export const FAULTS = {
     advice: "Start its node, or replace the member. Stop no other member meanwhile.",
     commands: [crewlet("fleet"), crewlet("run", "NODE_FILE")],
   },
+  role_missing: {
+    level: "bad", title: (_, roles) => `No live node has the ${roles.length > 1 ? "roles" : "role"} ${some(roles)}`,
+    advice: "Start a node that has the role. Or add the role to node.roles of a node, and restart that node.",
+    commands: [crewlet("fleet"), crewlet("run", "NODE_FILE")],
+  },
   route_missing: {
     level: "warn", title: (_, members) => `${subject("member", members, "lacks", "lack")} a link to another broker`,
     advice: "Check the addresses in stream.cluster.peers, and the firewalls in both directions. Stop no member meanwhile.",
@@ -78,6 +88,11 @@ export const FAULTS = {
     level: "warn", title: () => "The node files and the brokers list different members",
     advice: "Give all nodes the same stream.cluster.peers. Retire a member only after its replacement runs.",
     commands: [crewlet("fleet"), crewlet("retire", "MEMBER")],
+  },
+  events_dropped: {
+    level: "warn", title: (nodes) => `${subject("node", nodes, "drops", "drop")} events`,
+    advice: "Start a node that has the role data.",
+    commands: [crewlet("fleet")],
   },
   log_dropped: {
     level: "warn", title: (nodes) => `${subject("node", nodes, "drops", "drop")} log lines`,

@@ -14,6 +14,9 @@ const SEEN = { member_unreachable: "unreachable", route_missing: "link missing",
 /** The faults of a node that concern its broker. */
 const OWN = { broker_down: "broker down", disk: "disk", store_damaged: "store damaged", no_quorum: "no quorum", write_refused: "writes refused", members_differ: "members differ" };
 
+/** The faults that a node reports about the rest of the fleet. */
+const ELSEWHERE = ["integration_failing", "node_silent", "role_missing"];
+
 const none = () => h("span", { class: "soft" }, "none");
 
 /** @param {Standing} standing */
@@ -28,7 +31,7 @@ export function stateCell({ id, node, presence, silence }, faults) {
   if (presence === "silent") return [badge("bad", `silent ${span(silence)}`)];
   if (presence === "gone") return [badge("bad", silence === null ? "gone" : `gone, silent ${span(silence)}`)];
   const posture = node?.posture ?? null;
-  const others = faults.filter(({ seenBy, kind }) => seenBy === id && kind !== "node_silent" && !entry(SEEN, kind) && !entry(OWN, kind));
+  const others = faults.filter(({ seenBy, kind }) => seenBy === id && !ELSEWHERE.includes(kind) && !entry(SEEN, kind) && !entry(OWN, kind));
   return [
     node?.draining ? badge("soft", "drains") : posture === null ? unknown() : badge(BEHIND.includes(posture) ? "bad" : posture === "serve" ? "good" : "soft", posture),
     ...[...new Set(others.map(({ kind }) => kind))].map((kind) => badge("warn", kind.replaceAll("_", " "))),

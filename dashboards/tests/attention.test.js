@@ -35,6 +35,10 @@ test("a healthy fleet, a single node and a node without seats are well", () => {
   assertWell(({ fleet }) => { fleet.nodes[2] = node("n3", { roles: ["ingress"], turns: null, mcp: null, waits: null }); });
 });
 
+test("a seat at its cap is well", () => {
+  assertWell(({ fleet }) => { fleet.nodes[0].waits = [wait("rate", ["ada"])]; });
+});
+
 test("a healthy rollout is well, with its new seats and its new server", () => {
   assertWell(({ fleet, rollout }) => {
     Object.assign(rollout, { epoch: 5, activated_at: ago(10) });
@@ -122,6 +126,11 @@ test("the page knows every fault of the manual, and one of a newer release", () 
     assert.ok(item.commands.length > 0 && item.advice !== "", kind);
     assert.match(item.details[0], kind === "node_silent" ? /No word from n3/ : /^n2: n3: the words of/);
   }
+});
+
+test("a role that two nodes miss is one item that names it", () => {
+  const item = only(({ fleet }) => { fleet.faults.n2 = fleet.faults.n3 = [fault("role_missing", "workers")]; });
+  assert.deepEqual([item.level, item.title], ["bad", "No live node has the role workers"]);
 });
 
 test("100 nodes with one fault are one item", () => {

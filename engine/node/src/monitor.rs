@@ -1,13 +1,14 @@
 //! Watches the node's broker, its links and its fleet, and names what is wrong in [`Faults`].
 //!
 //! One round runs for each renewal of the leases, and more while something is suspect. Decision 39 has the reasons. Uses
-//! [`engine::broker`] and [`crate::plane`]. Tests: `engine/node/tests/faults.rs`, and in `findings` and `nodes`.
+//! [`engine::broker`] and [`crate::plane`]. Tests: `engine/node/tests/faults.rs`, and in `findings`, `nodes` and `roles`.
 
 mod broker;
 mod findings;
 pub(crate) mod links;
 pub(crate) mod nodes;
 mod pulse;
+mod roles;
 mod store;
 
 use std::collections::BTreeSet;
@@ -164,7 +165,7 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         let hurries = suspects.has_unconfirmed() || options.is_member() && suspects.has_any();
         let wait = if hurries { SUSPECT_EVERY.min(usual) } else { usual };
         if let Some(plane) = plane {
-            pulse.beat(options, plane.broadcast(), store.is_watcher()).await;
+            pulse.beat(options, plane, store.is_watcher()).await;
         }
         pulse.listen(env, env.now() + plane.map_or(wait, |plane| plane.bursts().align(wait)), usual).await;
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use coordproto::fault::Fault;
+use coordproto::fault::{Fault, Kind};
 use coordproto::wait::Group;
 
 use super::client::{Client, CommandResult, Connection};
@@ -31,7 +31,7 @@ pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
     Ok(Exit::Done)
 }
 
-fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport) -> String {
+fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin }: &FleetReport) -> String {
     let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
@@ -47,6 +47,10 @@ fn describe(FleetReport { fleet, faults, silent_seconds, margin }: &FleetReport)
         ]
     });
     let mut text = table(heads, nodes) + &describe_faults(faults);
+    let is_fault = |role: &str| faults.values().flatten().any(|it| it.kind == Kind::RoleMissing && it.subject == role);
+    for missing in missing_roles.iter().flatten().filter(|missing| !is_fault(&missing.role)) {
+        text += &format!("Now {}.\n", missing.detail);
+    }
     for node in &fleet.nodes {
         if let Some(error) = &node.config_error {
             text += &format!("{}: epoch {} failed: {error}\n", node.id, or_dash(node.config_epoch));

@@ -39,10 +39,10 @@ impl Nodes {
         &mut self,
         options: &Options,
         plane: &Plane,
+        leases: &[LeaseView],
         round: &mut Round,
     ) -> Result<(), engine::Error> {
         let (env, lease_ttl) = (&options.env, on!(plane, store => store.lease_ttl()));
-        let leases = on!(plane, store => store.list("node").await)?;
         // The broker's clock costs another listing, so an estimate comes first. It is never before the newest renewal.
         let renewed = leases.iter().filter_map(|lease| lease.deadline.checked_sub(lease_ttl).ok()).max();
         let mut clock = env.wall().max(renewed.unwrap_or(Timestamp::MIN));
@@ -53,7 +53,7 @@ impl Nodes {
         }
 
         let mut present = BTreeSet::new();
-        for lease in &leases {
+        for lease in leases {
             let node = node_of(&lease.owner);
             self.silent.remove(&node);
             if node != options.node && silence(lease, lease_ttl, clock).is_some() {

@@ -1,4 +1,4 @@
-//! Each node sends its id once a round. A node that hears another one need not ask about it.
+//! Each node sends the name of its process once a round. A node that hears another one need not ask about it.
 //!
 //! A message crosses one route at most, so hearing a member proves the link. Uses the fleet's broadcast. Tests:
 //! `engine/node/tests/faults.rs`, and the count of requests in `seats/tests/rest.rs`.
@@ -8,10 +8,11 @@ use std::future::pending;
 use std::time::Duration;
 
 use coordproto::cluster::{MEMBER_ALIVE, NODE_ALIVE};
-use engine::broadcast::{Broadcast, Listener};
+use engine::broadcast::Listener;
 use engine::env::{Env, Instant};
 
 use super::Options;
+use crate::plane::{Plane, node_of, on};
 
 /// What this node has heard.
 #[derive(Default)]
@@ -19,8 +20,8 @@ pub(super) struct Pulse {
     members: Option<Listener>,
     /// The other nodes. They are many, so only a node that watches them listens.
     nodes: Option<Listener>,
-    /// When each node's next message is overdue.
-    heard: BTreeMap<String, Instant>,
+    /// When each node's next message is overdue, and the process that sent its last one.
+    heard: BTreeMap<String, (Instant, String)>,
 }
 
 impl Pulse {
@@ -29,8 +30,14 @@ impl Pulse {
         self.heard.contains_key(node)
     }
 
-    /// Sends this node's id, and begins or ends listening. A failure only makes the next round ask.
-    pub(super) async fn beat(&mut self, options: &Options, broadcast: &Broadcast, watches_nodes: bool) {
+    /// The process that sent a node's last message, if that was in time.
+    pub(super) fn process(&self, node: &str) -> Option<&str> {
+        self.heard.get(node).map(|(_, process)| process.as_str())
+    }
+
+    /// Sends this process's name, and begins or ends listening. A failure only makes the next round ask.
+    pub(super) async fn beat(&mut self, options: &Options, plane: &Plane, watches_nodes: bool) {
+        let (broadcast, process) = (plane.broadcast(), on!(plane, store => store.owner()));
         let beat = async {
             if self.members.is_none() {
                 self.members = Some(broadcast.listen(MEMBER_ALIVE).await?);
@@ -39,7 +46,7 @@ impl Pulse {
                 self.nodes = if watches_nodes { Some(broadcast.listen(NODE_ALIVE).await?) } else { None };
             }
             let subject = if options.is_member() { MEMBER_ALIVE } else { NODE_ALIVE };
-            broadcast.send(subject, options.node.clone().into()).await
+            broadcast.send(subject, process.to_owned().into()).await
         };
         if let Err(unknown) = beat.await {
             tracing::debug!(%unknown, "links_unknown");
@@ -49,17 +56,17 @@ impl Pulse {
     /// Listens until `until`, or until a message is overdue. One is due every `period`.
     pub(super) async fn listen(&mut self, env: &Env, until: Instant, period: Duration) {
         loop {
-            let wake = self.heard.values().copied().fold(until, Instant::min);
-            let node = tokio::select! {
+            let wake = self.heard.values().map(|(overdue, _)| *overdue).fold(until, Instant::min);
+            let process = tokio::select! {
                 // Messages that arrived during the round come first.
                 biased;
-                node = next(&mut self.members) => node,
-                node = next(&mut self.nodes) => node,
+                process = next(&mut self.members) => process,
+                process = next(&mut self.nodes) => process,
                 () = env.sleep_until(wake) => break,
             };
-            self.heard.insert(node, env.now() + period + period / 5);
+            self.heard.insert(node_of(&process), (env.now() + period + period / 5, process));
         }
-        self.heard.retain(|_, overdue| *overdue > env.now());
+        self.heard.retain(|_, (overdue, _)| *overdue > env.now());
     }
 }
 

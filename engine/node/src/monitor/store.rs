@@ -1,6 +1,6 @@
 //! One round of questions to the fleet's store, as any client may ask them. An external NATS allows no others.
 //!
-//! Uses [`crate::plane`] and `nodes`. Tests: `engine/node/tests/faults.rs`.
+//! Uses [`crate::plane`], `nodes` and `roles`. Tests: `engine/node/tests/faults.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,6 +12,7 @@ use super::broker::buckets;
 use super::findings::{A_CATCH_UP, AN_ELECTION, BRIEFLY, Round};
 use super::nodes::Nodes;
 use super::pulse::Pulse;
+use super::roles::Roles;
 use super::{Joined, Options};
 use crate::plane::{Plane, on};
 
@@ -25,6 +26,7 @@ const WATCHERS: usize = 2;
 pub(super) struct Watch {
     was_present: bool,
     nodes: Nodes,
+    roles: Roles,
     is_watcher: bool,
     /// The number of rounds that have read one bucket's replicas.
     turn: usize,
@@ -48,6 +50,7 @@ impl Watch {
         unknown.extend([Kind::MemberUnreachable, Kind::ReplicaBehind].into_iter().filter(|_| is_external));
         if !plane.broadcast().is_connected() {
             round.found(Kind::BrokerDown, "", BRIEFLY, "the node has no connection to a broker, and keeps trying");
+            self.roles.unknown();
             return round.unknown(unknown);
         }
         let is_present = *present.borrow();
@@ -57,6 +60,7 @@ impl Watch {
         }
         if let Err(error) = self.look_at_fleet(options, plane, pulse, round).await {
             round.found(Kind::NoQuorum, "", AN_ELECTION, format!("the brokers do not answer: {error}"));
+            self.roles.unknown();
             round.unknown(unknown);
         }
     }
@@ -73,8 +77,22 @@ impl Watch {
         self.is_watcher = names.iter().take(WATCHERS).any(|name| *name == options.node);
         let is_in_doubt = names.iter().any(|name| *name != options.node && !pulse.hears(name))
             || options.others().iter().any(|member| !names.contains(&member.as_str()));
-        if self.is_watcher && is_in_doubt || self.nodes.remembers_any() {
-            self.nodes.look(options, plane, round).await?;
+        let checks_nodes = self.is_watcher && is_in_doubt || self.nodes.remembers_any();
+        let Options { env, node, faults, .. } = options;
+        let checks_roles = self.is_watcher && self.roles.needs_listing(&names, |name| pulse.process(name), env.now());
+        if checks_nodes || checks_roles {
+            let (leases, lease_ttl) = on!(plane, store => (store.list("node").await?, store.lease_ttl()));
+            if self.is_watcher {
+                self.roles.see(&leases, node, (env.now(), lease_ttl), faults);
+            }
+            if checks_nodes {
+                self.nodes.look(options, plane, &leases, round).await?;
+            }
+        }
+        if !names.contains(&node.as_str()) {
+            self.roles.unknown();
+        } else if !self.is_watcher {
+            self.roles.leave(faults);
         }
         let Plane::Nats(store) = plane else { return Ok(()) };
         if !options.members.is_empty() || !self.is_watcher {

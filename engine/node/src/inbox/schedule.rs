@@ -2,7 +2,8 @@
 //!
 //! After downtime, the node sends only the latest message of each schedule. The node that sends holds the lease
 //! `worker:scheduler`, and claims each time in the slot `fires` first. A schedule ignores the times before the activation that
-//! added or changed it. Tests: `inbox/tests.rs`, `control/tests/schedules.rs`.
+//! added or changed it. The node records each message that it has stored.
+//! Tests: `inbox/tests.rs`, `control/tests/schedules.rs`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use jiff::{SignedDuration, Timestamp};
 use super::Retry;
 use super::duty::Duty;
 use crate::control::{Control, start_schedules};
+use crate::local::ScheduledRun;
 use crate::plane::{Plane, on};
+use crate::runs::delivery_id;
 use crate::runtime::Applied;
 
 /// The work of the node that sends.
@@ -142,15 +145,22 @@ async fn send(control: &Control, due: &Due<'_>, fire: &str) -> bool {
             return false;
         }
     }
-    let (id, from) = (format!("{}@{}", due.schedule, due.at), format!("schedule:{}", due.schedule));
+    let (id, from) = (delivery_id(due.schedule, due.at), format!("schedule:{}", due.schedule));
     let delivery = Delivery { id, from, text: due.message.to_owned(), at: now };
     let (seat, fire, until) = (due.seat.to_owned(), fire.to_owned(), deps.env.now() + SEND_WITHIN);
+    let (schedule, due_at) = (due.schedule.to_owned(), due.at);
     // No other node sends it, so this one does even if it loses the duty.
     tasks::detach(async move {
         let mut retry = Retry::default();
         while deps.env.now() < until {
             match super::send(&deps.plane, &seat, &delivery).await {
-                Ok(_) => return,
+                Ok(_) => {
+                    let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: deps.env.wall() };
+                    if let Err(error) = deps.local.record_run(&run).await {
+                        tracing::warn!(fire = run.id, %error, "scheduled_run_not_recorded");
+                    }
+                    return;
+                }
                 Err(Error::BadArgument(error)) => return tracing::warn!(fire, %error, "scheduled_message_refused"),
                 Err(Error::Unknown(unknown)) => tracing::warn!(fire, %unknown, "scheduled_message_waits"),
             }

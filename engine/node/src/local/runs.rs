@@ -2,6 +2,7 @@
 //!
 //! Uses `owner`. Tests: in `tests`.
 
+use coordproto::runs::Question;
 use rusqlite::{Row, params};
 
 use super::{EventQuery, Local, LocalError, ScheduledRun, instant, nanos};
@@ -29,9 +30,19 @@ impl Local {
     /// # Errors
     /// See [`Fault`](super::Fault).
     pub async fn runs(&self, limit: u32) -> Result<Vec<ScheduledRun>, LocalError> {
+        let mut all = Question::default();
+        all.limit = limit;
+        self.select_runs(all).await
+    }
+
+    /// As [`Local::runs`], for those that a question selects.
+    pub(crate) async fn select_runs(&self, question: Question) -> Result<Vec<ScheduledRun>, LocalError> {
+        let Question { seat, schedule, before, limit, .. } = question;
         self.read(move |db| {
             let mut select = db.prepare_cached(
-                "SELECT id, schedule, seat, due_at, fired_at FROM scheduled_runs ORDER BY fired_at DESC, id DESC LIMIT ?1",
+                "SELECT id, schedule, seat, due_at, fired_at FROM scheduled_runs
+                 WHERE fired_at < ?1 AND (?2 IS NULL OR seat = ?2) AND (?3 IS NULL OR schedule = ?3)
+                 ORDER BY fired_at DESC, id DESC LIMIT ?4",
             )?;
             let read = |row: &Row<'_>| {
                 Ok(ScheduledRun {
@@ -42,7 +53,8 @@ impl Local {
                     fired_at: instant(row, "fired_at")?,
                 })
             };
-            let rows = select.query_map([limit.min(EventQuery::LIMIT_MAX)], read)?;
+            let (before, limit) = (before.map_or(i64::MAX, nanos), limit.min(EventQuery::LIMIT_MAX));
+            let rows = select.query_map(params![before, seat, schedule, limit], read)?;
             Ok(rows.collect::<Result<_, _>>()?)
         })
         .await

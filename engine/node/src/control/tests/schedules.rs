@@ -59,6 +59,10 @@ async fn schedule_missed_by_a_stuck_node_is_sent_once_after_the_fix() {
     fleet.converged(&[&other, &worker], fix.epoch).await;
     assert_eq!(sent(&fleet, &worker).await, ["ada"]);
     assert_eq!(sent(&fleet, &other).await, ["ada"], "the next holder of the duty sends no second one");
+    let runs = worker.local().runs(10).await.unwrap();
+    let runs: Vec<_> = runs.iter().map(|run| (&*run.seat, &*run.schedule, run.due_at.to_string())).collect();
+    assert_eq!(runs, [("ada", "daily", "2100-01-04T09:00:00Z".to_owned())]);
+    assert_eq!(other.local().runs(10).await.unwrap(), [], "only the sender records a run");
 }
 
 #[tokio::test(start_paused = true)]

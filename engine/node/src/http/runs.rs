@@ -1,0 +1,75 @@
+//! The messages that the schedules have sent.
+//!
+//! Uses [`crate::runs`]. Tests: `engine/node/tests/together/roles.rs`.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::Query;
+use axum::http::StatusCode;
+use coordproto::runs::{Question, Run};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Plane;
+use super::auth::Reader;
+use super::error::ApiError;
+use super::extract::{self, Warnings};
+use crate::control::Dependencies;
+use crate::local::EventQuery;
+use crate::runs::{Error, Gathered, gather};
+
+/// Selects runs.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Filter {
+    /// Only the runs of this seat.
+    seat: Option<String>,
+    /// Only the runs of schedules with this name.
+    schedule: Option<String>,
+    /// Only the runs that this live node sent.
+    node: Option<String>,
+    /// Only the runs that were sent before this time: the last `fired_at` of the page before.
+    before: Option<String>,
+    /// How many, at most 400.
+    #[serde(default, deserialize_with = "extract::count")]
+    limit: Option<u32>,
+}
+
+/// A page of runs.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct ScheduledRuns {
+    pub(crate) runs: Vec<Run>,
+    /// The nodes whose histories were read. A stopped node keeps its runs until it starts again.
+    pub(crate) nodes: BTreeSet<String>,
+}
+
+/// The messages that the schedules have sent, the newest first, from the histories of all live nodes.
+#[utoipa::path(get, path = "/query/scheduled-runs", operation_id = "list_scheduled_runs", tag = "fleet",
+    security(("token" = ["read"]), ()),
+    params(Filter),
+    responses((status = 200, body = ScheduledRuns), (status = 404, body = ApiError))
+)]
+pub(super) async fn runs(
+    _reader: Reader,
+    Plane(control): Plane,
+    Query(Filter { seat, schedule, node, before, limit }): Query<Filter>,
+) -> Result<(Warnings, Json<ScheduledRuns>), ApiError> {
+    let Dependencies { env, plane, local, .. } = control.deps();
+    let (mut warnings, mut question) = (Warnings::default(), Question::default());
+    question.limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
+    question.before = before.map(|before| extract::past("before", &before, env.wall())).transpose()?;
+    (question.seat, question.schedule) = (seat, schedule);
+    let gathered = Box::pin(gather(env, plane, local, &question, node.as_deref())).await;
+    let Gathered { runs, nodes, older } = gathered.map_err(|error| match error {
+        Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),
+        Error::Unanswered(_) => ApiError::unavailable(error).hint("try again, or select one node"),
+        Error::Fleet(error) => ApiError::unavailable(error),
+        Error::Local(error) => error.into(),
+    })?;
+    if !older.is_empty() {
+        warnings.add(format!("these nodes run release 0.1.0, which records no runs: {}", older.join(", ")));
+    }
+    Ok((warnings, Json(ScheduledRuns { runs, nodes })))
+}

@@ -3,9 +3,10 @@
 //! Every stage has a deadline, so that one that hangs becomes a failure and the next activation is applied. Uses `stage` and
 //! `fetch`. Tests: `control/tests`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::company::Company;
@@ -29,6 +30,9 @@ use crate::values::Values;
 
 /// Why an attempt failed that has no result.
 const CRASHED: &str = "the process ended during the apply";
+
+/// How long the event of an apply waits for the parts after the epoch. The next apply waits as long.
+const PARTS_WITHIN: Duration = Duration::from_secs(1);
 
 /// A revision to build.
 pub(super) struct Candidate {
@@ -84,7 +88,7 @@ impl Shared {
             tracing::warn!(%error, epoch, "apply_attempt_not_recorded");
         }
         let counted = self.counted(epoch, target.activated_at);
-        let (status, error, stages, copy) = match applied {
+        let (status, error, mut stages, copy) = match applied {
             Ok((stages, copy)) => {
                 self.state.lock().faults.clear();
                 // The activation that a node finds at its start tells how long the node was stopped.
@@ -115,6 +119,9 @@ impl Shared {
         let report = StatusRecord { epoch, revision: target.revision.clone(), status, error };
         self.state.lock().report = Some(report.clone());
         self.finish(epoch).await;
+        if status == ApplyStatus::Ok {
+            stages.extend(self.taken_over().await);
+        }
         self.record_apply(&report, &stages).await;
         if let Some(copy) = copy {
             self.realign(target).await;
@@ -227,10 +234,20 @@ impl Shared {
             let mut state = self.state.lock();
             let parts = self.options.parts.iter().enumerate();
             state.behind = parts.filter(|(_, part)| part.stage() > Stage::Epoch).map(|(index, _)| index).collect();
+            self.parts_asked.send_replace(false);
             self.deps.runtime.publish(next);
         }
         self.note(Event::Applied(epoch));
         self.decide();
+    }
+
+    /// The stages after the epoch whose parts have all taken over the current company, in their order.
+    async fn taken_over(&self) -> BTreeSet<Stage> {
+        let (env, parts, mut asked) = (&self.deps.env, &self.options.parts, self.parts_asked.subscribe());
+        // A part that is slower stays out of the list.
+        let _in_time = env.within(env.now() + PARTS_WITHIN, async { drop(asked.wait_for(|asked| *asked).await) }).await;
+        let behind: Vec<Stage> = self.state.lock().behind.iter().map(|index| parts[*index].stage()).collect();
+        parts.iter().map(|part| part.stage()).filter(|stage| *stage > Stage::Epoch && !behind.contains(stage)).collect()
     }
 
     /// An epoch as the current count has it: 0 for one from before the store was restored to an older state.
@@ -277,6 +294,11 @@ impl Shared {
                 Err(Failed::Undecided(unknown)) => unknown.to_string(),
             };
             tracing::warn!(stage = %part.stage(), epoch = current.epoch, error, "part_behind_the_company");
+        }
+        // The lock keeps a newer company from coming in between.
+        let _state = self.state.lock();
+        if self.deps.runtime.current().is_some_and(|newest| Arc::ptr_eq(&newest, &current)) {
+            self.parts_asked.send_replace(true);
         }
     }
 
@@ -360,7 +382,9 @@ pub(crate) async fn start_schedules(plane: &Plane, applied: &Applied) -> Result<
 }
 
 fn refused(stage: Stage, faults: Vec<String>, done: &[Stage]) -> Failed {
-    Failed::Refused(Refusal { error: format!("apply: {stage}: {}", faults.join("; ")), faults, stages: done.to_vec() })
+    // Another part of the same stage may have succeeded.
+    let stages = done.iter().copied().filter(|done| *done != stage).collect();
+    Failed::Refused(Refusal { error: format!("apply: {stage}: {}", faults.join("; ")), faults, stages })
 }
 
 /// Several parts can share a stage.

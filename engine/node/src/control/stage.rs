@@ -48,7 +48,7 @@ stages! {
     Epoch = "epoch"
     /// Regular cleaning.
     Maintenance = "maintenance"
-    /// The tools of each seat.
+    /// Starts, restarts and stops the MCP servers that the node's seats share.
     SeatTools = "seat_tools"
     /// The seats' mailboxes.
     Mailboxes = "mailboxes"

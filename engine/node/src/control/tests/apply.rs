@@ -28,7 +28,7 @@ async fn apply_builds_first_and_publishes_last() {
     assert_eq!(reader.company.name, "one", "a reader keeps the company that it took");
     fleet.env.sleep(SOON).await;
     let event = &node.events("config_revision_applied").await[0];
-    assert_eq!(stages(event), ["secrets", "company", "tools", "epoch"]);
+    assert_eq!(stages(event), ["secrets", "company", "tools", "epoch", "mailboxes"]);
     assert_eq!((event.payload["status"].as_str(), event.row.failed), (Some("ok"), false));
 }
 
@@ -132,6 +132,7 @@ async fn part_that_fails_after_the_epoch_is_tried_again() {
     fleet.converged(&[&node], activated.epoch).await;
     fleet.env.sleep(Duration::from_secs(40)).await;
     assert_eq!(node.posture(), Posture::Serve);
+    assert_eq!(stages(&node.events("config_revision_applied").await[0]), ["secrets", "company", "tools", "epoch"]);
     let asked = node.after.asked.lock().len();
     assert!(asked >= 3, "asked {asked} times");
     *node.after.does.lock() = Does::Succeeds;
@@ -181,6 +182,9 @@ async fn slow_part_after_the_epoch_holds_up_neither_posture_nor_apply() {
         fleet.until("the epoch", SOON, || node.epoch() == Some(activated.epoch)).await;
         assert_eq!(node.posture(), Posture::Serve);
     }
+    fleet.env.sleep(SOON).await;
+    let events = node.events("config_revision_applied").await;
+    assert_eq!(events.iter().map(|event| stages(event).pop()).collect::<Vec<_>>(), [Some("epoch"); 2]);
     let asked = || node.after.asked.lock().last().copied() == node.epoch();
     fleet.until("the part has the newest company", Duration::from_secs(80), asked).await;
 }

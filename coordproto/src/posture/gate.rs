@@ -13,7 +13,7 @@ pub enum Work {
     SandboxCompletion,
     /// A tick of the scheduler.
     ScheduleTick,
-    /// A pass of a program that reconciles integrations. No node runs one.
+    /// A pass of the integration reconcile loop.
     IntegrationPass,
     /// Any other duty. A peer that applied the epoch may lack the role for it, so no posture stops it.
     OtherDuty,
@@ -42,7 +42,7 @@ impl Posture {
     }
 }
 
-/// The name of the log event when an integration loop stops or resumes between two passes. No node runs such a loop.
+/// The name of the log event when an integration loop stops or resumes between two passes.
 pub fn integration_event(before: Posture, after: Posture) -> Option<&'static str> {
     match (before.admits_work(), after.admits_work()) {
         (true, false) => Some("integration_reconcile_shed"),
@@ -96,6 +96,11 @@ impl Probe {
             }),
         }
     }
+
+    /// As [`not_ready`](Probe::not_ready), for a node that takes no traffic and whose seats may have to wait for admission.
+    pub fn not_working(self, withholds_admission: bool) -> Option<&'static str> {
+        self.not_ready().or_else(|| withholds_admission.then_some("admission_withheld"))
+    }
 }
 
 #[cfg(test)]
@@ -141,7 +146,10 @@ mod tests {
             for (idle, why) in [(Idle::Disconnected, "broker_disconnected"), (Idle::Absent, "presence_lost")] {
                 let probe = Probe { draining: false, configured: true, posture, idle: Some(idle) };
                 assert_eq!((probe.health(), probe.not_ready()), (health, reason.or(Some(why))));
+                assert_eq!(probe.not_working(true), reason.or(Some(why)));
             }
+            let probe = Probe { draining: false, configured: true, posture, idle: None };
+            assert_eq!([false, true].map(|it| probe.not_working(it)), [reason, reason.or(Some("admission_withheld"))]);
             assert_eq!(answers(false, true), (health, reason));
             assert_eq!(answers(false, false), ("unconfigured", Some("unconfigured")));
             assert_eq!(answers(true, true), ("shutting_down", Some("draining")));

@@ -227,6 +227,22 @@ async fn probes_follow_the_node() {
     assert!(text.contains("crewlet_config_converge_seconds_bucket") && text.contains("crewlet_posture"), "{text}");
 }
 
+/// Gives the node a seat host that has not started, and so takes no seats.
+fn withhold_admission(node: &Served) {
+    let env = Env::system();
+    let (beat, activity) = (crewlet::seats::watchdog::Beat::new(env.clone()), crewlet::activity::Activity::new(env));
+    node.api.watch_seats(crewlet::http::SeatHost { host: crewlet::seats::Handle::default(), beat, activity });
+}
+
+#[tokio::test]
+async fn node_with_ingress_is_ready_while_admission_is_withheld() {
+    let node = Served::with(true).await;
+    assert_eq!(node.put(&company("one")).await.0, StatusCode::CREATED);
+    node.until(|health| health["applied_epoch"].is_u64()).await;
+    withhold_admission(&node);
+    assert_eq!(node.get("/ready").await, (StatusCode::OK, json!({"ready": true})));
+}
+
 #[tokio::test]
 async fn node_without_ingress_is_ready_while_it_is_present() {
     let node = Served::with(false).await;
@@ -236,6 +252,9 @@ async fn node_without_ingress_is_ready_while_it_is_present() {
     assert_eq!(node.get("/ready").await, absent);
     node.api.presence().send_replace(true);
     assert_eq!(node.get("/ready").await, (StatusCode::OK, json!({"ready": true})));
+    withhold_admission(&node);
+    let withheld = json!({"ready": false, "reason": "admission_withheld"});
+    assert_eq!(node.get("/ready").await, (StatusCode::SERVICE_UNAVAILABLE, withheld));
     node.api.presence().send_replace(false);
     assert_eq!(node.get("/ready").await, absent);
 }

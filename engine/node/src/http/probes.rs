@@ -74,8 +74,8 @@ pub(super) struct Health {
 #[derive(Serialize, ToSchema)]
 pub(super) struct Readiness {
     ready: bool,
-    /// Why not: `draining`, `unconfigured`, `shed` or `stuck`. Without the ingress role also `broker_disconnected` or
-    /// `presence_lost`.
+    /// Why not: `draining`, `unconfigured`, `shed` or `stuck`. Without the ingress role also `broker_disconnected`,
+    /// `presence_lost` or `admission_withheld`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     reason: Option<&'static str>,
@@ -159,7 +159,8 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     )
 )]
 pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, Json<Readiness>) {
-    match api.probe().not_ready() {
+    let withholds = !api.0.ingress && api.0.seats.lock().as_ref().is_some_and(|it| it.host.withholds_admission());
+    match api.probe().not_working(withholds) {
         None => (StatusCode::OK, Json(Readiness { ready: true, reason: None })),
         reason => (StatusCode::SERVICE_UNAVAILABLE, Json(Readiness { ready: false, reason })),
     }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use coordproto::placement::Node;
@@ -76,13 +77,15 @@ pub struct Status {
 pub struct Handle {
     pub(super) status: watch::Sender<Status>,
     drain: watch::Sender<bool>,
+    /// Whether a late renewal keeps a seat from starting turns.
+    is_late: Arc<AtomicBool>,
 }
 
 impl Default for Handle {
     /// A host that does not run yet is withdrawn, so that other nodes leave it no share.
     fn default() -> Handle {
         let status = Status { seats: 0, withdrawn: true, posture: Posture::default() };
-        Handle { status: watch::Sender::new(status), drain: watch::Sender::new(false) }
+        Handle { status: watch::Sender::new(status), drain: watch::Sender::new(false), is_late: Arc::default() }
     }
 }
 
@@ -90,6 +93,11 @@ impl Handle {
     /// What the host says about itself, as it changes.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
+    }
+
+    /// Whether the host takes no seats, or holds one that may start no turn until its lease is renewed.
+    pub(crate) fn withholds_admission(&self) -> bool {
+        self.status.borrow().withdrawn || self.is_late.load(Ordering::Relaxed)
     }
 
     /// Gives up every seat. [`Host::run`] then returns.
@@ -313,10 +321,19 @@ impl<S: Store> Host<S> {
     fn tick(&mut self) {
         let (env, late_after) = (&self.deps.env, self.fleet.lease_ttl() / 2);
         self.deps.beat.now();
+        let (mut withheld, mut has_late) = (0, false);
         for (seat, lease) in self.held() {
             // A turn that starts now owns its seat for at least the other half of the TTL.
             let is_late = env.now().since(lease.confirmed()) >= late_after;
-            seat.block(Block::Lease, is_late || !matches!(lease.state(env), LeaseState::Valid { .. }));
+            let is_unsure = is_late || !matches!(lease.state(env), LeaseState::Valid { .. });
+            withheld += usize::from(is_unsure && !seat.state().blocks.contains(&Block::Lease));
+            seat.block(Block::Lease, is_unsure);
+            // A seat that ends starts no turn in any case.
+            has_late |= is_unsure && seat.state().end.is_none();
+        }
+        self.handle.is_late.store(has_late, Ordering::Relaxed);
+        if withheld > 0 {
+            tracing::warn!(seats = withheld, "seat_heartbeat_unavailable");
         }
         if self.is_draining() && env.now().since(self.drain_logged_at) >= DRAIN_LOGGED_EVERY {
             let turns = self.held().filter(|(seat, _)| seat.state().has_turn).count();

@@ -61,3 +61,18 @@ async fn claim_that_lands_after_a_ttl_is_released_when_the_store_is_back() {
     fleet.env.sleep(2 * SWEEP).await;
     assert!(!is_refused().await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn host_withholds_admission_while_its_renewals_are_late() {
+    let fleet = Fleet::new(1);
+    let n1 = fleet.start("n1").await;
+    fleet.shared(&[("n1", 1)], SWEEP).await;
+    let (seat, host) = (fleet.seat("s000"), &n1.running.handle);
+    assert!(!host.withholds_admission());
+    n1.cut(true);
+    seat.watch().wait_for(|state| !state.is_open()).await.unwrap();
+    assert!(host.withholds_admission() && seat.state().end.is_none());
+    n1.cut(false);
+    seat.watch().wait_for(|state| state.is_open() || state.end.is_some()).await.unwrap();
+    assert!(!host.withholds_admission() && seat.state().is_open());
+}

@@ -49,7 +49,11 @@ def company(node, api):
             "name": "Acme",
             "budget": {"day": 1_000_000},
             "providers": {"p": {"base_url": base_url, "model": "m", "api_keys": ["a-key"]}},
-            "integrations": {"shop": {"seat": "ada", "signing_secret": "a-signing-secret"}},
+            "public_url": "https://a.example",
+            # The provider is no sender, so the registration has a finding.
+            "integrations": {
+                "shop": {"seat": "ada", "signing_secret": "a-signing-secret", "register": {"url": f"{base_url}/hooks"}}
+            },
             "roles": {"ada": {"budget": {"week": 900_000}}, "bob": {}, "far": {"placement": {"labels": {"zone": "b"}}}},
         }
         for name in ["First", "Second", "Acme"]:
@@ -69,6 +73,9 @@ def confine(name, case):
     """Keeps a generated request from activating its document, and from stopping the node."""
     if name in ["apply_company", "patch_company"]:
         case.query = (case.query if isinstance(case.query, dict) else {}) | {"dry_run": "true"}
+    # Generated requests meet each other's leases, and would wait for them.
+    if name == "acquire_lease" and isinstance(case.query, dict) and case.query.get("wait"):
+        case.query = case.query | {"wait": "10ms"}
     if name == "drain_node":
         case.path_parameters = {"node": f"not-{case.path_parameters['node']}"}
     return case
@@ -104,14 +111,22 @@ def test_written_requests(node, api, company):
     active = call("undo_revision", 201).json()
     call("get_rollout", 200, query={"revision": active["revision_id"], "epoch": active["epoch"]})
     call("revert_to_revision", 201, id=call("list_revisions", 200).json()["revisions"][-1]["id"])
-    call("reload_company", 201)
+    active = call("reload_company", 201).json()
+    call("activate_revision", 201, id=active["revision_id"])
+    exported = call("export_company", 200).json()
+    call("apply_company", 204, body=exported, query={"if_changed": "true"}, headers=SUMMARY)
     converge(node)
 
     call("get_message", 200, handle="bob", id="waits")
     call("get_seat_log", 200, handle="bob", query={"limit": 1000})
     call("list_dead_letters", 200, query={"limit": 1})
+    call("list_scheduled_runs", 200, query={"limit": 1000, "before": "1h"})
+    call("list_scheduled_runs", 404, query={"node": "absent"})
     call("replay_dead_letter", 202, handle="ada", id="dead2")
     call("post_webhook", 202, integration="shop", body=b"{}", headers={"X-Signature": "00"})
+    call("disconnect_integration", 202, integration="shop")
+    call("list_integrations", 200)
+    call("connect_integration", 202, integration="shop")
     call("pause_seat", 200, handle="far", body={"why": "a test", "stop_turn": True})
     call("resume_seat", 204, handle="far")
     call("drop_deliveries", 200, handle="ada", body={"ids": ["absent"]})
@@ -124,6 +139,20 @@ def test_written_requests(node, api, company):
     call("get_dashboard", 304, headers={"If-None-Match": call("get_dashboard", 200).headers["ETag"]})
     for event in call("list_events", 200).json()["events"]:
         call("get_event", 200, id=event["id"])
+
+
+def test_leases_and_charges(node, api, company):
+    lease = api.call(node, "acquire_lease", 200, name="report", body={}).json()
+    api.call(node, "acquire_lease", 409, name="report", body={"holder": "other"})
+    api.call(node, "acquire_lease", 400, name="seat:ada", body={})
+    api.call(node, "list_leases", 200)
+    for status in [200, 409]:
+        api.call(node, "renew_lease", status, name="report", body=lease)
+        api.call(node, "release_lease", status, name="report", body=lease)
+    api.call(node, "charge_budget", 200, body={"tokens": 5, "seat": "ada", "id": "c1"})
+    api.call(node, "charge_budget", 422, body={"tokens": 6, "id": "c1"})
+    api.call(node, "charge_budget", 409, body={"tokens": 900_000, "seat": "ada"})
+    api.call(node, "get_spent", 200, query={"seat": "ada"})
 
 
 def test_stream_messages(node, api, company):
@@ -212,6 +241,7 @@ def test_cluster_also_without_a_quorum(home, api):
         first.until("/health", lambda health: "no_quorum" in [fault["kind"] for fault in health["faults"]])
         assert api.call(first, "get_health", 200).json()["faults"]
         assert not api.call(first, "get_readiness", 503).json()["ready"]
+        api.call(first, "acquire_lease", 503, name="report", body={})
         api.call(first, "set_secret", 503, name="KEY", body=b"a secret value")
         # A bucket that this broker led still answers for some seconds.
         by = time.monotonic() + SOON

@@ -24,14 +24,19 @@ const COMMANDS: &[(&str, usize)] = &[
     ("backup --verify @/absent", 1),
     ("broker --sync-interval @", 1),
     ("budgets", 2),
+    ("budgets show", 2),
     ("changes", 3),
     ("check @/absent", 1),
     ("completions @", 1),
+    ("config activate @", 2),
     ("config apply @.json --wait", 4),
     ("config confirm", 0),
     ("config diff @", 1),
+    ("config export", 0),
+    ("config import @.json --wait", 4),
     ("config plan @.json", 5),
     ("config plan @/absent", 1),
+    ("config rekey", 3),
     ("config reload", 2),
     ("config revert @", 2),
     ("config revisions", 4),
@@ -43,12 +48,16 @@ const COMMANDS: &[(&str, usize)] = &[
     ("events @", 0),
     ("explain @", 1),
     ("explain seat @", 9),
-    ("fleet", 20),
+    ("fleet", 21),
+    ("integrations connect @", 1),
+    ("integrations disconnect @", 1),
+    ("integrations list", 9),
     ("lock a --url nats://127.0.0.1:1 --token-file @/absent -- true", 1),
     ("ok-to-stop @", 2),
     ("retire @", 2),
     ("run @/absent.toml", 1),
     ("run --company @/absent", 1),
+    ("schedules runs", 5),
     ("seats dead-letters", 4),
     ("seats drop @ @", 1),
     ("seats log @", 7),
@@ -87,7 +96,7 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
             json!({"changes": [{"node": t, "at": AT, "kind": "seat_paused", "names": [t], "why": t}]})
         }
         ["config"] if method == Method::GET => json!({"name": t, t: [t]}),
-        ["config"] | ["config", "undo" | "reload"] | ["config", "revisions", _, "revert"] => {
+        ["config"] | ["config", "undo" | "reload"] | ["config", "revisions", _, "revert" | "activate"] => {
             json!({"revision_id": t, "epoch": 1, "warnings": [t]})
         }
         ["config", "confirm"] => json!({"confirmed": true}),
@@ -101,6 +110,9 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
         ]}),
         ["query", "events"] => json!({"events": [event]}),
         ["events", _] => event,
+        ["query", "scheduled-runs"] => json!({
+            "runs": [{"seat": t, "schedule": t, "delivery": t, "node": t, "due_at": AT, "fired_at": AT}], "nodes": [t],
+        }),
         ["query", "nodes", _, "posture"] => json!({"node": t, "text": t}),
         ["query", "nodes", _, "stop"] => {
             json!({"node": t, "may_stop": "no", "reasons": [{"may_stop": "no", "why": t}]})
@@ -119,8 +131,14 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
             }],
             "seats": [], "duties": [], "this_node": t, "free": [t], "unplaceable": [{"name": t, "why": t}],
             "paused": [pause], "braked": [brake], "margin": {"reasons": [t]},
+            "missing_roles": [{"role": t, "detail": t}],
             "faults": {t: [{"kind": "log_dropped", "subject": t, "detail": t, "since": AT}]},
         }),
+        ["integrations"] => json!({"integrations": [{
+            "name": t, "seat": t, "phase": t, "address": t, "node": t, "findings": [{"kind": t, "detail": t}],
+            "disconnect": {"by": t, "at": AT},
+        }]}),
+        ["integrations", _, _] => json!({"name": t, "phase": "pending", "findings": []}),
         ["members", _, "retire"] => json!({"removed": true, "members": [t]}),
         ["dead-letters"] => json!({"dead_letters": [
             {"seat": t, "id": t, "from": t, "text": t, "at": AT, "error": t, "given_up_at": AT},
@@ -221,6 +239,7 @@ async fn every_command_escapes_a_refusal() {
 async fn json_output_is_exact_and_commands_no_terminal() {
     let node = Script::start(HOSTILE.to_owned(), false).await;
     for (line, path) in [
+        ("config export", "/config"),
         ("config show", "/config"),
         ("config show --output json", "/config"),
         ("events e1", "/events/e1"),

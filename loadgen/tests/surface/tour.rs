@@ -20,7 +20,7 @@ use crate::described::Strict;
 use crate::node::Node;
 use crate::{Facts, schema};
 
-const EVENTS: [&str; 7] = [
+const EVENTS: [&str; 8] = [
     "config_reloaded",
     "config_revision_applied",
     "config_revision_confirmed",
@@ -28,6 +28,7 @@ const EVENTS: [&str; 7] = [
     "secret_revealed",
     "secret_unset",
     "turn_ended",
+    "turn_trigger_skipped",
 ];
 
 pub(crate) struct Tour {
@@ -55,7 +56,9 @@ pub(crate) async fn take() -> Tour {
     guide.configure().await;
     guide.back_up().await;
     guide.work().await;
+    guide.coordinate().await;
     guide.observe().await;
+    guide.register().await;
     guide.rare_fields();
     guide.call("POST /members/n3/retire", Null, 409).await;
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;
@@ -133,6 +136,8 @@ impl Guide {
         self.call("POST /config/confirm", Null, 200).await;
         self.activate(&format!("POST /config/revisions/{first}/revert"), Null).await;
         self.activate("POST /config/reload", Null).await;
+        self.activate(&format!("POST /config/revisions/{first}/activate"), Null).await;
+        self.call("GET /config/export", Null, 200).await;
         self.call("GET /config/revisions?limit=10", Null, 200).await;
         self.call(&format!("GET /config/revisions/{last}"), Null, 200).await;
         self.call(&format!("GET /config/revisions/{last}/diff"), Null, 200).await;
@@ -167,6 +172,7 @@ impl Guide {
         self.until("GET /seats/alpha/messages/m1?wait=5", |message| message["outcome"]["reply"].is_string()).await;
         self.call("POST /seats/alpha/pause", json!({"why": "a tour"}), 200).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
+        self.call("POST /seats/alpha/messages", json!({"text": "Again", "id": "m2"}), 202).await;
         self.call("GET /seats/alpha/messages/m2", Null, 200).await;
         self.until("GET /seats/alpha/log", |log| log["exchanges"][0].is_object()).await;
         self.call("POST /seats/alpha/drop", json!({"waiting": true}), 200).await;
@@ -184,11 +190,24 @@ impl Guide {
         self.call("POST /dead-letters/alpha/m1/replay", Null, 404).await;
     }
 
+    async fn coordinate(&mut self) {
+        let lease = self.call("POST /leases/tour/acquire", json!({"ttl_ms": 3_600_000}), 200).await;
+        self.call("POST /leases/tour/acquire", json!({}), 409).await;
+        self.call("GET /leases", Null, 200).await;
+        for status in [200, 409] {
+            self.call("POST /leases/tour/renew", lease.clone(), status).await;
+            self.call("POST /leases/tour/release", lease.clone(), status).await;
+        }
+        self.call("POST /budgets/charge", json!({"tokens": 1, "seat": "alpha", "id": "c1"}), 200).await;
+        self.call("GET /budgets/spent?seat=alpha", Null, 200).await;
+    }
+
     async fn observe(&mut self) {
         for path in ["health", "ready", "budgets", "query/nodes/n1/stop"] {
             self.call(&format!("GET /{path}"), Null, 200).await;
         }
         self.call("GET /config/rollout/active", Null, 200).await;
+        self.call("GET /query/scheduled-runs", Null, 200).await;
         self.call("GET /dashboard", Null, 200).await;
         // A stream has no end, so the tour notes its refusal.
         self.call("GET /events/stream?views=none", Null, 400).await;
@@ -215,6 +234,18 @@ impl Guide {
         }
     }
 
+    /// The provider is no sender, so the registration fails.
+    async fn register(&mut self) {
+        self.call("POST /integrations/shop/disconnect", Null, 409).await;
+        let shop = json!({"register": {"url": format!("{}/hooks", self.node.provider)}});
+        self.activate("PATCH /config", json!({"public_url": "https://a.example", "integrations": {"shop": shop}}))
+            .await;
+        for verb in ["disconnect", "connect"] {
+            self.until("GET /integrations", |reply| reply["integrations"][0]["phase"] == "failing").await;
+            self.call(&format!("POST /integrations/shop/{verb}"), Null, 202).await;
+        }
+    }
+
     /// Some fields need a crash or minutes of failures. Their types read a reply of the release, and write it again.
     fn rare_fields(&mut self) {
         let at = "2026-01-01T00:00:00Z";
@@ -230,6 +261,10 @@ impl Guide {
         self.rewrite::<Full>("GET /query/fleet", "inbox_full[]", &full);
         let fault = json!({"kind": "disk", "subject": "n1", "detail": "a", "since": at});
         self.rewrite::<Fault>("GET /health", "faults[]", &fault);
+        let missing = json!({"role": "workers", "detail": "a"});
+        self.rewrite::<coordproto::presence::MissingRole>("GET /query/fleet", "missing_roles[]", &missing);
+        let run = json!({"seat": "a", "schedule": "b", "delivery": "c", "due_at": at, "fired_at": at, "node": "n1"});
+        self.rewrite::<coordproto::runs::Run>("GET /query/scheduled-runs", "runs[]", &run);
         let call = json!({"id": "a", "tool": "b", "result": "ok"});
         self.rewrite::<ToolCall>("GET /seats/a/messages/m", "outcome.calls[]", &call);
         self.rewrite::<NotResealed>("POST /rekey", "left[]", &json!({"what": "a", "why": "b"}));

@@ -9,12 +9,20 @@ use crate::control::BudgetView;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
     #[command(flatten)]
     connection: Connection,
 }
 
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Lists the spent tokens and the ceilings, as `crewlet budgets` does
+    Show,
+}
+
 /// Runs the command.
-pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
+pub(crate) async fn run(Args { command: None | Some(Command::Show), connection }: Args) -> CommandResult<Exit> {
     let budgets = Client::new(&connection)?.get("/budgets", &[]).await?;
     print(connection.output, &budgets, |budgets: &Vec<_>| describe(budgets));
     Ok(Exit::Done)

@@ -25,11 +25,14 @@ use crate::http::extract::Warnings;
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);
 
+/// The API of a node that `crewlet run` starts without a file.
+pub(crate) const DEFAULT_API: &str = "http://127.0.0.1:8080";
+
 /// Which node to ask, and how to print its answer.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Connection {
     /// The address of a node's API. CREWLET_API_TOKEN has the token; the node of `crewlet run` on this machine needs none
-    #[arg(long, global = true, env = "CREWLET_API", default_value = "http://127.0.0.1:8080", value_name = "URL")]
+    #[arg(long, global = true, env = "CREWLET_API", default_value = DEFAULT_API, value_name = "URL")]
     #[arg(value_parser = super::variables::Text)]
     api: String,
     /// The PEM file of the authority that signed the node's certificate, instead of the system's authorities
@@ -38,6 +41,20 @@ pub(crate) struct Connection {
     /// The format of the answer
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) output: Output,
+}
+
+impl Connection {
+    /// The connection to a node that listens at `address`. Only the operator knows the name in a node's certificate.
+    pub(crate) fn at(&self, address: String) -> Connection {
+        let is_tls = |api: &str| api.trim().to_ascii_lowercase().starts_with("https:");
+        if is_tls(&address) && is_tls(&self.api) { self.clone() } else { Connection { api: address, ..self.clone() } }
+    }
+}
+
+impl Connection {
+    pub(crate) fn to(api: String, api_ca: Option<PathBuf>) -> Connection {
+        Connection { api, api_ca, output: Output::Text }
+    }
 }
 
 /// The arguments of a command with subcommands that ask a node.
@@ -81,6 +98,13 @@ pub(crate) struct Request<'a> {
     pub(crate) body: Vec<u8>,
 }
 
+/// A request without an answer.
+pub(crate) struct Unanswered {
+    pub(crate) why: String,
+    /// Whether the node may have received it.
+    pub(crate) was_sent: bool,
+}
+
 impl Client {
     pub(crate) fn new(connection: &Connection) -> CommandResult<Client> {
         let api = connection.api.trim().trim_end_matches('/').to_owned();
@@ -116,6 +140,27 @@ impl Client {
     pub(crate) async fn is_stopped_here(&self) -> bool {
         let asked = self.http.get(format!("{}/health", self.api)).send();
         self.is_local && asked.await.is_err_and(|error| is_not_listening(&error))
+    }
+
+    /// The node's address, for a message.
+    pub(crate) fn address(&self) -> &str {
+        &self.api
+    }
+
+    /// Posts JSON, and prints nothing.
+    pub(crate) async fn post_silently(
+        &self,
+        path: &str,
+        body: &(impl serde::Serialize + Sync),
+    ) -> Result<(StatusCode, String), Unanswered> {
+        let answered = async {
+            let response = self.http.post(format!("{}{path}", self.api)).json(body).send().await?;
+            Ok((response.status(), response.text().await?))
+        };
+        answered.await.map_err(|error: reqwest::Error| {
+            let (why, hint) = Client::why_unreachable(&error);
+            Unanswered { why: format!("{why}. {}", hint.trim_end_matches('.')), was_sent: !error.is_connect() }
+        })
     }
 
     /// Reads something from the node.
@@ -264,9 +309,17 @@ impl Client {
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> Exit {
+        let (why, hint) = Client::why_unreachable(error);
+        tell!("crewlet: {}: {why}", self.api);
+        tell!("  {hint}");
+        Exit::Unknown
+    }
+
+    /// Why a request got no answer, and what to do.
+    fn why_unreachable(error: &reqwest::Error) -> (String, &'static str) {
         let cause = root_cause(error);
         let start = "Start a node with `crewlet run`, or name one with --api or CREWLET_API.";
-        let (why, hint) = match cause.downcast_ref() {
+        match cause.downcast_ref() {
             Some(rustls::Error::InvalidCertificate(why)) => (
                 format!("its certificate is not accepted: {why}"),
                 "Name its authority with --api-ca or CREWLET_API_CA, and use a host that the certificate names.",
@@ -278,10 +331,7 @@ impl Client {
                 ("its answer is not HTTP".to_owned(), "A node with `api.tls` needs https://.")
             }
             None => (format!("no node answers: {cause}"), start),
-        };
-        tell!("crewlet: {}: {why}", self.api);
-        tell!("  {hint}");
-        Exit::Unknown
+        }
     }
 }
 

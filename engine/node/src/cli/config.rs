@@ -1,23 +1,25 @@
 //! `crewlet config`: shows and changes the company's configuration through a running node.
 //!
-//! Uses `client`. Tests: `engine/node/tests/http/cli.rs`.
+//! Uses `client`. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/together/texts.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
-use coordproto::company::{FieldChange, Plan, Preview};
+use coordproto::company::{FieldChange, Plan, Preview, may_have_masks};
 use engine::env::Env;
 use reqwest::Method;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue, IF_MATCH};
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
-use super::client::{Asks, Client, CommandResult, Request, segment, usage};
+use super::client::{Asks, Client, CommandResult, Connection, Request, segment, usage};
 use super::document::Document;
 use super::exit::{EXIT_CODES, Exit};
-use super::offline::Stopped;
-use super::output::{Output, cell, print, print_data, print_text, table, tell, time};
+use super::offline::{Found, Stopped, UNCHANGED};
+use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
+use crate::control::document::TEXT_BYTES_MAX;
 use crate::control::{Progress, Rollout};
 use crate::http::config::{Active, Confirmed, Revision, Rows};
 
@@ -35,6 +37,30 @@ pub(crate) enum Command {
     /// While no node runs on this machine, the document is stored for the next start of one.
     #[command(after_help = EXIT_CODES)]
     Apply(Apply),
+    /// As `apply`, but writes nothing if the document is active already
+    ///
+    /// With --node-file, the command goes to that node: through the API in its file while it runs, else into its database.
+    #[command(after_help = EXIT_CODES)]
+    Import(Apply),
+    /// Prints a document that `import` reads. `${NAME}` stays a reference
+    Export {
+        /// An earlier revision
+        revision: Option<String>,
+        /// Prints credentials and notes instead of their masks. It needs the scope `operate`, and is recorded
+        #[arg(long)]
+        reveal: bool,
+    },
+    /// Activates a revision again, always at a new epoch. It keeps its id and its author
+    #[command(after_help = EXIT_CODES)]
+    Activate {
+        /// The revision. Default: the active one, as `reload` does
+        revision: Option<String>,
+        #[command(flatten)]
+        wait: Wait,
+    },
+    /// Seals the stored revisions and the secrets with the active key, as `crewlet secrets rekey` does
+    #[command(after_help = EXIT_CODES)]
+    Rekey,
     /// Says what a document would change
     Plan {
         /// The document; `-` reads standard input
@@ -71,7 +97,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "REVISION")]
         against: Option<String>,
     },
-    /// Activates an earlier revision
+    /// Activates the document of an earlier revision, as a new revision
     #[command(after_help = EXIT_CODES)]
     Revert {
         /// The revision
@@ -129,18 +155,22 @@ pub(crate) struct Apply {
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
     let (client, output) = (Client::new(&connection)?, connection.output);
     match command {
-        Command::Apply(args) => return apply(&client, output, args).await,
+        Command::Apply(args) => return Box::pin(apply(client, &connection, args, Verb::Apply)).await,
+        Command::Import(args) => return Box::pin(apply(client, &connection, args, Verb::Import)).await,
+        Command::Export { revision, reveal } => export(&client, output, revision, reveal).await?,
+        Command::Activate { revision: Some(id), wait } => {
+            return change(&client, output, &format!("/config/revisions/{}/activate", segment(&id)), &wait).await;
+        }
+        Command::Rekey => return super::secrets::rekey(&client, output).await,
         Command::Plan { file } => {
             let plan = Document::read(&file)?.send(&client, PLAN, &[], HeaderMap::new()).await?;
             print_text(output, &plan, describe_preview);
         }
-        Command::Show { revision: None } => print_data::<Value>(output, &client.get("/config", &[]).await?),
-        Command::Show { revision: Some(id) } => {
-            let revision = client.get::<Revision>(&format!("/config/revisions/{}", segment(&id)), &[]).await?;
-            print_data::<Value>(output, &revision.read.document.into());
-        }
+        Command::Show { revision } => print_data(output, &masked(&client, revision).await?),
         Command::Undo(wait) => return change(&client, output, "/config/undo", &wait).await,
-        Command::Reload(wait) => return change(&client, output, "/config/reload", &wait).await,
+        Command::Reload(wait) | Command::Activate { revision: None, wait } => {
+            return change(&client, output, "/config/reload", &wait).await;
+        }
         Command::Revert { revision, wait } => {
             return change(&client, output, &format!("/config/revisions/{}/revert", segment(&revision)), &wait).await;
         }
@@ -171,9 +201,47 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
     Ok(Exit::Done)
 }
 
-async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Exit> {
-    let document = Document::read(&args.file)?;
-    let summary = args.summary.unwrap_or_else(|| format!("apply {}", cell(&args.file.to_string_lossy())));
+/// A document with its masks, by default the active one.
+async fn masked(client: &Client, revision: Option<String>) -> CommandResult<Answer<Value>> {
+    let Some(id) = revision else { return client.get("/config", &[]).await };
+    Ok(client.get::<Revision>(&format!("/config/revisions/{}", segment(&id)), &[]).await?.read.document.into())
+}
+
+async fn export(client: &Client, output: Output, revision: Option<String>, reveal: bool) -> CommandResult<()> {
+    let document = if reveal {
+        let query: Vec<_> = revision.into_iter().map(|revision| ("revision", revision)).collect();
+        client.get("/config/export", &query).await?
+    } else {
+        masked(client, revision).await?
+    };
+    // The indentation must not take a document beyond what `import` reads.
+    let fits = format!("{:#}", document.read).len() < TEXT_BYTES_MAX;
+    print_data(if fits { output } else { Output::Json }, &document);
+    if !reveal && may_have_masks(&document.read) {
+        tell!("warning: the document has masks. An import fills them from the revision that is active then.");
+        tell!("  For another fleet or a later time, `--reveal` prints the values.");
+    }
+    Ok(())
+}
+
+/// The commands that take a document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Apply,
+    Import,
+}
+
+/// The part of `GET /config/rollout/active` that names the activation.
+#[derive(Deserialize)]
+struct Current {
+    revision: String,
+    epoch: u64,
+}
+
+async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: Verb) -> CommandResult<Exit> {
+    let (document, output) = (Document::read(&args.file)?, connection.output);
+    let name = if verb == Verb::Import { "import" } else { "apply" };
+    let summary = args.summary.unwrap_or_else(|| format!("{name} {}", cell(&args.file.to_string_lossy())));
     let allowed = |plan: &Plan| {
         if !plan.needs_consent() || args.allow_removal {
             return Ok(());
@@ -188,13 +256,33 @@ async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Ex
     };
     // The other options need an answer from the fleet.
     let can_wait = !args.wait.wait && args.confirm_within.is_none() && args.if_revision.is_none();
-    if can_wait && client.is_stopped_here().await {
-        return args.stopped.import(output, &document, &summary, allowed).await;
+    if verb == Verb::Import && args.stopped.is_named() {
+        match args.stopped.find().await? {
+            Found::Stopped(node) if can_wait => {
+                return args.stopped.import(*node, output, &document, &summary, allowed).await;
+            }
+            Found::Stopped(node) => {
+                node.0.local.close().await;
+                tell!("crewlet: the node is stopped. --wait, --confirm-within and --if-revision need a running one");
+                return Err(Exit::Unknown);
+            }
+            Found::Running { api: Some(address), .. } => client = Client::new(&connection.at(address))?,
+            Found::Running { api: None, .. } => {
+                tell!("crewlet: the node runs without an API. Name another node with --api, without --node-file");
+                return Err(Exit::Unknown);
+            }
+        }
+    } else if can_wait && client.is_stopped_here().await {
+        return args.stopped.import(args.stopped.open().await?, output, &document, &summary, allowed).await;
+    } else {
+        args.stopped.warn_of_no_effect();
     }
-    args.stopped.warn_of_no_effect();
-    allowed(&document.send(client, PLAN, &[], HeaderMap::new()).await?.read)?;
+    let client = &client;
+    let plan = document.send(client, PLAN, &[], HeaderMap::new()).await?;
+    allowed(&plan.read)?;
     let mut query = vec![("rehearse", (!args.force).to_string()), ("again", args.again.to_string())];
     query.extend(args.confirm_within.map(|within| ("confirm_within", within.as_secs().to_string())));
+    query.extend((verb == Verb::Import).then(|| ("if_changed", true.to_string())));
     let mut headers = HeaderMap::new();
     let summary = HeaderValue::from_bytes(summary.as_bytes()).map_err(|_| usage("--summary is one line of text"))?;
     headers.insert(HeaderName::from_static("x-summary"), summary);
@@ -203,12 +291,29 @@ async fn apply(client: &Client, output: Output, args: Apply) -> CommandResult<Ex
             HeaderValue::from_str(&format!("\"{revision}\"")).map_err(|_| usage("--if-revision is a revision's id"))?;
         headers.insert(IF_MATCH, tag);
     }
-    let activated = document.send(client, (Method::PUT, "/config"), &query, headers).await?;
+    let sent = document.send(client, (Method::PUT, "/config"), &query, headers).await;
+    // Release 0.1.0 has no `fields` in a plan, and refuses `if_changed` without a reason.
+    if matches!(sent, Err(Exit::Usage)) && verb == Verb::Import && plan.written.get("fields").is_none() {
+        tell!("  The node runs an older version of crewlet, which cannot import. Use `crewlet config apply`.");
+    }
+    let Answer { written, read } = sent?;
+    let Some(read) = read else { return unchanged(client, output, &args.wait).await };
+    let activated: Answer<Active> = Answer { written, read };
     print(output, &activated, describe_activation);
     if let Some(within) = args.confirm_within {
         tell!("It is undone in {} s, unless you run `crewlet config confirm`.", within.as_secs());
     }
     follow(client, output, &activated.read, &args.wait).await
+}
+
+/// Ends an import of the active document. Its earlier activation may still be under way.
+async fn unchanged(client: &Client, output: Output, wait: &Wait) -> CommandResult<Exit> {
+    print(output, &json!({"revision_id": null}).into(), |_| UNCHANGED.to_owned());
+    if !wait.wait {
+        return Ok(Exit::Done);
+    }
+    let Current { revision, epoch } = client.get("/config/rollout/active", &[]).await?.read;
+    follow(client, output, &Active { revision_id: revision, epoch, warnings: Vec::new() }, wait).await
 }
 
 /// Asks for an activation without a document.
@@ -296,7 +401,7 @@ fn describe_preview(preview: &Preview) -> String {
     let children = plan.children.iter().map(|child| format!("{} {:?}", child.server, child.change).to_lowercase());
     list("MCP servers", &children.collect::<Vec<_>>());
     list("seats whose own MCP servers change with their next node", &plan.own_children_outdated);
-    list("seats with other tools, body fields or headers", &plan.agents_changed);
+    list("seats with other tools, asks, rate, body fields or headers", &plan.agents_changed);
     let tokens = |tokens: Option<std::num::NonZeroU64>| tokens.map_or_else(|| "no limit".to_owned(), |n| n.to_string());
     let budgets = plan.budgets.iter().map(|budget| {
         let who = budget.seat.as_deref().unwrap_or("the company");

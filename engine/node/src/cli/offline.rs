@@ -1,7 +1,8 @@
-//! What `crewlet config apply` and `crewlet secrets set` do while the node is stopped: they change its database.
+//! What `crewlet config apply`, `import` and `crewlet secrets set` do while the node is stopped: they change its database.
 //!
 //! Uses [`crate::control::Offline`]. Tests: `engine/node/tests/http/offline.rs`, `engine/node/tests/access/stopped.rs`.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use coordproto::company::{Plan, Preview};
@@ -13,7 +14,10 @@ use super::document::Document;
 use super::exit::Exit;
 use super::output::{Output, cell, print, tell};
 use crate::control::{ActivateError, Author, AuthorKind, Offline, SecretError};
-use crate::local::{Fault, Local};
+use crate::local::{Fault, Local, LocalError};
+
+/// The answer to a document that is active already.
+pub(crate) const UNCHANGED: &str = "unchanged: nothing was written\n";
 
 /// Which node to change while it is stopped.
 #[derive(clap::Args)]
@@ -23,7 +27,25 @@ pub(crate) struct Stopped {
     node_file: Option<PathBuf>,
 }
 
+/// The database of a stopped node, and its file.
+pub(crate) type Opened = (Offline, PathBuf);
+
+/// What the lock of a node's database says.
+pub(crate) enum Found {
+    Stopped(Box<Opened>),
+    /// A node holds the database. `api` is the address in its file, if it has an API.
+    Running {
+        error: LocalError,
+        api: Option<String>,
+    },
+}
+
 impl Stopped {
+    /// Whether the arguments name a node file.
+    pub(crate) fn is_named(&self) -> bool {
+        self.node_file.is_some()
+    }
+
     /// Says that the change goes to a running node, if the arguments name a stopped one.
     pub(crate) fn warn_of_no_effect(&self) {
         if self.node_file.is_some() {
@@ -42,36 +64,53 @@ impl Stopped {
         Err(Exit::Unknown)
     }
 
-    async fn open(&self) -> CommandResult<(Offline, PathBuf)> {
+    /// Opens the database, and refuses one that a node holds.
+    pub(crate) async fn open(&self) -> CommandResult<Opened> {
+        match self.find().await? {
+            Found::Stopped(opened) => Ok(*opened),
+            Found::Running { error, .. } => {
+                tell!("crewlet: {error}");
+                tell!("  A node is running, but not at this address. Name its API with --api.");
+                Err(Exit::Unknown)
+            }
+        }
+    }
+
+    /// Opens the database, unless a node holds it.
+    pub(crate) async fn find(&self) -> CommandResult<Found> {
         self.check_is_meant()?;
         let loaded = crate::config::load_all(self.node_file.as_deref());
-        let loaded = loaded.inspect(|(_, additions)| additions.warn()).map(|(settings, _)| settings);
-        let settings = loaded.map_err(|error| usage(&error.to_string()))?;
+        let (settings, additions) = loaded.map_err(|error| usage(&error.to_string()))?;
+        additions.warn();
         let (env, path) = (Env::system(), settings.store);
-        let local = Local::open(&path, env.clone()).await.map_err(|error| {
-            tell!("crewlet: {error}");
-            if matches!(error.fault, Fault::InUse { .. }) {
-                tell!("  A node is running, but not at this address. Name its API with --api.");
+        let local = match Local::open(&path, env.clone()).await {
+            Ok(local) => local,
+            Err(error) if matches!(error.fault, Fault::InUse { .. }) => {
+                let api = settings.api.map(|api| address(&api.host, api.port, additions.certificate.is_some()));
+                return Ok(Found::Running { error, api });
             }
-            Exit::Unknown
-        })?;
+            Err(error) => {
+                tell!("crewlet: {error}");
+                return Err(Exit::Unknown);
+            }
+        };
         settings.keyring.choose_offline(&local).await.map_err(|error| {
             tell!("crewlet: {error}");
             Exit::Failed
         })?;
-        Ok((Offline { env, local, keyring: settings.keyring }, path))
+        Ok(Found::Stopped(Box::new((Offline { env, local, keyring: settings.keyring }, path))))
     }
 
     /// Stores a document as the node's active revision, if `allowed` lets the plan pass.
     pub(crate) async fn import(
         &self,
+        (node, path): Opened,
         output: Output,
         document: &Document,
         summary: &str,
         allowed: impl Fn(&Plan) -> CommandResult<()>,
     ) -> CommandResult<Exit> {
         let refused = |error| refused(document, error);
-        let (node, path) = self.open().await?;
         let Preview { plan, warnings, .. } = node.preview(document.value()).await.map_err(refused)?;
         allowed(&plan)?;
         let imported = node.import(document.value().clone(), summary, login()).await.map_err(refused)?;
@@ -82,7 +121,7 @@ impl Stopped {
         let stored = json!({"revision_id": imported, "stored_in": path, "warnings": warnings});
         print(output, &stored.into(), |_| match &imported {
             Some(id) => format!("{id} is stored in {}\n", cell(&path.to_string_lossy())),
-            None => "unchanged: nothing was written\n".to_owned(),
+            None => UNCHANGED.to_owned(),
         });
         if imported.is_some() {
             next(self.node_file.as_deref(), "activates it");
@@ -110,6 +149,18 @@ impl Stopped {
     }
 }
 
+/// Where this machine reaches an API that listens on `host`.
+fn address(host: &str, port: u16, has_tls: bool) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    let ip = match host.trim_matches(['[', ']']).parse() {
+        Ok(IpAddr::V4(Ipv4Addr::UNSPECIFIED)) => Ipv4Addr::LOCALHOST.into(),
+        Ok(IpAddr::V6(Ipv6Addr::UNSPECIFIED)) => Ipv6Addr::LOCALHOST.into(),
+        Ok(ip) => ip,
+        Err(_) => return format!("{scheme}://{host}:{port}"),
+    };
+    format!("{scheme}://{}", SocketAddr::new(ip, port))
+}
+
 fn next(node_file: Option<&Path>, what: &str) {
     let file = node_file.map_or_else(String::new, |file| format!(" {}", file.display()));
     tell!("No node answers. The node {what} at its next start: `crewlet run{file}`.");
@@ -133,4 +184,16 @@ fn login() -> Author {
     let name = ["LOGNAME", "USER"].iter().find_map(set);
     let name = name.unwrap_or_else(|| format!("uid {}", rustix::process::getuid().as_raw()));
     Author { name, kind: AuthorKind::Operator }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_of_a_listener_is_one_that_a_client_can_dial() {
+        let plain = ["0.0.0.0", "::", "::1", "localhost"].map(|host| address(host, 9, false));
+        assert_eq!(plain, ["http://127.0.0.1:9", "http://[::1]:9", "http://[::1]:9", "http://localhost:9"]);
+        assert_eq!(address("127.0.0.2", 9, true), "https://127.0.0.2:9");
+    }
 }

@@ -119,7 +119,7 @@ fn keygen(output: Output) -> CommandResult<Exit> {
 }
 
 /// Repeats the node's steps until none seals more.
-async fn rekey(client: &Client, output: Output) -> CommandResult<Exit> {
+pub(super) async fn rekey(client: &Client, output: Output) -> CommandResult<Exit> {
     let mut sealed = 0;
     let done = loop {
         let step: Rekeyed = client.post("/rekey").await?.read;

@@ -180,12 +180,13 @@ impl Shared {
         }
     }
 
-    async fn stored(&self, id: &str) -> Result<(RevisionRow, Value), ActivateError> {
-        let Some(stored) = self.deps.local.revision(id).await? else {
-            return Err(ActivateError::NotFound(format!(
-                "this node knows no revision {id}; it keeps only the newest ones"
-            )));
-        };
+    pub(super) async fn stored_revision(&self, id: &str) -> Result<crate::local::Revision, ActivateError> {
+        let lacks = || format!("this node knows no revision {id}; it keeps only the newest ones");
+        self.deps.local.revision(id).await?.ok_or_else(|| ActivateError::NotFound(lacks()))
+    }
+
+    pub(super) async fn stored(&self, id: &str) -> Result<(RevisionRow, Value), ActivateError> {
+        let stored = self.stored_revision(id).await?;
         let document = Content::open(&self.deps.keyring, &stored.body)?.document()?;
         let crate::local::Revision { id, author, author_kind, source, summary, parent, created_at, .. } = stored;
         Ok((RevisionRow { id, author, author_kind, source, summary, parent, created_at }, document))

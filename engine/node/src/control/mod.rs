@@ -32,6 +32,7 @@ mod stopping;
 mod tests;
 mod tools;
 mod trial;
+pub(crate) mod verbs;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,6 +150,8 @@ struct Shared {
     target: watch::Sender<Option<Target>>,
     /// Whether the first poll is over.
     polled: watch::Sender<bool>,
+    /// Whether every part was asked to take over the current company.
+    parts_asked: watch::Sender<bool>,
     /// Wakes the poll.
     wake: Notify,
     /// Wakes the posture.
@@ -188,6 +191,7 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
         decision: watch::Sender::new(decision),
         target: watch::Sender::new(None),
         polled: watch::Sender::new(false),
+        parts_asked: watch::Sender::new(false),
         wake: Notify::new(),
         look: Notify::new(),
         drain: watch::Sender::new(None),

@@ -34,7 +34,7 @@ impl Control {
 }
 
 impl Shared {
-    async fn reload(&self, target: &Target, author: &Author) -> Result<Activated, ActivateError> {
+    pub(super) async fn reload(&self, target: &Target, author: &Author) -> Result<Activated, ActivateError> {
         let company = match self.company(target).await {
             // The other nodes may have its key.
             Err(error) if error.is_about_content() => {

@@ -80,7 +80,7 @@ pub(crate) async fn confirm_if(control: &Control, author: &Author, expect: &Expe
 
 impl Shared {
     /// The pointer, if it meets the condition.
-    async fn expected(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
+    pub(super) async fn expected(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
         match (expect, self.pointer().await?) {
             (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
                 Err(ActivateError::Advanced { current: current.revision })

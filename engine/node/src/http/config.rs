@@ -2,6 +2,8 @@
 //!
 //! A document comes as JSON or YAML. `ETag` and `If-Match` carry the revision's id. Tests: `engine/node/tests/http.rs`.
 
+pub(super) mod verbs;
+
 use std::time::Duration;
 
 use axum::Json;
@@ -80,6 +82,9 @@ pub(super) struct WriteOptions {
     /// Activates content that was undone.
     #[serde(default)]
     again: bool,
+    /// Writes nothing if this document is active already. Otherwise it becomes active again, at a new epoch.
+    #[serde(default)]
+    if_changed: bool,
 }
 
 /// The active document, without credentials.
@@ -104,6 +109,8 @@ pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Respo
     responses(
         (status = 200, body = company::Preview, description = "The plan of a dry run."),
         (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 204, description = "With `if_changed`: the document is active already.",
+            headers(("ETag" = String, description = "The revision's id, in quotes."))),
         (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
         (status = 422, body = ApiError),
     )
@@ -131,6 +138,8 @@ pub(super) async fn put(
     responses(
         (status = 200, body = company::Preview, description = "The plan of a dry run."),
         (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 204, description = "With `if_changed`: the patch changes nothing.",
+            headers(("ETag" = String, description = "The revision's id, in quotes."))),
         (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 422, body = ApiError),
     )
 )]
@@ -401,6 +410,11 @@ async fn activate(
     if summary.is_empty() {
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "summary_required")
             .hint("say what the change is for, in the header X-Summary or the key _summary"));
+    }
+    if options.if_changed
+        && let Some(revision) = Box::pin(control::verbs::unchanged(control, &document, &expect)).await?
+    {
+        return Ok((StatusCode::NO_CONTENT, [(ETAG, format!("\"{revision}\""))]).into_response());
     }
     if options.rehearse {
         let rehearsal = control.rehearse(&document).await?;

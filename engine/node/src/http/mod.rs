@@ -5,16 +5,21 @@
 
 pub mod auth;
 mod backup;
+mod charges;
 pub(crate) mod config;
+mod coordination;
 mod dashboard;
 pub(crate) mod dead_letters;
 pub(crate) mod deliveries;
 mod description;
 mod document;
+pub(crate) mod doubt;
 mod error;
 pub(crate) mod events;
 pub(crate) mod extract;
 pub(crate) mod fleet;
+pub(crate) mod integrations;
+pub(crate) mod leases;
 mod limits;
 mod members;
 pub(crate) mod messages;
@@ -23,6 +28,7 @@ mod parameters;
 pub(crate) mod pauses;
 mod probes;
 mod problem;
+pub(crate) mod runs;
 pub(crate) mod secrets;
 pub mod server;
 pub(crate) mod stream;
@@ -118,6 +124,8 @@ struct Inner {
     faults: Faults,
     /// What backups are taken from. `None` while the node has no store.
     site: Mutex<Option<Site>>,
+    /// What serves leases and charges. `None` while the node has no store.
+    services: Mutex<Option<coordination::Services>>,
     metrics: Option<Render>,
     sources: Sources,
 }
@@ -154,6 +162,7 @@ impl Api {
             seats: Mutex::default(),
             waits: Mutex::default(),
             site: Mutex::default(),
+            services: Mutex::default(),
             members: Mutex::default(),
             metrics,
             sources: Sources::default(),
@@ -162,7 +171,8 @@ impl Api {
 
     /// Answers with the control plane from now on.
     pub fn connect(&self, control: Control) {
-        let Dependencies { env, plane, local, keyring, .. } = control.deps();
+        let Dependencies { env, plane, local, keyring, runtime } = control.deps();
+        *self.0.services.lock() = Some(coordination::Services::new(env, plane, runtime));
         let (env, plane, keyring) = (env.clone(), plane.clone(), keyring.clone());
         self.serve_backups(Some(Site { env, plane, local: Some(local.clone()), keyring }));
         self.0.control.send_replace(Some(control));
@@ -172,6 +182,7 @@ impl Api {
     pub fn disconnect(&self) {
         self.0.control.send_replace(None);
         self.serve_backups(None);
+        *self.0.services.lock() = None;
         *self.0.members.lock() = None;
     }
 
@@ -264,6 +275,8 @@ impl Api {
             .routes(routes!(config::revision))
             .routes(routes!(config::diff))
             .routes(routes!(config::revert))
+            .routes(routes!(config::verbs::activate))
+            .routes(routes!(config::verbs::export))
             .routes(routes!(fleet::fleet))
             .routes(routes!(fleet::explain))
             .routes(routes!(fleet::placement))
@@ -275,8 +288,12 @@ impl Api {
             .routes(routes!(pauses::pause))
             .routes(routes!(pauses::resume))
             .routes(routes!(pauses::retry))
+            .routes(routes!(integrations::list))
+            .routes(routes!(integrations::disconnect))
+            .routes(routes!(integrations::connect))
             .routes(routes!(events::events))
             .routes(routes!(events::event))
+            .routes(routes!(runs::runs))
             .routes(routes!(secrets::list))
             .routes(routes!(secrets::put, secrets::delete))
             .routes(routes!(secrets::rekey))
@@ -313,11 +330,12 @@ impl Api {
             .route("/dashboard/{*path}", get(dashboard::file));
         let routes = OpenApiRouter::with_openapi(description::Description::openapi());
         let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters).merge(live);
-        let (router, description) = routes.split_for_parts();
+        let (router, description) = routes.merge(coordination::routes(self)).split_for_parts();
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
             .route("/openapi.json", description::route(description, self.0.anonymous_read))
             .layer(from_fn_with_state(self.clone(), backup::guard))
+            .layer(from_fn(doubt::name_doubt))
             .layer(from_fn_with_state(self.clone(), auth::identify))
             .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
             .layer(map_response(limits::name_time))

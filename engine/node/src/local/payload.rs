@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 #[schema(as = EventPayload)]
 pub(crate) enum Payload {
     Turn(TurnEnded),
+    Skipped(TriggerSkipped),
     Applied(RevisionApplied),
     Undone(RevisionUndone),
     Kept(RevisionKept),
@@ -45,6 +46,33 @@ pub(crate) struct TurnEnded {
     pub(crate) outcome: String,
 }
 
+/// The payload of `turn_trigger_skipped`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct TriggerSkipped {
+    pub(crate) seat: String,
+    /// The id of the delivery.
+    pub(crate) delivery: String,
+    /// Its sender.
+    pub(crate) from: String,
+    pub(crate) reason: SkipReason,
+}
+
+/// Why a delivery got no turn.
+#[derive(Clone, Copy, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SkipReason {
+    /// A webhook with its sender's id, or without one with its body, came shortly before.
+    Repeated,
+    /// A delivery with its id is in the inbox.
+    Waiting,
+    /// Its id has an outcome.
+    Worked,
+    /// Its id is that of a dead letter whose tools ran.
+    DeadLetter,
+    /// It is an ask that no open channel allows.
+    NoChannel,
+}
+
 /// The payload of `config_revision_applied`.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct RevisionApplied {
@@ -55,7 +83,7 @@ pub(crate) struct RevisionApplied {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub(crate) error: Option<String>,
-    /// The stages that ran. Without the field, the apply changed nothing on the node.
+    /// What the node rebuilt, in order, before the apply ended or failed. Without the field, the apply changed nothing on the node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) applied_subsystems: Vec<String>,
 }
@@ -82,6 +110,7 @@ pub(crate) struct RevisionKept {
 /// The payload of `secret_revealed` and `secret_unset`.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct SecretUsed {
+    /// The secret, or the revision that was exported without masks.
     pub(crate) name: String,
     pub(crate) by: String,
 }

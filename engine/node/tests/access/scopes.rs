@@ -19,6 +19,8 @@ enum Needs {
     Read,
     Send,
     SendOrRead,
+    Coordinate,
+    CoordinateOrRead,
     Operate,
 }
 
@@ -37,6 +39,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "GET /query/fleet",
             "GET /query/nodes/{node}/posture",
             "GET /query/nodes/{node}/stop",
+            "GET /query/scheduled-runs",
             "GET /query/seats/{handle}/placement",
         ],
     ),
@@ -51,10 +54,14 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "GET /config/rollout/active",
             "GET /config/schema",
             "GET /dead-letters",
+            "GET /integrations",
             "GET /seats/{handle}/log",
         ],
     ),
     (Needs::Send, &["POST /seats/{handle}/messages"]),
+    (Needs::Coordinate, &["POST /leases/{name}/acquire", "POST /leases/{name}/renew", "POST /leases/{name}/release"]),
+    (Needs::Coordinate, &["POST /budgets/charge"]),
+    (Needs::CoordinateOrRead, &["GET /leases", "GET /budgets/spent"]),
     (Needs::SendOrRead, &["GET /seats/{handle}/messages/{id}"]),
     (
         Needs::Operate,
@@ -68,8 +75,10 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "PUT /config",
             "PATCH /config",
             "POST /config/confirm",
+            "GET /config/export",
             "POST /config/plan",
             "POST /config/reload",
+            "POST /config/revisions/{id}/activate",
             "POST /config/revisions/{id}/revert",
             "POST /config/undo",
             "POST /dead-letters/{handle}/{id}/replay",
@@ -78,6 +87,8 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "POST /members/{member}/retire",
             "POST /nodes/{node}/drain",
             "POST /rekey",
+            "POST /integrations/{integration}/connect",
+            "POST /integrations/{integration}/disconnect",
             "POST /seats/{handle}/drop",
             "POST /seats/{handle}/pause",
             "POST /seats/{handle}/resume",
@@ -91,7 +102,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
 ];
 
 /// Each token is its own id, and names its scopes. `all` has no list.
-const TOKENS: [&str; 5] = ["read", "send", "read+send", "operate", "all"];
+const TOKENS: [&str; 6] = ["read", "send", "read+send", "coordinate", "operate", "all"];
 
 fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
     let token = |name: &str| match name {
@@ -139,6 +150,8 @@ async fn every_route_admits_exactly_its_scopes() {
                 Needs::ReadOrAnonymous | Needs::Read => &["read"],
                 Needs::Send => &["send"],
                 Needs::SendOrRead => &["send", "read"],
+                Needs::Coordinate => &["coordinate"],
+                Needs::CoordinateOrRead => &["coordinate", "read"],
                 Needs::Operate => &["operate"],
             };
             let (method, path) = route.split_once(' ').unwrap();

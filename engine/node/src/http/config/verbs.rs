@@ -1,0 +1,65 @@
+//! The routes of `crewlet config export` and `crewlet config activate`.
+//!
+//! Uses [`crate::control::verbs`]. Tests: `engine/node/tests/together/texts.rs`.
+
+use axum::Json;
+use axum::extract::{Path, Query};
+use axum::http::HeaderMap;
+use axum::http::header::{CACHE_CONTROL, ETAG};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use super::{Active, author, created, expect};
+use crate::control::verbs;
+use crate::http::Plane;
+use crate::http::auth::Operator;
+use crate::http::description::Company;
+use crate::http::description::headers::Precondition;
+use crate::http::error::ApiError;
+
+/// Which revision to export.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct Exported {
+    /// A revision of this node's history. Default: the active one.
+    revision: Option<String>,
+}
+
+/// A document without masks. `${NAME}` stays a reference. The event `secret_revealed` names the reader.
+#[utoipa::path(get, path = "/config/export", operation_id = "export_company", tag = "config",
+    security(("token" = ["operate"])),
+    params(Exported),
+    responses(
+        (status = 200, body = Company, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError),
+    )
+)]
+pub(in crate::http) async fn export(
+    operator: Operator,
+    Plane(control): Plane,
+    Query(Exported { revision }): Query<Exported>,
+) -> Result<Response, ApiError> {
+    let (revision, document) = verbs::export(&control, revision, &author(operator)).await?;
+    Ok(([(ETAG, format!("\"{revision}\"")), (CACHE_CONTROL, "no-store".to_owned())], Json(document)).into_response())
+}
+
+/// Activates the active revision or an earlier one again, at a new epoch. It keeps its id and its author.
+#[utoipa::path(post, path = "/config/revisions/{id}/activate", operation_id = "activate_revision", tag = "config",
+    security(("token" = ["operate"])),
+    params(("id" = String, Path, description = "The revision."), Precondition),
+    responses(
+        (status = 201, body = Active, headers(("ETag" = String, description = "The revision's id, in quotes."))),
+        (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
+        (status = 422, body = ApiError),
+    )
+)]
+pub(in crate::http) async fn activate(
+    operator: Operator,
+    Plane(control): Plane,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    Ok(created(verbs::reactivate(&control, &id, &author(operator), &expect(&headers)?).await?))
+}

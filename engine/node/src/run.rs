@@ -6,8 +6,10 @@
 //!
 //! Uses every other part. Tests: `engine/node/tests/run.rs` and in this file.
 
+mod custody;
 mod gauges;
 mod grow;
+mod integrations;
 mod join;
 mod local_leases;
 pub(crate) mod presence;
@@ -20,7 +22,6 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use coordproto::company;
 use coordproto::members::Listed;
 use coordproto::placement::{self, Node};
 use coordproto::record::change::Kind;
@@ -29,7 +30,6 @@ use engine::env::Env;
 use engine::tasks::{self, Task};
 use futures_util::future::join;
 use sd_notify::NotifyState;
-use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -37,15 +37,15 @@ use self::join::Fleet;
 use self::presence::{About, stay_present};
 use crate::activity::Activity;
 use crate::backup::{Site, gate};
-use crate::changes::{Changes, STARTED_AT};
+use crate::changes::Changes;
 use crate::config::{self, Additions, Settings};
 use crate::control::stage::Part;
-use crate::control::{self, BROKERS, COMPANY_VERSION, Control, Dependencies, Seed};
+use crate::control::{self, Control, Dependencies, Seed};
 use crate::http::{self, Api, SeatHost, metrics, server};
 use crate::inbox::{ingress, maintenance, schedule};
 use crate::local::{Local, LocalError};
 use crate::mcp::Servers;
-use crate::members::{self, Members};
+use crate::members::Members;
 use crate::metrics::store::Export;
 use crate::monitor::{self, Joined, Monitor};
 use crate::plane::on;
@@ -256,15 +256,8 @@ async fn work(
     let (seats, max_concurrent) = (seats::Handle::default(), about.max_concurrent as usize);
     let [takes_webhooks, runs_duties] = ["ingress", "workers"].map(|duty| about.roles.iter().any(|role| role == duty));
     let (turn_within, waits) = (Duration::from_secs(about.drain_seconds), Waits::new(env.clone()));
-    let about = json!({
-        "roles": about.roles,
-        "labels": about.labels,
-        "max_concurrent": about.max_concurrent,
-        COMPANY_VERSION: company::VERSION,
-        BROKERS: brokers,
-        members::REPLICAS: replicas,
-        STARTED_AT: env.wall(),
-    });
+    let role_names = about.roles.clone();
+    let about = presence::announced(env, &about, &brokers, replicas);
     let servers = holds_seats.then(|| Servers::new(env.clone()));
 
     let options = control::Options {
@@ -276,6 +269,7 @@ async fn work(
     };
     let deps = Dependencies { env: env.clone(), plane, local: local.clone(), keyring, runtime: Runtime::default() };
     let (reconciler, control) = control::new(deps, options);
+    let custody = custody::start(&control, api, &role_names);
     let (activity, draining) = (Activity::new(env.clone()), watch::Sender::new(false));
     let about = About {
         node: about,
@@ -293,6 +287,8 @@ async fn work(
     };
     let (leave, left) = oneshot::channel();
     let store = &control.deps().plane;
+    let runs = crate::runs::answer(env.clone(), store.broadcast().clone(), local.clone(), control.node().to_owned());
+    let _answering_runs = tasks::spawn(runs);
     let presence =
         on!(store, store => tasks::spawn(stay_present(env.clone(), store.clone(), about, api.presence(), left)));
     let _recorded = tasks::spawn(record_presence(control.changes().clone(), api.presence().subscribe()));
@@ -317,6 +313,7 @@ async fn work(
     api.connect(control.clone());
     let (hand_over, handed_over) = oneshot::channel();
     let exporting = serves_metrics.then(|| gauges::start(&control, api, handed_over));
+    let integrating = integrations::start(runs_duties, &control, api);
     wait_for(api, "its first look at the fleet's configuration");
     let serve = async {
         control.polled().await;
@@ -355,7 +352,8 @@ async fn work(
         ended = &mut running => ended,
         () = serve => unreachable!("it never ends"),
         (linger, why) = asked => {
-            tell(&[NotifyState::Stopping, extend_timeout(turn_within + lease_ttl / 3 + STOP_WITHIN)]);
+            let ttl_in_force = on!(store, store => store.lease_ttl());
+            tell(&[NotifyState::Stopping, extend_timeout(turn_within + ttl_in_force / 3 + STOP_WITHIN)]);
             api.drain();
             draining.send_replace(true);
             tracing::info!(linger_s = linger.as_secs(), why, "node_draining");
@@ -371,12 +369,14 @@ async fn work(
         seats.drain();
         hosting.join().await;
     }
+    integrating.stop().await;
     if let Some(exporting) = exporting {
         exporting.join().await;
     }
     env.sleep_until(leave_at).await;
     drop(running);
     control.stopped().await;
+    custody.stop().await;
     if outcome.is_ok() {
         control.changes().note_process(Kind::NodeLeft, "");
     }

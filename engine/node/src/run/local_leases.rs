@@ -1,4 +1,4 @@
-//! `coordination.type = "local"`: the leases of a lone node end with its process, and all other records stay.
+//! `coordination.type = "local"`: the leases of a lone node end with its process. Its clients' leases stay.
 //!
 //! The lock of the broker's directory proves that the earlier process has ended. Tests: `engine/node/tests/process.rs`.
 
@@ -6,6 +6,7 @@ use crate::plane::Plane;
 
 /// Deletes the leases of the earlier process, so that this one claims its seats at once. Their fencing tokens go on.
 pub(super) async fn begin(plane: &Plane) {
+    tracing::info!("seat_placement_is_process_local");
     if let Plane::Nats(store) = plane
         && let Err(unknown) = store.forget_leases().await
     {

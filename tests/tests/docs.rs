@@ -31,7 +31,16 @@ const FOREIGN_FLAGS: [&str; 17] = [
 ];
 
 /// Names of NATS and of a generated client, which appear in no source here.
-const FOREIGN_NAMES: [&str; 3] = ["subject_delete_marker_ttl", "client_advertise", "raise_on_unexpected_status"];
+const FOREIGN_NAMES: [&str; 7] = [
+    // The specification has these four.
+    "config_revision_activated",
+    "maintenance_duty_claim_failed",
+    "inbox_attached",
+    "inbox_detached",
+    "subject_delete_marker_ttl",
+    "client_advertise",
+    "raise_on_unexpected_status",
+];
 
 /// Text that no file may contain. Names of private notes are concatenated, so that this file passes too.
 fn forbidden() -> Vec<String> {

@@ -3,6 +3,7 @@
 #[expect(unreachable_pub, reason = "it is written as the packages are that it would stand in")]
 mod example;
 mod pages;
+mod uses;
 
 use std::path::Path;
 

@@ -24,10 +24,6 @@ A node opens all buckets at boot, or does not start (`engine/src/slots/buckets.r
 force, and the node logs a difference. It refuses a bucket with too few replicas. To add one, see
 [adding a family](../internals/adding-a-family.md).
 
-A node stores nothing in `rate`, `rebases`, `sandbox_runs`, `integrations`, `follows` and `custody`, and opens no channel. Those
-records are for programs that use [the library](../library.md). In `positions` it keeps only pauses, and in `objects` only the fleet's
-keys, the marker of a restore and the time of the last backup.
-
 ## What they hold, and for how long
 
 The first node sets the age of a bucket. The default is in brackets.
@@ -49,6 +45,16 @@ marker. The last column has the safe default for an unknown answer. Callers get 
 
 | slot | removed by | markers | where there is no answer |
 | --- | --- | --- | --- |
+";
+
+const USES: &str = "
+## What a node stores
+
+Follows, rebases, sandbox runs, objects and the state log's positions serve subsystems that no node has. They are for programs that use
+[the library](../library.md). A node opens their buckets, and a backup copies their records.
+
+| slot | a node stores | only the library has |
+| --- | --- | --- |
 ";
 
 const FILES: &str = "
@@ -109,6 +115,11 @@ pub(super) fn slots(families: &[Family]) -> String {
     row(REMOVAL.trim_end().to_owned());
     for slot in SLOTS {
         row(format!("| `{}` | {} | {} | {} |", slot.name, removed_by(slot), markers(slot), on_unknown(slot)));
+    }
+    row(USES.trim_end().to_owned());
+    for slot in SLOTS {
+        let (node, library) = super::uses::of(slot);
+        row(format!("| `{}` | {} | {} |", slot.name, node.unwrap_or("nothing"), library.unwrap_or("–")));
     }
     row(FILES.trim_end().to_owned());
     for slot in SLOTS {

@@ -125,6 +125,10 @@ contract! {
         sixteen_claims_of_one_owner_share_one_epoch
         no_epoch_is_given_to_two_owners
     }
+    lease_delegated {
+        any_process_continues_a_tenure
+        expired_tenure_is_not_renewed
+    }
     lease_renew {
         a_renewal_moves_the_deadline_and_nothing_else
         a_renewed_lease_outlives_its_ttl
@@ -260,6 +264,7 @@ contract! {
     }
     channels {
         a_channel_is_opened_once
+        chains_share_the_bucket_and_no_listing
         a_second_close_keeps_the_first_instant
         messages_are_counted_while_it_is_open
         channels_are_listed_by_id
@@ -432,6 +437,10 @@ contract! {
         an_unreadable_record_is_unknown_and_stays
         a_record_without_an_answer_may_stand
     }
+    charges {
+        one_attempt_has_an_id
+        charge_without_a_seat_is_judged_on_the_company
+    }
     cooldowns {
         the_later_instant_stays
         a_credential_cools_under_its_entry
@@ -500,6 +509,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("mirrors", include_str!("../src/cases/mirrors.rs")),
         ("absences", include_str!("../src/cases/absences.rs")),
         ("lease_claim", include_str!("../src/cases/lease_claim.rs")),
+        ("lease_delegated", include_str!("../src/cases/lease_delegated.rs")),
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
         ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),
         ("version_gate", include_str!("../src/cases/version_gate.rs")),
@@ -526,6 +536,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("rate", include_str!("../src/cases/rate.rs")),
         ("delivery_claims", include_str!("../src/cases/delivery_claims.rs")),
         ("ledger", include_str!("../src/cases/ledger.rs")),
+        ("charges", include_str!("../src/cases/charges.rs")),
         ("cooldowns", include_str!("../src/cases/cooldowns.rs")),
         ("company", include_str!("../src/cases/company.rs")),
         ("budgets", include_str!("../src/cases/budgets.rs")),

@@ -44,6 +44,9 @@ pub struct Company {
     /// Only the roles that differ from the default.
     #[serde(skip)]
     pub(super) agents: BTreeMap<String, Agent>,
+    /// Each `register.body`, by integration.
+    #[serde(skip)]
+    pub(super) register_bodies: BTreeMap<String, Map<String, Value>>,
     #[serde(skip)]
     pub(super) references: BTreeMap<String, Vec<String>>,
     #[serde(skip)]
@@ -111,7 +114,7 @@ pub struct Integration {
     pub signing_secret: Template,
     /// The key before a rotation.
     pub previous_signing_secret: Option<PreviousSecret>,
-    /// Where the sender takes registrations. No node sends a request there.
+    /// Where the sender takes registrations.
     pub register: Option<Register>,
     /// How the sender signs.
     #[serde(default)]
@@ -200,6 +203,12 @@ pub struct Agent {
     pub headers: BTreeMap<String, Template>,
     /// Its tools, each as `SERVER` or `SERVER/TOOL`. `None` stands for all.
     pub tools: Option<Vec<String>>,
+    /// The seats that it may ask.
+    #[serde(default)]
+    pub asks: Vec<String>,
+    /// The most turns in each second. `None` means uncapped.
+    #[serde(default, rename = "rate", deserialize_with = "per_second")]
+    pub wakes_per_second: Option<u32>,
 }
 
 /// The nodes that may hold a seat. Every node may, by default.
@@ -247,7 +256,17 @@ impl Company {
                 company.agents.insert(handle.clone(), agent);
             }
         }
+        for (name, integration) in sound["integrations"].as_object().into_iter().flatten() {
+            if let Some(body) = integration["register"]["body"].as_object() {
+                company.register_bodies.insert(name.clone(), body.clone());
+            }
+        }
         Ok(company)
+    }
+
+    /// The `register.body` of an integration.
+    pub fn register_body(&self, integration: &str) -> Option<&Map<String, Value>> {
+        self.register_bodies.get(integration)
     }
 
     /// What a role adds to its requests, and its tools. The default for a role that states neither.
@@ -299,6 +318,11 @@ fn timeout_seconds() -> u64 {
 
 fn max_rounds() -> u64 {
     20
+}
+
+fn per_second<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u32>, D::Error> {
+    // A `second` that breaks its rule is missing here, and has its own problem.
+    Ok(BTreeMap::<String, u32>::deserialize(deserializer)?.remove("second"))
 }
 
 fn zone<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zone, D::Error> {

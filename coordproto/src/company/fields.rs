@@ -111,7 +111,7 @@ const INTEGRATION: Shape = Shape::Fields(&[
         PREVIOUS_SECRET,
         "The key before a rotation. Deliveries in the queue still have its signature.",
     ),
-    field("register", REGISTER, "Checked and stored only: no node sends a request. Enter the URL at the sender."),
+    field("register", REGISTER, "Lets the fleet register the webhook at the sender. Without it, enter the URL there."),
     field("scheme", SCHEME, "How the sender signs. github by default.").since(2),
 ]);
 
@@ -123,14 +123,21 @@ const PREVIOUS_SECRET: Shape = Shape::Fields(&[
 ]);
 
 const REGISTER: Shape = Shape::Fields(&[
-    field("url", Shape::Text(Format::UrlTemplate), "The sender's address for registrations. Not used.")
+    field("url", Shape::Text(Format::UrlTemplate), "The sender's list of hooks. It gets the signing secret.")
         .most(URL_CHARS_MAX)
         .required()
         .secret(),
-    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers for that address. Not used.")
+    field("headers", Shape::Named(Format::Header, &TEMPLATE), "Headers of each request to url.")
         .most(ITEMS_MAX)
         .each(VALUE_CHARS_MAX)
         .secret(),
+    field(
+        "body",
+        Shape::Object(&["config"]),
+        "Further fields of the hook, such as events. They are sent verbatim, and shown in answers.",
+    )
+    .most(BODY_BYTES_MAX)
+    .since(2),
 ]);
 
 const ROLE: Shape = Shape::Fields(&[
@@ -139,6 +146,7 @@ const ROLE: Shape = Shape::Fields(&[
     field("provider", NAME, "The provider. The only one by default."),
     field("max_rounds", Shape::Count(1, 1000), "Calls of the provider in one turn. 20 by default."),
     field("budget", BUDGET, "Ceilings of this seat, in tokens."),
+    field("rate", RATE, "How often the seat may be woken, in the whole fleet. Further deliveries wait.").since(2),
     field("placement", PLACEMENT, "The nodes that may hold the seat. All by default."),
     field("schedules", Shape::Named(Format::Name, &SCHEDULE), "Messages to the seat at fixed times, by name.")
         .most(ITEMS_MAX),
@@ -156,6 +164,9 @@ const ROLE: Shape = Shape::Fields(&[
     .most(PARTS_MAX)
     .each(LINE_CHARS_MAX)
     .since(2),
+    field("asks", Shape::List(&NAME), "The seats that the agent may ask with the tool ask_seat. None by default.")
+        .most(ITEMS_MAX)
+        .since(2),
     field("body", BODY, "Fields that are merged into each request, after those of the provider.")
         .most(BODY_BYTES_MAX)
         .since(2),
@@ -165,6 +176,10 @@ const ROLE: Shape = Shape::Fields(&[
         .secret()
         .since(2),
 ]);
+
+/// The bucket `rate` keeps a count for three seconds, so it has no longer window.
+const RATE: Shape =
+    Shape::Fields(&[field("second", Shape::Count(1, 10_000), "Turns in each second of the clock.").required()]);
 
 const PLACEMENT: Shape = Shape::Fields(&[
     field("node", Shape::Text(Format::Id), "The id of the only node."),

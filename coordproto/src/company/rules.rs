@@ -34,6 +34,11 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             }
             _ => {}
         }
+        let (asks, at_asks) = (&company.agent(handle).asks, at.key("asks"));
+        // A broken item is missing from the list, which moves the later ones.
+        if !asks.is_empty() && (0..=asks.len()).all(|index| readable(&at_asks.item(index).to_string())) {
+            check_asks(&mut found, &at_asks, company, handle);
+        }
         let own = at.key("mcp_servers");
         for name in role.mcp_servers.keys().filter(|_| servers) {
             check_name(&mut found, &own.key(name), "server in mcp_servers", &company.mcp_servers, name);
@@ -54,6 +59,19 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
         }
     }
     problems.append(&mut found);
+}
+
+fn check_asks(found: &mut Vec<Problem>, at: &At, company: &Company, handle: &str) {
+    let mut seen = BTreeSet::new();
+    for (index, name) in company.agent(handle).asks.iter().enumerate() {
+        if name == handle {
+            found.push(at.item(index).problem("a seat cannot ask itself"));
+        } else if seen.insert(name) {
+            check_name(found, &at.item(index), "seat in roles", &company.roles, name);
+        } else {
+            found.push(at.item(index).problem("listed twice"));
+        }
+    }
 }
 
 pub(super) fn check_name<T>(found: &mut Vec<Problem>, at: &At, what: &str, known: &BTreeMap<String, T>, name: &str) {

@@ -5,8 +5,10 @@
 
 pub mod brake;
 pub mod budget;
+pub mod chain;
 pub mod change;
 pub mod channel;
+pub mod charge;
 pub mod claim;
 pub mod config;
 pub mod cooldown;
@@ -31,6 +33,7 @@ mod pair;
 pub mod position;
 pub mod rate;
 pub mod rebase;
+pub mod registration;
 pub mod sandbox_run;
 pub mod seat_pause;
 pub mod secret;

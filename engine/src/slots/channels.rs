@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
+use coordproto::record::chain::Chain;
 use coordproto::record::channel::Channel;
+use coordproto::slot::CHANNELS;
 use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 
@@ -19,7 +21,7 @@ use super::table::{Entry, Row, Table};
 use crate::safe_default::SafeDefault;
 use crate::store::modify::{Begin, Step};
 use crate::store::replace::purge_revision;
-use crate::store::{Store, operation};
+use crate::store::{Bucket, Store, operation};
 
 /// The most purges at the same time. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
@@ -69,6 +71,23 @@ impl SafeDefault for Passage {
 }
 
 impl<S: Store> Channels<S> {
+    /// The chains, which count the asks that follow from one turn. They share the bucket.
+    pub fn chains(&self) -> Table<S, Chain> {
+        Table::on(self.bucket.clone())
+    }
+
+    /// How many records the bucket has, in one request: channels, chains and removal markers.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn records(&self) -> Result<u64, Unknown> {
+        operation::read(&self.bucket, async {
+            let standing = self.bucket.standing(self.bucket.deadline()).await;
+            Ok(standing.map_err(|unknown| unknown.during("count", CHANNELS.name))?.records)
+        })
+        .await
+    }
+
     /// Closes a channel. `at` is the caller's clock. The time of the first close stays.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing};
+use coordproto::record::chain::Chain;
 use coordproto::record::channel::Channel;
 use coordproto::record::keyed::Keyed;
 use coordproto::slot::CHANNELS;
@@ -434,4 +435,14 @@ pub async fn open_channels_are_listed_without_a_read_for_each_closed_one<S: Stor
     store.take();
     assert_eq!(open(&c).await, []);
     assert_eq!(store.take().read, 0);
+}
+
+/// Chains are in the bucket of channels, and each listing has only its own kind.
+pub async fn chains_share_the_bucket_and_no_listing<S: Store>(t: Fixture<S>) {
+    let (channels, chain) = (channels(&t.store, &t).await, Chain::new("c1", at(0)));
+    opened(&channels, "c1").await;
+    assert!(matches!(channels.chains().create(&chain).await, Ok(Create::Created(_))));
+    let chains = channels.chains().list().await.expect("a listing");
+    assert_eq!(chains.into_iter().map(|row| row.record).collect::<Vec<_>>(), [chain]);
+    assert_eq!((channels.aged().await.expect("a listing").len(), channels.records().await), (1, Ok(2)));
 }

@@ -14,6 +14,8 @@ fn additions() -> Vec<(&'static str, &'static str, Value)> {
         ("/roles/ada", "body", json!({"temperature": null})),
         ("/roles/ada", "headers", json!({"X-User": "${ADA_USER}", "X-Pin": SECRET})),
         ("/roles/ada", "tools", json!(["wiki", "mail/send"])),
+        ("/roles/ada", "asks", json!(["bob"])),
+        ("/roles/ada", "rate", json!({"second": 5})),
         ("/mcp_servers/wiki", "timeout_seconds", json!(86_400)),
         ("/mcp_servers", "crm", json!({"url": "https://crm.example.com", "headers": {"X-A": SECRET}, "shared": false})),
         ("/integrations/shop", "scheme", json!("standard_webhooks")),
@@ -53,6 +55,43 @@ fn additions_are_read_and_have_defaults() {
     assert_eq!(company.integrations["shop"].scheme, Scheme::StandardWebhooks);
     assert_eq!(Company::read(&acme()).unwrap().integrations["shop"].scheme, Scheme::Github);
     assert!(!format!("{company:?}").contains(SECRET));
+}
+
+#[test]
+fn asks_name_other_seats_once() {
+    let found = |asks: Value| {
+        let mut value = acme();
+        value["roles"]["ada"]["asks"] = asks;
+        problems(&value).iter().map(ToString::to_string).collect::<Vec<_>>()
+    };
+    let want = [
+        "roles.ada.asks[1]: a seat cannot ask itself",
+        "roles.ada.asks[2]: listed twice",
+        "roles.ada.asks[3]: no seat in roles has this name; did you mean bob?",
+    ];
+    assert_eq!(found(json!(["bob", "ada", "bob", "bobb"])), want);
+    let broken = found(json!([7, "ada"]));
+    assert!(broken.len() == 1 && broken[0].starts_with("roles.ada.asks[0]"), "{broken:?}");
+}
+
+#[test]
+fn rate_counts_by_the_second_and_refuses_other_windows() {
+    let with = |rate: Value| {
+        let mut value = acme();
+        value["roles"]["ada"]["rate"] = rate;
+        value
+    };
+    let company = Company::adopt(&with(json!({"second": 1e4, "x-note": "a note"}))).unwrap();
+    assert_eq!(["ada", "bob"].map(|seat| company.agent(seat).wakes_per_second), [Some(10_000), None]);
+    for (rate, want) in [
+        (json!({"second": 0}), "roles.ada.rate.second: a whole number from 1 to 10000"),
+        (json!({"second": 10_001}), "roles.ada.rate.second: a whole number from 1 to 10000"),
+        (json!({"second": 1, "minute": 5}), "roles.ada.rate.minute: unknown key; known are second"),
+        (json!({}), "roles.ada.rate.second: missing"),
+        (json!(5), "roles.ada.rate: an object"),
+    ] {
+        assert_eq!(problems(&with(rate)).iter().map(ToString::to_string).collect::<Vec<_>>(), [want]);
+    }
 }
 
 #[test]

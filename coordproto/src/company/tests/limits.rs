@@ -119,10 +119,13 @@ fn every_field_has_a_limit_that_reader_and_schema_keep() {
         assert_eq!(field.most.is_none(), is_bounded(&field.shape), "{path:?}");
         let (Some(most), text) = (field.most, |size: usize| Value::from("a".repeat(size))) else { continue };
         match field.shape {
-            Shape::List(_) => {
+            Shape::List(of) => {
                 holds(most, &|size| vec![0; size].into());
-                holds(field.each.unwrap(), &|size| json!([text(size)]));
-                assert_eq!((&stated["maxItems"], &stated["items"]["maxLength"]), (&json!(most), &json!(field.each)));
+                assert_eq!((field.each.is_none(), &stated["maxItems"]), (is_bounded(of), &json!(most)), "{path:?}");
+                if let Some(each) = field.each {
+                    holds(each, &|size| json!([text(size)]));
+                    assert_eq!(stated["items"]["maxLength"], each);
+                }
             }
             Shape::Named(_, of) => {
                 holds(most, &|size| named(size, &Value::Null));

@@ -1,41 +1,13 @@
-//! What became of one delivery, and how an operator drops it. Any node can do both. Tests: `inbox/tests/outcomes.rs`.
+//! How an operator drops a delivery. Any node can do it. Tests: `inbox/tests/outcomes.rs`.
 
 use coordproto::answer::Error;
-use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::{self, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use engine::env::Env;
 
-use super::{announce, subject};
+use crate::channels;
 use crate::plane::{Plane, on};
-
-/// What the fleet knows of a delivery.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// It has ended, or is a dead letter.
-    Ended(Box<Outcome>),
-    /// It is in the inbox. A turn may be working it.
-    Waiting(Delivery),
-    /// The seat never had it, or its outcome has expired.
-    Absent,
-}
-
-/// Finds a delivery, wherever it is.
-pub(crate) async fn find(plane: &Plane, seat: &str, id: &str) -> Result<Found, Error> {
-    // Every move stores the new record before it removes the old one. So a second pass finds what moved during the first.
-    for _pass in 0..2 {
-        if let Some(outcome) = on!(plane, store => store.ledger().outcome(seat, id).await)? {
-            return Ok(Found::Ended(Box::new(outcome)));
-        }
-        if let Some(letter) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
-            return Ok(Found::Waiting(letter.row.record.delivery));
-        }
-        if let Some(letter) = on!(plane, store => store.inbox().dead_letter(seat, id).await)? {
-            return Ok(Found::Ended(Box::new(letter.into_outcome())));
-        }
-    }
-    Ok(Found::Absent)
-}
+use crate::post::{Found, announce, find, subject};
 
 /// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
 pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
@@ -67,6 +39,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         on!(plane, store => store.inbox().delete_dead_letter(seat, id).await)?;
     }
     if let Some(waiting) = waiting {
+        channels::settle(env, plane, seat, &waiting.row.record.delivery, None).await?;
         on!(plane, store => store.inbox().remove(&waiting.row).await)?;
         announce(plane, &subject(seat), None).await;
     }

@@ -1,6 +1,6 @@
-//! The end of a turn's deliveries: the outcome is stored, and then they leave the inbox.
+//! The end of a turn's deliveries: the outcome is stored, an asker gets its answer, and then they leave the inbox.
 //!
-//! Both go on if the node loses the seat, because the deliveries must not run again. Tests: `inbox/tests.rs` and
+//! These steps go on if the node loses the seat, because the deliveries must not run again. Tests: `inbox/tests.rs` and
 //! `inbox/tests/arrivals.rs`.
 
 use coordproto::answer::Error;
@@ -12,6 +12,7 @@ use engine::tasks;
 use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
+use crate::channels;
 use crate::plane::{Plane, on};
 use crate::retry::Retry;
 
@@ -37,6 +38,8 @@ impl Removals {
         later: bool,
     ) {
         let (env, plane) = (env.clone(), plane.clone());
+        // An asker waits for the answer.
+        let later = later && !rows.iter().any(|row| channels::is_message(&row.record.delivery));
         let (stores, stored) = oneshot::channel::<()>();
         let ((_hold, held), (removes, removed)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         tasks::detach(async move {
@@ -51,7 +54,7 @@ impl Removals {
                     () = plane.bursts().next_second() => {}
                 }
             }
-            until_answered(&env, &rows, || remove(&plane, &rows)).await;
+            until_answered(&env, &rows, || remove(&env, &plane, &rows)).await;
             drop(removes);
         });
         self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
@@ -90,8 +93,11 @@ async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Re
     try_join_all(record).await.map(drop)
 }
 
-/// Removes deliveries that have an outcome.
-pub(super) async fn remove(plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
+/// Removes deliveries that have an outcome. An ask stays until it is answered, so the next holder answers after a crash.
+pub(super) async fn remove(env: &Env, plane: &Plane, rows: &[Row<Waiting>]) -> Result<(), Error> {
+    for Row { record, .. } in rows {
+        channels::settle(env, plane, &record.seat, &record.delivery, None).await?;
+    }
     let remove = rows.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) });
     try_join_all(remove).await.map(drop)
 }

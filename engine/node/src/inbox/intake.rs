@@ -18,7 +18,10 @@ use hyper::HeaderMap;
 
 use self::body::{BadBody, Body};
 use self::senders::Read;
-use super::{announce, ingress, subject};
+use super::skips::skipped;
+use super::{Skips, announce, ingress, subject};
+use crate::channels;
+use crate::local::payload::SkipReason;
 use crate::metrics::node::INTAKE_REFUSED;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
@@ -74,9 +77,15 @@ pub(crate) enum Received {
 }
 
 /// Puts an operator's message into a seat's inbox, and wakes the seat.
-pub(crate) async fn message(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
+pub(crate) async fn message(plane: &Plane, skips: &Skips, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
+    channels::check_id(&delivery.id).map_err(|error| Refusal::Store(error.into())).inspect_err(Refusal::count)?;
     let offered = on!(plane, store => store.inbox().offer(seat, delivery).await);
-    announce(plane, &subject(seat), stored(offered).inspect_err(Refusal::count)?).await;
+    let announcement = stored(offered).inspect_err(Refusal::count)?;
+    let is_new = announcement.is_some();
+    announce(plane, &subject(seat), announcement).await;
+    if !is_new {
+        skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
+    }
     Ok(())
 }
 

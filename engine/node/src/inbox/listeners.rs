@@ -122,7 +122,8 @@ mod tests {
     use engine::store::memory::Memory;
     use engine::{Coordination, coordination};
 
-    use super::super::wake::{Heard, announce};
+    use super::super::announce;
+    use super::super::wake::Heard;
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);

@@ -9,15 +9,19 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::posture::gate::Work;
+use coordproto::record::chain::MessageId;
 use coordproto::record::mailbox::Mailbox;
-use engine::env::Instant;
+use engine::env::{Env, Instant};
+use engine::slots::channels::AgedChannel;
 use engine::slots::table::Row;
 use jiff::{SignedDuration, Timestamp};
 
 use super::duty::Duty;
 use super::{expiry, is_current};
-use crate::control::Control;
+use crate::channels;
+use crate::control::{Control, Dependencies};
 use crate::plane::{Plane, on};
+use crate::runtime::Runtime;
 
 /// The work of the node that deletes.
 const DUTY: Duty = Duty { lease: "worker:maintenance", ttl: Duration::from_secs(45 * 60), kind: Work::OtherDuty };
@@ -48,9 +52,9 @@ pub async fn run(control: &Control) {
 
 /// One pass over everything. The next pass repeats what failed.
 pub(super) async fn tick(control: &Control) {
-    let (env, plane) = (&control.deps().env, &control.deps().plane);
+    let Dependencies { env, plane, runtime, .. } = control.deps();
     on!(plane, store => store.sweep_markers().await);
-    if let Err(error) = channels(plane, env.wall(), CHANNEL_IDLE, CHANNEL_KEPT).await {
+    if let Err(error) = Box::pin(asks(env, plane, runtime, CHANNEL_IDLE, CHANNEL_KEPT)).await {
         tracing::warn!(%error, "channels_not_maintained");
     }
     if let Err(error) = inboxes(control).await {
@@ -70,21 +74,43 @@ pub(super) async fn expire_if_due(control: &Control, due: &mut Instant) {
     }
 }
 
-/// Closes the channels that were unchanged for the time `idle`. Deletes those that have been closed for the time `kept`.
-pub(super) async fn channels(plane: &Plane, now: Timestamp, idle: Duration, kept: Duration) -> Result<(), Error> {
+/// Maintains the channels, and ends the asks that no seat will answer.
+pub(crate) async fn asks(
+    env: &Env,
+    plane: &Plane,
+    runtime: &Runtime,
+    idle: Duration,
+    kept: Duration,
+) -> Result<(), Error> {
+    let all = channels(plane, env.wall(), idle, kept).await?;
+    let current = match runtime.current().filter(|_| all.iter().any(|channel| channel.row.record.is_open())) {
+        Some(applied) => is_current(plane, &applied).await?.then_some(applied),
+        None => None,
+    };
+    channels::repair(env, plane, &all, current.as_ref().map(|applied| &applied.company), kept).await
+}
+
+/// Closes the channels that were unchanged for the time `idle`, except those of asks: their asker must be told.
+/// Deletes those that have been closed for the time `kept`. Returns the channels as it found them.
+pub(super) async fn channels(
+    plane: &Plane,
+    now: Timestamp,
+    idle: Duration,
+    kept: Duration,
+) -> Result<Vec<AgedChannel>, Error> {
     let all = on!(plane, store => store.channels().aged().await)?;
-    for channel in all.into_iter().filter(|channel| channel.unchanged_for >= idle) {
-        let Row { record, revision } = channel.row;
-        if let Some(closed) = record.closed(now) {
+    for AgedChannel { row: Row { record, revision }, .. } in all.iter().filter(|channel| channel.unchanged_for >= idle)
+    {
+        if let Some(closed) = record.closed(now).filter(|_| MessageId::parse(&record.id).is_none()) {
             // A conflict means that it was used since the listing.
-            let _changed = on!(plane, store => store.channels().update(&closed, revision).await)?;
+            let _changed = on!(plane, store => store.channels().update(&closed, *revision).await)?;
         }
     }
-    let deleted = on!(plane, store => store.channels().purge(kept).await)?;
-    if deleted > 0 {
+    if all.iter().any(|channel| !channel.row.record.is_open() && channel.unchanged_for >= kept) {
+        let deleted = on!(plane, store => store.channels().purge(kept).await)?;
         tracing::info!(deleted, "channels_deleted");
     }
-    Ok(())
+    Ok(all)
 }
 
 /// Notes since when a seat is missing, and deletes its inbox later.

@@ -19,8 +19,10 @@ pub mod maintenance;
 mod rest;
 pub mod schedule;
 mod signature;
+mod skips;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+mod valve;
 mod wake;
 mod worker;
 
@@ -39,12 +41,15 @@ use tokio::sync::Semaphore;
 
 use self::agent::Agent;
 pub(crate) use self::agent::Agents;
-pub(crate) use self::fate::{Found, discard, find};
+pub(crate) use self::fate::discard;
 use self::first_look::FirstLook;
 use self::listeners::Listeners;
-use self::wake::{Wake, announce, listen};
+pub(crate) use self::skips::Skips;
+use self::wake::{Wake, listen};
 use self::worker::Worker;
 use crate::plane::{Plane, on};
+pub(crate) use crate::post::{Found, find};
+use crate::post::{SUBJECT, announce, subject};
 use crate::retry::Retry;
 use crate::runtime::{Applied, Runtime};
 use crate::seats::Seat;
@@ -53,9 +58,6 @@ use crate::waits::Waits;
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
-
-/// What the subjects of the seats' announcements begin with.
-const SUBJECT: &str = "inbox";
 
 /// Whether the fleet has no newer company than this one.
 async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, Unknown> {
@@ -78,20 +80,32 @@ struct Shared {
     seats: Mutex<BTreeMap<String, Weak<Wake>>>,
     first_look: FirstLook,
     listeners: Listeners,
+    /// `None` for a caller of [`Inboxes::new`], which names no event log.
+    skips: Option<Skips>,
+    clock: valve::Clock,
 }
 
 impl Inboxes {
     /// The inboxes of a node that holds no seat yet. At most `max_concurrent` seats run a turn at once, and the others wait.
     pub fn new(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize) -> Inboxes {
         let waits = Waits::new(env.clone());
-        Inboxes::with_waits(env, plane, runtime, max_concurrent, waits)
+        Inboxes::with_waits(env, plane, runtime, max_concurrent, waits, None)
     }
 
-    /// As [`Inboxes::new`]. Says in `waits` why deliveries wait.
-    pub(crate) fn with_waits(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize, waits: Waits) -> Inboxes {
+    /// As [`Inboxes::new`]. Says in `waits` why deliveries wait, and in `skips` which get no turn.
+    pub(crate) fn with_waits(
+        env: Env,
+        plane: Plane,
+        runtime: Runtime,
+        max_concurrent: usize,
+        waits: Waits,
+        skips: Option<Skips>,
+    ) -> Inboxes {
         let permits = Semaphore::new(max_concurrent);
         let (seats, first_look, listeners) = (Mutex::default(), FirstLook::default(), Listeners::default());
-        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look, listeners }))
+        let wall = env.clone();
+        let clock = Box::new(move || wall.wall());
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look, listeners, skips, clock }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
@@ -184,10 +198,7 @@ impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given
 /// # Errors
 /// An invalid or too large delivery, before anything is sent. Unknown: send it again, with the same id.
 pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    let announcement = on!(plane, store => store.inbox().store(seat, delivery).await)?;
-    let is_new = announcement.is_some();
-    announce(plane, &subject(seat), announcement).await;
-    Ok(is_new)
+    crate::post::send(plane, seat, delivery).await
 }
 
 /// Puts a dead letter back into its seat's inbox. Returns whether there was one.
@@ -198,9 +209,4 @@ pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> 
     let is_there = on!(plane, store => store.inbox().replay(seat, id).await)?;
     announce(plane, &subject(seat), None).await;
     Ok(is_there)
-}
-
-/// Where a seat's holder hears of new deliveries. A handle needs no escape.
-fn subject(seat: &str) -> String {
-    format!("{SUBJECT}.{seat}")
 }

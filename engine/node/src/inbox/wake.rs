@@ -65,14 +65,6 @@ impl Wake {
     }
 }
 
-/// Wakes those who read a queue.
-pub(super) async fn announce(plane: &Plane, subject: &str, announcement: Option<Announcement>) {
-    let message = announcement.as_ref().map(Announcement::encode).unwrap_or_default();
-    if let Err(unknown) = plane.broadcast().send(subject, message).await {
-        tracing::debug!(subject, %unknown, "delivery_not_announced");
-    }
-}
-
 /// Tells `wake` of each announcement. It never ends.
 pub(super) async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Wake) {
     let mut retry = Retry::default();

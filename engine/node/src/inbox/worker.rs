@@ -20,7 +20,11 @@ use super::announced::{self, BYTES_MAX, DELIVERIES_MAX, Read};
 use super::attempts::Attempts;
 use super::finish::{Removals, remove};
 use super::rest::{Next, Rest, ended};
+use super::skips::skipped;
+use super::valve::{Flow, Valve};
 use super::wake::Wake;
+use crate::channels;
+use crate::local::payload::SkipReason;
 use crate::plane::on;
 use crate::seats::Seat;
 use crate::turn::{Journal, Pace, Spent, Stop};
@@ -34,6 +38,7 @@ pub(super) struct Worker<'a> {
     /// Set while the loop waits for an announcement.
     emptied: Option<Emptied>,
     removals: Removals,
+    valve: Valve<'a>,
     pub(super) attempts: Attempts,
 }
 
@@ -47,7 +52,7 @@ struct Emptied {
 impl<'a> Worker<'a> {
     pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Worker<'a> {
         let (backlog, removals, attempts) = Default::default();
-        Worker { shared, seat, wake, backlog, emptied: None, removals, attempts }
+        Worker { shared, seat, wake, backlog, emptied: None, removals, valve: Valve::new(&shared.clock), attempts }
     }
 
     /// Runs turns until the seat ends.
@@ -69,7 +74,10 @@ impl<'a> Worker<'a> {
         while let Some(permit) = rest.until_admitted().await {
             let mut journal = Journal::new(env, plane, waits, seat, &mut head);
             let stepped = Box::pin(self.step(agent, &mut journal, permit)).await;
+            self.valve.end();
+            let removed = journal.removed.take();
             drop(journal);
+            self.skip(removed.as_slice(), SkipReason::DeadLetter).await;
             waits.run(seat.handle(), Vec::new());
             rest.until(stepped.unwrap_or_else(|stop| self.wait_after(stop))).await;
         }
@@ -114,26 +122,40 @@ impl<'a> Worker<'a> {
             return self.replay_together(journal, turn).await;
         }
         let id = first.row.record.delivery.id.clone();
-        let new = letters.iter().take_while(|letter| letter.turn.is_none()).count();
+        let new = letters.iter().take_while(|letter| letter.turn.is_none());
+        let new = channels::together(new.map(|letter| &letter.row.record.delivery));
         let count = journal.turn().map_or_else(|| self.attempts.together(&id, new), |_| letters.len());
         let is_last = is_all && count == letters.len() && journal.turn().is_none();
         let rows = letters.into_iter().take(count).map(|letter| (letter.row.record.delivery, letter.row.revision));
         let (deliveries, revisions): (Vec<Delivery>, Vec<u64>) = rows.unzip();
 
-        // 3. Give up what would fail again.
+        // 3. Give up what would fail again, and drop an ask that no open channel allows.
         if let Some(error) = self.attempts.verdict(&id, journal.turn()) {
             self.give_up(journal, rows_of(seat, deliveries, revisions), &error).await?;
             return Ok(Next::Read);
         }
+        if let Some(why) = Box::pin(channels::refusal(plane, seat, &deliveries[0])).await? {
+            return Box::pin(self.refuse(journal, rows_of(seat, deliveries, revisions), why)).await;
+        }
 
-        // 4. Wait for the current company. Run the turn, and count it as failed in case it ends this process.
+        // 4. Wait for the current company, and pass the valve. Run the turn, and count it as failed in case it ends this process.
         let is_current = journal.turn().is_none() && self.shared.runtime.confirmed().now_or_never().is_some();
         tokio::select! {
             () = self.shared.runtime.confirmed() => journal.is_held()?,
             () = ended(self.seat) => return Ok(Next::Read),
         }
+        let cap = self.shared.runtime.current().and_then(|applied| applied.company.agent(seat).wakes_per_second);
+        if let Some(cap) = cap {
+            let flow = tokio::select! {
+                flow = Box::pin(self.valve.pass(plane, seat, cap)) => flow?,
+                () = ended(self.seat) => return Ok(Next::Read),
+            };
+            if let Flow::Closed(wait) = flow {
+                return Ok(Next::Window(wait));
+            }
+        }
         let pace = Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last);
-        if is_unpaused && is_current {
+        if is_unpaused && is_current && cap.is_none() {
             pace.saw_no_pause();
         }
         let ended = self.counted_attempt(agent, &deliveries, journal, &pace).await?;
@@ -262,9 +284,18 @@ impl<'a> Worker<'a> {
         let (worked, open): (Vec<_>, Vec<_>) =
             letters.into_iter().partition(|letter| worked.contains(&letter.row.record.delivery.id));
         let worked: Vec<Row<Waiting>> = worked.into_iter().map(|letter| letter.row).collect();
-        remove(plane, &worked).await?;
+        remove(&self.shared.env, plane, &worked).await?;
         self.forget(&worked);
+        let worked: Vec<Waiting> = worked.into_iter().map(|row| row.record).collect();
+        self.skip(&worked, SkipReason::Worked).await;
         Ok(open)
+    }
+
+    /// Records that these deliveries have left the inbox without a turn.
+    async fn skip(&self, removed: &[Waiting], reason: SkipReason) {
+        if let Some(skips) = self.shared.skips.as_ref().filter(|_| !removed.is_empty()) {
+            Box::pin(skips.record(removed.iter().map(|one| skipped(&one.seat, &one.delivery, reason)).collect())).await;
+        }
     }
 
     /// The deliveries of a journal that still wait.
@@ -294,6 +325,7 @@ impl<'a> Worker<'a> {
         self.attempts.add_waste(&mut outcome);
         // The first one has the count of failures, so it leaves last.
         for row in rows.iter().rev() {
+            channels::settle(env, plane, seat, &row.record.delivery, Some(&outcome)).await?;
             on!(plane, store => store.inbox().give_up_turn(row, &outcome, journal.turn()).await)?;
             self.backlog.forget(&row.record.delivery.id);
             tracing::error!(seat, id = row.record.delivery.id, error, "delivery_given_up");
@@ -301,6 +333,22 @@ impl<'a> Worker<'a> {
         self.attempts.give_up();
         waits.clear(seat);
         journal.park().await
+    }
+
+    /// Ends an ask without a turn.
+    async fn refuse(&mut self, journal: &mut Journal<'_>, rows: Vec<Row<Waiting>>, why: &str) -> Result<Next, Stop> {
+        let (Shared { env, plane, waits, .. }, seat, count) = (self.shared, self.seat.handle(), rows.len());
+        tracing::warn!(seat, id = rows[0].record.delivery.id, why, "ask_dropped");
+        let mut outcome = journal.outcome(End::Dropped, env.wall());
+        outcome.set_error(why);
+        self.attempts.end(&mut outcome);
+        self.forget(&rows);
+        let refused: Vec<Waiting> = rows.iter().map(|row| row.record.clone()).collect();
+        self.removals.finish(env, plane, rows, outcome, false).await;
+        self.skip(&refused, SkipReason::NoChannel).await;
+        waits.clear(seat);
+        journal.close(count).await?;
+        Ok(Next::Read)
     }
 
     fn forget(&mut self, rows: &[Row<Waiting>]) {

@@ -8,6 +8,7 @@ use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{Exchange, History, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
+use coordproto::record::status::cut;
 use coordproto::tally::Ceilings;
 use coordproto::wait::Reason;
 use engine::slots::budgets::Caps;
@@ -20,6 +21,7 @@ use super::conversation::{Conversation, ask, instructions};
 use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
 use super::{Journal, Pace, Shared, Spent, Stop, waits};
+use crate::channels::{Asker, tool};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
@@ -109,7 +111,12 @@ pub(super) async fn run(
                     budget.has_room().await?;
                     has_room = true;
                 }
-                let entry = call_once(seat, &tools, journal, &call).await?;
+                let entry = if call.name == tool::NAME {
+                    let asker = Asker { env, plane, company, seat: handle, deliveries };
+                    Box::pin(ask_seat(seat, &asker, journal, &call)).await?
+                } else {
+                    call_once(seat, &tools, journal, &call).await?
+                };
                 journal.add(entry).await?;
             }
             Next::End(end, at) => break journal.outcome(end, at),
@@ -117,7 +124,7 @@ pub(super) async fn run(
         }
     };
     pace.until_step().await;
-    remember(shared, seat, past, deliveries, &outcome).await?;
+    remember(shared, seat, past, heard(deliveries, journal.entries()), &outcome).await?;
     Ok(outcome)
 }
 
@@ -221,10 +228,29 @@ async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call
     })
 }
 
+/// Makes the journal's next call, which is an ask. Its repetition has no second effect, so its result is never unknown.
+async fn ask_seat(seat: &Seat, asker: &Asker<'_>, journal: &mut Journal<'_>, call: &Call) -> Result<Entry, Stop> {
+    let turn = journal.turn().ok_or(Stop::Overtaken)?;
+    let (id, turn) = (turn.call_id(journal.entries().len()), turn.id.clone());
+    journal.begin_call().await?;
+    is_held(seat)?;
+    Ok(match asker.ask(&turn, &id, &call.arguments).await? {
+        Ok(text) => Entry::Called { result: CallResult::Ok, text },
+        Err(text) => Entry::Called { result: CallResult::Error, text },
+    })
+}
+
 fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
     tracing::warn!(seat = seat.handle(), call = id, tool = call.name, "tool_call_unknown");
     let text = format!("The outcome of this call is unknown. It may have had its effect. Cause: {cause}");
     Entry::Called { result: CallResult::Unknown, text }
+}
+
+/// What the history keeps beside the reply: the deliveries, and the asks that the turn made.
+fn heard(deliveries: &[Delivery], entries: &[Entry]) -> String {
+    let asks = tool::remembered(entries);
+    let asks = cut(&asks, TEXT_BYTES_MAX * 3 / 4);
+    format!("{}{asks}", cut(&ask(deliveries, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
 }
 
 /// Adds the turn to the seat's history.
@@ -232,18 +258,14 @@ async fn remember(
     shared: &Shared,
     seat: &Seat,
     past: Row<History>,
-    deliveries: &[Delivery],
+    asked: String,
     outcome: &Outcome,
 ) -> Result<(), Stop> {
     // A filtered text would have every later request filtered.
     if outcome.end == End::Filtered {
         return Ok(());
     }
-    let exchange = Exchange {
-        at: outcome.at,
-        asked: ask(deliveries, TEXT_BYTES_MAX),
-        replied: outcome.reply.clone().unwrap_or_default(),
-    };
+    let exchange = Exchange { at: outcome.at, asked, replied: outcome.reply.clone().unwrap_or_default() };
     // An earlier attempt may have added this turn, shortened as a history does it.
     let mut alone = History::default();
     alone.push(exchange);

@@ -1,5 +1,6 @@
 //! Turns against a scripted provider over HTTP, on a store in memory.
 
+mod asks;
 mod costs;
 mod ends;
 mod fences;

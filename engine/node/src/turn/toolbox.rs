@@ -9,6 +9,7 @@ use std::time::Duration;
 use coordproto::record::status::cut;
 use serde_json::{Map, Value, json};
 
+use crate::channels;
 pub(super) use crate::mcp::{Called, Meta, Missing};
 use crate::mcp::{Servers, Serving, Target};
 use crate::runtime::Applied;
@@ -46,7 +47,9 @@ impl Toolbox {
         let choice = Choice(company.agent(seat).tools.as_deref());
         let chosen: Vec<&str> = all.iter().copied().filter(|server| choice.uses(server)).collect();
 
-        let (mut named, mut offered, mut missing) = (BTreeMap::new(), Vec::new(), Vec::new());
+        // The node's own tool comes first, so that the limit never leaves it out.
+        let mut offered = Vec::from_iter(channels::tool::offered(company, seat));
+        let (mut named, mut missing) = (BTreeMap::new(), Vec::new());
         let (mut left_out, mut unknown) = (Vec::new(), Vec::new());
         for serving in servers.serving(applied, seat, &chosen).await {
             let Serving { server, row, tools } = match serving {

@@ -1,0 +1,82 @@
+//! The maintenance duty's part: it ends the asks that no seat will answer, and deletes old chains.
+//!
+//! Uses [`super::answer`] and the slot `channels`. Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use coordproto::company::Company;
+use coordproto::record::chain::{Chain, MessageId};
+use coordproto::record::channel::Channel;
+use engine::env::Env;
+use engine::slots::channels::AgedChannel;
+use engine::slots::table::Row;
+
+use super::answer::{self, Progress};
+use crate::plane::{Plane, on};
+use crate::post::{self, Found};
+
+/// How long a channel is left to its two seats before the duty looks at its ask.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// A pass ends after this many failures, because the store is then the likely cause.
+const FAILURES_MAX: usize = 20;
+
+/// One pass over a listing of `all` channels. A chain outlives its last ask by `kept` at least.
+///
+/// `current` is the fleet's current company, if this node has it. An ask that merely waits stays open for any time.
+pub(crate) async fn repair(
+    env: &Env,
+    plane: &Plane,
+    all: &[AgedChannel],
+    current: Option<&Company>,
+    kept: Duration,
+) -> Result<(), Error> {
+    let (mut failures, mut in_use) = (Vec::new(), BTreeSet::new());
+    for AgedChannel { row: Row { record, .. }, unchanged_for } in all {
+        let Some(ask) = MessageId::parse(&record.id) else { continue };
+        if record.is_open() && *unchanged_for >= STALLED_AFTER && failures.len() < FAILURES_MAX {
+            failures.extend(Box::pin(end_if_stalled(env, plane, &ask, record, current)).await.err());
+        }
+        in_use.insert(ask.chain);
+    }
+    for row in on!(plane, store => store.channels().chains().list().await)? {
+        let age = env.wall().duration_since(row.record.changed_at);
+        let is_old = age.is_positive() && age.unsigned_abs() >= kept;
+        if is_old && !in_use.contains(&row.record.id) && failures.len() < FAILURES_MAX {
+            failures.extend(Box::pin(delete_if_unused(plane, &row)).await.err());
+        }
+    }
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+async fn end_if_stalled(
+    env: &Env,
+    plane: &Plane,
+    ask: &MessageId,
+    open: &Channel,
+    current: Option<&Company>,
+) -> Result<(), Error> {
+    let chain = answer::chain(env, plane, ask).await?;
+    let answer = match answer::progress(plane, &chain, ask, &open.asked, None).await? {
+        Progress::Ended(outcome) => answer::answer_of(*outcome),
+        _ if current.is_some_and(|company| !company.roles.contains_key(&open.asked)) => {
+            Err("the company no longer has this seat".to_owned())
+        }
+        Progress::Waits => return Ok(()),
+        Progress::Absent => Err("the ask is not in its inbox".to_owned()),
+    };
+    answer::give(env, plane, ask, open, answer).await
+}
+
+/// Deletes a chain once the fleet knows none of its answers. Until then, a turn may ask on, and needs the chain's count.
+async fn delete_if_unused(plane: &Plane, Row { record: chain, revision }: &Row<Chain>) -> Result<(), Error> {
+    let answers: Vec<_> = chain.links().map(|(ask, link)| (link.asker.clone(), ask.answer().to_string())).collect();
+    for (asker, answer) in answers {
+        if post::find(plane, &asker, &answer).await? != Found::Absent {
+            return Ok(());
+        }
+    }
+    on!(plane, store => store.channels().chains().delete(&chain.id, *revision).await).map(drop)
+}

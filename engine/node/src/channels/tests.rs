@@ -1,0 +1,174 @@
+//! Channels without agents, on a store in memory and a clock that runs only while they wait.
+
+use std::time::Duration;
+
+use coordproto::company::Company;
+use coordproto::record::outcome::{End, Outcome};
+use engine::Coordination;
+use engine::env::Env;
+use engine::store::faulty::{Fault, Faulty};
+use engine::store::memory::Memory;
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::ask::RECORDS_MAX;
+use super::repair::STALLED_AFTER;
+use super::*;
+use crate::inbox::maintenance;
+use crate::post::{self, Found};
+use crate::runtime::Runtime;
+
+const TURN: &str = "00c0ffee00c0ffee";
+const ASK: &str = "ask-00c0ffee00c0ffee-1";
+const ANSWER: &str = "answer-00c0ffee00c0ffee-1";
+/// How long the duty of these tests leaves an idle channel open, and keeps a closed one.
+const KEPT: Duration = Duration::from_secs(3600);
+
+struct Fleet {
+    env: Env,
+    store: Faulty<Memory>,
+    plane: Plane,
+    company: Company,
+}
+
+impl Fleet {
+    /// A fleet in which `ada` has asked `bob`.
+    async fn new() -> Fleet {
+        let env = Env::seeded(5);
+        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+        let (node, prefix, lease_ttl) = (Some("n1".to_owned()), "t".to_owned(), Duration::from_secs(45));
+        let options = engine::coordination::Options { node, prefix, replicas: 1, lease_ttl };
+        let plane = Plane::Faulty(Coordination::open(env.clone(), &store, options).await.unwrap());
+        let company = Company::adopt(&json!({"name": "Acme", "roles": {"ada": {"asks": ["bob"]}, "bob": {}}})).unwrap();
+        let fleet = Fleet { env, store, plane, company };
+        assert_eq!(fleet.ask("call-1").await, Ok(tool::result("bob", ASK)));
+        fleet
+    }
+
+    async fn ask(&self, call: &str) -> Result<String, String> {
+        let asker = Asker { env: &self.env, plane: &self.plane, company: &self.company, seat: "ada", deliveries: &[] };
+        asker.ask(TURN, call, r#"{"seat": "bob", "message": "How many?"}"#).await.unwrap()
+    }
+
+    async fn waiting(&self, seat: &str, id: &str) -> Option<Delivery> {
+        on!(&self.plane, store => store.inbox().delivery(seat, id).await)
+            .unwrap()
+            .map(|found| found.row.record.delivery)
+    }
+
+    async fn answer(&self) -> Option<String> {
+        self.waiting("ada", ANSWER).await.map(|answer| answer.text)
+    }
+
+    async fn repair(&self, current: Option<&Company>) {
+        let all = on!(&self.plane, store => store.channels().aged().await).unwrap();
+        repair(&self.env, &self.plane, &all, current, KEPT).await.unwrap();
+    }
+
+    async fn maintain(&self) {
+        maintenance::asks(&self.env, &self.plane, &Runtime::default(), KEPT, KEPT).await.unwrap();
+    }
+
+    async fn clear(&self, seat: &str) {
+        on!(&self.plane, store => store.inbox().clear(seat).await).unwrap();
+    }
+
+    async fn settle(&self, seat: &str, ask: &Delivery) -> Result<(), Error> {
+        let mut outcome = Outcome::new(End::Done, self.env.wall());
+        outcome.set_reply("seven".to_owned());
+        settle(&self.env, &self.plane, seat, ask, Some(&outcome)).await
+    }
+}
+
+fn no_answer(why: &str) -> Option<String> {
+    Some(format!("[No answer to {ASK} comes from bob: {why}.]"))
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_open_channel_of_both_seats_lets_a_message_through() {
+    let fleet = Fleet::new().await;
+    let ask = fleet.waiting("bob", ASK).await.unwrap();
+    let refused = async |seat, ask: &Delivery| refusal(&fleet.plane, seat, ask).await.unwrap();
+    let unknown = Delivery { id: format!("ask-{TURN}-2"), ..ask.clone() };
+    let posed = Delivery { from: "operator:seat:ada".to_owned(), ..ask.clone() };
+    assert_eq!((refused("bob", &ask).await, refused("bob", &unknown).await), (None, Some("it has no channel")));
+    assert_eq!(refused("eve", &ask).await, Some("its channel is between other seats"));
+    for (seat, delivery) in [("eve", &ask), ("bob", &unknown), ("bob", &posed)] {
+        fleet.settle(seat, delivery).await.unwrap();
+    }
+    let _closed = on!(&fleet.plane, store => store.channels().close(ASK, fleet.env.wall()).await).unwrap();
+    assert_eq!(refused("bob", &ask).await, Some("its channel is closed"));
+    fleet.settle("bob", &ask).await.unwrap();
+    assert_eq!(on!(&fleet.plane, store => store.inbox().waiting_count("ada").await), Ok(Some(0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreadable_channel_is_not_closed_and_its_answer_waits() {
+    let fleet = Fleet::new().await;
+    let ask = fleet.waiting("bob", ASK).await.unwrap();
+    fleet.store.choose(|call| if call.about == ASK { Fault::DropRequest } else { Fault::None });
+    assert!(matches!(refusal(&fleet.plane, "bob", &ask).await, Err(Error::Unknown(_))));
+    assert!(matches!(fleet.settle("bob", &ask).await, Err(Error::Unknown(_))));
+    assert_eq!(fleet.answer().await, None);
+    fleet.store.choose(|_| Fault::None);
+    fleet.settle("bob", &ask).await.unwrap();
+    assert_eq!(fleet.answer().await, Some(format!("[The answer to {ASK}:]\nseven")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_that_waits_stays_open_until_its_seat_leaves_the_company() {
+    let fleet = Fleet::new().await;
+    fleet.env.sleep(KEPT * 2).await;
+    fleet.maintain().await;
+    fleet.repair(Some(&fleet.company)).await;
+    assert_eq!((fleet.answer().await, channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open()), (None, true));
+    fleet.repair(Some(&Company::adopt(&json!({"name": "Acme", "roles": {"ada": {}}})).unwrap())).await;
+    assert_eq!(fleet.answer().await, no_answer("the company no longer has this seat"));
+    assert!(!channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_ask_is_ended_and_its_asker_told() {
+    let older_release = "a node of an older release ran its turn, and kept no reply";
+    for (is_worked, why) in [(false, "the ask is not in its inbox"), (true, older_release)] {
+        let fleet = Fleet::new().await;
+        if is_worked {
+            on!(&fleet.plane, store => store.ledger().record("bob", ASK, "done", fleet.env.wall()).await).unwrap();
+        }
+        fleet.clear("bob").await;
+        fleet.env.sleep(STALLED_AFTER - Duration::from_secs(1)).await;
+        fleet.repair(None).await;
+        assert_eq!(fleet.answer().await, None);
+        fleet.env.sleep(Duration::from_secs(1)).await;
+        fleet.repair(None).await;
+        assert_eq!(fleet.answer().await, no_answer(why));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn chain_is_deleted_after_its_last_channel_and_its_last_answer() {
+    let fleet = Fleet::new().await;
+    let chains = async || {
+        fleet.maintain().await;
+        on!(&fleet.plane, store => store.channels().chains().list().await).unwrap().len()
+    };
+    fleet.settle("bob", &fleet.waiting("bob", ASK).await.unwrap()).await.unwrap();
+    fleet.env.sleep(KEPT).await;
+    fleet.env.set_forward(KEPT);
+    assert_eq!([chains().await, chains().await], [1, 1], "the answer waits");
+    assert_eq!(channel(&fleet.plane, ASK).await, Ok(None));
+    fleet.clear("ada").await;
+    assert_eq!((post::find(&fleet.plane, "ada", ANSWER).await, chains().await), (Ok(Found::Absent), 0));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: stores 90,000 channels"]
+async fn full_bucket_refuses_a_new_ask() {
+    let fleet = Fleet::new().await;
+    for nth in 3..RECORDS_MAX {
+        let channel = Channel::open(&nth.to_string(), "ada", "bob", Timestamp::UNIX_EPOCH);
+        let _created = on!(&fleet.plane, store => store.channels().create(&channel).await).unwrap();
+    }
+    assert_eq!(fleet.ask("call-2").await, Ok(tool::result("bob", &format!("ask-{TURN}-2"))));
+    assert!(fleet.ask("call-3").await.unwrap_err().contains("too many channels"));
+}

@@ -331,7 +331,7 @@ table! {
         name: "integrations",
         age: Age::None,
         because: "a result is valid until the next one",
-        removed_by: RemovedBy::Operations("the program that wrote it, after the integration left the configuration"),
+        removed_by: RemovedBy::Operations("the reconcile loop, after the integration left the company; a program removes its own records"),
         on_unknown: OnUnknown::Unknown("the reconcile does not start; it would set up integrations twice"),
     }
     MAILBOXES: "Which mailboxes may exist, and since when a seat is missing" {
@@ -351,7 +351,7 @@ table! {
     CUSTODY: "Which data node keeps a batch of events" {
         name: "custody",
         age: Age::Fixed(days(32)),
-        because: "a keeper may ask at its next boot; events are kept a day less",
+        because: "a node that wrote a batch may ask at its next boot",
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Holds("a node that wrote the batch keeps its copy, and asks again"),
     }

@@ -77,6 +77,14 @@ impl Broadcast {
         }
     }
 
+    /// The largest message in bytes.
+    pub fn payload_max(&self) -> usize {
+        match &self.medium {
+            Medium::Nats(jetstream) => jetstream.max_payload(),
+            Medium::Memory(_) => usize::MAX,
+        }
+    }
+
     /// How often the connection was lost. A message that was sent meanwhile is missing.
     pub fn losses(&self) -> u64 {
         match &self.medium {

@@ -26,7 +26,7 @@ const NODE: Shape = Shape::Fields(&[
     field(
         "roles",
         Shape::List(&Shape::OneOf(ROLES)),
-        "What it does for the fleet. All by default. `data` has no effect.",
+        "What it does for the fleet. All by default. A node without `data` keeps no event log.",
     ),
     field("labels", Shape::Named(Format::Id, &FREE), "What a seat's placement asks for."),
     field(
@@ -192,7 +192,7 @@ const TOKEN: Shape = Shape::Fields(&[
     field("token_file", FREE, "A file with the token."),
     field(
         "scopes",
-        Shape::List(&Shape::OneOf(&["read", "send", "operate"])),
+        Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "operate"])),
         "What the token may do. `operate` includes the others. All by default.",
     ),
 ]);

@@ -1,7 +1,7 @@
 //! Which data node keeps a batch of events from a stateless node.
 //!
 //! Two data nodes may get the same batch, and both write it. Each then claims it here. The node that wins keeps its copy,
-//! and the other deletes its own. The bucket keeps a claim for 32 days, a day longer than the events are kept.
+//! and the other deletes its own. The bucket keeps a claim for 32 days.
 //!
 //! A node claims after its write. Otherwise it could die between the two, and the batch would be lost.
 //!

@@ -32,14 +32,13 @@ impl Reconciler {
         let _answering = shared.deps.runtime.doubts().answer(shared.deps.plane.broadcast().clone());
         let (poll, observe) = (Box::pin(shared.poll()), Box::pin(shared.observe()));
         let (rehearse, explain) = (Box::pin(shared.answer_rehearsals()), Box::pin(shared.answer_explains()));
-        let (record, missed) = (Box::pin(shared.record_events()), Box::pin(shared.answer_missed()));
+        let record = Box::pin(shared.record_events());
         tokio::join!(
             poll,
             observe,
             rehearse,
             explain,
             record,
-            missed,
             shared.listen(),
             shared.limit_waits(),
             Box::pin(shared.follow()),

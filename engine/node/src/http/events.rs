@@ -1,6 +1,6 @@
-//! The event log of this node.
+//! The event log: this node's, or those of the data nodes.
 //!
-//! Uses [`crate::local`]. Tests: `engine/node/tests/http.rs`.
+//! Uses [`crate::custody`]. Tests: `engine/node/tests/http.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -15,6 +15,7 @@ use super::auth::Reader;
 use super::error::ApiError;
 use super::extract::{self, Warnings};
 use crate::control::EVENT_TYPES;
+use crate::custody::{Listing, ReadError};
 use crate::local::payload::Payload;
 use crate::local::{EventQuery, EventRow};
 
@@ -61,6 +62,18 @@ pub(super) struct Filter {
 #[schema(as = Events)]
 pub(crate) struct Rows {
     pub(crate) events: Vec<Row>,
+    /// Why the page may lack events. Each is also a warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) gaps: Vec<String>,
+}
+
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> ApiError {
+        match error {
+            ReadError::Local(error) => error.into(),
+            unknown @ ReadError::Unknown(_) => ApiError::unavailable(unknown).hint("ask a node with the role `data`"),
+        }
+    }
 }
 
 /// Events without their payloads, the newest first.
@@ -77,30 +90,31 @@ pub(super) async fn events(
     let Filter { kind, source, limit, before } = filter;
     let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
-    let local = &control.deps().local;
+    let log = control.deps().events(control.node());
     let query = EventQuery { kind, source, before: before.clone(), without_turns: false, limit };
-    let rows = local.events(&query).await?;
+    let Listing { rows, gaps } = Box::pin(log.list(&query)).await?;
+    for gap in &gaps {
+        warnings.add(format!("events may be missing: {gap}"));
+    }
     // A misspelled filter finds nothing too. It is no error, because a newer node may have other types.
     if rows.is_empty() && limit > 0 {
         if let Some(kind) = query.kind.filter(|kind| !EVENT_TYPES.contains(&&**kind)) {
             warnings.add(format!("this node knows no event type `{kind}`. The types are {}", EVENT_TYPES.join(", ")));
         }
-        if let Some(source) = query.source
-            && local
-                .events(&EventQuery { source: Some(source.clone()), limit: 1, ..EventQuery::default() })
-                .await?
-                .is_empty()
-        {
-            warnings.add(format!("this node has no event of a node `{source}`"));
+        if let Some(source) = query.source {
+            let any = EventQuery { source: Some(source.clone()), limit: 1, ..EventQuery::default() };
+            if Box::pin(log.list(&any)).await?.rows.is_empty() {
+                warnings.add(format!("this node has no event of a node `{source}`"));
+            }
         }
     }
     if let Some(before) = before.filter(|_| rows.is_empty())
-        && local.event(&before).await?.is_none()
+        && Box::pin(log.get(&before)).await?.is_none()
     {
         let why = format!("this node has no event {before}");
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_event").detail(why));
     }
-    Ok((warnings, Json(Rows { events: rows.into_iter().map(Row::from).collect() })))
+    Ok((warnings, Json(Rows { events: rows.into_iter().map(Row::from).collect(), gaps })))
 }
 
 /// An event with its payload.
@@ -123,7 +137,7 @@ pub(super) async fn event(
     Plane(control): Plane,
     Path(id): Path<String>,
 ) -> Result<Json<Event>, ApiError> {
-    let event = control.deps().local.event(&id).await?;
+    let event = Box::pin(control.deps().events(control.node()).get(&id)).await?;
     let event = event.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "no_such_event"))?;
     Ok(Json(Event { row: event.row.into(), payload: event.payload }))
 }

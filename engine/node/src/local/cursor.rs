@@ -20,9 +20,9 @@ const OPENINGS_MAX: u32 = 100;
 /// A place in one node's event log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    opening: i64,
+    pub(super) opening: i64,
     /// The number of the last row before the place.
-    row: i64,
+    pub(super) row: i64,
 }
 
 impl Cursor {
@@ -51,6 +51,8 @@ pub(crate) enum Gap {
     Restored,
     #[error("this node has deleted events after the cursor")]
     Deleted,
+    #[error("this node keeps no event log, and no longer has all events after the cursor")]
+    NoLog,
 }
 
 /// The next events after a cursor.
@@ -80,11 +82,15 @@ impl Local {
 
     /// A page of the events after a cursor. Without one, the page is empty and starts at the end of the log.
     pub(crate) async fn events_after(&self, cursor: Option<Cursor>) -> Result<Page, LocalError> {
+        if let Some(recent) = self.0.recent.get().cloned() {
+            // On the database's thread, it follows the write of the event that woke its caller.
+            return self.read(move |_| Ok(recent.lock().page(cursor))).await;
+        }
         self.read(move |db| page(db, cursor)).await
     }
 }
 
-fn page(db: &Transaction<'_>, cursor: Option<Cursor>) -> Result<Page, Fault> {
+pub(super) fn page(db: &Transaction<'_>, cursor: Option<Cursor>) -> Result<Page, Fault> {
     let mut select = db.prepare_cached(
         "SELECT id, (SELECT coalesce(max(rowid), 0) FROM events) FROM openings ORDER BY rowid DESC LIMIT 1",
     )?;

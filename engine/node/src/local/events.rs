@@ -3,10 +3,14 @@
 //! Uses `owner`. Tests: in `tests`.
 
 use jiff::Timestamp;
-use rusqlite::{OptionalExtension, Row, ToSql, Transaction, named_params};
+use rusqlite::{OptionalExtension, Row, ToSql, Transaction};
 use serde_json::Value;
 
-use super::{Event, EventQuery, EventRow, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos, unreadable};
+use super::records::{SKIPS_MAX, TRIGGER_SKIPPED};
+use super::{
+    Event, EventQuery, EventRow, Fault, LOCAL_TYPES, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos,
+    unreadable,
+};
 
 pub(super) const ROW: &str = "id, kind, source, at, failed, summary";
 
@@ -14,37 +18,19 @@ pub(super) const ROW: &str = "id, kind, source, at, failed, summary";
 const SWEEP_AT_ONCE: u32 = 500;
 
 impl Local {
-    /// Stores an event. A second event with its id changes nothing.
+    /// Stores an event. A second event with its id changes nothing. A node without the role `data` hands it on instead.
     ///
     /// # Errors
     /// See [`Fault`](super::Fault).
     pub async fn record_event(&self, event: &Event) -> Result<(), LocalError> {
-        let (Event { row, payload }, arrivals) = (event.clone(), self.0.arrivals.clone());
+        let (event, arrivals) = (event.clone(), self.0.arrivals.clone());
+        if let Some(recent) = self.0.recent.get() {
+            return self.pass_on(recent.clone(), event).await;
+        }
         self.write(move |db| {
             // A read that this wakes runs after this transaction, on the same thread.
             arrivals.send_replace(());
-            let mut insert = db.prepare_cached(
-                "INSERT INTO events (id, kind, source, at, failed, summary, payload)
-                 VALUES (:id, :kind, :source, :at, :failed, :summary, :payload)
-                 ON CONFLICT (id) DO NOTHING",
-            )?;
-            insert.execute(named_params! {
-                ":id": row.id,
-                ":kind": row.kind,
-                ":source": row.source,
-                ":at": nanos(row.timestamp),
-                ":failed": row.failed,
-                ":summary": row.summary,
-                ":payload": payload.to_string(),
-            })?;
-            if row.kind == TURN_ENDED && db.last_insert_rowid() % 100 == 0 {
-                let mut delete = db.prepare_cached(
-                    "DELETE FROM events WHERE kind = ?1 AND (at, id) <=
-                     (SELECT at, id FROM events WHERE kind = ?1 ORDER BY at DESC, id DESC LIMIT 1 OFFSET ?2)",
-                )?;
-                delete.execute((TURN_ENDED, TURNS_MAX))?;
-            }
-            Ok(())
+            log(db, &event).map(drop)
         })
         .await
     }
@@ -70,8 +56,7 @@ impl Local {
             }
             given.push((":limit", &limit));
             if without_turns {
-                given.push((":turns", &TURN_ENDED));
-                filters.push_str(" AND kind <> :turns");
+                filters.extend(LOCAL_TYPES.iter().flat_map(|kind| [" AND kind <> '", *kind, "'"]));
             }
             let mut select = db.prepare_cached(&format!(
                 "SELECT {ROW} FROM events WHERE true{filters} ORDER BY at DESC, id DESC LIMIT :limit"
@@ -90,12 +75,7 @@ impl Local {
         let id = id.to_owned();
         self.read(move |db| {
             let mut select = db.prepare_cached(&format!("SELECT {ROW}, payload FROM events WHERE id = ?1"))?;
-            let read = |row: &Row<'_>| {
-                let payload: String = row.get("payload")?;
-                let payload: Value = serde_json::from_str(&payload).map_err(unreadable)?;
-                Ok(Event { row: event_row(row)?, payload })
-            };
-            Ok(select.query_row([id], read).optional()?)
+            Ok(select.query_row([id], full_event).optional()?)
         })
         .await
     }
@@ -106,7 +86,8 @@ impl Local {
     /// See [`Fault`](super::Fault). A later sweep deletes the rest.
     pub async fn sweep(&self, before: Timestamp) -> Result<u64, LocalError> {
         let mut swept = 0;
-        for (table, time) in [("events", "at"), ("scheduled_runs", "fired_at")] {
+        let tables = ["events", "outbox", "unsettled", "keepers", "fetched"].map(|table| (table, "at"));
+        for (table, time) in tables.into_iter().chain([("scheduled_runs", "fired_at")]) {
             let sql = format!(
                 "DELETE FROM {table} WHERE id IN
                  (SELECT id FROM {table} WHERE {time} < ?1 ORDER BY {time} LIMIT {SWEEP_AT_ONCE})"
@@ -134,6 +115,46 @@ impl Local {
         }
         Ok(swept)
     }
+}
+
+/// Adds an event to the log. Returns whether it is new.
+pub(super) fn log(db: &Transaction<'_>, event: &Event) -> Result<bool, Fault> {
+    let is_new = insert(db, "events", None, event)?;
+    if is_new && db.last_insert_rowid() % 100 == 0 {
+        let mut delete = db.prepare_cached(
+            "DELETE FROM events WHERE kind = ?1 AND (at, id) <=
+             (SELECT at, id FROM events WHERE kind = ?1 ORDER BY at DESC, id DESC LIMIT 1 OFFSET ?2)",
+        )?;
+        // Each type is cut at every such row: types that alternate would never land on one.
+        for bounded in [(TURN_ENDED, TURNS_MAX), (TRIGGER_SKIPPED, SKIPS_MAX)] {
+            delete.execute(bounded)?;
+        }
+    }
+    Ok(is_new)
+}
+
+/// Adds an event to a table, unless the table has it. Returns whether it is new.
+pub(super) fn insert(db: &Transaction<'_>, table: &str, batch: Option<&str>, event: &Event) -> Result<bool, Fault> {
+    let EventRow { id, kind, source, timestamp, failed, summary } = &event.row;
+    let (at, payload) = (nanos(*timestamp), event.payload.to_string());
+    let mut values: Vec<&dyn ToSql> = vec![id, kind, source, &at, failed, summary, &payload];
+    let (column, value) = match &batch {
+        Some(batch) => {
+            values.push(batch);
+            (", batch", ", ?")
+        }
+        None => ("", ""),
+    };
+    let mut insert = db.prepare_cached(&format!(
+        "INSERT INTO {table} ({ROW}, payload{column}) VALUES (?, ?, ?, ?, ?, ?, ?{value}) ON CONFLICT DO NOTHING"
+    ))?;
+    Ok(insert.execute(&values[..])? > 0)
+}
+
+pub(super) fn full_event(row: &Row<'_>) -> rusqlite::Result<Event> {
+    let payload: String = row.get("payload")?;
+    let payload: Value = serde_json::from_str(&payload).map_err(unreadable)?;
+    Ok(Event { row: event_row(row)?, payload })
 }
 
 pub(super) fn event_row(row: &Row<'_>) -> rusqlite::Result<EventRow> {

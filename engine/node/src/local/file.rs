@@ -68,6 +68,7 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
     let mut connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     connection.execute_batch(SETTINGS)?;
     Migrations::from_slice(&SCHEMA).to_latest(&mut connection).map_err(migration)?;
+    connection.execute_batch(concat!("BEGIN;", include_str!("custody.sql"), "COMMIT;"))?;
     match check {
         Check::Start => CHECKED_AT_START.iter().try_for_each(|table| undamaged(&connection, &format!("({table})")))?,
         Check::Everything => undamaged(&connection, "")?,

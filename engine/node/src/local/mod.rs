@@ -6,11 +6,14 @@
 //! Uses `owner`. Tests: in `tests`.
 
 mod cursor;
+mod custody;
 mod events;
 mod fault;
+mod fetched;
 mod file;
 mod owner;
 pub(crate) mod payload;
+mod recent;
 mod records;
 mod retention;
 mod revisions;
@@ -20,13 +23,14 @@ mod secrets;
 mod tests;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use engine::env::Env;
 use engine::tasks;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use rusqlite::Transaction;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 pub use fault::{Fault, LocalError};
 pub use records::{
@@ -34,8 +38,12 @@ pub use records::{
 };
 
 pub(crate) use self::cursor::{Cursor, Gap, Page};
+pub(crate) use self::custody::{Batch, OUTBOX_MAX, newest};
+pub(crate) use self::fetched::{Completeness, SharedPage};
 use self::file::Check;
 use self::owner::{Access, Message, Owner};
+use self::recent::Recent;
+pub(crate) use self::records::{LOCAL_TYPES, TRIGGER_SKIPPED};
 
 /// The node's own database. Clones share it. It closes with the last one.
 #[derive(Clone)]
@@ -47,6 +55,11 @@ struct Shared {
     fault: watch::Receiver<Option<Fault>>,
     /// Signals each change that a cursor can show: a new event, a sweep, a fault or its end.
     arrivals: watch::Sender<()>,
+    /// Set on a node without the role `data`.
+    recent: OnceLock<Arc<Mutex<Recent>>>,
+    outbox: watch::Sender<u64>,
+    completeness: Mutex<Completeness>,
+    fetch_again: Notify,
 }
 
 impl Local {
@@ -70,7 +83,9 @@ impl Local {
         let owner =
             Owner { path: path.clone(), env, connection, fault, arrivals: arrivals.clone(), heal_at, _lock: lock };
         tasks::thread("local-store", move || owner.run(&inbox)).map_err(|error| Fault::from(error).at(&path))?;
-        Ok(Local(Arc::new(Shared { path, messages, fault: state, arrivals })))
+        let (recent, outbox, completeness, fetch_again) = Default::default();
+        let shared = Shared { path, messages, fault: state, arrivals, recent, outbox, completeness, fetch_again };
+        Ok(Local(Arc::new(shared)))
     }
 
     /// What is wrong with the disk or the file, for `/health`. `None` while all is well.

@@ -69,6 +69,16 @@ pub struct Event {
     pub payload: Value,
 }
 
+impl Event {
+    /// The most bytes that its JSON has.
+    pub(crate) fn bytes(&self) -> usize {
+        // The names of the fields, the time and `failed`.
+        const REST: usize = 128;
+        let EventRow { id, kind, source, summary, .. } = &self.row;
+        serde_json::to_vec(&(id, kind, source, summary, &self.payload)).expect("it has a JSON form").len() + REST
+    }
+}
+
 /// An event in a listing: without its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventRow {
@@ -86,8 +96,17 @@ pub struct EventRow {
     pub summary: String,
 }
 
-/// The event after each turn. It stays on its node, which keeps the newest [`TURNS_MAX`].
+/// The event after each turn. One node keeps it, and only the newest [`TURNS_MAX`].
 pub const TURN_ENDED: &str = "turn_ended";
+
+/// The event for a delivery that gets no turn. One node keeps it, and only the newest [`SKIPS_MAX`].
+pub(crate) const TRIGGER_SKIPPED: &str = "turn_trigger_skipped";
+
+/// How many of them a node remembers, and up to 100 more. A sender that repeats itself would otherwise fill the disk.
+pub(super) const SKIPS_MAX: u32 = 10_000;
+
+/// The types of the events that one node keeps. Every data node records the others.
+pub(crate) const LOCAL_TYPES: &[&str] = &[TURN_ENDED, TRIGGER_SKIPPED];
 
 /// How many turns a node remembers, and up to 100 more. A busy node would otherwise fill its disk.
 pub const TURNS_MAX: u32 = 10_000;
@@ -101,7 +120,7 @@ pub struct EventQuery {
     pub source: Option<String>,
     /// Only events that a listing shows after the one with this id: the last id of the page before.
     pub before: Option<String>,
-    /// Leaves [`TURN_ENDED`] out.
+    /// Leaves out [`TURN_ENDED`], and the other events that only one node keeps.
     pub without_turns: bool,
     /// The length of a page, at most [`EventQuery::LIMIT_MAX`].
     pub limit: u32,

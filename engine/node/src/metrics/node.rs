@@ -14,6 +14,7 @@ pub(super) const ALL: &[&Metric] = &[
     &DRAINING,
     &FAULTS,
     &LOG_LINES_DROPPED,
+    &EVENTS_DROPPED,
     &POSTURE,
     &EPOCH,
     &TARGET_EPOCH,
@@ -39,7 +40,7 @@ const WITHOUT_SEATS: &str = "while the node starts, and without the role `seats`
 const WITHOUT_WORKER: &str = "while the node starts, after its drain, and without the role `seats`";
 
 /// Why the seats of this build wait.
-pub(crate) const WAITS: [Reason; 8] = [
+pub(crate) const WAITS: [Reason; 9] = [
     Reason::Configuration,
     Reason::Keys,
     Reason::Outage,
@@ -48,6 +49,7 @@ pub(crate) const WAITS: [Reason; 8] = [
     Reason::Store,
     Reason::Failure,
     Reason::Seat,
+    Reason::Rate,
 ];
 
 pub(crate) const BUILD_INFO: Metric =
@@ -72,6 +74,9 @@ pub(crate) const FAULTS: Metric = Metric::gauge("crewlet_faults", "Faults that t
 
 pub(crate) const LOG_LINES_DROPPED: Metric =
     Metric::counter("crewlet_log_lines_dropped_total", "Lines that standard error did not take.");
+
+pub(crate) const EVENTS_DROPPED: Metric =
+    Metric::counter("crewlet_events_dropped_total", "Events that this node dropped, because no data node took them.");
 
 const POSTURE: Metric = Metric::gauge("crewlet_posture", "1 for the posture that this node has, and 0 for the others.")
     .labels(&[Label::new("posture", || Posture::ALL.map(Posture::name).into())])

@@ -230,6 +230,28 @@ async fn missed_events_are_fetched_until_a_node_has_sent_all() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn node_that_was_alone_fetches_missed_events_when_it_hears_a_peer() {
+    let fleet = Fleet::new();
+    let one = fleet.node("n1").await;
+    fleet.env.sleep(Duration::from_secs(60)).await;
+    // A peer of release 0.1.0 that found the list of nodes empty, and so asks nothing.
+    let (_, store, _presence) = fleet.presence("n2", json!({})).await;
+    let event = |id: &str| {
+        let at = fleet.env.wall();
+        json!({"id": id, "type": "t", "source": "n2", "timestamp": at, "failed": false, "summary": "", "payload": {}})
+    };
+    let broadcast = store.broadcast();
+    let mut questions = broadcast.listen("events.missed").await.unwrap();
+    broadcast.send("events", event("new").to_string().into()).await.unwrap();
+    let question = fleet.env.within(fleet.env.now() + SOON, questions.next()).await.unwrap().unwrap();
+    for reply in [event("missed"), Value::Null] {
+        broadcast.answer(&question, reply.to_string().into()).await.unwrap();
+    }
+    fleet.env.sleep(SOON).await;
+    assert_eq!(one.events("t").await.len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn old_events_are_deleted_daily() {
     let fleet = Fleet::new();
     let node = fleet.node("n1").await;

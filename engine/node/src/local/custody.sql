@@ -1,0 +1,39 @@
+-- What `custody.rs` needs. It is no version of the schema, so release 0.1.0 still opens the file.
+
+-- The events of a node without the role `data`, until a data node keeps them. One batch at a time has an id.
+CREATE TABLE IF NOT EXISTS outbox (
+    id      TEXT PRIMARY KEY,
+    kind    TEXT NOT NULL,
+    source  TEXT NOT NULL,
+    at      INTEGER NOT NULL,
+    failed  INTEGER NOT NULL,
+    summary TEXT NOT NULL,
+    payload TEXT NOT NULL,
+    batch   TEXT
+) STRICT;
+
+-- The batches that this node has written, until it knows their keeper.
+CREATE TABLE IF NOT EXISTS unsettled (
+    id      TEXT NOT NULL,
+    kind    TEXT NOT NULL,
+    source  TEXT NOT NULL,
+    at      INTEGER NOT NULL,
+    failed  INTEGER NOT NULL,
+    summary TEXT NOT NULL,
+    payload TEXT NOT NULL,
+    batch   TEXT NOT NULL,
+    UNIQUE (batch, id)
+) STRICT;
+
+-- The nodes that keep batches of this node, each with the time of its last one.
+CREATE TABLE IF NOT EXISTS keepers (
+    id TEXT PRIMARY KEY,
+    at INTEGER NOT NULL
+) STRICT;
+
+-- How far this node has copied the log of each peer.
+CREATE TABLE IF NOT EXISTS fetched (
+    id     TEXT PRIMARY KEY,
+    at     INTEGER NOT NULL,
+    cursor TEXT NOT NULL
+) STRICT;

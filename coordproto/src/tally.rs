@@ -10,6 +10,8 @@
 //!
 //! Tests: `tally/tests.rs`.
 
+mod spent;
+
 use std::borrow::Borrow;
 use std::num::NonZeroU64;
 

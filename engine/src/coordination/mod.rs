@@ -309,15 +309,23 @@ impl<S: Store> Coordination<Buckets<S>> {
 }
 
 impl Coordination {
-    /// Deletes every lease, and keeps the fencing counters. Call it only before the first claim of the store's only process:
-    /// another holder would not notice.
+    /// Deletes the leases of the classes `seat`, `node` and `worker`, and keeps the fencing counters. Call it only before the
+    /// first claim of the store's only node: another holder would not notice.
     ///
     /// # Errors
     /// Unknown. The leases then end after their TTL.
     pub async fn forget_leases(&self) -> Result<(), Unknown> {
-        let of_leases = self.0.store.opened().iter().filter(|(slot, _)| [&LEASES, &DUTIES].contains(slot));
-        let purges: Vec<_> = of_leases.map(|(_, bucket)| bucket.purge_all()).collect();
-        try_join_all(purges).await.map(drop)
+        let workers = Class::parse("worker").expect("it is made of literal bytes").filter();
+        for (slot, bucket) in self.0.store.opened() {
+            if *slot == &LEASES {
+                bucket.purge_all().await?;
+            } else if *slot == &DUTIES {
+                // The holders of other classes live outside this process, and go on working.
+                let through = bucket.standing(bucket.deadline()).await?.last_seq;
+                Bucket::purge_all(bucket, &workers, through).await?;
+            }
+        }
+        Ok(())
     }
 
     /// The replicas of every bucket, by the bucket's name. A broker outside a cluster has none.
@@ -404,6 +412,11 @@ impl<S: Store> Coordination<S> {
     pub async fn announce(&self, status: Value) -> Result<Acquire<S>, Error> {
         let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
         self.acquire_as(request).await
+    }
+
+    /// The same leases, for holders outside this process, such as the clients of a node's API.
+    pub fn delegated(&self) -> crate::lease::Delegated<'_, S> {
+        self.0.leases.delegated()
     }
 
     /// The current holder of a lease.

@@ -93,7 +93,15 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the writes are then rolled back in the background.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.counted(Family::Claim, async {
+        self.claim_as(terms, Keeping::Own).await
+    }
+
+    pub(super) fn claim_as(
+        &self,
+        terms: &LeaseRequest,
+        keeping: Keeping,
+    ) -> impl Future<Output = Result<Claim, Error>> {
+        self.counted(Family::Claim, async move {
             let inner = &self.inner;
             terms.check(inner.lease_ttl)?;
             let resource = &terms.resource;
@@ -104,6 +112,7 @@ impl<S: Store> Leases<S> {
                 pending: Pending::new(inner, terms, record),
                 inner,
                 terms,
+                keeping,
                 passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
                 guess: Guess::Recorded,
                 own_claim: None,
@@ -137,8 +146,16 @@ impl<S: Store> Leases<S> {
             Err(contended("claim", resource).after(attempt.landing).into())
         })
         .no_if(|claim| matches!(claim, Claim::Refused(_)))
-        .await
     }
+}
+
+/// Who keeps the state of a tenure.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Keeping {
+    /// This process.
+    Own,
+    /// Only the record. Other processes renew it, so this one cannot know when it ends.
+    Delegated,
 }
 
 pub(super) enum Round {
@@ -160,6 +177,7 @@ pub(super) struct Seen {
 pub(super) struct Attempt<'a, B: Bucket> {
     pub(super) inner: &'a Arc<Inner<B>>,
     pub(super) terms: &'a LeaseRequest,
+    keeping: Keeping,
     /// This claim's record and its writes under way. The claim id tells them from all other writes.
     pub(super) pending: Pending<'a, B>,
     /// The gate's answer, once it is known.
@@ -369,7 +387,12 @@ impl<B: Bucket> Attempt<'_, B> {
     }
 
     pub(super) fn held(&self, epoch: u64, write: LastWrite) -> Round {
-        Round::Done(Claim::Held(self.inner.tenures.hold(&self.terms.resource, &self.terms.owner, epoch, write)))
+        let LeaseRequest { resource, owner, .. } = self.terms;
+        if self.keeping == Keeping::Delegated {
+            self.inner.tenures.saw(resource, epoch);
+            return Round::Done(Claim::Held(Lease::new(resource, owner, epoch, write)));
+        }
+        Round::Done(Claim::Held(self.inner.tenures.hold(resource, owner, epoch, write)))
     }
 
     async fn write_lease(&mut self, value: Bytes, stands: u64, epoch: u64) -> Result<Round, Error> {

@@ -66,9 +66,14 @@ impl Sent {
     }
 }
 
+/// For how long after a write its holder may work.
+pub(super) fn lasts(ttl: Duration) -> Duration {
+    ttl - MARGIN_MAX.min(ttl / 4)
+}
+
 impl LastWrite {
     fn lasts(&self) -> Duration {
-        self.ttl - MARGIN_MAX.min(self.ttl / 4)
+        lasts(self.ttl)
     }
 
     fn good_until(&self) -> Instant {
@@ -93,6 +98,12 @@ pub enum LeaseState {
 }
 
 impl Lease {
+    /// A tenure that shares its state with no other handle yet.
+    pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
+        let (resource, owner) = (resource.clone(), owner.clone());
+        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over: AtomicBool::new(false) }))
+    }
+
     /// The leased resource.
     pub fn resource(&self) -> &Resource {
         &self.0.resource
@@ -199,9 +210,7 @@ impl Tenures {
             lease.wrote(write);
             return lease.clone();
         }
-        let (resource, name, owner) = (resource.clone(), resource.shared_name(), owner.clone());
-        let held = Held { resource, owner, epoch, last: Mutex::new(write), over: AtomicBool::new(false) };
-        let lease = Lease(Arc::new(held));
+        let (name, lease) = (resource.shared_name(), Lease::new(resource, owner, epoch, write));
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
         if met.len() >= REMEMBERED_MAX.max(2 * self.1.load(Ordering::Relaxed)) {
             met.retain(|_, met| met.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));

@@ -9,7 +9,9 @@
 //! Requests of each operation: `docs/reference/costs.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
 mod claim;
+mod clock;
 mod counter;
+mod delegated;
 mod guess;
 mod held;
 mod leftovers;
@@ -41,6 +43,7 @@ use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsisten
 
 pub use claim::{Claim, Refusal};
 pub use coordproto::lease::LeaseRequest;
+pub use delegated::{Delegated, Grant, Occupant};
 pub use held::{Lease, LeaseState};
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
@@ -87,6 +90,7 @@ struct Inner<B> {
     tenures: held::Tenures,
     leftovers: leftovers::Leftovers,
     counters: Box<operation::Counters>,
+    clock: clock::BrokerClock,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
 }
@@ -136,8 +140,21 @@ impl<S: Store> Leases<S> {
         let raised = AtomicU64::new(epochs.notes().restarts());
         let (guesses, tenures) = (guess::Guesses::default(), held::Tenures::default());
         let (leftovers, counters) = (leftovers::Leftovers::default(), Box::default());
-        let inner =
-            Inner { env, leases, duties, epochs, lease_ttl, gate, guesses, tenures, leftovers, counters, raised };
+        let clock = clock::BrokerClock::default();
+        let inner = Inner {
+            env,
+            leases,
+            duties,
+            epochs,
+            lease_ttl,
+            gate,
+            guesses,
+            tenures,
+            leftovers,
+            counters,
+            clock,
+            raised,
+        };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
     }
@@ -190,8 +207,10 @@ impl<S: Store> Leases<S> {
     pub async fn names(&self, class: &Class) -> Result<BTreeSet<String>, Unknown> {
         self.counted(Family::List, async {
             let bucket = self.inner.bucket_of(class.as_str());
+            let asked = held::Sent::now(&self.inner.env);
             let index = bucket.index(&class.filter(), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
+            self.inner.clock.read(index.clock, asked);
             let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
             Ok(resources.map(|resource| resource.name().to_owned()).collect())
         })
@@ -327,8 +346,13 @@ impl<B: Bucket> Inner<B> {
 
     /// Every live record of a class in key order, claims under way included.
     async fn list(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
+        let asked = held::Sent::now(&self.env);
         let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
+        // A listing by a quorum begins before this call.
+        if *certified == ReadConsistency::Leader {
+            self.clock.read(listing.clock, asked);
+        }
         let mut live = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             // A key that names no resource belongs to another writer's record.

@@ -250,6 +250,27 @@ impl<S: Store> Budgets<S> {
         .await
     }
 
+    /// As [`Budgets::charge`], for tokens that belong to no seat. Returns the decision and the company's counters.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn charge_org(
+        &self,
+        tokens: u64,
+        windows: &Windows,
+        ceilings: Ceilings,
+        now: Timestamp,
+    ) -> Result<(Gate, Usage), Unknown> {
+        operation::write(&self.counter.bucket, async {
+            let share = Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+            let Charged { verdict, usage } = self.one("charge", Place::org(), share).await?;
+            let Verdict::Refused(refusal) = verdict else { return Ok((Gate::Admitted, usage)) };
+            Ok((Gate::Refused(Refused { scope: Scope::Org, refusal }), usage))
+        })
+        .no_if(|(gate, _)| *gate != Gate::Admitted)
+        .await
+    }
+
     /// Records tokens that were spent already, on the seat and the company. Checks no ceiling.
     ///
     /// # Errors
@@ -408,15 +429,19 @@ impl<S: Store> Budgets<S> {
     }
 
     async fn post_one(&self, place: Place, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        const OP: &str = "post charge";
         let share = Item { tokens, windows: windows.clone(), check: None };
-        if tokens == 0 {
-            return Ok(self.nothing(OP, &place, &share).await?.usage);
+        Ok(self.one("post charge", place, share).await?.usage)
+    }
+
+    /// Counts a charge on one scope.
+    async fn one(&self, op: &'static str, place: Place, share: Item) -> Result<Charged, Unknown> {
+        if share.tokens == 0 {
+            return self.nothing(op, &place, &share).await;
         }
         let (counter, at) = (self.counter.clone(), place.key.clone());
         let counted = outliving(|caller| async move { counter.count(&at, share, Some(caller)).await });
-        let counted = counted.await.unwrap_or_else(|| Err(ended(OP, &place.scope)));
-        Ok(counted.map_err(|unknown| place.told(OP, unknown))?.usage)
+        let counted = counted.await.unwrap_or_else(|| Err(ended(op, &place.scope)));
+        counted.map_err(|unknown| place.told(op, unknown))
     }
 
     /// The result of a charge of 0 tokens.

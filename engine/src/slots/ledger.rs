@@ -10,6 +10,8 @@
 //!
 //! Uses [`crate::store`]. Tests: `tests/src/cases/ledger.rs`.
 
+mod charges;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

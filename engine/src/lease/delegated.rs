@@ -1,0 +1,210 @@
+//! Leases that a process claims, renews and releases for another holder. The record is their only state.
+//!
+//! Any process can continue a tenure that another one began. None renews it by itself, or releases it after a failed renewal.
+//!
+//! Protocol: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `tests/src/cases/lease_delegated.rs`.
+
+use std::time::Duration;
+
+use coordproto::answer::{BadArgument, Error, Unknown};
+use coordproto::key::{Class, Filter, Resource};
+use coordproto::lease::{Expiry, LeaseRequest, ends_by_age};
+use coordproto::listing::Version;
+use coordproto::record::lease::LeaseRecord;
+
+use super::claim::Keeping;
+use super::held::{Sent, lasts};
+use super::operation::Family;
+use super::{Claim, Inner, LeaseView, Leases, ROUNDS, Refusal, contended};
+use crate::env::Instant;
+use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+
+/// The leases of holders outside this process. Seats and presence cannot be held in this way.
+pub struct Delegated<'a, S: Store>(&'a Leases<S>);
+
+/// A stored write of a tenure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The holder.
+    pub owner: String,
+    /// The fencing token.
+    pub epoch: u64,
+    /// When the write was sent.
+    pub sent: Instant,
+    /// For how long after `sent` the holder may work, unless the write was a release.
+    pub lasts: Duration,
+}
+
+/// Who has a resource in place of the caller.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Occupant {
+    /// The holder. `None` if the resource is free.
+    pub owner: Option<String>,
+    /// Its fencing token. `None` also while its claim is under way.
+    pub epoch: Option<u64>,
+}
+
+/// What a holder does with its tenure.
+#[derive(Clone, Copy, PartialEq)]
+enum Act {
+    Renew,
+    Release,
+}
+
+impl<S: Store> Leases<S> {
+    /// The same leases, for holders outside this process.
+    pub fn delegated(&self) -> Delegated<'_, S> {
+        Delegated(self)
+    }
+}
+
+impl<S: Store> Delegated<'_, S> {
+    /// As [`Leases::claim`], but this process does not remember the tenure. The owner must name one holder only.
+    ///
+    /// # Errors
+    /// As [`Leases::claim`], or a seat or a presence.
+    pub async fn claim(&self, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
+        check(&terms.resource)?;
+        Ok(match Box::pin(self.0.claim_as(terms, Keeping::Delegated)).await? {
+            Claim::Held(lease) => {
+                let owner = lease.owner().to_owned();
+                Ok(Grant { owner, epoch: lease.epoch(), sent: lease.confirmed(), lasts: lasts(terms.ttl) })
+            }
+            Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
+            Claim::Refused(Refusal::OlderProtocol { .. }) => unreachable!("the gate refuses only seats"),
+        })
+    }
+
+    /// Gives the tenure at `epoch` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
+    ///
+    /// It takes two requests. It also reads the broker's clock near the deadline, or without a recent listing or
+    /// [`Leases::names`].
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown. The holder's last grant then stays good.
+    pub async fn renew(
+        &self,
+        resource: &Resource,
+        epoch: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Result<Grant, Occupant>, Error> {
+        let renewed = async {
+            let renewed = Box::pin(self.0.inner.act(Act::Renew, resource, epoch, is_holder)).await;
+            renewed.map_err(|error| error.during("renew", resource.name()))
+        };
+        self.0.counted(Family::Renew, renewed).no_if(Result::is_err).await
+    }
+
+    /// Ends the tenure at `epoch`, if `is_holder` accepts its owner and its TTL.
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown. The lease then ends at its deadline.
+    pub async fn release(
+        &self,
+        resource: &Resource,
+        epoch: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Result<Grant, Occupant>, Error> {
+        let released = async {
+            let released = Box::pin(self.0.inner.act(Act::Release, resource, epoch, is_holder)).await;
+            released.map_err(|error| error.during("release", resource.name()))
+        };
+        self.0.counted(Family::Release, released).no_if(Result::is_err).await
+    }
+
+    /// The live leases of a class, certified by a quorum. It writes a barrier.
+    ///
+    /// # Errors
+    /// Unknown. The list is never short.
+    pub async fn list(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
+        let bucket = self.0.inner.bucket_of(class.as_str());
+        let barrier = bucket.barrier(bucket.deadline()).await;
+        let barrier = barrier.map_err(|unknown| unknown.during("list", class.as_str()))?;
+        Box::pin(self.0.list(class, &ReadConsistency::Quorum(barrier))).await
+    }
+}
+
+fn check(resource: &Resource) -> Result<(), BadArgument> {
+    if ends_by_age(resource.class()) {
+        return Err(BadArgument::new("resource", resource.name(), "only a node can hold a seat or a presence"));
+    }
+    Ok(())
+}
+
+impl<B: Bucket> Inner<B> {
+    async fn act(
+        &self,
+        act: Act,
+        resource: &Resource,
+        epoch: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Result<Grant, Occupant>, Error> {
+        check(resource)?;
+        let (mut found, mut is_current) = (self.duties.get(resource.key()).await?, false);
+        for round in 0..ROUNDS {
+            let record = found.as_ref().and_then(|version| version.value.as_deref()).map(LeaseRecord::decode);
+            let record = record.transpose().map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
+            // Tokens only grow, so a record that has reached this one is not from before the tenure.
+            is_current |= record.as_ref().is_some_and(|record| record.epoch >= Some(epoch));
+            let own = record.filter(|record| record.epoch == Some(epoch)).and_then(|record| {
+                let owner = record.owner.clone().filter(|owner| is_holder(owner, record.ttl()))?;
+                Some((owner, record))
+            });
+            let (Some((owner, record)), Some(&Version { revision, written, .. })) = (own, found.as_ref()) else {
+                if is_current {
+                    return Ok(Err(self.occupant(resource, found).await?));
+                }
+                (found, is_current) = (self.by_quorum(resource).await?, true);
+                continue;
+            };
+            let (is_live, lasts) =
+                (self.is_before(record.deadline(written, Expiry::ByDeadline)).await?, lasts(record.ttl()));
+            let next = if is_live && act == Act::Renew {
+                // A new claim id marks this write, and keeps the rollback of any claim away from the record.
+                LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
+            } else {
+                // An expired record may be a stale one. Its release proves that it is not, and shuts out a late renewal.
+                record.released()
+            };
+            let (value, sent) = (next.encode(), self.env.now());
+            match self.duties.put(resource.key(), Write::Value(value.clone()), Expect::At(revision)).await? {
+                Put::Conflict(other) if other.as_ref().and_then(|other| other.value.as_ref()) != Some(&value) => {
+                    is_current = other.is_some();
+                    found = other;
+                }
+                _ if is_live => return Ok(Ok(Grant { owner, epoch, sent, lasts })),
+                _ => return Ok(Err(Occupant::default())),
+            }
+            self.back_off(round).await;
+        }
+        Err(contended("write", resource).into())
+    }
+
+    /// Whether the broker's clock is before `deadline`. It asks only if its last reading leaves a doubt.
+    async fn is_before(&self, deadline: jiff::Timestamp) -> Result<bool, Unknown> {
+        if self.clock.is_before(deadline, &self.env) {
+            return Ok(true);
+        }
+        let asked = Sent::now(&self.env);
+        let clock = self.duties.clock().await?;
+        self.clock.read(clock, asked);
+        Ok(clock < deadline)
+    }
+
+    /// The record's version after a barrier. A deposed leader cannot supply it.
+    async fn by_quorum(&self, resource: &Resource) -> Result<Option<Version>, Unknown> {
+        let (key, by) = (resource.key(), self.duties.deadline());
+        // The barrier changes nothing, so no write of the holder is in doubt.
+        let settled = |unknown: Unknown| Unknown::settled("read", resource.name(), unknown.cause);
+        let barrier = self.duties.barrier(by).await.map_err(settled)?;
+        let found = self.duties.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+        Ok(found.into_iter().next().map(|(_, version)| version))
+    }
+
+    async fn occupant(&self, resource: &Resource, found: Option<Version>) -> Result<Occupant, Unknown> {
+        let live = self.judge(resource, found, None).await?.filter(|found| found.live).and_then(|found| found.record);
+        Ok(live.map_or_else(Occupant::default, |record| Occupant { owner: record.owner, epoch: record.epoch }))
+    }
+}

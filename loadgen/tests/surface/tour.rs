@@ -192,6 +192,7 @@ impl Guide {
 
     async fn coordinate(&mut self) {
         let lease = self.call("POST /leases/tour/acquire", json!({"ttl_ms": 3_600_000}), 200).await;
+        let lease = json!({"token": lease["token"], "secret": lease["secret"]});
         self.call("POST /leases/tour/acquire", json!({}), 409).await;
         self.call("GET /leases", Null, 200).await;
         for status in [200, 409] {

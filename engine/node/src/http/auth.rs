@@ -25,6 +25,8 @@ pub(crate) enum Scope {
     Read,
     /// Sends messages, and reads their replies.
     Send,
+    /// Holds and lists leases, and reads and charges budgets.
+    Coordinate,
     /// Everything. A configuration can start programs on every node, so a narrower scope would promise too much.
     Operate,
 }
@@ -34,6 +36,7 @@ impl Scope {
         match self {
             Scope::Read => "read",
             Scope::Send => "send",
+            Scope::Coordinate => "coordinate",
             Scope::Operate => "operate",
         }
     }
@@ -103,6 +106,12 @@ pub(super) struct Operator(pub(super) String);
 
 /// The id of a token with the scope `send`.
 pub(super) struct Sender(pub(super) String);
+
+/// The id of a token with the scope `coordinate`.
+pub(super) struct Coordinator(pub(super) String);
+
+/// A token that may list leases and read one budget: it has the scope `coordinate` or `read`.
+pub(super) struct Observer;
 
 /// A token with the scope `read`.
 pub(super) struct Viewer;
@@ -193,6 +202,22 @@ impl FromRequestParts<Api> for Sender {
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Sender, Denied> {
         admit(parts, &[Scope::Send]).map(|id| Sender(id.to_owned()))
+    }
+}
+
+impl FromRequestParts<Api> for Coordinator {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Coordinator, Denied> {
+        admit(parts, &[Scope::Coordinate]).map(|id| Coordinator(id.to_owned()))
+    }
+}
+
+impl FromRequestParts<Api> for Observer {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Observer, Denied> {
+        admit(parts, &[Scope::Coordinate, Scope::Read]).map(|_| Observer)
     }
 }
 

@@ -183,7 +183,10 @@ pub(super) async fn finish(
 
 /// Refuses writes during a restore, and confirms none that a restore may replace.
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let writes = !request.method().is_safe() && WRITES.iter().any(|path| request.uri().path().starts_with(path));
+    let path = request.uri().path();
+    // Of the routes of leases, only an acquire moves a fencing counter.
+    let acquires = path.starts_with("/leases/") && path.ends_with("/acquire");
+    let writes = !request.method().is_safe() && (acquires || WRITES.iter().any(|start| path.starts_with(start)));
     // The route refuses a request without a token, which must not cost the store a read.
     let writes = writes && request.headers().contains_key(AUTHORIZATION);
     let is_new = writes && api.control().is_some_and(|control| control.deps().runtime.current().is_none());

@@ -35,6 +35,7 @@ use super::{Api, ApiError};
         (name = "config", description = "The company document, its revisions and their rollout."),
         (name = "seats", description = "Messages, their outcomes, pauses and dead letters."),
         (name = "fleet", description = "Nodes, members, budgets and changes."),
+        (name = "coordination", description = "Leases and budget charges for programs in any language."),
         (name = "events", description = "The event log of this node."),
         (name = "secrets", description = "The fleet's secrets, and the keys that seal them."),
         (name = "backup", description = "The steps of `crewlet backup` and `crewlet restore`."),

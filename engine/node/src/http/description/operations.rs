@@ -14,7 +14,7 @@ pub(super) fn complete(description: &mut Value, anonymous_read: bool) {
     description["components"]["securitySchemes"]["token"] = json!({
         "type": "http",
         "scheme": "bearer",
-        "description": "A token of `api.auth.tokens`. Each operation lists the scopes that admit it: `read`, `send` or `operate`.",
+        "description": "A token of `api.auth.tokens`. Each operation lists the scopes that admit it: `read`, `send`, `coordinate` or `operate`.",
     });
     for (path, methods) in description["paths"].as_object_mut().into_iter().flatten() {
         for (method, operation) in methods.as_object_mut().into_iter().flatten() {
@@ -116,6 +116,8 @@ fn add_refusal(response: &mut Value, status: &str, about: &str) {
     }
     let content = &mut response["content"][JSON];
     content["schema"] = match remove(content, "schema") {
+        // `doubt::name_doubt` gives every 503 of such a route this form.
+        Some(own) if own == reference("Undecided") => own,
         Some(own) if own != error => json!({"oneOf": [own, error]}),
         _ => error,
     };

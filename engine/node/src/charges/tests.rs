@@ -1,0 +1,184 @@
+//! Charges of clients through two nodes, over a store in memory with faults.
+
+use std::collections::BTreeMap;
+
+use coordproto::company::Company;
+use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::memory::Memory;
+use engine::{Coordination, coordination};
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::*;
+use crate::values::Values;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Fleet {
+    env: Env,
+    faults: Faulty<Memory>,
+    nodes: [Charges; 2],
+}
+
+impl Fleet {
+    /// The company may spend 100 tokens a month, and its seat `ada` 50.
+    async fn new() -> Fleet {
+        let (env, runtime) = (Env::seeded(1), Runtime::default());
+        let roles = json!({"ada": {"budget": {"month": 50}}});
+        let company = json!({"name": "acme", "time_zone": "Asia/Kolkata", "budget": {"month": 100}, "roles": roles});
+        runtime.publish(Arc::new(Applied {
+            epoch: 1,
+            revision: "cfg-1".to_owned(),
+            activated_at: jiff::Timestamp::UNIX_EPOCH,
+            company: Company::read(&company).unwrap(),
+            values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
+        }));
+        let faults = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+        let node = async |node: &str| {
+            let (node, lease_ttl) = (Some(node.to_owned()), 45 * SECOND);
+            let options = coordination::Options { node, prefix: "t".into(), replicas: 1, lease_ttl };
+            let store = Box::pin(Coordination::open(env.clone(), &faults, options)).await.unwrap();
+            Charges::new(env.clone(), Plane::Faulty(store), runtime.clone())
+        };
+        let nodes = [node("n1").await, node("n2").await];
+        Fleet { env, faults, nodes }
+    }
+
+    /// Charges `ada` 7 tokens under one id.
+    async fn repeat(&self, node: usize) -> Charged {
+        self.nodes[node].charge(Some("ada".into()), 7, Some("c1".into())).await
+    }
+
+    /// The month's tokens of the company and of `ada`.
+    async fn spent(&self) -> (u64, u64) {
+        let spent = self.nodes[1].spent(Some("ada")).await.unwrap();
+        (spent.company[2].spent, spent.seat.unwrap()[2].spent)
+    }
+
+    /// Gives the next writes of the charge's record these faults.
+    fn befall(&self, faults: impl IntoIterator<Item = Fault>) {
+        let mut faults = Vec::from_iter(faults).into_iter();
+        self.faults.choose(move |call| match (call.verb, call.about) {
+            (Verb::Put, "charge.c1") => faults.next().unwrap_or(Fault::None),
+            _ => Fault::None,
+        });
+    }
+
+    /// Gives every call of these kinds on a counter this fault.
+    fn on_counters(&self, verbs: &'static [Verb], about: &'static str, fault: Fault) {
+        self.faults.choose(move |call| {
+            let is_hit = verbs.contains(&call.verb) && call.bucket.ends_with("budgets") && call.about.contains(about);
+            if is_hit { fault } else { Fault::None }
+        });
+    }
+}
+
+fn refuser(charged: Charged) -> Option<(Option<String>, String)> {
+    charged.unwrap().refused_by.map(|full| (full.seat, full.period))
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_charge_is_counted_and_names_its_window() {
+    let f = Fleet::new().await;
+    let charge = |seat: Option<&str>, tokens| f.nodes[0].charge(seat.map(str::to_owned), tokens, None);
+    assert_eq!(refuser(charge(Some("ada"), 50).await), None);
+    assert_eq!(refuser(charge(Some("ada"), 1).await), Some((Some("ada".into()), "month".into())));
+    assert_eq!(refuser(charge(None, 49).await), None);
+    assert_eq!(refuser(charge(None, 1).await), Some((None, "month".into())));
+    assert_eq!(charge(Some("bob"), 1).await, Err(BudgetError::NoSuchSeat("bob".into())));
+    assert_eq!(f.spent().await, (101, 51));
+    let company = f.nodes[1].spent(None).await.unwrap().company;
+    assert_eq!((company[2].ceiling.unwrap().get(), company[0].ceiling), (100, None));
+    assert!(company[0].ends_at.to_string().ends_with("T18:30:00Z"), "the day ends at the company's midnight");
+    assert!(refuser(charge(None, u64::MAX).await).is_some());
+    assert_eq!(f.spent().await.0, u64::MAX, "a counter never wraps");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeats_through_two_nodes_charge_once_and_get_the_first_reply() {
+    let f = Fleet::new().await;
+    f.on_counters(&[Verb::Put], "", Fault::Delay(SECOND / 4));
+    let replies = join_all((0..10).map(|at| f.repeat(at % 2))).await;
+    assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
+    assert_eq!(refuser(f.nodes[0].charge(None, 1, None).await), None);
+    assert_eq!(f.repeat(1).await, replies[0]);
+    for (seat, tokens) in [(Some("ada".to_owned()), 8), (None, 7)] {
+        assert_eq!(f.nodes[1].charge(seat, tokens, Some("c1".into())).await, Err(BudgetError::IdReused));
+    }
+    assert_eq!(f.spent().await, (8, 7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn id_is_remembered_for_seven_days_also_of_a_refusal() {
+    let f = Fleet::new().await;
+    let charge = || f.nodes[0].charge(None, 101, Some("c1".into()));
+    let first = charge().await.unwrap();
+    assert!(first.refused_by.is_some());
+    tokio::time::advance(Duration::from_hours(7 * 24) - SECOND).await;
+    assert_eq!(charge().await.unwrap(), first);
+    f.env.sleep(2 * SECOND).await;
+    assert_ne!(charge().await.unwrap(), first);
+}
+
+#[tokio::test(start_paused = true)]
+async fn charge_whose_record_is_in_doubt_counts_nothing_and_frees_its_id() {
+    for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(SECOND)] {
+        let f = Fleet::new().await;
+        f.befall([fault]);
+        assert!(matches!(f.repeat(0).await, Err(BudgetError::InDoubt(_))), "{fault:?}");
+        f.env.sleep(5 * SECOND).await;
+        assert_eq!(f.spent().await, (0, 0), "the record comes first");
+        assert_eq!((refuser(f.repeat(1).await), refuser(f.repeat(0).await)), (None, None));
+        assert_eq!(f.spent().await, (7, 7));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn charge_that_provably_wrote_nothing_is_made_by_its_repeat() {
+    let f = Fleet::new().await;
+    assert!(matches!(
+        f.nodes[0].charge(Some("bob".into()), 1, Some("c1".into())).await,
+        Err(BudgetError::NoSuchSeat(_))
+    ));
+    f.on_counters(&[Verb::Read], "", Fault::DropRequest);
+    assert!(matches!(f.repeat(0).await, Err(BudgetError::Unanswered(_))));
+    f.befall([]);
+    assert_eq!(refuser(f.repeat(1).await), None);
+    assert_eq!(f.spent().await, (7, 7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn charge_in_doubt_is_never_made_again() {
+    for (about, counted) in [("", (0, 0)), ("ada", (7, 0))] {
+        let f = Fleet::new().await;
+        f.on_counters(&[Verb::Put], about, Fault::DropRequest);
+        assert!(matches!(f.repeat(0).await, Err(BudgetError::InDoubt(_))), "{about}");
+        f.befall([]);
+        assert!(matches!(f.repeat(1).await, Err(BudgetError::InDoubt(_))), "{about}");
+        assert_eq!(f.spent().await, counted);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeat_is_in_doubt_until_the_result_is_stored() {
+    let f = Fleet::new().await;
+    f.faults.choose(|call| match call.value {
+        Some(value) if String::from_utf8_lossy(value).contains("counted") => Fault::DropRequest,
+        _ => Fault::None,
+    });
+    let first = f.repeat(0).await.unwrap();
+    assert!(matches!(f.repeat(1).await, Err(BudgetError::InDoubt(_))));
+    f.befall([]);
+    f.env.sleep(30 * SECOND).await;
+    assert_eq!((f.repeat(1).await, f.spent().await), (Ok(first), (7, 7)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn charge_of_a_client_that_hangs_up_goes_on_to_its_result() {
+    let f = Fleet::new().await;
+    f.befall([Fault::Delay(SECOND)]);
+    assert!(f.env.within(f.env.now() + SECOND / 2, f.repeat(0)).await.is_err());
+    f.env.sleep(SECOND).await;
+    assert_eq!(f.spent().await, (7, 7));
+    assert_eq!((refuser(f.repeat(1).await), f.spent().await), (None, (7, 7)));
+}

@@ -1,0 +1,110 @@
+//! Reads and charges the company's token budgets for programs in any language.
+//!
+//! Uses [`crate::charges`]. Tests: `engine/node/tests/together/http_leases.rs`.
+
+use std::num::NonZeroU64;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use coordproto::answer::Error;
+use coordproto::record::charge::{FullWindow, Receipt, Spent};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::auth::{Coordinator, Observer};
+use super::coordination::Services;
+use super::doubt::{Failure, Undecided, bounded};
+use super::extract::JsonBody;
+use super::{Api, ApiError};
+use crate::charges::BudgetError;
+
+/// Tokens that a client has spent.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ChargeBudget {
+    /// How many.
+    #[schema(value_type = u64, minimum = 1)]
+    tokens: NonZeroU64,
+    /// The seat that is charged beside the company.
+    seat: Option<String>,
+    /// A name of at most 128 bytes, unique in the fleet. For seven days a repeat gets this charge's reply, and counts nothing.
+    #[schema(min_length = 1, max_length = 128)]
+    id: Option<String>,
+}
+
+/// A window had no room for the charge. The tokens are counted all the same.
+#[derive(Serialize, ToSchema)]
+pub(super) struct BudgetRefusal {
+    /// `over_budget`.
+    error: String,
+    /// The same for people.
+    detail: String,
+    refused_by: FullWindow,
+    spent: Spent,
+}
+
+/// Whose counters to read.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct OfSeat {
+    /// A seat to read beside the company.
+    seat: Option<String>,
+}
+
+impl From<BudgetError> for Failure {
+    fn from(error: BudgetError) -> Failure {
+        match error {
+            BudgetError::Unconfigured => Failure::undecided("unconfigured", error, false),
+            BudgetError::NoSuchSeat(seat) => Failure::Request(ApiError::no_such_seat(&seat)),
+            BudgetError::IdReused => Failure::Request(
+                ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")
+                    .detail(error.to_string())
+                    .hint("give each charge an id of its own"),
+            ),
+            BudgetError::BadArgument(error) => Error::BadArgument(error).into(),
+            BudgetError::Unanswered(_) => Failure::undecided("unavailable", error, false),
+            BudgetError::InDoubt(_) => Failure::undecided("unavailable", error, true),
+        }
+    }
+}
+
+/// What the company and one seat have spent, beside their ceilings.
+#[utoipa::path(get, path = "/budgets/spent", operation_id = "get_spent", tag = "coordination",
+    security(("token" = ["coordinate"]), ("token" = ["read"])),
+    params(OfSeat),
+    responses((status = 200, body = Spent), (status = 404, body = ApiError), (status = 503, body = Undecided))
+)]
+pub(super) async fn spent(
+    _observer: Observer,
+    State(api): State<Api>,
+    Services { charges, .. }: Services,
+    Query(OfSeat { seat }): Query<OfSeat>,
+) -> Result<Json<Spent>, Failure> {
+    bounded(&api, false, Box::pin(charges.spent(seat.as_deref()))).await.map(Json)
+}
+
+/// Counts tokens on the company, and on a seat. A 409 says that a window had no room, and counts them too.
+#[utoipa::path(post, path = "/budgets/charge", operation_id = "charge_budget", tag = "coordination",
+    security(("token" = ["coordinate"])),
+    request_body = ChargeBudget,
+    responses(
+        (status = 200, body = Spent), (status = 404, body = ApiError), (status = 409, body = BudgetRefusal),
+        (status = 503, body = Undecided),
+    )
+)]
+pub(super) async fn charge(
+    _coordinator: Coordinator,
+    State(api): State<Api>,
+    Services { charges, .. }: Services,
+    JsonBody(ChargeBudget { tokens, seat, id }): JsonBody<ChargeBudget>,
+) -> Result<Response, Failure> {
+    let Receipt { refused_by, spent, .. } =
+        bounded(&api, true, Box::pin(charges.charge(seat, tokens.get(), id))).await?;
+    let Some(refused_by) = refused_by else { return Ok(Json(spent).into_response()) };
+    let scope = refused_by.seat.as_ref().map_or_else(|| "the company".to_owned(), |seat| format!("the seat {seat}"));
+    let detail = format!("{scope} has spent its budget of the {}. The tokens are counted", refused_by.period);
+    let refusal = BudgetRefusal { error: "over_budget".to_owned(), detail, refused_by, spent };
+    Ok((StatusCode::CONFLICT, Json(refusal)).into_response())
+}

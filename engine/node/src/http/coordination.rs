@@ -1,0 +1,63 @@
+//! The routes of leases and charges, their limits, and the parts behind them.
+//!
+//! Uses [`crate::leases`] and [`crate::charges`]. Tests: `engine/node/tests/together/http_leases.rs`.
+
+use axum::extract::{DefaultBodyLimit, FromRequestParts};
+use axum::http::request::Parts;
+use axum::middleware::{from_fn_with_state, map_response_with_state};
+use engine::env::Env;
+use tower_http::limit::RequestBodyLimitLayer;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::{Api, ApiError, Places, charges, draining, leases, limits, take_place};
+use crate::charges::Charges;
+use crate::leases::Leases;
+use crate::plane::Plane;
+use crate::runtime::Runtime;
+
+/// The most requests at once: acquires, renewals and releases, and the others. So waiting acquires cannot delay a renewal.
+const CLIENTS_MAX: usize = 256;
+
+/// The largest body in bytes.
+const BODY_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
+    let acquires = OpenApiRouter::new().routes(routes!(leases::acquire));
+    let holders = OpenApiRouter::new().routes(routes!(leases::renew)).routes(routes!(leases::release));
+    let others = OpenApiRouter::new()
+        .routes(routes!(leases::list))
+        .routes(routes!(charges::spent))
+        .routes(routes!(charges::charge));
+    let limited = |class: OpenApiRouter<Api>| {
+        class
+            .layer(DefaultBodyLimit::disable())
+            .layer(RequestBodyLimitLayer::new(BODY_BYTES_MAX))
+            .layer(map_response_with_state(BODY_BYTES_MAX, limits::name_body))
+            .layer(from_fn_with_state(Places::new(api, CLIENTS_MAX), take_place))
+    };
+    limited(acquires).merge(limited(holders)).merge(limited(others))
+}
+
+/// The parts behind these routes, or 503 while the node is not connected.
+#[derive(Clone)]
+pub(super) struct Services {
+    pub(super) leases: Leases,
+    pub(super) charges: Charges,
+}
+
+impl Services {
+    pub(super) fn new(env: &Env, plane: &Plane, runtime: &Runtime) -> Services {
+        let charges = Charges::new(env.clone(), plane.clone(), runtime.clone());
+        Services { leases: Leases::new(env.clone(), plane.clone()), charges }
+    }
+}
+
+impl FromRequestParts<Api> for Services {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<Services, ApiError> {
+        super::Plane::of(api)?;
+        api.0.services.lock().clone().ok_or_else(draining)
+    }
+}

@@ -1,0 +1,256 @@
+//! Acquires, renews, releases and lists leases for programs in any language.
+//!
+//! Uses [`crate::leases`]. Tests: `engine/node/tests/together/http_leases.rs`.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use engine::env::Instant;
+use engine::lease::{Grant, LeaseView, Occupant};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::auth::{Coordinator, Observer};
+use super::coordination::Services;
+use super::doubt::{Failure, Undecided, bounded};
+use super::extract::{self, JsonBody, Warnings};
+use super::{Api, ApiError};
+use crate::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Terms, WAIT_MAX};
+use crate::plane::node_of;
+
+/// The terms of a lease. After a 503 or a lost connection, send the same terms again, through any node.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AcquireLease {
+    /// How long the lease lasts without a renewal, in milliseconds. Default: 30,000.
+    #[schema(minimum = 1000, maximum = 10_800_000)]
+    pub(crate) ttl_ms: Option<u64>,
+    /// A label that others see, of at most 128 bytes. Default: the id of the API token.
+    #[schema(min_length = 1, max_length = 128)]
+    pub(crate) holder: Option<String>,
+    /// What makes the caller the holder: 16 to 128 random bytes, new for each lease. Default: the node draws one.
+    #[schema(min_length = 16, max_length = 128)]
+    pub(crate) secret: Option<String>,
+}
+
+/// What proves a holder. Other fields are ignored, so the reply of an acquire serves as it is.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct LeaseProof {
+    /// The fencing token of the acquire.
+    pub(crate) token: u64,
+    /// The secret of the acquire.
+    #[schema(min_length = 16, max_length = 128)]
+    pub(crate) secret: String,
+}
+
+/// A held lease. The holder may work for `waited_ms` plus `valid_ms`, counted from just before it sent the request.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct HeldLease {
+    /// The whole name, with its class.
+    pub(crate) name: String,
+    /// The holder's label.
+    pub(crate) holder: String,
+    /// The fencing token. Every later holder gets a higher one.
+    pub(crate) token: u64,
+    /// What renews and releases the lease, with `token`.
+    pub(crate) secret: String,
+    /// The time from the request's arrival to the write that granted it.
+    pub(crate) waited_ms: u64,
+    /// For how long after that write the holder may work: the TTL, less a margin.
+    pub(crate) valid_ms: u64,
+}
+
+/// The caller does not hold the lease.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct LeaseRefusal {
+    /// `held` for an acquire, `not_held` for a renewal or a release.
+    pub(crate) error: String,
+    /// The same for people.
+    pub(crate) detail: String,
+    /// The label of the holder. `None` if the lease is free.
+    pub(crate) holder: Option<String>,
+    /// Its fencing token. `None` also while its claim is under way.
+    pub(crate) token: Option<u64>,
+}
+
+/// A lease that was held until now.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct ReleasedLease {
+    /// The whole name, with its class.
+    pub(crate) name: String,
+    /// The fencing token of the tenure that has ended.
+    pub(crate) token: u64,
+}
+
+/// Every live lease of a class.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct LeaseList {
+    pub(crate) leases: Vec<ListedLease>,
+}
+
+/// A lease as others see it.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct ListedLease {
+    /// The whole name, with its class.
+    pub(crate) name: String,
+    /// The label of a client, or the id of a node.
+    pub(crate) holder: String,
+    /// The fencing token.
+    pub(crate) token: u64,
+    /// When the tenure began.
+    pub(crate) acquired_at: Option<Timestamp>,
+    /// When it ends without a renewal, on the broker's clock.
+    pub(crate) ends_at: Timestamp,
+}
+
+/// How long to wait.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Waiting {
+    /// Waits up to this many seconds for the lease. More than 20 counts as 20: ask again. A unit may follow, as in `500ms`.
+    #[serde(default, deserialize_with = "extract::seconds")]
+    #[param(value_type = Option<u64>)]
+    wait: Option<Duration>,
+}
+
+/// What to list.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct OfClass {
+    /// The part of the names before the first `:`. Default: `lock`.
+    class: Option<String>,
+}
+
+impl From<LeaseError> for Failure {
+    fn from(error: LeaseError) -> Failure {
+        match error {
+            LeaseError::Reserved(_) => Failure::Request(
+                ApiError::new(StatusCode::BAD_REQUEST, "reserved_class")
+                    .detail(error.to_string())
+                    .hint("use another class, such as `lock`"),
+            ),
+            LeaseError::Stopping => Failure::undecided("draining", error, false),
+            LeaseError::Store(error) => error.into(),
+        }
+    }
+}
+
+/// Takes a lease. The client renews it; no node does.
+#[utoipa::path(post, path = "/leases/{name}/acquire", operation_id = "acquire_lease", tag = "coordination",
+    security(("token" = ["coordinate"])),
+    params(("name" = String, Path, description = "`class:name`. A name without a class gets `lock`."), Waiting),
+    request_body = AcquireLease,
+    responses((status = 200, body = HeldLease), (status = 409, body = LeaseRefusal), (status = 503, body = Undecided))
+)]
+pub(super) async fn acquire(
+    Coordinator(caller): Coordinator,
+    State(api): State<Api>,
+    Services { leases, .. }: Services,
+    Path(name): Path<String>,
+    Query(Waiting { wait }): Query<Waiting>,
+    JsonBody(AcquireLease { ttl_ms, holder, secret }): JsonBody<AcquireLease>,
+) -> Result<Response, Failure> {
+    let (arrived, name) = (api.0.env.now(), Name::parse(&name)?);
+    let (wait, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
+    if wait > WAIT_MAX {
+        warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
+    }
+    let secret = secret.map_or_else(leases::new_secret, Ok);
+    let secret = secret.map_err(|error| Failure::undecided("unavailable", error, false))?;
+    let ttl = ttl_ms.map_or(TTL_DEFAULT, Duration::from_millis);
+    let terms = Terms { holder: holder.as_deref().unwrap_or(&caller), secret: &secret, ttl };
+    let acquired = leases.acquire(&name, &terms, arrived + wait.min(WAIT_MAX), || api.is_draining());
+    let reply = match bounded(&api, true, Box::pin(acquired)).await? {
+        Ok(grant) => held(&name, &grant, secret, arrived),
+        Err(occupant) => refused("held", &name, &occupant),
+    };
+    Ok((warnings, reply).into_response())
+}
+
+/// Gives a lease its TTL again. After a 409 the holder stops. After a 503 its last reply stays good.
+#[utoipa::path(post, path = "/leases/{name}/renew", operation_id = "renew_lease", tag = "coordination",
+    security(("token" = ["coordinate"])),
+    params(("name" = String, Path, description = "The name of the acquire.")),
+    request_body = LeaseProof,
+    responses((status = 200, body = HeldLease), (status = 409, body = LeaseRefusal), (status = 503, body = Undecided))
+)]
+pub(super) async fn renew(
+    _coordinator: Coordinator,
+    State(api): State<Api>,
+    Services { leases, .. }: Services,
+    Path(name): Path<String>,
+    JsonBody(LeaseProof { token, secret }): JsonBody<LeaseProof>,
+) -> Result<Response, Failure> {
+    let (arrived, name) = (api.0.env.now(), Name::parse(&name)?);
+    let answer = bounded(&api, true, Box::pin(leases.renew(&name, token, &secret))).await?;
+    Ok(match answer {
+        Ok(grant) => held(&name, &grant, secret, arrived),
+        Err(occupant) => refused("not_held", &name, &occupant),
+    })
+}
+
+/// Ends a lease. The holder stops its work before it sends this.
+#[utoipa::path(post, path = "/leases/{name}/release", operation_id = "release_lease", tag = "coordination",
+    security(("token" = ["coordinate"])),
+    params(("name" = String, Path, description = "The name of the acquire.")),
+    request_body = LeaseProof,
+    responses(
+        (status = 200, body = ReleasedLease), (status = 409, body = LeaseRefusal), (status = 503, body = Undecided),
+    )
+)]
+pub(super) async fn release(
+    _coordinator: Coordinator,
+    State(api): State<Api>,
+    Services { leases, .. }: Services,
+    Path(name): Path<String>,
+    JsonBody(LeaseProof { token, secret }): JsonBody<LeaseProof>,
+) -> Result<Response, Failure> {
+    let name = Name::parse(&name)?;
+    Ok(match bounded(&api, true, Box::pin(leases.release(&name, token, &secret))).await? {
+        Ok(_) => Json(ReleasedLease { name: name.as_str().to_owned(), token }).into_response(),
+        Err(occupant) => refused("not_held", &name, &occupant),
+    })
+}
+
+/// The live leases of a class. A quorum certifies that the list is complete.
+#[utoipa::path(get, path = "/leases", operation_id = "list_leases", tag = "coordination",
+    security(("token" = ["coordinate"]), ("token" = ["read"])),
+    params(OfClass),
+    responses((status = 200, body = LeaseList), (status = 503, body = Undecided))
+)]
+pub(super) async fn list(
+    _observer: Observer,
+    State(api): State<Api>,
+    Services { leases, .. }: Services,
+    Query(OfClass { class }): Query<OfClass>,
+) -> Result<Json<LeaseList>, Failure> {
+    let views = bounded(&api, false, Box::pin(leases.list(class.as_deref().unwrap_or(DEFAULT_CLASS)))).await?;
+    let listed = |view: LeaseView| ListedLease {
+        name: view.resource.name().to_owned(),
+        holder: node_of(&view.owner),
+        token: view.epoch,
+        acquired_at: view.acquired_at,
+        ends_at: view.deadline,
+    };
+    Ok(Json(LeaseList { leases: views.into_iter().map(listed).collect() }))
+}
+
+/// The client sent its request before `arrived`, so its own sum ends before the grant does.
+fn held(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> Response {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
+    let (name, holder) = (name.as_str().to_owned(), node_of(&grant.owner));
+    let (waited_ms, valid_ms) = (millis(grant.sent.since(arrived)), millis(grant.lasts));
+    Json(HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }).into_response()
+}
+
+fn refused(error: &str, name: &Name, occupant: &Occupant) -> Response {
+    let holder = occupant.owner.as_deref().map(node_of);
+    let state = holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {holder}"));
+    let detail = format!("{} is {state}", name.as_str());
+    let refusal = LeaseRefusal { error: error.to_owned(), detail, holder, token: occupant.epoch };
+    (StatusCode::CONFLICT, Json(refusal)).into_response()
+}

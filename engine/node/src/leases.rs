@@ -1,0 +1,215 @@
+//! The leases of HTTP clients: which names they may use, what proves a holder, and how an acquire waits.
+//!
+//! A node keeps no state of such a lease. The record's owner has a digest of the holder's secret, so every node can check it.
+//!
+//! Uses [`engine::lease::Delegated`]. See decision 52. Tests: `leases/tests.rs`, `engine/node/tests/together/http_leases.rs`.
+
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use coordproto::answer::{BadArgument, Error, Unknown};
+use coordproto::key::{Class, Resource};
+use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
+use coordproto::slot::DUTY_TTL_MAX;
+use engine::env::{Env, Instant};
+use engine::lease::{Grant, LeaseView, Occupant};
+use sha2::{Digest, Sha256};
+
+use self::queue::Queues;
+use crate::plane::{Plane, on};
+
+/// The longest wait of one acquire. The rest of the request's time is for the last claim.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
+
+/// The shortest TTL. It leaves a holder 750 ms.
+pub(crate) const TTL_MIN: Duration = Duration::from_secs(1);
+
+/// The TTL of an acquire that names none.
+pub(crate) const TTL_DEFAULT: Duration = Duration::from_secs(30);
+
+/// The longest name of a holder and the longest secret, in bytes.
+const TEXT_BYTES_MAX: usize = 128;
+
+/// The shortest secret, in bytes. Two clients with one secret would be one holder.
+const SECRET_BYTES_MIN: usize = 16;
+
+/// The class of a name without one, as in `crewlet lock`.
+pub(crate) const DEFAULT_CLASS: &str = "lock";
+
+/// The classes in which the fleet claims. A node of a later release may have duties that this one does not know.
+const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
+
+/// The longest pause between two claims of a waiting acquire.
+const CLAIM_AGAIN: Duration = Duration::from_millis(250);
+
+/// Yes with the stored write, or no with the resource's holder.
+pub(crate) type Answer = Result<Grant, Occupant>;
+
+/// Why there is neither a yes nor a no.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub(crate) enum LeaseError {
+    #[error("the class {0:?} is the fleet's own")]
+    Reserved(String),
+    #[error("the node is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Store(#[from] Error),
+}
+
+impl From<BadArgument> for LeaseError {
+    fn from(error: BadArgument) -> LeaseError {
+        LeaseError::Store(error.into())
+    }
+}
+
+impl From<Unknown> for LeaseError {
+    fn from(unknown: Unknown) -> LeaseError {
+        LeaseError::Store(unknown.into())
+    }
+}
+
+/// A resource that a client may hold.
+pub(crate) struct Name(Resource);
+
+impl Name {
+    pub(crate) fn parse(name: &str) -> Result<Name, LeaseError> {
+        let whole = if name.contains(':') { name.to_owned() } else { format!("{DEFAULT_CLASS}:{name}") };
+        let resource = Resource::parse(&whole)?;
+        // `Seat` is another class to the store, but not to a person who reads a listing.
+        if RESERVED.iter().any(|class| class.eq_ignore_ascii_case(resource.class())) {
+            return Err(LeaseError::Reserved(resource.class().to_owned()));
+        }
+        Ok(Name(resource))
+    }
+
+    pub(crate) fn as_str(&self) -> &str {
+        self.0.name()
+    }
+
+    /// The end of the record's owner. With the TTL in it, a late acquire cannot shorten a lease that its secret holds.
+    fn digest(&self, ttl: Duration, secret: &str) -> String {
+        let text = format!("{}\n{}\n{secret}", self.0.key(), ttl.as_millis());
+        hex(&Sha256::digest(text)[..16])
+    }
+
+    fn is_holder(&self, secret: &str) -> impl Fn(&str, Duration) -> bool {
+        move |owner, ttl| owner.rsplit_once(':').is_some_and(|(_, digest)| digest == self.digest(ttl, secret))
+    }
+}
+
+/// What an acquire asks for. Equal terms name one holder.
+pub(crate) struct Terms<'a> {
+    /// A label for people.
+    pub(crate) holder: &'a str,
+    pub(crate) secret: &'a str,
+    pub(crate) ttl: Duration,
+}
+
+impl Terms<'_> {
+    fn request(&self, name: &Name) -> Result<LeaseRequest, BadArgument> {
+        check_length("holder", self.holder, 1..=TEXT_BYTES_MAX)?;
+        check_secret(self.secret)?;
+        if !(TTL_MIN..=DUTY_TTL_MAX).contains(&self.ttl) {
+            let rule = format!("from {} to {} ms", TTL_MIN.as_millis(), DUTY_TTL_MAX.as_millis());
+            return Err(BadArgument::new("ttl_ms", self.ttl.as_millis().to_string(), rule));
+        }
+        let owner = format!("{}:{}", self.holder, name.digest(self.ttl, self.secret));
+        Ok(LeaseRequest::new(name.0.clone(), owner, self.ttl))
+    }
+}
+
+fn check_secret(secret: &str) -> Result<(), BadArgument> {
+    check_length("secret", secret, SECRET_BYTES_MIN..=TEXT_BYTES_MAX)
+}
+
+/// The error has only the length, because the text may be a secret.
+fn check_length(what: &'static str, text: &str, bytes: RangeInclusive<usize>) -> Result<(), BadArgument> {
+    if bytes.contains(&text.len()) {
+        return Ok(());
+    }
+    let rule = format!("from {} to {} bytes", bytes.start(), bytes.end());
+    Err(BadArgument::new(what, format!("{} bytes", text.len()), rule))
+}
+
+/// A secret from the system's random numbers.
+pub(crate) fn new_secret() -> Result<String, getrandom::Error> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes)?;
+    Ok(hex(&bytes))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Claims, renews and releases for clients. Clones share the queues of waiting requests.
+#[derive(Clone)]
+pub(crate) struct Leases {
+    env: Env,
+    plane: Plane,
+    queues: Queues,
+}
+
+impl Leases {
+    pub(crate) fn new(env: Env, plane: Plane) -> Leases {
+        Leases { env, plane, queues: Queues::default() }
+    }
+
+    /// Claims a lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
+    pub(crate) async fn acquire(
+        &self,
+        name: &Name,
+        terms: &Terms<'_>,
+        until: Instant,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<Answer, LeaseError> {
+        let (env, request) = (&self.env, terms.request(name)?);
+        // Every request claims once before it waits: a repeat may find its own lease.
+        let first = self.claim(&request).await?;
+        if first.is_ok() || env.now() >= until {
+            return Ok(first);
+        }
+        let queue = self.queues.join(name.as_str());
+        let _front = env.within(until, queue.front()).await;
+        loop {
+            if is_stopping() {
+                return Err(LeaseError::Stopping);
+            }
+            let again = until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
+            let _either = env.within(again, queue.released()).await;
+            let answer = self.claim(&request).await?;
+            if answer.is_ok() || env.now() >= until {
+                return Ok(answer);
+            }
+        }
+    }
+
+    async fn claim(&self, request: &LeaseRequest) -> Result<Answer, Error> {
+        on!(&self.plane, store => store.delegated().claim(request).await)
+    }
+
+    pub(crate) async fn renew(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
+        check_secret(secret)?;
+        Ok(on!(&self.plane, store => store.delegated().renew(&name.0, token, name.is_holder(secret)).await)?)
+    }
+
+    pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
+        check_secret(secret)?;
+        let answer =
+            on!(&self.plane, store => store.delegated().release(&name.0, token, name.is_holder(secret)).await)?;
+        if answer.is_ok() {
+            self.queues.wake(name.as_str());
+        }
+        Ok(answer)
+    }
+
+    /// Every live lease of a class, also of the fleet's own.
+    pub(crate) async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
+        let class = Class::parse(class)?;
+        Ok(on!(&self.plane, store => store.delegated().list(&class).await)?)
+    }
+}

@@ -1,0 +1,355 @@
+//! Leases of clients through two nodes, over a store in memory with faults.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use coordproto::answer::Landing;
+use engine::store::counting::Counting;
+use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
+use engine::store::memory::Memory;
+use engine::{Acquire, Coordination, coordination};
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+
+use super::*;
+
+const TTL: Duration = Duration::from_secs(10);
+const SECOND: Duration = Duration::from_secs(1);
+const ANN: &str = "the secret of ann";
+const BOB: &str = "the secret of bob";
+
+struct Fleet {
+    env: Env,
+    counts: Counting<Memory>,
+    faults: Faulty<Counting<Memory>>,
+    nodes: [Leases; 2],
+    name: Name,
+}
+
+impl Fleet {
+    async fn new() -> Fleet {
+        Fleet::with(1, FaultRates::default()).await
+    }
+
+    async fn with(seed: u64, rates: FaultRates) -> Fleet {
+        let env = Env::seeded(seed);
+        let counts = Counting::new(Memory::new(env.clone()));
+        let faults = Faulty::seeded(counts.clone(), env.clone(), rates);
+        let node = async |node: &str| loop {
+            let options =
+                coordination::Options { node: Some(node.into()), prefix: "t".into(), replicas: 1, lease_ttl: TTL };
+            if let Ok(store) = Box::pin(Coordination::open(env.clone(), &faults, options)).await {
+                return Leases::new(env.clone(), Plane::Counted(store));
+            }
+        };
+        let nodes = [node("n1").await, node("n2").await];
+        Fleet { env, counts, faults, nodes, name: Name::parse("report").unwrap() }
+    }
+
+    async fn wait(&self, node: usize, secret: &str, wait: Duration) -> Result<Answer, LeaseError> {
+        let terms = Terms { holder: "job", secret, ttl: TTL };
+        Box::pin(self.nodes[node].acquire(&self.name, &terms, self.env.now() + wait, || false)).await
+    }
+
+    /// The fencing token of the caller, or that of the holder.
+    async fn acquire(&self, node: usize, secret: &str) -> Result<u64, Option<u64>> {
+        tokens(self.wait(node, secret, Duration::ZERO).await)
+    }
+
+    async fn renew(&self, node: usize, token: u64, secret: &str) -> Result<u64, Option<u64>> {
+        tokens(self.nodes[node].renew(&self.name, token, secret).await)
+    }
+
+    async fn release(&self, node: usize, token: u64, secret: &str) -> Result<u64, Option<u64>> {
+        tokens(self.nodes[node].release(&self.name, token, secret).await)
+    }
+
+    async fn listed(&self) -> Vec<u64> {
+        self.nodes[1].list("lock").await.unwrap().iter().map(|view| view.epoch).collect()
+    }
+
+    /// Gives the next calls of this kind on the lease's record these faults.
+    fn befall(&self, verb: Verb, faults: impl IntoIterator<Item = Fault>) {
+        let mut faults = Vec::from_iter(faults).into_iter();
+        self.faults.choose(move |call| {
+            if call.verb == verb && is_record(call) { faults.next().unwrap_or(Fault::None) } else { Fault::None }
+        });
+    }
+}
+
+fn is_record(call: &Call<'_>) -> bool {
+    call.bucket.ends_with("duties") && call.about == "lock.report"
+}
+
+fn tokens(answer: Result<Answer, LeaseError>) -> Result<u64, Option<u64>> {
+    answer.unwrap().map(|grant| grant.epoch).map_err(|occupant| occupant.epoch)
+}
+
+fn landing(answer: Result<Answer, LeaseError>) -> Landing {
+    let Err(LeaseError::Store(Error::Unknown(unknown))) = answer else { panic!("{answer:?} is not unknown") };
+    unknown.landing
+}
+
+#[test]
+fn classes_of_the_fleet_are_refused_in_every_spelling() {
+    for name in ["seat:a", "node:n1", "worker:drain", "worker:a:b", "protocol:3", "SEAT:a", "Worker:x"] {
+        assert!(matches!(Name::parse(name), Err(LeaseError::Reserved(_))), "{name}");
+    }
+    for name in ["", ":seat:a", "seat.a:b", "se=61t:a", " seat:a", "se%61t:a", "*:a", ">:a", "lock:", "lock::a"] {
+        assert!(matches!(Name::parse(name), Err(LeaseError::Store(Error::BadArgument(_)))), "{name}");
+    }
+    let key = |name| Name::parse(name).unwrap().0.key().to_string();
+    assert_eq!(["seat.a", "seat", "seats:a"].map(key), ["lock.seat=2Ea", "lock.seat", "seats.a"]);
+}
+
+#[test]
+fn terms_are_accepted_at_their_limits_and_refused_past_them() {
+    let (name, ms, text) = (Name::parse("a").unwrap(), Duration::from_millis(1), |bytes| "x".repeat(bytes));
+    for (holder, secret, ttl, refused) in [
+        (1, SECRET_BYTES_MIN, TTL_MIN, None),
+        (TEXT_BYTES_MAX, TEXT_BYTES_MAX, DUTY_TTL_MAX, None),
+        (0, 20, TTL, Some("holder")),
+        (TEXT_BYTES_MAX + 1, 20, TTL, Some("holder")),
+        (1, SECRET_BYTES_MIN - 1, TTL, Some("secret")),
+        (1, TEXT_BYTES_MAX + 1, TTL, Some("secret")),
+        (1, 20, TTL_MIN - ms, Some("ttl_ms")),
+        (1, 20, DUTY_TTL_MAX + ms, Some("ttl_ms")),
+    ] {
+        let error = Terms { holder: &text(holder), secret: &text(secret), ttl }.request(&name).err();
+        assert_eq!(error.as_ref().map(|error| error.what), refused, "{holder} {secret} {ttl:?}");
+        assert!(!format!("{error:?}").contains("xxx"), "{error:?} quotes a secret");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_secret_makes_a_holder() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    assert_eq!(f.acquire(0, BOB).await, Err(Some(1)), "the label is the same");
+    let owner = f.nodes[1].list("lock").await.unwrap().remove(0).owner;
+    for seen in [&*owner, &owner["job:".len()..], BOB] {
+        assert_eq!((f.renew(1, 1, seen).await, f.release(1, 1, seen).await), (Err(Some(1)), Err(Some(1))));
+    }
+    let shorter = Terms { holder: "job", secret: ANN, ttl: SECOND };
+    assert_eq!(tokens(f.nodes[1].acquire(&f.name, &shorter, f.env.now(), || false).await), Err(Some(1)));
+    assert_eq!((f.acquire(1, ANN).await, f.renew(1, 1, ANN).await, f.release(0, 1, ANN).await), (Ok(1), Ok(1), Ok(1)));
+    assert_eq!(f.release(0, 1, ANN).await, Err(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_renewal_or_release_of_an_earlier_tenure_does_nothing() {
+    let f = Fleet::new().await;
+    assert_eq!((f.acquire(0, ANN).await, f.release(0, 1, ANN).await, f.acquire(1, ANN).await), (Ok(1), Ok(1), Ok(2)));
+    let before = f.nodes[0].list("lock").await.unwrap();
+    assert_eq!((f.renew(0, 1, ANN).await, f.release(0, 1, ANN).await), (Err(Some(2)), Err(Some(2))));
+    assert_eq!(f.nodes[0].list("lock").await.unwrap(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_never_renews_and_an_expired_lease_stays_over() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    f.env.sleep(TTL - Duration::from_millis(1)).await;
+    assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+    f.env.sleep(TTL).await;
+    assert_eq!(f.listed().await, [0_u64; 0]);
+    assert_eq!((f.renew(1, 1, ANN).await, f.renew(0, 1, ANN).await), (Err(None), Err(None)));
+    assert_eq!(f.acquire(0, BOB).await, Ok(2));
+    f.env.sleep(TTL).await;
+    assert_eq!(f.release(0, 2, BOB).await, Err(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_acquire_through_the_first_node_keeps_a_tenure_that_another_node_renewed() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    for _ in 0..4 {
+        f.env.sleep(TTL / 2).await;
+        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+    }
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_through_a_node_that_never_saw_the_lease_takes_two_requests() {
+    let f = Fleet::new().await;
+    // Every node reads the names of the nodes every few seconds.
+    on!(&f.nodes[1].plane, store => store.names("node").await).unwrap();
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    for _ in 0..3 {
+        f.env.sleep(TTL * 3 / 4).await;
+        f.counts.take();
+        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+        let calls = f.counts.take();
+        assert_eq!((calls.read, calls.put, calls.total()), (1, 1, 2));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stale_read_never_makes_a_lease_lost() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    f.befall(Verb::Read, [Fault::Before]);
+    assert_eq!(f.renew(1, 1, ANN).await, Ok(1), "a deposed leader has no record");
+
+    // Such a leader has the record of an earlier tenure, or an expired one of this tenure.
+    for earlier in [true, false] {
+        let f = Fleet::new().await;
+        let token = if earlier { 2 } else { 1 };
+        if earlier {
+            assert_eq!((f.acquire(0, BOB).await, f.release(0, 1, BOB).await), (Ok(1), Ok(1)));
+        }
+        assert_eq!(f.acquire(0, ANN).await, Ok(token));
+        for _ in 0..4 {
+            f.env.sleep(TTL / 2).await;
+            assert_eq!(f.renew(0, token, ANN).await, Ok(token));
+        }
+        f.befall(Verb::Read, [Fault::Stale]);
+        assert_eq!(f.renew(1, token, ANN).await, Ok(token), "earlier: {earlier}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    f.faults.choose(|call| match call.verb {
+        Verb::Read => Fault::Before,
+        Verb::Put => Fault::DropRequest,
+        _ => Fault::None,
+    });
+    assert_eq!(landing(f.nodes[1].renew(&f.name, 1, ANN).await), Landing::Settled);
+    assert!(matches!(f.nodes[1].list("lock").await, Err(LeaseError::Store(Error::Unknown(_)))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_in_doubt_is_never_released_by_its_node() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    f.befall(Verb::Put, [Fault::DropReply]);
+    assert_eq!(landing(f.nodes[0].renew(&f.name, 1, ANN).await), Landing::InFlight);
+    for _ in 0..6 {
+        f.env.sleep(TTL / 2).await;
+        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+    }
+}
+
+/// The commit is stored without a reply, and the first node's rollback comes after the client has the lease.
+#[tokio::test(start_paused = true)]
+async fn rollback_of_an_acquire_in_doubt_spares_the_lease_of_its_repeat() {
+    for renews in [false, true] {
+        let f = Fleet::new().await;
+        f.befall(Verb::Put, [Fault::None, Fault::DropReply, Fault::Delay(SECOND)]);
+        assert_eq!(landing(f.wait(0, ANN, Duration::ZERO).await), Landing::InFlight);
+        f.env.sleep(SECOND / 10).await;
+        assert_eq!(if renews { f.renew(1, 1, ANN).await } else { f.acquire(1, ANN).await }, Ok(1));
+        f.env.sleep(3 * SECOND).await;
+        assert_eq!(f.acquire(0, BOB).await, Err(Some(1)), "renews: {renews}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_hangs_up_in_a_claim_or_a_wait_blocks_nothing() {
+    let f = Fleet::new().await;
+    f.befall(Verb::Put, [Fault::None, Fault::Delay(2 * SECOND)]);
+    assert!(f.env.within(f.env.now() + SECOND, f.acquire(0, ANN)).await.is_err());
+    f.env.sleep(SECOND / 10).await;
+    let token = f.acquire(1, BOB).await.unwrap();
+    assert!(f.env.within(f.env.now() + SECOND, f.wait(0, ANN, WAIT_MAX)).await.is_err());
+    assert_eq!(f.release(0, token, BOB).await, Ok(token));
+    f.env.sleep(SECOND).await;
+    assert!(f.listed().await.is_empty() && f.nodes[0].queues.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_ends_with_the_expiry_or_a_release_or_its_time() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let began = f.env.now();
+    assert_eq!(tokens(f.wait(1, BOB, SECOND).await), Err(Some(1)));
+    assert_eq!(f.env.now().since(began), SECOND);
+    let grant = f.wait(1, BOB, WAIT_MAX).await.unwrap().unwrap();
+    assert_eq!((grant.epoch, grant.lasts), (2, TTL - SECOND / 2));
+    assert!((TTL..=TTL + CLAIM_AGAIN).contains(&grant.sent.since(began)), "{:?}", grant.sent.since(began));
+
+    let release = async {
+        f.env.sleep(SECOND / 100).await;
+        (f.release(1, 2, BOB).await.unwrap(), f.env.now()).1
+    };
+    let (next, released) = join(f.wait(1, ANN, WAIT_MAX), release).await;
+    assert_eq!(next.unwrap().unwrap().sent, released, "a release through the same node ends the pause");
+}
+
+#[tokio::test(start_paused = true)]
+async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() {
+    let (f, is_stopping) = (Fleet::new().await, AtomicBool::new(false));
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let (terms, until) = (Terms { holder: "job", secret: BOB, ttl: TTL }, f.env.now() + WAIT_MAX);
+    let waiter = |_| Box::pin(f.nodes[1].acquire(&f.name, &terms, until, || is_stopping.load(Ordering::Relaxed)));
+    let stop = async {
+        f.env.sleep(SECOND).await;
+        f.counts.take();
+        f.env.sleep(5 * SECOND).await;
+        is_stopping.store(true, Ordering::Relaxed);
+        (f.counts.take().total(), f.env.now())
+    };
+    let (answers, (requests, stopped)) = join(join_all((0..100).map(waiter)), stop).await;
+    assert!((40..=80).contains(&requests), "{requests} requests in 5 s");
+    assert!(answers.iter().all(|answer| *answer == Err(LeaseError::Stopping)));
+    assert!(f.env.now().since(stopped) <= CLAIM_AGAIN && f.nodes[1].queues.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_and_the_library_exclude_each_other() {
+    let f = Fleet::new().await;
+    let Plane::Counted(library) = &f.nodes[0].plane else { unreachable!() };
+    let Acquire::Held(lease) = library.acquire("lock:report", TTL).await.unwrap() else { panic!("it is free") };
+    assert_eq!((f.acquire(1, ANN).await, f.release(0, 1, library.owner()).await), (Err(Some(1)), Err(Some(1))));
+    lease.release().await.unwrap();
+    assert_eq!(f.acquire(0, ANN).await, Ok(2));
+    assert!(matches!(library.acquire("lock:report", TTL).await.unwrap(), Acquire::Refused(_)));
+}
+
+/// Each client repeats an unknown request through any node, and works for as long as its last yes allows.
+#[tokio::test(start_paused = true)]
+async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
+    let rates = FaultRates { drop_request: 60, drop_reply: 60, late: 60, delay: 60, stale: 60, wait: 3 * SECOND };
+    for seed in 0..4 {
+        let f = Fleet::with(seed, rates).await;
+        let (last, tenures) = (Mutex::new((0, f.env.now())), Mutex::new(0));
+        let node = || usize::from(f.env.below(2) == 0);
+        let client = async |client: u32| {
+            for round in 0..10 {
+                let secret = format!("the secret of client {client} in round {round}");
+                let grant = loop {
+                    match f.wait(node(), &secret, WAIT_MAX).await {
+                        Ok(Ok(grant)) if f.env.now() < grant.sent + grant.lasts => break grant,
+                        _ => f.env.sleep(SECOND / 10).await,
+                    }
+                };
+                let (token, mut until) = (grant.epoch, grant.sent + grant.lasts);
+                let (before, ended) = std::mem::replace(&mut *last.lock(), (token, until));
+                assert!(before < token && ended <= f.env.now(), "seed {seed}: token {token} beside {before}");
+                *tenures.lock() += 1;
+                for _ in 0..3 {
+                    f.env.sleep(TTL / 4).await;
+                    match f.nodes[node()].renew(&f.name, token, &secret).await {
+                        Ok(Ok(grant)) if last.lock().0 == token => until = grant.sent + grant.lasts,
+                        Ok(Ok(grant)) => assert!(grant.sent + grant.lasts <= f.env.now(), "seed {seed}: two holders"),
+                        Ok(Err(_)) => assert!(until <= f.env.now(), "seed {seed}: token {token} is lost early"),
+                        Err(_) => {}
+                    }
+                    let mut last = last.lock();
+                    if last.0 == token {
+                        last.1 = until;
+                    }
+                }
+                if last.lock().0 == token {
+                    last.lock().1 = f.env.now();
+                }
+                let _any = f.nodes[node()].release(&f.name, token, &secret).await;
+            }
+        };
+        join_all((0..4).map(|number| Box::pin(client(number)))).await;
+        assert_eq!(*tenures.lock(), 40);
+    }
+}

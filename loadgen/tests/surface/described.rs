@@ -15,7 +15,8 @@ use crate::tree;
 const JSON: &str = "application/json";
 
 /// The objects whose keys the user chooses.
-const FREE: [&str; 4] = [
+const FREE: [&str; 5] = [
+    "/components/schemas/CompanyIntegrationRegister/properties/body",
     "/components/schemas/CompanyPatch",
     "/components/schemas/CompanyProvider/properties/body",
     "/components/schemas/CompanyRole/properties/body",

@@ -20,6 +20,7 @@ mod explain;
 mod fleet;
 mod guard;
 mod init;
+mod integrations;
 mod lock;
 mod nats;
 mod offline;
@@ -27,6 +28,7 @@ mod output;
 mod reload;
 mod retire;
 mod run;
+mod schedules;
 mod seat_drop;
 mod seat_letters;
 mod seat_log;
@@ -96,6 +98,9 @@ enum Command {
     /// Lists the nodes, and what needs attention in the fleet.
     #[command(after_help = EXIT_CODES)]
     Fleet(fleet::Args),
+    /// Lists how far each integration's webhook is registered, and disconnects or connects one.
+    #[command(after_help = EXIT_CODES)]
+    Integrations(integrations::Args),
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
@@ -105,6 +110,9 @@ enum Command {
     /// Fills the empty store of a running fleet from a backup.
     #[command(after_help = backup::AFTER_HELP)]
     Restore(backup::RestoreArgs),
+    /// Lists the messages that the company's schedules have sent.
+    #[command(after_help = EXIT_CODES)]
+    Schedules(Asks<schedules::Command>),
     /// Sends messages to seats, shows their replies, and drops or replays deliveries.
     #[command(after_help = EXIT_CODES)]
     Seats(Asks<seats::Command>),
@@ -188,9 +196,11 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Events(args) => ended(events::run(args)).await,
         Command::Explain(args) => ended(explain::run(args)).await,
         Command::Fleet(args) => ended(fleet::run(args)).await,
+        Command::Integrations(args) => ended(integrations::run(args)).await,
         Command::OkToStop(args) => ended(stop::check(args)).await,
         Command::Retire(args) => ended(retire::run(args)).await,
         Command::Restore(args) => ended(backup::restore(args)).await,
+        Command::Schedules(args) => ended(schedules::run(args)).await,
         Command::Seats(args) => ended(seats::run(args)).await,
         Command::Secrets(args) => ended(secrets::run(args)).await,
         Command::Lock(args) => lock::run(args).await,

@@ -88,7 +88,7 @@ fn check_current(control: &Control, applied: &Applied) -> Result<(), ApiError> {
 }
 
 /// The applied company, which must have a name.
-fn check(
+pub(super) fn check(
     control: &Control,
     has: impl Fn(&coordproto::company::Company) -> bool,
     missing: impl FnOnce() -> ApiError,
@@ -127,10 +127,10 @@ pub(super) async fn message(
     }
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (message, warnings) = super::messages::body::read(&headers, &body)?;
-    let env = &control.deps().env;
+    let crate::control::Dependencies { env, plane, local, .. } = control.deps();
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
-    Ok(match intake::message(&control.deps().plane, &handle, &delivery).await {
+    Ok(match intake::message(plane, &crate::inbox::Skips::new(env, plane, local), &handle, &delivery).await {
         Ok(()) => (StatusCode::ACCEPTED, warnings, Json(Accepted { id: delivery.id })).into_response(),
         Err(refusal) => not_accepted(refusal),
     })

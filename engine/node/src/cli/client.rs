@@ -4,7 +4,7 @@
 
 use std::error::Error;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -41,19 +41,26 @@ pub(crate) struct Connection {
     /// The format of the answer
     #[arg(long, global = true, value_enum, default_value = "text")]
     pub(crate) output: Output,
+    /// Where the node listens. The host in `api` is then only the name in its certificate.
+    #[arg(skip)]
+    listener: Option<SocketAddr>,
 }
 
 impl Connection {
-    /// The connection to a node that listens at `address`. Only the operator knows the name in a node's certificate.
+    /// The connection to a node that listens at `address`. The operator's address may belong to another fleet, so it supplies
+    /// only the name in the certificate.
     pub(crate) fn at(&self, address: String) -> Connection {
-        let is_tls = |api: &str| api.trim().to_ascii_lowercase().starts_with("https:");
-        if is_tls(&address) && is_tls(&self.api) { self.clone() } else { Connection { api: address, ..self.clone() } }
+        let given = Url::parse(self.api.trim()).into_iter().find(|url| url.scheme() == "https");
+        let listener = address.strip_prefix("https://").and_then(|address| address.parse::<SocketAddr>().ok());
+        let (api, listener) = match given.as_ref().and_then(Url::domain).zip(listener) {
+            Some((name, listener)) => (format!("https://{name}:{}", listener.port()), Some(listener)),
+            None => (address, None),
+        };
+        Connection { api, listener, ..self.clone() }
     }
-}
 
-impl Connection {
     pub(crate) fn to(api: String, api_ca: Option<PathBuf>) -> Connection {
-        Connection { api, api_ca, output: Output::Text }
+        Connection { api, api_ca, output: Output::Text, listener: None }
     }
 }
 
@@ -114,6 +121,7 @@ impl Client {
         }
         let url = Url::parse(&api).map_err(|error| usage(&format!("--api: {error}")))?;
         let is_local = match url.host_str() {
+            _ if connection.listener.is_some() => true,
             Some("localhost") => true,
             Some(host) => host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback()),
             None => false,
@@ -126,6 +134,9 @@ impl Client {
             headers.insert(reqwest::header::AUTHORIZATION, value);
         }
         let mut http = crate::outbound::client().default_headers(headers).timeout(ANSWER_WITHIN);
+        if let Some((name, listener)) = url.domain().zip(connection.listener) {
+            http = http.no_proxy().resolve(name, listener);
+        }
         if let Some(file) = &connection.api_ca {
             if url.scheme() != "https" && !is_local {
                 return Err(usage("--api-ca needs an https:// address in --api"));

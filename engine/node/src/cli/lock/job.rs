@@ -11,7 +11,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use engine::Lease;
 use engine::env::Env;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal};
@@ -19,6 +18,7 @@ use tokio::process::{Child, Command};
 
 use super::link::{Grant, Link, Report};
 use super::signals::{Signals, suffer};
+use super::tenure::Tenure;
 use super::tree::{self, Reach, Tree};
 use super::{TOKEN, guard};
 use crate::group::this_program;
@@ -35,7 +35,7 @@ pub(super) fn is_in_terminal() -> bool {
 pub(super) async fn run(
     env: &Env,
     command: &[String],
-    (lease, ttl): (&Lease, Duration),
+    (lease, ttl): (&Tenure, Duration),
     signals: &mut Signals,
     in_terminal: bool,
 ) -> io::Result<Option<ExitStatus>> {
@@ -89,11 +89,11 @@ impl Job {
     async fn watch(
         &mut self,
         env: &Env,
-        (lease, ttl): (&Lease, Duration),
+        (lease, ttl): (&Tenure, Duration),
         every: Duration,
         signals: &mut Signals,
     ) -> io::Result<Option<ExitStatus>> {
-        let left = || lease.handle().good_until().since(env.now());
+        let left = || lease.good_until().since(env.now());
         loop {
             if left() < ttl / 6 && !self.is_warned && self.command.is_some() {
                 self.is_warned = self.tree.signal(Signal::TERM, Reach::All);
@@ -134,7 +134,7 @@ impl Job {
     }
 
     /// Stops as the command did, so that the shell takes the terminal back. The lease is not renewed meanwhile.
-    fn stop_too(&self, signal: i32, lease: &Lease) {
+    fn stop_too(&self, signal: i32, lease: &Tenure) {
         // The report is old if the same signal has stopped this process too.
         let Some(signal) = Signal::from_named_raw(signal).filter(|_| self.command.is_some_and(tree::is_stopped)) else {
             return;

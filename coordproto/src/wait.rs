@@ -25,6 +25,8 @@ pub enum Reason {
     Failure,
     /// The seat starts no turn, as during a pause.
     Seat,
+    /// The seat has reached its `rate` in this second.
+    Rate,
     /// A reason that this build does not know.
     #[serde(other)]
     Other,
@@ -42,6 +44,7 @@ impl Reason {
             Reason::Store => "store",
             Reason::Failure => "failure",
             Reason::Seat => "seat",
+            Reason::Rate => "rate",
             Reason::Other => "other",
         }
     }

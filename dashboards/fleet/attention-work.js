@@ -74,7 +74,9 @@ const isFencedOut = (why, since, now) => why.includes("a higher fencing token") 
 export function waitItems(fleet, now) {
   const waits = liveNodes(fleet).flatMap((node) => {
     const isStarting = node.mcp?.some(({ state, since }) => state === "starting" && now - Date.parse(since) < SERVER_STARTS_WITHIN_MS);
-    return (node.waits ?? []).filter(({ reason, why, since }) => reason === "seat" ? isFencedOut(why, since, now) : !(reason === "tools" && isStarting));
+    // A cap that holds a seat back does what the operator asked for.
+    const unwanted = (node.waits ?? []).filter(({ reason }) => reason !== "rate");
+    return unwanted.filter(({ reason, why, since }) => reason === "seat" ? isFencedOut(why, since, now) : !(reason === "tools" && isStarting));
   });
   return [...groups(waits, ({ reason }) => reason)].map(([reason, all]) => {
     const { label, tone, advice } = entry(WAITS, reason) ?? OTHER_WAIT;

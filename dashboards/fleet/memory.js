@@ -56,11 +56,11 @@ export class Recorder {
   }
 
   /**
-   * Turns that ended well are left out. They would push every other event off the list.
+   * Turns that ended well and skipped deliveries are left out. They would push every other event off the list.
    * @param {FleetEvent} event
    */
   event(event) {
-    if (event.type !== "turn_ended" || event.failed) this.#list(event);
+    if (!["turn_ended", "turn_trigger_skipped"].includes(event.type) || event.failed) this.#list(event);
   }
 
   /** @param {string} why */

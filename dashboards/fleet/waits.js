@@ -32,6 +32,7 @@ export const WAITS = {
     advice: "Resume the seat if it is paused. If a higher fencing token keeps it waiting, the fleet's counters went back. " +
       "A backup that is restored into an empty store raises them.",
   },
+  rate: { label: "the seat has reached its cap", tone: "soft", advice: "It goes on in the next second. If deliveries pile up, raise the “rate” of its role." },
   other: OTHER_WAIT,
 };
 

@@ -252,7 +252,7 @@ test("unplaceable and braked seats have their commands, quoted for a shell", () 
 });
 
 test("waits are one item for each reason, over all nodes", () => {
-  for (const reason of [...Object.keys(WAITS).filter((one) => one !== "seat"), "newer"]) {
+  for (const reason of [...Object.keys(WAITS).filter((one) => !["seat", "rate"].includes(one)), "newer"]) {
     const item = only(({ fleet }) => fleet.nodes.forEach((one) => { one.waits = [wait(reason, [`a-${one.id}`], "no such model", 40)]; }));
     assert.match(item.title, /^120 seats wait: /);
     assert.deepEqual(item.details, ["a-n1, a-n2, a-n3 and 117 more: no such model"]);

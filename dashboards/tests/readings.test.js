@@ -98,7 +98,7 @@ test("the spend goes on over a new window, shows a gap, and is bounded", () => {
 
 test("events are listed once, with their gaps and without good turns", () => {
   const recorder = new Recorder();
-  for (const [id, type, failed] of [["a", "turn_ended", false], ["b", "turn_ended", true], ["c", "config_reloaded"], ["c", "config_reloaded"]]) recorder.event({ id, type, failed });
+  for (const [id, type, failed] of [["a", "turn_ended", false], ["s", "turn_trigger_skipped", false], ["b", "turn_ended", true], ["c", "config_reloaded"], ["c", "config_reloaded"]]) recorder.event({ id, type, failed });
   recorder.gap("too old");
   assert.deepEqual(recorder.memory.events.map(({ id, gap }) => gap ?? id), ["too old", "c", "b"]);
   for (let id = 0; id < 2 * EVENTS_MAX; id++) recorder.event({ id, type: "config_reloaded" });

@@ -535,6 +535,18 @@ tests:
           - { labels: '{alertname="CrewletBudgetNearlySpent",job="crewlet",period="day"}', value: 1 }
           - { labels: '{alertname="CrewletSeatsBlocked",job="crewlet",reason="budget"}', value: 1 }
 
+  - name: a cap hides no late deliveries
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters,
+      { series: 'crewlet_seats_waiting{job="crewlet",instance="n1",reason="rate"}', values: 1x30 },
+      { series: 'crewlet_fleet_oldest_delivery_age_seconds{job="crewlet",instance="n1"}', values: 900+60x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletDeliveriesLate",job="crewlet"}', value: 1 }
+
   - name: a lost node hides no missing key
     interval: 1m
     input_series: [

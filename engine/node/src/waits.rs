@@ -61,10 +61,22 @@ impl Waits {
         }
     }
 
-    /// Ends the wait of a seat: it made progress, its inbox is empty, or the node gave it up.
+    /// Ends the wait of a seat: it made progress, its inbox is empty, or the node gave it up. A seat at its cap makes progress
+    /// in every window, so that wait stays.
     pub(crate) fn clear(&self, seat: &str) {
+        self.clear_if(seat, |reason| reason != Reason::Rate);
+    }
+
+    /// Ends the wait of a seat for its cap.
+    pub(crate) fn clear_rate(&self, seat: &str) {
+        self.clear_if(seat, |reason| reason == Reason::Rate);
+    }
+
+    fn clear_if(&self, seat: &str, ends: impl Fn(Reason) -> bool) {
         let mut state = self.state.lock();
-        if let Some((_, key)) = state.seats.remove(seat) {
+        if state.seats.get(seat).is_some_and(|(wait, _)| ends(wait.reason))
+            && let Some((_, key)) = state.seats.remove(seat)
+        {
             state.causes.remove(&key, seat, self.env.now());
             self.changes.send_replace(());
         }
@@ -114,7 +126,7 @@ fn log(seat: &str, kind: Reason, why: &str) {
     let reason = kind.name();
     if kind.needs_operator() {
         tracing::error!(seat, reason, why, "seats_blocked");
-    } else if kind == Reason::Seat {
+    } else if matches!(kind, Reason::Seat | Reason::Rate) {
         tracing::info!(seat, reason, why, "seats_waiting");
     } else {
         tracing::warn!(seat, reason, why, "seats_waiting");

@@ -20,8 +20,9 @@ use super::duty::Duty;
 use super::intake::body::Body;
 use super::intake::proof::recipient;
 use super::signature::hex;
-use super::{ASK_AFTER, Retry, Wake, announce, is_current, listen};
+use super::{ASK_AFTER, Retry, Skips, Wake, announce, is_current, listen};
 use crate::control::{Control, Dependencies};
+use crate::local::payload::{SkipReason, TriggerSkipped};
 use crate::metrics::node::WEBHOOKS_REFUSED;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
@@ -114,7 +115,8 @@ async fn pass(control: &Control, after: u64) -> Result<Option<u64>, Error> {
 ///
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
 async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
-    let (plane, now) = (&control.deps().plane, control.deps().env.wall());
+    let Dependencies { env, plane, local, .. } = control.deps();
+    let now = env.wall();
     let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for row in rows {
         match check(applied, row) {
@@ -140,32 +142,44 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
     }
     let first = join_all(verified.iter().map(|one| valid(&one.row.record.hook, is_first(plane, one, now)))).await;
     let delivered = verified.into_iter().zip(first).map(|(one, is_first)| async move {
-        let row = one.row;
-        if is_first? {
-            valid(&row.record.hook, deliver(plane, one)).await?;
-        }
-        Ok::<_, Error>(row)
+        let (row, seat) = (one.row, one.seat);
+        let reason = match is_first? {
+            Some(true) => {
+                (valid(&row.record.hook, deliver(plane, one)).await? == Some(false)).then_some(SkipReason::Waiting)
+            }
+            Some(false) => Some(SkipReason::Repeated),
+            None => None,
+        };
+        let skipped = reason.map(|reason| {
+            let (delivery, from) = (row.record.delivery_id(), sender(&row.record.hook));
+            TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
+        });
+        Ok::<_, Error>((row, skipped))
     });
-    let mut result = Ok(());
+    let (mut result, mut skips) = (Ok(()), Vec::new());
     for delivered in join_all(delivered).await {
         match delivered {
-            Ok(row) => done.push(row),
+            Ok((row, skipped)) => {
+                done.push(row);
+                skips.extend(skipped);
+            }
             Err(error) => result = Err(error),
         }
     }
     try_join_all(done.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) })).await?;
+    Skips::new(env, plane, local).record(skips).await;
     result
 }
 
-/// The answer of a step. A webhook that breaks a rule is dropped.
-async fn valid(hook: &Hook, step: impl Future<Output = Result<bool, Error>>) -> Result<bool, Error> {
+/// The answer of a step. `None`: the webhook breaks a rule, and is dropped.
+async fn valid(hook: &Hook, step: impl Future<Output = Result<bool, Error>>) -> Result<Option<bool>, Error> {
     match step.await {
         Err(Error::BadArgument(error)) => {
             WEBHOOKS_REFUSED.add(&["body"], 1);
             tracing::warn!(integration = hook.integration, why = %error, "webhook_dropped");
-            Ok(false)
+            Ok(None)
         }
-        answer => answer,
+        answer => answer.map(Some),
     }
 }
 
@@ -212,6 +226,9 @@ async fn deliver(plane: &Plane, Verified { row, seat, text }: Verified<'_>) -> R
         Some(event) => format!("Event: {event}\n{text}"),
         None => text,
     };
-    let from = format!("webhook:{}", hook.integration);
-    super::send(plane, seat, &Delivery { id: row.record.delivery_id(), from, text, at: hook.at }).await
+    super::send(plane, seat, &Delivery { id: row.record.delivery_id(), from: sender(hook), text, at: hook.at }).await
+}
+
+fn sender(hook: &Hook) -> String {
+    format!("webhook:{}", hook.integration)
 }

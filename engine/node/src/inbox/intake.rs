@@ -78,7 +78,7 @@ pub(crate) enum Received {
 
 /// Puts an operator's message into a seat's inbox, and wakes the seat.
 pub(crate) async fn message(plane: &Plane, skips: &Skips, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
-    channels::check_id(&delivery.id).map_err(|error| Refusal::Store(error.into())).inspect_err(Refusal::count)?;
+    channels::check_id(plane, &delivery.id).await.map_err(Refusal::Store).inspect_err(Refusal::count)?;
     let offered = on!(plane, store => store.inbox().offer(seat, delivery).await);
     let announcement = stored(offered).inspect_err(Refusal::count)?;
     let is_new = announcement.is_some();

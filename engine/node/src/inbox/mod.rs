@@ -129,6 +129,7 @@ impl Inboxes {
             () = listeners.listen(env, plane, seat.handle(), &wake, company) => {}
         }
         waits.clear(seat.handle());
+        waits.clear_rate(seat.handle());
         waits.run(seat.handle(), Vec::new());
         if let Some(turn) = worker.attempts.cut_off() {
             // The seat does not wait for this, because its lease may be over.

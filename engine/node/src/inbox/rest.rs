@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use coordproto::record::budget::Scope;
 use engine::slots::budgets::Refused;
+use engine::tasks::Task;
 use tokio::sync::{SemaphorePermit, watch};
 
-use super::{Retry, Shared, Wake};
+use super::{Retry, Shared, Wake, valve};
 use crate::plane::on;
 use crate::runtime::Applied;
 use crate::seats::Seat;
@@ -29,6 +30,8 @@ pub(super) enum Next {
     Retry,
     /// After this time.
     After(Duration),
+    /// After this time, when the valve's next window begins, or when the node applies another company.
+    Window(Duration),
     /// When the budget may have room.
     Budget(Box<Refused>),
 }
@@ -40,11 +43,12 @@ pub(super) struct Rest<'a> {
     wake: &'a Wake,
     company: watch::Receiver<Option<Arc<Applied>>>,
     retry: Retry,
+    shows_cap: Option<Task<()>>,
 }
 
 impl<'a> Rest<'a> {
     pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Rest<'a> {
-        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Retry::default() }
+        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Retry::default(), shows_cap: None }
     }
 
     /// Waits until the seat may start a turn. `None` when the node gives the seat up.
@@ -74,8 +78,9 @@ impl<'a> Rest<'a> {
 
     /// Waits for `next`, or until the node gives the seat up.
     pub(super) async fn until(&mut self, next: Next) {
-        let (env, seat) = (&self.shared.env, self.seat);
-        if !matches!(next, Next::Retry) {
+        let (Shared { env, waits, .. }, seat) = (self.shared, self.seat);
+        // A closed valve says nothing about the cause of a retry.
+        if !matches!(next, Next::Retry | Next::Window(_)) {
             self.retry = Retry::default();
         }
         let pause = async {
@@ -87,6 +92,13 @@ impl<'a> Rest<'a> {
                     () = self.retry.wait(env) => {}
                     _ = self.company.changed() => {}
                 },
+                Next::Window(wait) => {
+                    drop(self.shows_cap.replace(valve::show(env, waits, seat.handle(), *wait)));
+                    tokio::select! {
+                        () = env.sleep(*wait) => {}
+                        _ = self.company.changed() => {}
+                    }
+                }
                 Next::Budget(refused) => Box::pin(self.budget(refused)).await,
             }
         };

@@ -4,6 +4,8 @@ mod arrivals;
 mod expiry;
 mod outcomes;
 mod retirement;
+pub(crate) mod skips;
+mod valve;
 mod webhooks;
 
 use std::collections::BTreeMap;

@@ -173,6 +173,24 @@ async fn events_are_paged_by_their_last_id() {
 }
 
 #[tokio::test]
+async fn skips_above_their_limit_are_deleted_and_displace_no_turn() {
+    let disk = Disk::new();
+    let (local, most) = (disk.open().await.unwrap(), records::SKIPS_MAX);
+    let fill = "WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ?1)
+                INSERT INTO events SELECT 't' || i, ?2, 'n1', i, 0, '', '{}' FROM n";
+    local.write(move |db| Ok(db.execute(fill, (2 * most, TRIGGER_SKIPPED))?)).await.unwrap();
+    // Every skip gets an odd row.
+    for (number, kind) in (0..100).zip([TRIGGER_SKIPPED, TURN_ENDED].into_iter().cycle()) {
+        local.record_event(&event(&format!("n{number}"), kind, "n1", number)).await.unwrap();
+    }
+    let count = "SELECT count(*) FROM events WHERE kind = ?1";
+    let count = async |kind: &'static str| {
+        local.read(move |db| Ok(db.query_row(count, [kind], |row| row.get::<_, u32>(0))?)).await.unwrap()
+    };
+    assert_eq!((count(TRIGGER_SKIPPED).await, count(TURN_ENDED).await), (most, 50));
+}
+
+#[tokio::test]
 async fn turns_above_their_limit_are_deleted_and_no_other_event() {
     let disk = Disk::new();
     let local = disk.open().await.unwrap();

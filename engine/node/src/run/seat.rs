@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use crate::activity::Activity;
 use crate::brake::Brakes;
 use crate::control::{Control, Dependencies};
-use crate::inbox::{Agents, Inboxes};
+use crate::inbox::{Agents, Inboxes, Skips};
 use crate::mcp::{Rows, Servers, State};
 use crate::metrics::Sources;
 use crate::runtime::Applied;
@@ -30,7 +30,8 @@ pub(super) fn worker(
     sources: &Sources,
 ) -> seats::Worker {
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
-    let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits);
+    let skips = Some(Skips::new(&env, &plane, &local));
+    let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
     let changes = control.changes().clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });

@@ -31,6 +31,8 @@ pub(crate) struct Journal<'a> {
     /// The head as this holder knows it, across attempts. `None` until it is read.
     head: &'a mut Option<Row<Head>>,
     entries: Vec<Entry>,
+    /// The delivery that [`Journal::open`] removed, because it repeats a dead letter.
+    pub(crate) removed: Option<Waiting>,
 }
 
 impl<'a> Journal<'a> {
@@ -41,7 +43,7 @@ impl<'a> Journal<'a> {
         seat: &'a Seat,
         head: &'a mut Option<Row<Head>>,
     ) -> Journal<'a> {
-        Journal { env, plane, waits, seat, head, entries: Vec::new() }
+        Journal { env, plane, waits, seat, head, entries: Vec::new(), removed: None }
     }
 
     /// The turn that has not ended.
@@ -116,6 +118,7 @@ impl<'a> Journal<'a> {
                 // A sender repeated a dead letter whose tools ran. Only its replay goes on with it.
                 Some(repeated) if dead.is_some() => {
                     on!(self.plane, store => store.inbox().remove(&repeated.row).await)?;
+                    self.removed = Some(repeated.row.record);
                     return Err(Stop::Overtaken);
                 }
                 None | Some(_) => {}

@@ -26,7 +26,7 @@ pub(crate) struct SeatState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Why {
     /// `running`, `paused`, `braked`, `no_holder`, `no_seat`, `behind`, `held_back`, `next`, `unknown`, or the holder's reason:
-    /// `configuration`, `keys`, `outage`, `budget`, `tools`, `store`, `failure` or `seat`.
+    /// `configuration`, `keys`, `outage`, `budget`, `tools`, `store`, `failure`, `seat` or `rate`.
     pub(crate) reason: String,
     /// The same for people, with the provider's words.
     pub(crate) why: String,

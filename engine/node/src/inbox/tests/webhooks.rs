@@ -85,6 +85,24 @@ async fn retry_days_later_runs_no_second_turn() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retry_leaves_an_event_and_a_forged_webhook_does_not() {
+    let (door, id) = (Door::new().await, ("x-github-delivery", "1"));
+    let (fleet, control) = (&door.fleet, door.control.clone());
+    let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+    let events = async || skips::skipped(&door.control.deps().local).await;
+    assert_eq!(door.post("a", &[id, ("x-signature", "00")], b"forged").await, Ok(Received::Stored));
+    door.signed("a", &[id], b"first").await;
+    door.signed("a", &[id], b"again").await;
+    fleet.until("the retry is skipped", async || !events().await.is_empty()).await;
+    // The claim has ended, and the first delivery still waits.
+    fleet.env.sleep(Duration::from_secs(31 * 60)).await;
+    door.signed("a", &[id], b"much later").await;
+    fleet.until("the late retry is skipped", async || events().await.len() > 1).await;
+    let event = |reason| json!({"seat": "ada", "delivery": "hook:a:1", "from": "webhook:a", "reason": reason});
+    assert_eq!(events().await, [event("repeated"), event("waiting")]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn forged_webhook_does_not_take_the_id_of_a_real_one() {
     let door = Door::new().await;
     let forged = door.post("a", &[("x-github-delivery", "1"), ("x-signature", "00")], b"forged").await;

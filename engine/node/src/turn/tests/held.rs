@@ -49,7 +49,8 @@ impl Fleet {
         let (seat, waits) = (Seat::new("ada", token, []), Waits::new(env.clone()));
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
         let agents = Agents { turns: node.turns.clone(), brakes, activity: Activity::new(env.clone()) };
-        let (inboxes, held) = (Inboxes::with_waits(env, plane, node.runtime.clone(), 4, waits.clone()), seat.clone());
+        let (skips, held) = (Some(inbox::Skips::new(&env, &plane, &node.local)), seat.clone());
+        let inboxes = Inboxes::with_waits(env, plane, node.runtime.clone(), 4, waits.clone(), skips);
         let working = tasks::spawn(async move { inboxes.serve(&held, &agents).await });
         Holder { node, seat, waits, working }
     }

@@ -269,4 +269,6 @@ async fn repeated_id_of_a_dead_letter_calls_no_tool_again() {
     assert_eq!(inbox::replay(&holder.node.plane, "ada", "a").await, Ok(true));
     holder.seat.block(seats::Block::Paused, false);
     assert_eq!((fleet.outcome("a").await.end, fleet.calls().len()), (End::Done, 1));
+    let skipped = inbox::tests::skips::skipped(&holder.node.local).await;
+    assert_eq!(Vec::from_iter(skipped.iter().map(|event| &event["reason"])), ["dead_letter"]);
 }

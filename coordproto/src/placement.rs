@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::company::Placement;
-use crate::presence::Presence;
 
 #[cfg(test)]
 mod tests;
@@ -37,7 +36,7 @@ pub struct Node {
 impl Node {
     /// Reads what a node says about itself. A node that this build cannot read holds no seats.
     pub fn read(about: Option<&Value>) -> Node {
-        Presence::read(about).placement()
+        about.and_then(|about| Node::deserialize(about).ok()).unwrap_or_default()
     }
 }
 

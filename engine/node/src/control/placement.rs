@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use coordproto::lease::oldest_beside;
 use coordproto::placement::{Fleet, Node, obstacle};
+use coordproto::presence::Presence;
 use engine::lease::LeaseView;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +76,7 @@ impl Control {
         // A node claims no seat while a lease protocol is in use that closes its gate.
         let oldest = present.iter().min_by_key(|lease| lease.protocol);
         let eligibility = |lease: &LeaseView| {
-            let (id, node) = (bare(lease), Node::read(lease.meta.as_ref()));
+            let (id, node) = (bare(lease), Presence::read(lease.meta.as_ref()).placement());
             let obstacle = obstacle(&role.placement, &id, &node).map(|obstacle| obstacle.to_string());
             let blocked = oldest.filter(|oldest| oldest.protocol < oldest_beside(lease.protocol));
             let obstacle = obstacle.or_else(|| Some(format!("it waits for the upgrade of {}", bare(blocked?))));

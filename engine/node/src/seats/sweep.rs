@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Duration;
 
 use coordproto::placement::{Fleet, Node, Own, Plan, SEATS};
+use coordproto::presence::Presence;
 use engine::Error;
 use engine::env::Instant;
 use engine::lease::LeaseView;
@@ -117,7 +118,7 @@ impl<S: Store> Host<S> {
         let names = leases.iter().map(|lease| lease.resource.name().to_owned()).collect();
         let node = |lease: LeaseView| {
             let id = lease.resource.name().strip_prefix("node:")?.to_owned();
-            let listed = Node::read(lease.meta.as_ref());
+            let listed = Presence::read(lease.meta.as_ref()).placement();
             let node = self.heard.get(&id).map_or(listed, |(heard, _)| heard.clone());
             Some((id, node))
         };

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use crate::common::{CREWLET, SOON, run, text};
 use crate::pki::Authority;
-use crate::support::{Fleet, Node, TOKEN};
+use crate::support::{Fleet, Node, TOKEN, free_port};
 use crate::{alone, started};
 
 /// A node whose file names `first.pem` and `first.key` by relative paths.
@@ -63,6 +63,26 @@ async fn api_with_tls_serves_curl_and_the_command_line_and_no_plain_request() {
         let (exit, told) = run(CREWLET, &args, &[token], "name: Acme\n").await;
         assert!(exit == code && told.contains(words), "{args:?}: {exit} {told}");
     }
+}
+
+#[tokio::test]
+async fn import_with_a_node_file_reaches_that_node_and_not_the_https_address_of_the_environment() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fleet, authority) = with_tls(dir.path());
+    let node = started(&fleet, &[]).await;
+    let (file, other) = (fleet.home(0).join("node.yaml"), free_port(&node.env));
+    let import = async |host: &str, company: &str| {
+        let api = format!("https://{host}:{other}");
+        let variables =
+            [("CREWLET_API", &*api), ("CREWLET_API_TOKEN", TOKEN), ("CREWLET_API_CA", text(&authority.file))];
+        run(CREWLET, &["config", "import", "-", "--force", "--node-file", text(&file)], &variables, company).await
+    };
+    for (host, company) in [("127.0.0.1", "name: One\n"), ("node.invalid", "name: Two\n")] {
+        let (exit, told) = import(host, company).await;
+        assert!(exit == 0 && told.contains("is active, epoch"), "{host}: {exit} {told}");
+    }
+    let (exit, told) = import("localhost", "name: Three\n").await;
+    assert!(exit == 4 && told.contains("its certificate is not accepted"), "{exit} {told}");
 }
 
 #[tokio::test]

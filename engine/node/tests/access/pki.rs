@@ -31,7 +31,7 @@ impl Authority {
     /// Writes `NAME.pem` and `NAME.key`, with the common name `NAME`. Returns both files.
     pub(crate) fn issue(&self, name: &str) -> (PathBuf, PathBuf) {
         let key = KeyPair::generate().unwrap();
-        let certificate = named(name, &["127.0.0.1"]).signed_by(&key, &self.issuer).unwrap();
+        let certificate = named(name, &["127.0.0.1", "node.invalid"]).signed_by(&key, &self.issuer).unwrap();
         let [chain_file, key_file] = ["pem", "key"].map(|kind| self.file.with_file_name(format!("{name}.{kind}")));
         fs::write(&chain_file, certificate.pem()).unwrap();
         fs::write(&key_file, key.serialize_pem()).unwrap();

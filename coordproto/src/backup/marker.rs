@@ -41,6 +41,8 @@ pub struct Marker {
     pub write: u64,
     /// The checksum of the backup's manifest. `None` for a copy of the broker's files.
     pub backup: Option<String>,
+    /// When the backup began. `None` for a copy of the broker's files.
+    pub taken_at: Option<Timestamp>,
     /// When the attempt began.
     pub began_at: Timestamp,
     /// How far it has come.

@@ -18,7 +18,7 @@ use coordproto::record::delivery::Delivery;
 
 pub(crate) use self::answer::settle;
 pub(crate) use self::ask::Asker;
-pub(crate) use self::repair::repair;
+pub(crate) use self::repair::{repair, restored};
 use crate::plane::{Plane, on};
 
 /// Whether a delivery is an ask or an answer.
@@ -32,9 +32,14 @@ pub(crate) fn together<'a>(oldest: impl Iterator<Item = &'a Delivery>) -> usize 
 }
 
 /// Refuses a sender's id that an ask or an answer may need. That message would count as a repetition, and be lost.
-pub(crate) fn check_id(id: &str) -> Result<(), BadArgument> {
-    match MessageId::parse(id) {
-        Some(_) => Err(BadArgument::new("id", id, "ids of this form belong to the asks and answers of seats")),
+///
+/// Release 0.1.0 accepts every id. So this refuses only those of a stored chain, whose id is a random number.
+pub(crate) async fn check_id(plane: &Plane, id: &str) -> Result<(), Error> {
+    let Some(message) = MessageId::parse(id) else { return Ok(()) };
+    match Box::pin(async { on!(plane, store => store.channels().chains().get(&message.chain).await) }).await? {
+        Some(_) => {
+            Err(BadArgument::new("id", id, "the ids of this chain belong to the asks and answers of seats").into())
+        }
         None => Ok(()),
     }
 }

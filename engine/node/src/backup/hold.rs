@@ -13,11 +13,12 @@ use coordproto::backup::records;
 use coordproto::key::Key;
 use coordproto::listing::Version;
 use coordproto::record::config::pointer_key;
-use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, Slot};
+use coordproto::slot::{CHANNELS, CONFIG, EPOCHS, OBJECTS, Slot};
 use engine::env::Instant;
 use engine::store::{Bucket, Expect, Put, Write, bulk};
 
 use super::{Buckets, Error, bucket};
+use crate::channels;
 
 /// An attempt renews an older marker before it writes.
 const RENEW_AFTER: Duration = Duration::from_secs(1);
@@ -156,7 +157,10 @@ impl<'a, B: Bucket> Hold<'a, B> {
                 let text = value.map(|value| String::from_utf8(value.to_vec())).transpose();
                 self.marker.pointer = text.map_err(|_| Error::Invalid("the pointer is not text".to_owned()))?;
             } else {
-                let value = value.map(|value| records::restored(slot, value, self.marker.floor));
+                let value = value.map(|value| match self.marker.taken_at {
+                    Some(taken_at) if slot.name == CHANNELS.name => channels::restored(&key, value, taken_at),
+                    _ => records::restored(slot, value, self.marker.floor),
+                });
                 writes.push((key, value.map_or(Write::Removal, Write::Value)));
             }
         }

@@ -53,7 +53,7 @@ pub(crate) async fn settle(
             return Ok(());
         };
         match progress(plane, &chain, &ask, seat, outcome.map(|outcome| (&message, outcome))).await? {
-            Progress::Ended(outcome) => give(env, plane, &ask, &open, answer_of(*outcome)).await,
+            Progress::Ended(outcome) => give(env, plane, &chain, &ask, &open, answer_of(*outcome)).await,
             Progress::Waits | Progress::Absent => Ok(()),
         }
     })
@@ -98,6 +98,7 @@ pub(super) async fn progress(
 /// What the asker learns of an outcome. An error can quote the other seat's provider, so only operators see it.
 pub(super) fn answer_of(Outcome { end, reply, reply_bytes, .. }: Outcome) -> Answer {
     let why = match (end, reply) {
+        (End::Done, Some(reply)) if reply.trim().is_empty() => "its reply was empty",
         (End::Done, Some(reply)) if reply_bytes.is_none() => return Ok(reply),
         (End::Done | End::Cut, Some(reply)) => return Ok(format!("{reply}\n[The reply was cut off here.]")),
         (End::Done, None) => "a node of an older release ran its turn, and kept no reply",
@@ -112,10 +113,18 @@ pub(super) fn answer_of(Outcome { end, reply, reply_bytes, .. }: Outcome) -> Ans
     Err(why.to_owned())
 }
 
+/// Says where the reply to an answer goes, if its receiver has an ask to answer. Its model would reply to the sender.
+fn onward(chain: &Chain, ask: &MessageId) -> Option<String> {
+    let owed = chain.owed(&ask.answer())?;
+    let (id, link) = chain.links().find(|(id, _)| id.number == owed)?;
+    Some(format!("[{id}: your reply goes to {} as the answer, unless you wait for further answers.]\n", link.asker))
+}
+
 /// Sends the one answer of a channel if its record allows that, and closes it.
 pub(super) async fn give(
     env: &Env,
     plane: &Plane,
+    chain: &Chain,
     ask: &MessageId,
     Channel { id, asker, asked, .. }: &Channel,
     mut answer: Answer,
@@ -132,10 +141,11 @@ pub(super) async fn give(
     // Inbox and ledger stop a repetition, except that of a dead letter.
     let was_sent = counted.messages > 2 && post::find(plane, asker, &answer_id).await? != Found::Absent;
     if !was_sent {
+        let onward = onward(chain, ask).unwrap_or_default();
         let delivery = |answer: &Answer| {
             let text = match answer {
-                Ok(reply) => format!("[The answer to {id}:]\n{reply}"),
-                Err(why) => format!("[No answer to {id} comes from {asked}: {why}.]"),
+                Ok(reply) => format!("{onward}[The answer to {id}:]\n{reply}"),
+                Err(why) => format!("{onward}[No answer to {id} comes from {asked}: {why}.]"),
             };
             Delivery { id: answer_id.clone(), from: format!("{FROM_SEAT}{asked}"), text, at: env.wall() }
         };

@@ -1,17 +1,22 @@
 //! The maintenance duty's part: it ends the asks that no seat will answer, and deletes old chains.
+//! A restore leaves it the answers that a backup may lack.
 //!
 //! Uses [`super::answer`] and the slot `channels`. Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use coordproto::answer::Error;
 use coordproto::company::Company;
+use coordproto::key::Key;
 use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
+use coordproto::record::keyed::Keyed;
 use engine::env::Env;
 use engine::slots::channels::AgedChannel;
 use engine::slots::table::Row;
+use jiff::{SignedDuration, Timestamp};
 
 use super::answer::{self, Progress};
 use crate::plane::{Plane, on};
@@ -20,8 +25,28 @@ use crate::post::{self, Found};
 /// How long a channel is left to its two seats before the duty looks at its ask.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10 * 60);
 
+/// How far the clock of a node that closed a channel may be behind that of the node that took a backup.
+const CLOCK_BEHIND: SignedDuration = SignedDuration::from_hours(1);
+
 /// A pass ends after this many failures, because the store is then the likely cause.
 const FAILURES_MAX: usize = 20;
+
+/// The record of `channels` to store in a restore. A channel that was answered during the backup is open again.
+///
+/// A backup copies the inbox first, so it may lack that answer. [`answer::give`] sends it only if the asker lacks it.
+pub(crate) fn restored(key: &Key, value: Bytes, backup_began: Timestamp) -> Bytes {
+    let is_recent = |at: Timestamp| at.duration_until(backup_began) < CLOCK_BEHIND;
+    match Channel::decode(key, &value) {
+        Ok(channel)
+            if MessageId::parse(&channel.id).is_some()
+                && channel.messages > 1
+                && channel.closed_at.is_some_and(is_recent) =>
+        {
+            Channel { closed_at: None, ..channel }.encode()
+        }
+        Ok(_) | Err(_) => value,
+    }
+}
 
 /// One pass over a listing of `all` channels. A chain outlives its last ask by `kept` at least.
 ///
@@ -67,7 +92,7 @@ async fn end_if_stalled(
         Progress::Waits => return Ok(()),
         Progress::Absent => Err("the ask is not in its inbox".to_owned()),
     };
-    answer::give(env, plane, ask, open, answer).await
+    answer::give(env, plane, &chain, ask, open, answer).await
 }
 
 /// Deletes a chain once the fleet knows none of its answers. Until then, a turn may ask on, and needs the chain's count.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use coordproto::company::Company;
+use coordproto::record::keyed::Keyed;
 use coordproto::record::outcome::{End, Outcome};
 use engine::Coordination;
 use engine::env::Env;
@@ -74,8 +75,12 @@ impl Fleet {
     }
 
     async fn settle(&self, seat: &str, ask: &Delivery) -> Result<(), Error> {
+        self.reply(seat, ask, "seven").await
+    }
+
+    async fn reply(&self, seat: &str, ask: &Delivery, reply: &str) -> Result<(), Error> {
         let mut outcome = Outcome::new(End::Done, self.env.wall());
-        outcome.set_reply("seven".to_owned());
+        outcome.reply = Some(reply.to_owned());
         settle(&self.env, &self.plane, seat, ask, Some(&outcome)).await
     }
 }
@@ -159,6 +164,80 @@ async fn chain_is_deleted_after_its_last_channel_and_its_last_answer() {
     assert_eq!(channel(&fleet.plane, ASK).await, Ok(None));
     fleet.clear("ada").await;
     assert_eq!((post::find(&fleet.plane, "ada", ANSWER).await, chains().await), (Ok(Found::Absent), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn senders_id_is_refused_only_in_a_stored_chain() {
+    let fleet = Fleet::new().await;
+    for id in [ASK, ANSWER, "answer-00c0ffee00c0ffee-2"] {
+        assert!(matches!(check_id(&fleet.plane, id).await, Err(Error::BadArgument(_))), "{id}");
+    }
+    for id in ["ask-0123456789abcdef-1", "answer-0123456789abcdef-1"] {
+        assert_eq!(check_id(&fleet.plane, id).await, Ok(()));
+    }
+    fleet.store.choose(|_| Fault::DropRequest);
+    assert!(matches!(check_id(&fleet.plane, ANSWER).await, Err(Error::Unknown(_))));
+    assert_eq!(check_id(&fleet.plane, "ask-1").await, Ok(()), "another form costs no request");
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_or_too_large_reply_is_named_and_closes_the_channel() {
+    let large = "x".repeat(1 << 20);
+    for (reply, why) in [(" \n", "its reply was empty"), (&large, "its reply is too large for a delivery")] {
+        let fleet = Fleet::new().await;
+        fleet.reply("bob", &fleet.waiting("bob", ASK).await.unwrap(), reply).await.unwrap();
+        assert_eq!(fleet.answer().await, no_answer(why));
+        assert!(!channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_channel_sends_its_answer_only_if_the_backup_lacks_it() {
+    for is_lost in [true, false] {
+        let fleet = Fleet::new().await;
+        let (ask, began) = (fleet.waiting("bob", ASK).await.unwrap(), fleet.env.wall());
+        let mut outcome = Outcome::new(End::Done, began);
+        outcome.set_reply("seven".to_owned());
+        on!(&fleet.plane, store => store.ledger().conclude("bob", ASK, &outcome).await).unwrap();
+        fleet.settle("bob", &ask).await.unwrap();
+        if !is_lost {
+            on!(&fleet.plane, store => store.ledger().conclude("ada", ANSWER, &outcome).await).unwrap();
+        }
+        fleet.clear("ada").await;
+
+        let closed = channel(&fleet.plane, ASK).await.unwrap().unwrap();
+        let refused = Channel { messages: 1, ..closed.clone() };
+        let foreign = Channel { id: "of-a-library".to_owned(), ..closed.clone() };
+        for (kept, began) in [(&closed, began + KEPT * 2), (&refused, began), (&foreign, began)] {
+            assert_eq!(restored(&kept.key().unwrap(), kept.encode(), began), kept.encode());
+        }
+        let key = closed.key().unwrap();
+        let open = Channel::decode(&key, &restored(&key, closed.encode(), began + KEPT / 2)).unwrap();
+        on!(&fleet.plane, store => store.channels().put(&open).await).unwrap();
+        fleet.env.sleep(STALLED_AFTER).await;
+        fleet.repair(None).await;
+        assert_eq!(fleet.answer().await, is_lost.then(|| format!("[The answer to {ASK}:]\nseven")));
+        assert!(!channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: stores 200,000 deliveries"]
+async fn full_inbox_refuses_an_ask_and_takes_an_answer() {
+    let fleet = Fleet::new().await;
+    let ask = fleet.waiting("bob", ASK).await.unwrap();
+    for nth in 1..coordproto::record::delivery::RECORDS_MAX {
+        let other = Delivery { id: nth.to_string(), text: String::new(), ..ask.clone() };
+        on!(&fleet.plane, store => store.inbox().send("eve", &other).await).unwrap();
+    }
+    // An offer learns of other writers from the revision of its own write.
+    fleet.ask("call-2").await.unwrap();
+    let (why, id) = (fleet.ask("call-3").await.unwrap_err(), format!("ask-{TURN}-3"));
+    assert_eq!(why, "Nothing was asked: the inbox holds 200001 records, and its limit is 200000.");
+    assert_eq!(fleet.waiting("bob", &id).await, None);
+    assert!(!channel(&fleet.plane, &id).await.unwrap().unwrap().is_open());
+    fleet.settle("bob", &ask).await.unwrap();
+    assert_eq!(fleet.answer().await, Some(format!("[The answer to {ASK}:]\nseven")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -101,6 +101,34 @@ async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_not
     }
 }
 
+/// The backup has a closed channel, and its ask still in the inbox. That is how it finds an answer that was sent meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restore() {
+    use coordproto::record::channel::Channel;
+    use coordproto::record::delivery::Delivery;
+
+    const ASK: &str = "ask-00c0ffee00c0ffee-1";
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
+    let (External { store, node, .. }, backup) =
+        (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
+    configure(&node, "Acme", &provider.url).await;
+    must(&node, &["seats", "pause", "beta", "--why", "a test"], "").await;
+    let ask = Delivery { id: ASK.into(), from: "seat:alpha".into(), text: "How many?".into(), at: store.now() };
+    store.inbox().send("beta", &ask).await.unwrap();
+    let answered = Channel { messages: 2, closed_at: Some(ask.at), ..Channel::open(ASK, "alpha", "beta", ask.at) };
+    store.channels().put(&answered).await.unwrap();
+    must(&node, &["backup", text(&backup)], "").await;
+
+    let target = External::start(&dir.path().join("target")).await;
+    must(&target.node, &["restore", text(&backup)], "").await;
+    epoch(&target.node).await;
+    must(&target.node, &["seats", "resume", "beta"], "").await;
+    let path = "/seats/alpha/messages/answer-00c0ffee00c0ffee-1";
+    until(&target.node, path, |message| message["outcome"]["reply"].as_str().map(drop)).await;
+    let answer = format!("[The answer to {ASK}:]\ndone");
+    assert_eq!(provider.requests().iter().filter(|request| request.last().ends_with(&answer)).count(), 1);
+}
+
 /// A clock that is behind the tokens of the backup, and a live node that does not know the marker.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_with_a_slow_clock_or_beside_release_0_1_0_is_refused() {

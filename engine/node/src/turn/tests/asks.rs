@@ -162,6 +162,9 @@ async fn seat_that_asks_on_answers_after_its_last_own_answer() {
     let _others = fleet.holding(2, &["bob", "eve"], &company).await;
     assert!(fleet.at_rest(&ada).await.iter().all(|channel| !channel.is_open()));
     assert_eq!(heard(&provider, "ada"), [format!("[The answer to {id}:]\n6")]);
+    let onward = format!("[{id}: your reply goes to ada as the answer, unless you wait for further answers.]\n");
+    let answers = heard(&provider, "bob").split_off(1);
+    assert!(answers.len() == 2 && answers.iter().all(|answer| answer.starts_with(&onward)), "{answers:?}");
 }
 
 #[tokio::test]

@@ -26,6 +26,7 @@ use self::pulse::Pulse;
 use crate::faults::Faults;
 use crate::local::Local;
 use crate::plane::{Plane, on};
+use crate::runtime::Runtime;
 
 /// The longest time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(15);
@@ -60,6 +61,7 @@ pub(crate) struct Joined {
     pub(crate) local: Local,
     /// Whether the node is in the fleet's list of nodes.
     pub(crate) present: watch::Receiver<bool>,
+    pub(crate) runtime: Runtime,
 }
 
 /// The parts that exist so far. The monitor runs from the node's start, because a start can hang on a fault.

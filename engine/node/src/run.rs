@@ -212,7 +212,8 @@ async fn work(
         }
     };
 
-    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present: api.presence().subscribe() });
+    let (present, runtime) = (api.presence().subscribe(), Runtime::default());
+    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
 
     let mut keeper = Keeper::new(keeper::Options {
         env: env.clone(),
@@ -267,7 +268,7 @@ async fn work(
         parts: servers.iter().map(|servers| Box::new(servers.clone()) as Box<dyn Part>).collect(),
         ..control::Options::new(node)
     };
-    let deps = Dependencies { env: env.clone(), plane, local: local.clone(), keyring, runtime: Runtime::default() };
+    let deps = Dependencies { env: env.clone(), plane, local: local.clone(), keyring, runtime };
     let (reconciler, control) = control::new(deps, options);
     let custody = custody::start(&control, api, &role_names);
     let (activity, draining) = (Activity::new(env.clone()), watch::Sender::new(false));

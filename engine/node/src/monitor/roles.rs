@@ -21,7 +21,8 @@ pub(super) struct Roles {
     processes: BTreeMap<String, String>,
     /// The missing roles that are no faults yet, and when each becomes one.
     suspects: BTreeMap<String, Instant>,
-    named: Vec<String>,
+    /// The roles that have been missing for a lease TTL, each with its consequence.
+    lasting: BTreeMap<String, String>,
 }
 
 impl Roles {
@@ -39,7 +40,7 @@ impl Roles {
     }
 
     /// Judges a complete listing of the nodes, as the node `own` sees it.
-    pub(super) fn see(&mut self, leases: &[LeaseView], own: &str, (now, grace): (Instant, Duration), faults: &Faults) {
+    pub(super) fn see(&mut self, leases: &[LeaseView], own: &str, (now, grace): (Instant, Duration)) {
         let nodes = nodes_of(leases);
         // After an outage of the store, the nodes return one after another.
         if !nodes.contains_key(own) {
@@ -47,29 +48,31 @@ impl Roles {
         }
         self.processes = leases.iter().map(|lease| (node_of(&lease.owner), lease.owner.clone())).collect();
         let Some(missing) = missing_roles(nodes.values()) else { return self.suspects.clear() };
-        let (earlier, mut lasting) = (std::mem::take(&mut self.suspects), Vec::new());
+        let (earlier, mut lasting) = (std::mem::take(&mut self.suspects), BTreeMap::new());
         for missing in missing {
             let due = earlier.get(&missing.role).copied().unwrap_or_else(|| now + grace);
-            if due <= now || self.named.contains(&missing.role) {
-                lasting.push((missing.role, missing.detail));
+            if self.lasting.contains_key(&missing.role) {
+                lasting.insert(missing.role, missing.detail);
+            } else if due <= now {
+                tracing::info!(role = missing.role, "role_without_node");
+                lasting.insert(missing.role, missing.detail);
             } else {
                 self.suspects.insert(missing.role, due);
             }
         }
-        self.named = lasting.iter().map(|(role, _)| role.clone()).collect();
-        faults.set(Kind::RoleMissing, lasting);
+        self.lasting = lasting;
+    }
+
+    /// Raises a fault for each missing role that the fleet needs. A company without integrations needs no `ingress`.
+    pub(super) fn raise(&self, has_integrations: bool, faults: &Faults) {
+        let needed = self.lasting.iter().filter(|(role, _)| *role != "ingress" || has_integrations);
+        faults.set(Kind::RoleMissing, needed.map(|(role, detail)| (role.clone(), detail.clone())));
     }
 
     /// The nodes are unknown. Faults stay, and a suspicion begins anew.
     pub(super) fn unknown(&mut self) {
         self.processes.clear();
         self.suspects.clear();
-    }
-
-    /// Other nodes watch the fleet now.
-    pub(super) fn leave(&mut self, faults: &Faults) {
-        *self = Roles::default();
-        faults.set(Kind::RoleMissing, []);
     }
 }
 
@@ -108,9 +111,10 @@ mod tests {
         let (faults, mut roles, began) = (Faults::new(env.clone()), Roles::default(), env.now());
         let mut named = |second: u64, leases: Option<&[LeaseView]>| {
             match leases {
-                Some(leases) => roles.see(leases, "n1", (began + Duration::from_secs(second), GRACE), &faults),
+                Some(leases) => roles.see(leases, "n1", (began + Duration::from_secs(second), GRACE)),
                 None => roles.unknown(),
             }
+            roles.raise(true, &faults);
             faults.all().into_iter().map(|fault| fault.subject).collect::<Vec<_>>().join(",")
         };
         let both = fleet();
@@ -131,15 +135,26 @@ mod tests {
         let (faults, mut roles, now) = (Faults::new(env.clone()), Roles::default(), env.now());
         let same = |_: &str| Some("n1:1");
         assert!(roles.needs_listing(&["n1"], same, now));
-        roles.see(&fleet()[..1], "n1", (now, GRACE), &faults);
+        roles.see(&fleet()[..1], "n1", (now, GRACE));
         assert!(!roles.needs_listing(&["n1"], same, now + GRACE / 2));
         assert!(roles.needs_listing(&["n1"], same, now + GRACE));
-        roles.see(&fleet()[..1], "n1", (now + GRACE, GRACE), &faults);
+        roles.see(&fleet()[..1], "n1", (now + GRACE, GRACE));
+        roles.raise(true, &faults);
         assert_eq!(faults.all().len(), 1);
         assert!(!roles.needs_listing(&["n1"], same, now + GRACE * 100), "a lasting fault costs no request");
         assert!(roles.needs_listing(&["n1"], |_| Some("n1:2"), now), "a restart may change the roles");
         assert!(roles.needs_listing(&["n1", "n2"], |_| None, now));
-        roles.leave(&faults);
-        assert_eq!(faults.all(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn missing_ingress_is_a_fault_only_with_integrations() {
+        let env = Env::seeded(1);
+        let (faults, mut roles) = (Faults::new(env.clone()), Roles::default());
+        roles.see(&[lease("n1:1", json!(["seats", "data"]))], "n1", (env.now(), Duration::ZERO));
+        let raised = |has_integrations| {
+            roles.raise(has_integrations, &faults);
+            faults.all().into_iter().map(|fault| fault.subject).collect::<Vec<_>>().join(",")
+        };
+        assert_eq!([false, true, false].map(raised), ["workers", "ingress,workers", "workers"]);
     }
 }

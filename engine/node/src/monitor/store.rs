@@ -41,7 +41,7 @@ impl Watch {
     }
 
     pub(super) async fn look(&mut self, options: &Options, joined: &Joined, pulse: &Pulse, round: &mut Round) {
-        let Joined { plane, local, present } = joined;
+        let Joined { plane, local, present, runtime } = joined;
         if let Some(fault) = local.fault() {
             round.found(Kind::Database, "", Duration::ZERO, fault.to_string());
         }
@@ -63,6 +63,8 @@ impl Watch {
             self.roles.unknown();
             round.unknown(unknown);
         }
+        let has_integrations = runtime.current().is_some_and(|applied| !applied.company.integrations.is_empty());
+        self.roles.raise(has_integrations, &options.faults);
     }
 
     async fn look_at_fleet(
@@ -78,12 +80,12 @@ impl Watch {
         let is_in_doubt = names.iter().any(|name| *name != options.node && !pulse.hears(name))
             || options.others().iter().any(|member| !names.contains(&member.as_str()));
         let checks_nodes = self.is_watcher && is_in_doubt || self.nodes.remembers_any();
-        let Options { env, node, faults, .. } = options;
+        let Options { env, node, .. } = options;
         let checks_roles = self.is_watcher && self.roles.needs_listing(&names, |name| pulse.process(name), env.now());
         if checks_nodes || checks_roles {
             let (leases, lease_ttl) = on!(plane, store => (store.list("node").await?, store.lease_ttl()));
             if self.is_watcher {
-                self.roles.see(&leases, node, (env.now(), lease_ttl), faults);
+                self.roles.see(&leases, node, (env.now(), lease_ttl));
             }
             if checks_nodes {
                 self.nodes.look(options, plane, &leases, round).await?;
@@ -92,7 +94,7 @@ impl Watch {
         if !names.contains(&node.as_str()) {
             self.roles.unknown();
         } else if !self.is_watcher {
-            self.roles.leave(faults);
+            self.roles = Roles::default();
         }
         let Plane::Nats(store) = plane else { return Ok(()) };
         if !options.members.is_empty() || !self.is_watcher {

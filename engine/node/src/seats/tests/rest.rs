@@ -32,7 +32,7 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
     let monitor =
         Monitor::start(monitor::Options { env: env.clone(), node: name.to_owned(), members, lease_ttl, faults });
     let present = tokio::sync::watch::channel(true).1;
-    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present });
+    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
     let gauges = start_gauges(fleet, &plane, control.watch());
     let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
     let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });

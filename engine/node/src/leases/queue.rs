@@ -8,9 +8,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{self, MutexGuard, Notify};
 
-/// The queues by the lease's name, each with the number of its requests. Clones share them.
+/// The queues by the lease's name. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Queues(Arc<Mutex<HashMap<String, (usize, Arc<Queue>)>>>);
+pub(super) struct Queues(Arc<Mutex<HashMap<String, Counted>>>);
+
+/// A queue with the number of its requests.
+type Counted = (usize, Arc<Queue>);
 
 #[derive(Default)]
 struct Queue {

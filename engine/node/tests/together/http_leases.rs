@@ -215,7 +215,8 @@ async fn wait_says_how_long_the_holder_may_work_and_ends_with_its_client() {
 }
 
 #[tokio::test]
-async fn commands_of_the_manual_hold_a_lease_and_charge_once() {
+#[ignore = "needs curl: .ci/examples installs it"]
+async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     let dir = tempfile::tempdir().unwrap();
     let node = Fleet::new(dir.path(), 1).start(0, &[]);
     connected(&node).await;

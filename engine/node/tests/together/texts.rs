@@ -178,6 +178,7 @@ async fn export_activate_rekey_and_budgets_show_work_on_a_running_node() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl: .ci/examples installs it"]
 async fn curl_reads_the_error_of_a_node_in_the_fleet_and_in_its_event() {
     let dir = tempfile::tempdir().unwrap();
     // Without `KEY`, the apply fails.

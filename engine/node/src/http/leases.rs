@@ -32,7 +32,7 @@ pub(crate) struct AcquireLease {
     /// A label that others see, of at most 128 bytes. Default: the id of the API token.
     #[schema(min_length = 1, max_length = 128)]
     pub(crate) holder: Option<String>,
-    /// What makes the caller the holder: 16 to 128 random bytes, new for each lease. Default: the node draws one.
+    /// What makes the caller the holder: 16 to 128 random bytes, new after each release. Default: the node draws one.
     #[schema(min_length = 16, max_length = 128)]
     pub(crate) secret: Option<String>,
 }

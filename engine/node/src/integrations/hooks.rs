@@ -9,7 +9,7 @@ use coordproto::record::registration::Finding;
 use engine::env::Env;
 use engine::tasks;
 use futures_util::future::BoxFuture;
-use reqwest::header::{ACCEPT, HeaderMap, LINK};
+use reqwest::header::{ACCEPT, HeaderMap, LINK, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::{Value, json};
@@ -30,6 +30,7 @@ const ID_BYTES_MAX: usize = 128;
 
 /// The kinds of findings.
 pub(super) const UNREACHABLE: &str = "unreachable";
+pub(super) const RATE_LIMITED: &str = "rate_limited";
 const REFUSED: &str = "refused";
 const BAD_REPLY: &str = "bad_reply";
 
@@ -98,6 +99,10 @@ impl Hooks {
             };
             seen += page.len();
             for hook in page {
+                // In a list of another form, the fleet would miss its own hooks and report them as removed.
+                if !hook["config"].is_object() {
+                    return Err(bad_reply("an item of the list has no `config`; check register.url"));
+                }
                 let Some(calls) = hook["config"]["url"].as_str() else { continue };
                 if addresses.iter().any(|address| is_same(address, calls)) {
                     let events = hook.get("events").filter(|events| events.is_array()).cloned();
@@ -187,6 +192,10 @@ impl Hooks {
 impl Reply {
     /// The reply, if its status says success.
     fn accepted(self) -> Result<Reply, Finding> {
+        if self.says_rate_limit() {
+            let detail = format!("the sender answered {} with {}: its rate limit", self.method, self.status.as_u16());
+            return Err(Finding::new(RATE_LIMITED, detail));
+        }
         let advice = match self.status.as_u16() {
             200..=299 => return Ok(self),
             300..=399 => "; a node follows no redirect, so put the final URL into register.url",
@@ -196,6 +205,15 @@ impl Reply {
             _ => "",
         };
         Err(Finding::new(REFUSED, format!("the sender answered {} with {}{advice}", self.method, self.status.as_u16())))
+    }
+
+    /// GitHub also answers 403 at a limit, and then may name it only in the body.
+    fn says_rate_limit(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || (self.status == StatusCode::FORBIDDEN
+                && (self.headers.contains_key(RETRY_AFTER)
+                    || self.headers.get("x-ratelimit-remaining").is_some_and(|left| left == "0")
+                    || String::from_utf8_lossy(&self.body).contains("rate limit")))
     }
 
     /// Whether the sender allows one hook for each address, as GitHub does.

@@ -8,6 +8,7 @@ use coordproto::record::registration::{Finding, Hook, Phase, Registration};
 use engine::env::Env;
 use jiff::Timestamp;
 
+use super::hooks::RATE_LIMITED;
 use super::wanted::{Wanted, is_registered};
 use crate::runtime::Applied;
 
@@ -91,7 +92,9 @@ pub(super) fn succeeded(mut record: Registration, wanted: &Wanted, id: Option<St
     let left = record.hook.take().filter(|hook| hook.sender != wanted.hook.sender);
     record.findings.retain(|finding| finding.kind == LEFT_BEHIND && left.is_none());
     record.findings.extend(left.map(|Hook { id, address, .. }| {
-        Finding::new(LEFT_BEHIND, format!("register.url changed. Delete the hook {id} for {address} at the old sender"))
+        // After a repository is renamed, both URLs name one list, and this id may be the working hook.
+        let advice = format!("If the old URL names another list, delete the hook {id} for {address} there");
+        Finding::new(LEFT_BEHIND, format!("register.url changed. {advice}"))
     }));
     record.phase = if id.is_some() { Phase::Ready } else { Phase::Disconnected };
     record.hook = id.map(|id| {
@@ -110,10 +113,12 @@ pub(super) fn succeeded(mut record: Registration, wanted: &Wanted, id: Option<St
 
 /// The record after a failure.
 pub(super) fn failed(mut record: Registration, finding: Finding, env: &Env) -> Registration {
+    // GitHub may ban a client that goes on at a rate limit, so that gets the longest wait at once.
+    let wait = if finding.kind == RATE_LIMITED { RETRY_MAX } else { backoff(record.attempts, env) };
     record.findings.retain(|finding| finding.kind == LEFT_BEHIND);
     record.findings.insert(0, finding);
     record.phase = Phase::Failing;
-    record.next_attempt_at = Some(env.wall() + backoff(record.attempts, env));
+    record.next_attempt_at = Some(env.wall() + wait);
     record
 }
 

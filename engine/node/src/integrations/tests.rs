@@ -245,7 +245,8 @@ async fn hook_follows_the_company_and_a_converged_one_gets_no_request() {
 
     rotated["integrations"]["shop"]["register"]["url"] = json!("https://another.invalid/hooks");
     fleet.activate(&rotated, &[&n1, &n2]).await;
-    let detail = "register.url changed. Delete the hook 7 for https://b.example/webhooks/shop at the old sender";
+    let detail = "register.url changed. If the old URL names another list, \
+        delete the hook 7 for https://b.example/webhooks/shop there";
     assert_eq!(fleet.view("shop").await.findings, [Finding::new("hook_left_behind", detail)]);
     fleet.ask("shop", false).await;
     assert_eq!((fleet.view("shop").await.findings, fleet.calls().len()), (Vec::new(), 4));

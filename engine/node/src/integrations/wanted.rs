@@ -50,6 +50,10 @@ impl Wanted {
         if base.contains(['?', '#']) {
             return Err(bad("public_url", "it has a query or a fragment, so no path can follow it"));
         }
+        // A sender may accept such an address, and its hook would replace one that works.
+        if base.contains("${") || Url::parse(base).is_err() {
+            return Err(bad("public_url", "it has a reference, or it is not a valid URL"));
+        }
         let url = match Url::parse(&resolve("register.url", &register.url)?) {
             Ok(url) if matches!(url.scheme(), "http" | "https") => url,
             _ => return Err(bad("register.url", "its value is not an HTTP URL")),

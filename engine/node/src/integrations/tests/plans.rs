@@ -34,8 +34,8 @@ fn value_that_makes_no_request_is_a_finding_without_the_value() {
     let header = detail(|shop| shop["register"]["headers"] = json!({"X-Key": "${LINES}"}));
     assert!(header.starts_with("register.headers.X-Key: it has a line end") && !header.contains("hush"), "{header}");
     let mut applied = applied(1, &company(&["shop"], A, "s1"));
-    for public_url in [None, Some("https://a.example/?x".to_owned())] {
-        applied.company.public_url = public_url;
+    for public_url in [None, Some("https://a.example/?x"), Some("https://${HOST}"), Some("https://a.example:99999")] {
+        applied.company.public_url = public_url.map(str::to_owned);
         assert!(Wanted::of(&applied, "shop").err().unwrap().detail.starts_with("public_url: "));
     }
 }
@@ -68,6 +68,13 @@ fn early_attempt_keeps_the_check_after_a_doubt() {
     assert_eq!(attempt(doubted.clone(), now + SECOND).next_attempt_at, Some(now + SECOND + plan::SETTLED_AFTER));
     let settled = attempt(doubted, now + plan::SETTLED_AFTER);
     assert_eq!((settled.next_attempt_at, settled.tried), (None, Vec::new()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_rate_limit_gets_the_longest_wait() {
+    let (env, record) = (Env::seeded(1), plan::begun(Registration::new("shop"), None, "n1", Timestamp::UNIX_EPOCH));
+    let (before, failed) = (env.wall(), plan::failed(record, Finding::new("rate_limited", ""), &env));
+    assert!(failed.next_attempt_at.unwrap() >= before + plan::RETRY_MAX);
 }
 
 #[test]

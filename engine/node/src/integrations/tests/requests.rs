@@ -119,6 +119,30 @@ async fn refused_hook_leaves_the_old_one_and_its_finding_quotes_no_secret() {
 }
 
 #[tokio::test]
+async fn rate_limit_is_told_apart_from_wrong_credentials() {
+    let rig = Rig::new().await;
+    for (status, header, body, kind) in [
+        (429, ("x", ""), "", "rate_limited"),
+        (403, ("retry-after", "60"), "", "rate_limited"),
+        (403, ("x-ratelimit-remaining", "0"), "", "rate_limited"),
+        (403, ("x-ratelimit-remaining", "9"), "over a secondary rate limit", "rate_limited"),
+        (403, ("x-ratelimit-remaining", "9"), "", "refused"),
+    ] {
+        rig.answer("GET", status, &[header], body);
+        assert_eq!(rig.connect("s1", None).await.unwrap_err().kind, kind, "{status} {header:?} {body}");
+    }
+}
+
+#[tokio::test]
+async fn list_of_another_form_confirms_no_disconnect_and_gets_no_hook() {
+    let rig = Rig::new().await;
+    rig.answer("GET", 200, &[], &json!([{"id": 1, "url": HERE}]).to_string());
+    assert_eq!(rig.hooks.disconnect(&rig.wanted("s1"), &[HERE.to_owned()]).await.unwrap_err().kind, "bad_reply");
+    assert_eq!(rig.connect("s1", None).await.unwrap_err().kind, "bad_reply");
+    assert_eq!(rig.requests(), ["GET /hooks"; 2]);
+}
+
+#[tokio::test]
 async fn list_follows_its_pages() {
     let rig = Rig::new().await;
     let page = json!([{"id": 7, "config": {"url": HERE}}]).to_string();
@@ -148,7 +172,7 @@ async fn list_that_is_not_complete_is_a_finding_and_no_secret_is_sent() {
         (200, ("x", ""), "<html>", 1, "not a JSON array"),
         (200, ("x", ""), &*dots, 1, "no id"),
         (200, ("x", ""), &*large, 1, "above 1048576 bytes"),
-        (200, ("x-total-count", "3"), "[{}]", 1, "X-Total-Count"),
+        (200, ("x-total-count", "3"), r#"[{"config": {}}]"#, 1, "X-Total-Count"),
         (200, ("link", &*elsewhere), "[]", 1, "another host"),
         (200, ("link", "</hooks>; rel=\"next\""), "[]", PAGES_MAX, "more than 20 pages"),
     ] {

@@ -23,6 +23,18 @@ const PAGE_WITHIN: Duration = Duration::from_secs(5);
 /// The wait after the first failed attempt, which often meets a peer that starts too.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
+impl Events {
+    /// Whether the log is complete now. A lost connection counts at once, or two nodes that lost theirs would confirm each other.
+    pub(super) fn completeness(&self) -> Completeness {
+        match self.local.completeness() {
+            Completeness::Confirmed { losses } if losses != self.plane.broadcast().losses() => {
+                Completeness::Behind("it has lost its connection since it asked its peers".to_owned())
+            }
+            stored => stored,
+        }
+    }
+}
+
 /// Keeps one node's log complete, and sends pages to its peers.
 pub(crate) struct CatchUp {
     events: Events,
@@ -60,24 +72,23 @@ impl CatchUp {
                 (losses, failures, is_due) = (broadcast.losses(), 0, true);
                 cut.clear();
                 local.note_gap();
-                local.set_completeness(Completeness::Unasked);
             }
             if is_due && broadcast.is_connected() && local.keeps_log() {
-                match self.fetch(&mut cut).await {
+                match self.fetch(&mut cut, losses).await {
                     Ok(completeness) => {
                         (failures, is_due) = (0, false);
                         local.set_completeness(completeness);
                     }
                     Err(error) => {
                         failures = failures.saturating_add(1);
-                        if failures == 1 {
-                            env.sleep(AGAIN_AFTER).await;
-                            continue;
-                        }
                         if failures == 2 {
                             tracing::warn!(error, "events_not_fetched");
                         }
                         local.set_completeness(Completeness::Behind(error));
+                        if failures == 1 {
+                            env.sleep(AGAIN_AFTER).await;
+                            continue;
+                        }
                     }
                 }
             }
@@ -97,15 +108,18 @@ impl CatchUp {
     /// Copies the log of one peer that is complete itself, or else of every peer.
     ///
     /// `cut` has the peers of release 0.1.0 that have sent all that they can, each with the reason why that is too little.
-    async fn fetch(&self, cut: &mut BTreeMap<String, String>) -> Result<Completeness, String> {
+    async fn fetch(&self, cut: &mut BTreeMap<String, String>, losses: u64) -> Result<Completeness, String> {
         let mut peers = self.events.peers().await?;
         peers.retain(|peer| peer.id != self.events.node && (peer.has_role || peer.is_old));
         if peers.is_empty() {
             return Ok(Completeness::Alone);
         }
+        if !matches!(self.events.completeness(), Completeness::Behind(_)) {
+            self.events.local.set_completeness(Completeness::Behind("it still asks its peers".to_owned()));
+        }
         let mut cursors = self.events.local.fetched().await.map_err(|error| error.to_string())?;
         peers.sort_by_key(|peer| (peer.is_old, !cursors.contains_key(&peer.id)));
-        let mut result = Ok(Completeness::Confirmed);
+        let mut result = Ok(Completeness::Confirmed { losses });
         for peer in peers {
             let copied = match (peer.is_old, cut.get(&peer.id).cloned()) {
                 (false, _) => self.copy(&peer.id, cursors.remove(&peer.id)).await,
@@ -113,7 +127,7 @@ impl CatchUp {
                 (true, Some(why)) => Err(why),
             };
             match copied {
-                Ok(true) => return Ok(Completeness::Confirmed),
+                Ok(true) => return Ok(Completeness::Confirmed { losses }),
                 Ok(false) => {}
                 Err(error) => result = Err(error),
             }
@@ -163,7 +177,7 @@ impl CatchUp {
         }
         self.note_peer();
         // It is read first, so that it holds for the page.
-        let is_complete = self.events.local.completeness() == Completeness::Confirmed;
+        let is_complete = matches!(self.events.completeness(), Completeness::Confirmed { .. });
         let cursor = cursor.as_deref().and_then(Cursor::parse);
         let page = self.events.local.shared_after(cursor, self.events.batch_bytes_max()).await;
         let SharedPage { events, cursor, has_more } = page.map_err(|error| error.fault.to_string())?;

@@ -38,21 +38,31 @@ pub(crate) enum ReadError {
 #[derive(Default)]
 struct Gathered {
     events: Vec<Event>,
-    /// Why events may be missing, although every live node has answered.
+    /// Why the listing may lack events.
     gaps: Vec<String>,
     /// Why there is no listing.
     unknown: Vec<String>,
+}
+
+impl Gathered {
+    /// A fleet without a keeper has no better node to ask. So a node that has all its own events lists them, and names the rest.
+    fn partial_if(mut self, has_own_events: bool) -> Gathered {
+        if has_own_events {
+            self.gaps.append(&mut self.unknown);
+        }
+        self
+    }
 }
 
 impl Events {
     /// A page of events, the newest first. It is empty after an event that no node has.
     pub(crate) async fn list(&self, query: &EventQuery) -> Result<Listing, ReadError> {
         if self.local.keeps_log() {
-            let gaps = match self.local.completeness() {
+            let gaps = match self.completeness() {
                 Completeness::Behind(why) => {
                     vec![format!("this node has not fetched all events that it missed: {why}")]
                 }
-                Completeness::Unasked | Completeness::Alone | Completeness::Confirmed => Vec::new(),
+                Completeness::Unasked | Completeness::Alone | Completeness::Confirmed { .. } => Vec::new(),
             };
             return Ok(Listing { rows: self.local.events(query).await?, gaps });
         }
@@ -99,10 +109,15 @@ impl Events {
     /// Asks the data nodes and this node's keepers. Without a data node, the events are still on their own nodes.
     async fn gather(&self, question: &Question) -> Result<Gathered, ReadError> {
         let keepers = self.local.keepers().await?;
-        let peers = self.peers().await.map_err(|why| ReadError::Unknown(format!("the live nodes are unknown: {why}")));
-        let peers: Vec<Peer> = peers?.into_iter().filter(|peer| peer.id != self.node).collect();
-        let has_keeper = peers.iter().any(Peer::takes_batches);
         let mut all = Gathered::default();
+        let peers: Vec<Peer> = match self.peers().await {
+            Ok(peers) => peers.into_iter().filter(|peer| peer.id != self.node).collect(),
+            Err(why) => {
+                all.unknown.push(format!("the live nodes are unknown: {why}"));
+                return Ok(all.partial_if(keepers.is_empty()));
+            }
+        };
+        let has_keeper = peers.iter().any(Peer::takes_batches);
 
         let is_live =
             |keeper: &&String| **keeper == self.node || peers.iter().any(|peer| peer.id == **keeper && !peer.is_old);
@@ -144,7 +159,7 @@ impl Events {
                 Err(why) => all.unknown.push(why),
             }
         }
-        Ok(all)
+        Ok(all.partial_if(keepers.is_empty() && !has_keeper))
     }
 
     async fn events_of(&self, node: &str, question: &Question) -> Result<(Vec<Event>, bool), String> {
@@ -156,7 +171,7 @@ impl Events {
 
     /// Answers from every table, because the winner of a claim may not have learnt the result.
     pub(super) async fn reply_to_reader(&self, question: Question) -> Result<Reply, String> {
-        let is_complete = matches!(self.local.completeness(), Completeness::Alone | Completeness::Confirmed);
+        let is_complete = matches!(self.completeness(), Completeness::Alone | Completeness::Confirmed { .. });
         let events = match question {
             Question::Get { id } => self.local.held_event(id).await.map(|event| self.fitted(Vec::from_iter(event))),
             Question::List { kind, source, before, limit } => {

@@ -22,7 +22,7 @@ use super::peers::{BATCH_BYTES_MAX, fit, subject};
 use super::publisher::{BATCHES_APART, FLUSH_WITHIN};
 use super::{CUSTODY, CatchUp, EVENTS, Events, Handle, to_wire};
 use crate::faults::Faults;
-use crate::local::{Event, EventQuery, EventRow, Local, OUTBOX_MAX, TURN_ENDED};
+use crate::local::{Event, EventQuery, EventRow, Local, OUTBOX_MAX, TRIGGER_SKIPPED, TURN_ENDED};
 use crate::plane::{Plane, on};
 use crate::seal::Keyring;
 
@@ -280,7 +280,7 @@ async fn data_node_that_is_slower_than_the_first_deadline_gets_the_batch() {
             events.env.sleep(Duration::from_secs(10)).await;
             Ok(Reply::Kept("d1".to_owned()))
         };
-        events.answer(CUSTODY, |question| slow(question)).await;
+        events.answer(CUSTODY, slow).await;
     });
     node.record(TURN_ENDED, 1).await;
     fleet.env.sleep(SETTLED).await;
@@ -306,14 +306,15 @@ async fn events_wait_without_a_data_node_and_the_keeper_sends_the_shared_ones_to
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_outbox_drops_the_oldest_turns_and_says_so_until_a_node_takes_a_batch() {
+async fn full_outbox_drops_the_oldest_skips_and_turns_and_says_so_until_a_node_takes_a_batch() {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     let _recording = metrics::set_default_local_recorder(&recorder);
     let fleet = Fleet::new();
     let node = fleet.node("s", false).await;
     node.record(TURN_ENDED, 0).await;
     fleet.env.sleep(Duration::from_secs(1)).await;
-    let waiting = [events(SHARED, "s", 1..3), events(TURN_ENDED, "s", 3..5), events(SHARED, "s", 5..OUTBOX_MAX - 1)];
+    let local = vec![event(TRIGGER_SKIPPED, "s", 3), event(TURN_ENDED, "s", 4)];
+    let waiting = [events(SHARED, "s", 1..3), local, events(SHARED, "s", 5..OUTBOX_MAX - 1)];
     node.events.local.fill_outbox(waiting.concat()).await;
     node.record(SHARED, OUTBOX_MAX - 1).await;
     fleet.env.sleep(Duration::from_secs(1)).await;

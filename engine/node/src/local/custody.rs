@@ -30,14 +30,16 @@ pub(super) fn enqueue(db: &Transaction<'_>, event: &Event) -> Result<u64, Fault>
     let count: u32 = db.query_row("SELECT count(*) FROM outbox", (), |row| row.get(0))?;
     let mut excess = count.saturating_sub(OUTBOX_MAX) as usize;
     let dropped = excess as u64;
-    for kind in LOCAL_TYPES.iter().map(Some).chain([None]) {
+    for is_local_only in [true, false] {
         if excess > 0 {
+            // One order for these types, or a flood of one would keep every event of another out.
+            let kinds = if is_local_only { format!("kind IN ('{}')", LOCAL_TYPES.join("', '")) } else { "true".into() };
             // A batch with an id stays as it is, because a data node may have it.
-            let mut delete = db.prepare_cached(
+            let mut delete = db.prepare_cached(&format!(
                 "DELETE FROM outbox WHERE rowid IN
-                 (SELECT rowid FROM outbox WHERE batch IS NULL AND kind = coalesce(?1, kind) ORDER BY rowid LIMIT ?2)",
-            )?;
-            excess -= delete.execute((kind, i64::try_from(excess).unwrap_or(i64::MAX)))?;
+                 (SELECT rowid FROM outbox WHERE batch IS NULL AND {kinds} ORDER BY rowid LIMIT ?1)"
+            ))?;
+            excess -= delete.execute([i64::try_from(excess).unwrap_or(i64::MAX)])?;
         }
     }
     Ok(dropped - excess as u64)

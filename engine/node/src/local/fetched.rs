@@ -21,15 +21,15 @@ pub(crate) struct SharedPage {
 /// Whether the log has the events that the node missed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Completeness {
-    /// The node has just started or connected again, or it keeps no log.
+    /// The node has just started, or it keeps no log.
     #[default]
     Unasked,
     /// It lacks events, or cannot tell, for this reason.
     Behind(String),
     /// No other live node keeps a log.
     Alone,
-    /// It has all that its peers had.
-    Confirmed,
+    /// It has all that its peers had, unless it has lost its connection more often than `losses`.
+    Confirmed { losses: u64 },
 }
 
 impl Local {

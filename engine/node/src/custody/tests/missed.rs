@@ -88,7 +88,7 @@ async fn peer_of_release_0_1_0_completes_a_log_only_below_400_events() {
         fleet.env.sleep(SETTLED).await;
         assert_eq!(
             (node.log().await, node.events.local.completeness()),
-            (Vec::from_iter(0..count), Completeness::Confirmed)
+            (Vec::from_iter(0..count), Completeness::Confirmed { losses: 0 })
         );
     }
 }
@@ -114,5 +114,34 @@ async fn node_that_was_alone_before_its_presence_looks_again_when_it_is_present(
     assert_eq!((node.log().await, node.events.local.completeness()), (vec![], Completeness::Alone));
     node.present.send_replace(true);
     fleet.env.sleep(Duration::from_secs(1)).await;
-    assert_eq!((node.log().await, node.events.local.completeness()), (vec![0, 1, 2], Completeness::Confirmed));
+    assert_eq!(
+        (node.log().await, node.events.local.completeness()),
+        (vec![0, 1, 2], Completeness::Confirmed { losses: 0 })
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn listing_has_a_gap_before_the_first_page_arrives() {
+    let fleet = Fleet::new();
+    let _silent = fleet.silent("d1", true).await;
+    let node = fleet.node("d2", true).await;
+    fleet.env.sleep(Duration::from_secs(1)).await;
+    assert_eq!(gaps(&node).await, ["this node has not fetched all events that it missed: it still asks its peers"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_has_lost_its_connection_has_a_gap_and_confirms_no_peer() {
+    let fleet = Fleet::new();
+    let (one, two) = (fleet.node("d1", true).await, fleet.node("d2", true).await);
+    fleet.env.sleep(SETTLED).await;
+    let confirms = async || {
+        let page = two.events.ask(PAGES, "d1", &Question::Missed { cursor: None }, SETTLED).await;
+        matches!(page.unwrap(), Reply::Page { is_complete: true, .. })
+    };
+    assert_eq!((confirms().await, gaps(&one).await), (true, vec![]));
+
+    // A store in memory loses no connection, so the stored count changes instead.
+    one.events.local.set_completeness(Completeness::Confirmed { losses: 1 });
+    assert!(!confirms().await);
+    assert!(gaps(&one).await.concat().ends_with("it has lost its connection since it asked its peers"));
 }

@@ -75,6 +75,20 @@ async fn listing_in_a_fleet_without_data_has_the_events_of_every_live_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn listing_in_a_fleet_without_data_names_a_silent_node_or_store_as_a_gap() {
+    let fleet = Fleet::new();
+    let (node, _silent) = (fleet.node("s1", false).await, fleet.silent("s2", false).await);
+    node.record(TURN_ENDED, 1).await;
+    let gaps = ["no live node has the role `data`", "node s2 did not answer within 5 s"].map(str::to_owned);
+    assert_eq!(list(&node, &newest()).await, Ok((vec![1], gaps.to_vec())));
+
+    fleet.store.choose(|_| Fault::DropRequest);
+    let (rows, gaps) = list(&node, &newest()).await.unwrap();
+    assert!(rows == [1] && gaps.concat().starts_with("the live nodes are unknown"), "{rows:?} {gaps:?}");
+    assert!(node.events.get("evt-2").await.is_err(), "another node may have it");
+}
+
+#[tokio::test(start_paused = true)]
 async fn listing_with_only_release_0_1_0_as_data_node_has_its_newest_events() {
     let fleet = Fleet::new();
     let (old, _answering) = fleet.old("old", events(SHARED, "old", 1..4)).await;

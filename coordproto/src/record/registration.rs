@@ -78,7 +78,7 @@ pub enum Phase {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = IntegrationFinding))]
 #[non_exhaustive]
 pub struct Finding {
-    /// For programs: `unresolved`, `unreachable`, `refused`, `bad_reply` or `hook_left_behind`.
+    /// For programs: `unresolved`, `unreachable`, `refused`, `rate_limited`, `bad_reply` or `hook_left_behind`.
     pub kind: String,
     /// For people. It quotes neither the sender nor `register`.
     pub detail: String,

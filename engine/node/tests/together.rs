@@ -2,28 +2,28 @@
 #![cfg(target_os = "linux")]
 #![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 
-#[path = "together/integrations.rs"]
-mod integrations;
+#[path = "together/channels.rs"]
+mod channels;
 #[path = "together/custody.rs"]
 mod custody;
 #[path = "together/examples.rs"]
 mod examples;
-#[path = "together/lock.rs"]
-mod lock;
 #[path = "together/http_leases.rs"]
 mod http_leases;
+#[path = "together/integrations.rs"]
+mod integrations;
+#[path = "together/lock.rs"]
+mod lock;
 #[allow(dead_code, reason = "the turns' own tests use the rest")]
 #[path = "../src/turn/tests/provider.rs"]
 mod provider;
-#[path = "together/roles.rs"]
-mod roles;
 #[path = "together/race.rs"]
 mod race;
 #[path = "together/relay.rs"]
 mod relay;
+#[path = "together/roles.rs"]
+mod roles;
 mod support;
-#[path = "together/channels.rs"]
-mod channels;
 #[path = "together/tenures.rs"]
 mod tenures;
 #[path = "together/texts.rs"]

@@ -113,7 +113,7 @@ def test_written_requests(node, api, company):
     call("revert_to_revision", 201, id=call("list_revisions", 200).json()["revisions"][-1]["id"])
     active = call("reload_company", 201).json()
     call("activate_revision", 201, id=active["revision_id"])
-    exported = call("export_company", 200).json()
+    exported = call("export_company", 200, query={"reveal": "true"}).json()
     call("apply_company", 204, body=exported, query={"if_changed": "true"}, headers=SUMMARY)
     converge(node)
 

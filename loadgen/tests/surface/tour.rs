@@ -137,7 +137,7 @@ impl Guide {
         self.activate(&format!("POST /config/revisions/{first}/revert"), Null).await;
         self.activate("POST /config/reload", Null).await;
         self.activate(&format!("POST /config/revisions/{first}/activate"), Null).await;
-        self.call("GET /config/export", Null, 200).await;
+        self.call("GET /config/export?reveal=true", Null, 200).await;
         self.call("GET /config/revisions?limit=10", Null, 200).await;
         self.call(&format!("GET /config/revisions/{last}"), Null, 200).await;
         self.call(&format!("GET /config/revisions/{last}/diff"), Null, 200).await;

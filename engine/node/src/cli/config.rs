@@ -209,7 +209,8 @@ async fn masked(client: &Client, revision: Option<String>) -> CommandResult<Answ
 
 async fn export(client: &Client, output: Output, revision: Option<String>, reveal: bool) -> CommandResult<()> {
     let document = if reveal {
-        let query: Vec<_> = revision.into_iter().map(|revision| ("revision", revision)).collect();
+        let mut query = vec![("reveal", true.to_string())];
+        query.extend(revision.map(|revision| ("revision", revision)));
         client.get("/config/export", &query).await?
     } else {
         masked(client, revision).await?

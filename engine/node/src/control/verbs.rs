@@ -38,14 +38,14 @@ pub(crate) async fn unchanged(
     }
 }
 
-/// The id and the whole document of a revision, by default of the active one. An event names the reader.
+/// The id and the document of a revision, by default of the active one. Only with a `reader` it has no masks, and an event says so.
 pub(crate) async fn export(
     control: &Control,
     revision: Option<String>,
-    reader: &Author,
+    reader: Option<&Author>,
 ) -> Result<(String, Value), ActivateError> {
     let shared = &control.0;
-    let (id, document) = match revision {
+    let (id, mut document) = match revision {
         Some(id) => {
             let (_, document) = shared.stored(&id).await?;
             (id, document)
@@ -55,6 +55,10 @@ pub(crate) async fn export(
             let document = shared.content(&current).await?.1?.document()?;
             (current.revision, document)
         }
+    };
+    let Some(reader) = reader else {
+        company::redact(&mut document);
+        return Ok((id, document));
     };
     let payload = Payload::Secret(SecretUsed { name: id.clone(), by: reader.name.clone() });
     shared.record(REVEALED, false, format!("{} exported revision {id} without masks", reader.name), payload).await;

@@ -25,9 +25,12 @@ use crate::http::error::ApiError;
 pub(in crate::http) struct Exported {
     /// A revision of this node's history. Default: the active one.
     revision: Option<String>,
+    /// Shows the values instead of masks. The event `secret_revealed` names the reader.
+    #[serde(default)]
+    reveal: bool,
 }
 
-/// A document without masks. `${NAME}` stays a reference. The event `secret_revealed` names the reader.
+/// A document for an import. `${NAME}` stays a reference.
 #[utoipa::path(get, path = "/config/export", operation_id = "export_company", tag = "config",
     security(("token" = ["operate"])),
     params(Exported),
@@ -39,9 +42,10 @@ pub(in crate::http) struct Exported {
 pub(in crate::http) async fn export(
     operator: Operator,
     Plane(control): Plane,
-    Query(Exported { revision }): Query<Exported>,
+    Query(Exported { revision, reveal }): Query<Exported>,
 ) -> Result<Response, ApiError> {
-    let (revision, document) = verbs::export(&control, revision, &author(operator)).await?;
+    let reader = reveal.then(|| author(operator));
+    let (revision, document) = verbs::export(&control, revision, reader.as_ref()).await?;
     Ok(([(ETAG, format!("\"{revision}\"")), (CACHE_CONTROL, "no-store".to_owned())], Json(document)).into_response())
 }
 

@@ -8,7 +8,8 @@ fn every_example_runs_to_its_end() {
     let tests = std::env::current_exe().expect("this test");
     let built = tests.ancestors().nth(2).expect("the target's directory").join("examples");
     let sources = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")).expect("the examples");
-    let names = sources.map(|source| source.expect("an example").path().file_stem().expect("a name").to_owned());
+    let files = sources.map(|source| source.expect("an example").path()).filter(|path| path.is_file());
+    let names = files.map(|path| path.file_stem().expect("a name").to_owned());
     let mut ran = 0;
     for name in names {
         let output = Command::new(built.join(&name)).output().expect("it is built with the tests");

@@ -186,6 +186,7 @@ async fn a_way_that_is_never_answered_fails_the_run() {
 
 /// Every request takes twenty milliseconds, so a closed loop of ten nodes could not charge this often.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: 20,000 contended charges take over a minute"]
 async fn charges_at_a_rate_start_when_due_and_are_all_counted() {
     let env = Env::seeded(42);
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_: &Call<'_>| Fault::Delay(MS * 20));

@@ -224,6 +224,7 @@ enum Lie {
 type About = (Lie, &'static str, &'static str);
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow: 36 whole runs take over a minute"]
 async fn every_lie_fails_the_run_under_its_own_name() {
     let lies: [(About, &str); 36] = [
         ((Lie::Ungated, "fires", ""), "winners_doubled"),

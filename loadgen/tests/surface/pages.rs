@@ -62,7 +62,9 @@ pub(crate) fn commands(helps: &[Help]) -> String {
         help.entries("Options:").into_iter().filter(|entry| !entry.starts_with("-h, ")).collect()
     };
     for program in helps.iter().filter(|help| !help.command.contains(' ')) {
-        let is_leaf = |help: &&Help| help.command.starts_with(&program.command) && help.entries("Commands:").is_empty();
+        // A command whose subcommand is optional also runs by itself.
+        let runs = |help: &Help| help.entries("Commands:").is_empty() || help.usage().contains("[COMMAND]");
+        let is_leaf = |help: &&Help| help.command.starts_with(&program.command) && runs(help);
         let leaves: Vec<&Help> = helps.iter().filter(is_leaf).collect();
         let mut counts = BTreeMap::new();
         for entry in leaves.iter().flat_map(|help| options(help)) {

@@ -264,7 +264,6 @@ contract! {
     }
     channels {
         a_channel_is_opened_once
-        chains_share_the_bucket_and_no_listing
         a_second_close_keeps_the_first_instant
         messages_are_counted_while_it_is_open
         channels_are_listed_by_id
@@ -281,6 +280,7 @@ contract! {
         a_channel_that_stood_is_not_absent_on_a_word
         idle_channel_used_since_its_listing_stays_open
         open_channels_are_listed_without_a_read_for_each_closed_one
+        chains_share_the_bucket_and_no_listing
     }
     sandbox_runs {
         a_run_is_created_once

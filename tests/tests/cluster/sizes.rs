@@ -48,9 +48,10 @@ async fn strategies(bucket: &NatsBucket) -> [ReadConsistency; 2] {
     ]
 }
 
+/// It runs alone: a broker that is short of CPU does not send so large an index within a request's deadline.
 #[test]
 fn a_hundred_thousand_keys_are_listed_and_one_more_is_refused() {
-    with_own_settings(one_broker(), 1, async |brokers| {
+    with_own_settings(one_broker(), CONCURRENT_TESTS, async |brokers| {
         let (bucket, env, value) = (opened(brokers).await, &brokers.env, Bytes::from(vec![b'v'; 200]));
         let mut written = 0;
         for n in [30_001, KEYS_MAX, KEYS_MAX + 1] {

@@ -21,7 +21,7 @@ impl Local {
     /// Stores an event. A second event with its id changes nothing. A node without the role `data` hands it on instead.
     ///
     /// # Errors
-    /// See [`Fault`](super::Fault).
+    /// See [`Fault`].
     pub async fn record_event(&self, event: &Event) -> Result<(), LocalError> {
         let (event, arrivals) = (event.clone(), self.0.arrivals.clone());
         if let Some(recent) = self.0.recent.get() {
@@ -38,7 +38,7 @@ impl Local {
     /// A page of events without their payloads, the newest first.
     ///
     /// # Errors
-    /// See [`Fault`](super::Fault).
+    /// See [`Fault`].
     pub async fn events(&self, query: &EventQuery) -> Result<Vec<EventRow>, LocalError> {
         let EventQuery { kind, source, before, without_turns, limit } = query.clone();
         self.read(move |db| {
@@ -70,7 +70,7 @@ impl Local {
     /// One event with its payload.
     ///
     /// # Errors
-    /// See [`Fault`](super::Fault).
+    /// See [`Fault`].
     pub async fn event(&self, id: &str) -> Result<Option<Event>, LocalError> {
         let id = id.to_owned();
         self.read(move |db| {
@@ -83,7 +83,7 @@ impl Local {
     /// Deletes events and scheduled runs older than `before`, and gives their room back to the disk. Returns how many.
     ///
     /// # Errors
-    /// See [`Fault`](super::Fault). A later sweep deletes the rest.
+    /// See [`Fault`]. A later sweep deletes the rest.
     pub async fn sweep(&self, before: Timestamp) -> Result<u64, LocalError> {
         let mut swept = 0;
         let tables = ["events", "outbox", "unsettled", "keepers", "fetched"].map(|table| (table, "at"));

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::held::Sent;
 use crate::env::Env;
 
-/// The broker's clock may gain one part in so many on this machine's. NTP slews a clock by half as much.
+/// The broker's clock may gain one second on this machine's in this number of seconds. NTP slews half as fast.
 const DRIFT: u32 = 1000;
 
 /// How far the clocks of two members may differ. The reading may come from another member than a record's time.

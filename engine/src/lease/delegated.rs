@@ -165,7 +165,7 @@ impl<B: Bucket> Inner<B> {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
             } else {
-                // An expired record may be a stale one. Its release proves that it is not, and shuts out a late renewal.
+                // An expired record may be stale. A stored release proves it current, and shuts out a late renewal.
                 record.released()
             };
             let (value, sent) = (next.encode(), self.env.now());

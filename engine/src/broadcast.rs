@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::jetstream::Jetstream;
+use crate::jetstream::{Jetstream, Kind, Tally};
 
 /// The most messages that wait for one listener in memory. Later ones are lost, as on a broker.
 const WAITING: usize = 1024;
@@ -47,7 +47,7 @@ pub struct Message {
 pub struct Listener(Source);
 
 enum Source {
-    Nats(Subscriber),
+    Nats(Subscriber, Arc<Tally>),
     /// Each message comes with its subject.
     Memory(mpsc::Receiver<(String, Message)>),
 }
@@ -171,6 +171,7 @@ impl Broadcast {
                     return Err(Unknown::settled("send", subject, Cause::Disconnected));
                 }
                 let (client, Message { payload, answer_to }) = (jetstream.client(), message);
+                jetstream.tally("").sent(Kind::Message, subject.len() + payload.len());
                 let sent = match answer_to {
                     Some(inbox) => client.publish_with_reply(subject.clone(), inbox, payload).await,
                     None => client.publish(subject.clone(), payload).await,
@@ -195,7 +196,10 @@ impl Broadcast {
         Ok(Listener(match &self.medium {
             Medium::Nats(jetstream) => {
                 let subscribed = jetstream.client().subscribe(subject.clone()).await;
-                Source::Nats(subscribed.map_err(|_| Unknown::settled("listen", subject, Cause::Disconnected))?)
+                Source::Nats(
+                    subscribed.map_err(|_| Unknown::settled("listen", subject, Cause::Disconnected))?,
+                    jetstream.tally(""),
+                )
             }
             Medium::Memory(listeners) => {
                 let (sender, receiver) = mpsc::channel(WAITING);
@@ -210,7 +214,7 @@ impl Listener {
     /// The next message. `None` when the connection has ended for good.
     pub async fn next(&mut self) -> Option<Message> {
         match &mut self.0 {
-            Source::Nats(subscriber) => subscriber.next().await.map(received),
+            Source::Nats(subscriber, tally) => subscriber.next().await.map(|message| received(tally, message)),
             Source::Memory(receiver) => receiver.recv().await.map(|(_, message)| message),
         }
     }
@@ -219,15 +223,16 @@ impl Listener {
     pub async fn next_named(&mut self) -> Option<(String, Message)> {
         let name = |subject: &str| subject.rsplit('.').next().unwrap_or(subject).to_owned();
         match &mut self.0 {
-            Source::Nats(subscriber) => {
-                subscriber.next().await.map(|message| (name(&message.subject), received(message)))
+            Source::Nats(subscriber, tally) => {
+                subscriber.next().await.map(|message| (name(&message.subject), received(tally, message)))
             }
             Source::Memory(receiver) => receiver.recv().await.map(|(subject, message)| (name(&subject), message)),
         }
     }
 }
 
-fn received(message: async_nats::Message) -> Message {
+fn received(tally: &Tally, message: async_nats::Message) -> Message {
+    tally.received(Kind::Message, message.length);
     Message { payload: message.payload, answer_to: message.reply.map(|subject| subject.to_string()) }
 }
 

@@ -54,6 +54,16 @@ const PARTIAL_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs the command line. The first signal ends it in order, a second signal at once.
 pub async fn main(Cli { command, .. }: Cli) -> ExitCode {
+    erased(command).await
+}
+
+/// A crate that polls a future compiles its body again, unless its type is erased.
+#[inline(never)]
+fn erased(command: Command) -> futures_util::future::LocalBoxFuture<'static, ExitCode> {
+    Box::pin(dispatch(command))
+}
+
+async fn dispatch(command: Command) -> ExitCode {
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
         Err(error) => return fail(Exit::Failed, format_args!("no signal handler: {error}")).into(),

@@ -18,6 +18,7 @@ mod compare;
 mod console;
 mod driver;
 mod duration;
+mod entry;
 pub mod environment;
 mod exit;
 mod fleet;
@@ -58,6 +59,7 @@ mod target;
 mod timeline;
 #[cfg(feature = "rollout")]
 mod tool;
+mod traffic;
 pub mod trend;
 mod units;
 
@@ -66,4 +68,5 @@ pub use cli::Cli;
 pub use company::is_node;
 pub use console::{clear_progress, hide_progress, may_colour};
 pub use driver::main;
+pub use entry::run_process;
 pub use log::start_log;

@@ -24,6 +24,7 @@ use crate::alarm::Alarm;
 use crate::recorder::{Op, Outcome, Recorder};
 use crate::report::Found;
 use crate::sampler::Sampler;
+use crate::traffic::Traffic;
 
 /// The phase before a scenario enters its first one.
 pub(crate) const OPENING: &str = "opening";
@@ -46,6 +47,7 @@ pub(crate) struct Run {
     pub(crate) recorder: Recorder,
     pub(crate) sampler: Arc<Sampler>,
     pub(crate) found: Found,
+    pub(crate) traffic: Traffic,
     alarm: Alarm,
     phases: Mutex<Vec<(&'static str, Instant)>>,
     end: watch::Sender<Option<Instant>>,
@@ -75,6 +77,7 @@ impl Run {
             recorder,
             sampler: Arc::new(Sampler::new(env.clone(), origin)),
             found: Found::default(),
+            traffic: Traffic::default(),
             alarm: Alarm::new(env),
             phases: Mutex::default(),
             end: watch::Sender::new(None),
@@ -94,6 +97,7 @@ impl Run {
             recorder: self.recorder.clone(),
             sampler: self.sampler.clone(),
             found: self.found.clone(),
+            traffic: Traffic::default(),
             alarm: Alarm::new(&self.env),
             phases: Mutex::default(),
             end: watch::Sender::new(None),
@@ -188,6 +192,7 @@ impl Run {
         self.phases.lock().push((phase, at));
         if !self.is_part {
             self.recorder.enter_phase(at);
+            self.traffic.enter_phase();
             self.sampler.sample();
         }
     }

@@ -28,7 +28,7 @@ use coordproto::record::change::Kind;
 use engine::broker::BrokerError;
 use engine::env::Env;
 use engine::tasks::{self, Task};
-use futures_util::future::join;
+use futures_util::future::{LocalBoxFuture, join};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -124,6 +124,40 @@ pub async fn run(
 
 /// As [`run`], with every key of the node file.
 pub(crate) async fn run_with(
+    env: Env,
+    settings: (Settings, Additions),
+    seed: Option<Seed>,
+    started: impl FnOnce(&Control),
+    stop: impl Future<Output = Duration>,
+) -> Result<(), RunError> {
+    let ((serves, served), (stops, stopped)) = (oneshot::channel(), oneshot::channel());
+    let callbacks = async {
+        // An error of either channel means that the node has ended.
+        let _ended =
+            join(async { served.await.map(|control| started(&control)) }, async { stops.send(stop.await) }).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        ended = callbacks => ended,
+        ended = erased(env, settings, seed, serves, stopped) => ended,
+    }
+}
+
+/// The node without type parameters, so that it is compiled once, in this crate.
+#[inline(never)]
+fn erased(
+    env: Env,
+    settings: (Settings, Additions),
+    seed: Option<Seed>,
+    serves: oneshot::Sender<Control>,
+    stopped: oneshot::Receiver<Duration>,
+) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    let started = |control: &Control| drop(serves.send(control.clone()));
+    Box::pin(serve(env, settings, seed, started, async { stopped.await.unwrap_or_default() }))
+}
+
+async fn serve(
     env: Env,
     (settings, additions): (Settings, Additions),
     seed: Option<Seed>,

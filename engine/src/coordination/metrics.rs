@@ -3,13 +3,18 @@
 //! Uses [`crate::metrics`]. Tests: `engine/tests/metrics.rs`.
 
 use super::Coordination;
-use crate::jetstream::Jetstream;
+use crate::jetstream::{Jetstream, Traffic};
 use crate::metrics::table::is_family;
 use crate::metrics::{Latency, Metrics};
 use crate::slots::buckets::Buckets;
 use crate::store::{Bucket, Store};
 
 impl<S: Store> Coordination<Buckets<S>> {
+    /// The connection's requests and bytes by bucket and kind. Empty for a store in memory.
+    pub fn traffic(&self) -> Vec<Traffic> {
+        self.0.store.connection().map(Jetstream::traffic).unwrap_or_default()
+    }
+
     /// What this handle and its clones have counted since it was opened. It reads memory only, and works without a broker.
     ///
     /// ```

@@ -164,6 +164,7 @@ struct Asking<'a> {
     /// Every attempt starts with this batch.
     empty: Batch<'a>,
     meter: Outstanding,
+    tally: std::sync::Arc<super::Tally>,
     /// The last attempt runs the timer, even after it failed.
     attempts: Vec<Attempt<'a>>,
     /// The time of the last reply or the last new attempt.
@@ -193,7 +194,16 @@ impl<'a> Asking<'a> {
         let meter = Meter::request();
         jetstream.desk().counters.request(call.kind);
         let heard = jetstream.env().now();
-        let asking = Asking { jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
+        let asking = Asking {
+            tally: jetstream.tally(call.stream()),
+            jetstream,
+            call,
+            empty,
+            meter,
+            attempts: vec![first],
+            heard,
+            doubt: None,
+        };
         asking.sent(bytes);
         asking.attempts[0].waiting.turn().await;
         Ok(asking)
@@ -202,6 +212,7 @@ impl<'a> Asking<'a> {
     fn sent(&self, bytes: usize) {
         add(&self.jetstream.desk().counters.bytes_out, bytes);
         self.meter.sent(bytes);
+        self.tally.sent(Kind::Direct, bytes);
     }
 
     /// Starts another attempt if one is due.
@@ -292,6 +303,7 @@ impl<'a> Asking<'a> {
     /// Returns the result if this message completes it.
     fn take(&mut self, n: usize, message: Message) -> Option<BatchGet> {
         self.meter.received(message.length);
+        self.tally.received(Kind::Direct, message.length);
         let attempt = &mut self.attempts[n];
         if attempt.failed {
             return None;

@@ -21,6 +21,7 @@ use super::counters::Stats;
 use super::lame_duck::{Held, Mover};
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
+use super::traffic::{Tally, Traffic};
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
@@ -118,6 +119,7 @@ struct Inner {
     desk: Arc<ReplyRouter>,
     /// The permits of each stream. A stream without a leader blocks no other stream.
     permits: Mutex<HashMap<Box<str>, StreamPermits>>,
+    tallies: Mutex<HashMap<Box<str>, Arc<Tally>>>,
     resend_limit: Mutex<ResendLimit>,
     request_timeout: Duration,
     /// The highest known sequence of each stream.
@@ -204,6 +206,7 @@ impl Jetstream {
             client,
             desk,
             permits: Mutex::default(),
+            tallies: Mutex::default(),
             resend_limit: Mutex::default(),
             request_timeout: options.request_timeout,
             marks: Mutex::default(),
@@ -245,6 +248,15 @@ impl Jetstream {
     /// The counters of this connection.
     pub fn stats(&self) -> Stats {
         self.0.desk.counters.snapshot(self.0.desk.waiting())
+    }
+
+    /// The requests and bytes of this connection by bucket and kind, in no order.
+    pub fn traffic(&self) -> Vec<Traffic> {
+        self.0.tallies.lock().iter().flat_map(|(bucket, tally)| tally.rows(bucket)).collect()
+    }
+
+    pub(crate) fn tally(&self, bucket: &str) -> Arc<Tally> {
+        self.0.tallies.lock().entry(bucket.into()).or_default().clone()
     }
 
     /// The largest payload that the broker accepts, in bytes, headers included.

@@ -2,6 +2,7 @@
 //!
 //! Uses `connection`. Tests: `engine/tests/jetstream.rs`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::header::HeaderMap;
@@ -14,9 +15,10 @@ use tokio::sync::watch;
 
 use super::batch_get::Record;
 use super::connection::Jetstream;
-use super::counters::add;
+use super::counters::{Kind, add};
 use super::lame_duck::OpenScan;
 use super::reply_router::Link;
+use super::traffic::Tally;
 use crate::env::Instant;
 use crate::meter::Meter;
 use crate::tasks;
@@ -55,6 +57,7 @@ pub(super) struct Deliveries {
     pub(super) heard: Instant,
     /// The sequence number of the last delivery.
     pub(super) delivered: u64,
+    pub(super) tally: Arc<Tally>,
     ended: bool,
     _open: OpenScan,
 }
@@ -85,6 +88,7 @@ impl Deliveries {
             losses,
             heard: jetstream.env().now(),
             delivered: 0,
+            tally: jetstream.tally(stream.strip_prefix("KV_").unwrap_or(stream)),
             ended: false,
             _open: open,
         })
@@ -122,6 +126,7 @@ impl Deliveries {
         let message = heard.map_err(|cause| self.unknown(cause))?;
         self.heard = self.jetstream.env().now();
         add(&self.jetstream.desk().counters.bytes_in, message.length);
+        self.tally.received(Kind::ConsumerNext, message.length);
         Meter::delivered(message.length);
         Ok(message)
     }

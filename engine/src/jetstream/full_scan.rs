@@ -148,6 +148,7 @@ impl Pull {
         jetstream.desk().counters.request(Kind::ConsumerNext);
         add(&jetstream.desk().counters.bytes_out, bytes);
         meter.sent(bytes);
+        deliveries.tally.sent(Kind::ConsumerNext, bytes);
         Ok(Pull { _meter: meter, left: DRAIN_BYTES })
     }
 

@@ -33,6 +33,7 @@ mod reply_router;
 mod request;
 mod resend;
 mod stream;
+mod traffic;
 // Public only for the benches, which measure it without a broker.
 #[doc(hidden)]
 pub mod pending;
@@ -47,3 +48,5 @@ pub use full_scan::FullScan;
 pub use message::Asked;
 pub use publish::{Tombstone, Write};
 pub use reply_router::Link;
+pub(crate) use traffic::Tally;
+pub use traffic::Traffic;

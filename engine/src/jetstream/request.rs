@@ -137,17 +137,19 @@ impl Jetstream {
         let sent = call.message(reply.clone());
         let bytes = wire_len(&sent.subject, sent.headers.as_ref(), &sent.payload) + reply.len();
         self.hand_over(&call, &waiting, sent).await?;
-        let meter = Meter::request();
+        let (meter, tally) = (Meter::request(), self.tally(call.stream()));
         let counters = &self.desk().counters;
         counters.request(call.kind);
         add(&counters.bytes_out, bytes);
         meter.sent(bytes);
+        tally.sent(call.kind, bytes);
         waiting.turn().await;
         let mut best = None;
         loop {
             match waiting.next().await {
                 Event::Reply(message) => {
                     meter.received(message.length);
+                    tally.received(call.kind, message.length);
                     match judge(&message) {
                         Judged::Final(result) => {
                             if let Some(sent) = last_sent {
@@ -171,6 +173,7 @@ impl Jetstream {
                         add(&counters.bytes_out, bytes);
                         meter.resent();
                         meter.sent(bytes);
+                        tally.sent(call.kind, bytes);
                         last_sent = Some(now);
                         waiting.resend_at(self.resend_after(now));
                     } else {

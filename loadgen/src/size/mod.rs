@@ -533,7 +533,11 @@ impl Scenario for Size {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
-        vec![("load", json!(self.chosen())), ("sizing", json!(self.sizing()))]
+        vec![
+            ("load", json!(self.chosen())),
+            ("sizing", json!(self.sizing())),
+            ("traffic", json!(self.run.traffic.rows())),
+        ]
     }
 
     fn faults(&self) -> Vec<Fault> {

@@ -133,8 +133,24 @@ enum Command {
     LockGuard(lock::guard::Args),
 }
 
-/// Runs the command of this process, and returns its exit code.
+/// Starts a runtime, runs the command of this process, and returns its exit code.
+#[tokio::main]
+pub async fn main() -> ExitCode {
+    command().await
+}
+
+/// As [`main`], on the caller's runtime.
 pub async fn run() -> ExitCode {
+    command().await
+}
+
+/// A crate that polls a future compiles its body again, unless its type is erased.
+#[inline(never)]
+fn command() -> futures_util::future::LocalBoxFuture<'static, ExitCode> {
+    Box::pin(read_and_dispatch())
+}
+
+async fn read_and_dispatch() -> ExitCode {
     let cli = arguments();
     // These commands have children, whose orphans come to process 1.
     if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {

@@ -25,6 +25,7 @@ use crate::limits;
 use crate::rate::Rate;
 use crate::run::Run;
 use crate::target::{Target, Unavailable};
+use crate::traffic::Source;
 
 /// The first part of the names of a real fleet's buckets.
 pub(super) const PREFIX: &str = "crewlet";
@@ -90,9 +91,15 @@ pub(super) async fn with<T>(
     let messages = Arc::new(Messages::start(run, &mut settings).await?);
     let work = async |controls: &[Control]| {
         let (run, controls) = (run.clone(), controls.to_vec());
+        let of_nodes = controls.iter().filter_map(|control| match &control.deps().plane {
+            Plane::Nats(node) => Some((Source::Nodes, node.clone())),
+            Plane::Memory(_) => None,
+        });
+        run.traffic.watch(of_nodes.chain([(Source::Generator, observer.clone())]).collect());
         let mut nodes = Nodes { run, options, observer, controls, messages, seats: 0, markers: 0, load: None };
         let done = work(&mut nodes).await;
         nodes.pause().await;
+        nodes.run.traffic.watch(Vec::new());
         done
     };
     Box::pin(in_process::with_nodes(run, settings, work)).await

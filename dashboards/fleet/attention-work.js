@@ -110,7 +110,7 @@ export function serverItems(fleet) {
  * @returns {Item[]}
  */
 export function inboxItems(limits) {
-  const what = { webhooks: "unverified webhooks", webhook_bytes: "bytes of unverified webhooks" };
+  const what = { bytes: "bytes", webhooks: "unverified webhooks", webhook_bytes: "bytes of unverified webhooks" };
   const lines = groups(limits, ({ limit, integration }) => `${limit} ${integration}`);
   return limits.length === 0 ? [] : [{
     key: "inbox_full", level: "bad", title: "The inbox is full, and refuses senders", route: routeTo("seats", []),

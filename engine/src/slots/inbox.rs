@@ -18,7 +18,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
-use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, FailedTurns, Hook, Waiting, seat_of};
+use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, FailedTurns, Hook, Posted, Waiting, seat_of};
 use coordproto::record::journal::{Head, entries_of};
 use coordproto::record::keyed::Keyed;
 use coordproto::record::status::cut;
@@ -47,6 +47,12 @@ const DEAD_LETTER_BYTES: usize = 16 << 10;
 
 /// The most purges at the same time. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
+
+/// The most records of unknown size in one request. Each may have 1 MiB, and a broker drops a client that is 64 MiB behind.
+const UNSIZED_AT_ONCE: usize = 10;
+
+/// The most parts of one listing. A caller that asks for thousands of records gets larger parts, to meet its deadline.
+const PARTS_MAX: usize = 10;
 
 /// The inboxes of a fleet. Clones share the bucket.
 pub struct Inbox<S: Store> {
@@ -328,10 +334,7 @@ impl<S: Store> Inbox<S> {
         let by = self.bucket.env().now() + LIST_WITHIN;
         let found = match self.bucket.index(filter, by).await {
             Ok(index) if index.is_empty() => return Ok(Vec::new()),
-            Ok(index) if index.len() <= limit => {
-                let keys: Vec<Key> = index.keys().collect();
-                self.bucket.since(filter, &keys, index.last_seq, by).await
-            }
+            Ok(index) if index.len() <= limit => self.read_in_parts(filter, &index, by).await,
             Ok(index) => self.first(filter, Some(&index), after, limit, by).await,
             Err(Unknown { cause: Cause::TooMany { .. }, .. }) => self.first(filter, None, after, limit, by).await,
             Err(unknown) => Err(unknown),
@@ -346,6 +349,19 @@ impl<S: Store> Inbox<S> {
             Some(record.map(|record| Row { record, revision: row.revision }))
         };
         found.into_iter().filter_map(read).collect()
+    }
+
+    /// All records of an index. The ids of webhooks state their sizes, so small ones need only one request.
+    async fn read_in_parts(&self, filter: &Filter, index: &Index, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
+        let (keys, mut found): (Vec<Key>, _) = (index.keys().collect(), Vec::new());
+        let add = |sum: u64, key: &Key| sum.checked_add(Posted::bytes_of(&key.segments().nth(2)?)?);
+        let is_small = filter.as_str() == Hook::filter().as_str()
+            && keys.iter().try_fold(0, add).is_some_and(|bytes| bytes <= (UNSIZED_AT_ONCE as u64) << 20);
+        let parts = if is_small { 1 } else { PARTS_MAX };
+        for part in keys.chunks(keys.len().div_ceil(parts).max(UNSIZED_AT_ONCE)) {
+            found.extend(self.bucket.since(filter, part, index.last_seq, by).await?);
+        }
+        Ok(found)
     }
 
     /// The first records of a long queue, in their order. A stale replica still has some that were removed, and the leader's

@@ -11,6 +11,9 @@ use crate::listing::{Index, StreamState};
 /// The most records in the bucket. Dead letters, journals, unverified webhooks and each seat's own records count too.
 pub const RECORDS_MAX: u64 = 200_000;
 
+/// The most bytes of all those records, as the broker counts them on one replica.
+const BYTES_MAX: u64 = 4096 << 20;
+
 /// The most unverified webhooks of one integration, and of the fleet. A flood for one integration leaves room for the others.
 const OF_INTEGRATION: Load = Load { count: 10_000, bytes: 64 << 20 };
 const OF_FLEET: Load = Load { count: 30_000, bytes: 256 << 20 };
@@ -33,9 +36,12 @@ pub enum Limit {
     Webhooks,
     /// The bytes of unverified webhooks.
     WebhookBytes,
+    /// The bytes of all records of the bucket.
+    Bytes = 4,
     /// A limit of a newer build.
+    // Serde needs this variant last. It keeps its released number.
     #[serde(other)]
-    Other,
+    Other = 3,
 }
 
 /// A limit that is reached.
@@ -58,6 +64,7 @@ impl fmt::Display for Full {
         let Full { limit, integration, waiting, most } = self;
         let what = match limit {
             Limit::Records | Limit::Other => "records",
+            Limit::Bytes => "bytes",
             Limit::Webhooks => "unverified webhooks",
             Limit::WebhookBytes => "bytes of unverified webhooks",
         };
@@ -96,6 +103,8 @@ fn reached(limit: Limit, integration: Option<&str>, waiting: u64, most: u64) -> 
 pub struct Backlog {
     last_seq: u64,
     records: u64,
+    /// `None` if they were not measured.
+    bytes: Option<u64>,
     hooks: Load,
     integrations: BTreeMap<String, Load>,
 }
@@ -103,7 +112,18 @@ pub struct Backlog {
 impl Backlog {
     /// The backlog as far as the stream's state shows it. It decides about messages only.
     pub fn of_stream(StreamState { last_seq, records, .. }: StreamState) -> Backlog {
-        Backlog { last_seq, records, hooks: Load::default(), integrations: BTreeMap::new() }
+        Backlog { last_seq, records, bytes: None, hooks: Load::default(), integrations: BTreeMap::new() }
+    }
+
+    /// The same with the size of all records. Without it, the limit in bytes does not apply.
+    #[must_use]
+    pub fn with_bytes(self, bytes: u64) -> Backlog {
+        Backlog { bytes: Some(bytes), ..self }
+    }
+
+    /// Whether the bucket has enough records to reach the limit in bytes.
+    pub fn may_exceed_bytes(&self) -> bool {
+        self.records.saturating_mul(WRITE_BYTES_MAX) >= BYTES_MAX
     }
 
     /// The backlog from the index of all unverified webhooks.
@@ -126,12 +146,22 @@ impl Backlog {
 
     /// The limit that refuses a webhook of `integration`. `None` as the integration asks about a message.
     pub fn refuses(&self, integration: Option<&str>) -> Option<Full> {
-        self.after(integration, 0)
+        self.after(integration, 0).or_else(|| self.bytes_after(0))
     }
 
     /// Whether the sender still has room at a later revision, after any writes in between.
     pub fn has_room_at(&self, integration: Option<&str>, revision: u64) -> bool {
+        self.has_room_but_for_bytes_at(integration, revision)
+            && self.bytes_after(revision.saturating_sub(self.last_seq)).is_none()
+    }
+
+    /// As [`Backlog::has_room_at`], without the limit on the bytes of all records.
+    pub fn has_room_but_for_bytes_at(&self, integration: Option<&str>, revision: u64) -> bool {
         self.after(integration, revision.saturating_sub(self.last_seq)).is_none()
+    }
+
+    fn bytes_after(&self, writes: u64) -> Option<Full> {
+        reached(Limit::Bytes, None, self.bytes?.saturating_add(writes.saturating_mul(WRITE_BYTES_MAX)), BYTES_MAX)
     }
 
     fn after(&self, integration: Option<&str>, writes: u64) -> Option<Full> {
@@ -143,7 +173,7 @@ impl Backlog {
 
     /// Every limit that is reached.
     pub fn full(&self) -> Vec<Full> {
-        let fleet = [self.refuses(None), self.hooks.full(OF_FLEET, None, 0)];
+        let fleet = [self.after(None, 0), self.bytes_after(0), self.hooks.full(OF_FLEET, None, 0)];
         let each = self.integrations.iter().map(|(name, load)| load.full(OF_INTEGRATION, Some(name), 0));
         fleet.into_iter().chain(each).flatten().collect()
     }
@@ -181,6 +211,17 @@ mod tests {
         let why = full.refuses(None).unwrap().to_string();
         assert_eq!(why, "the inbox holds 200000 records, and its limit is 200000");
         assert_eq!(limit(&full, "shop"), Some((Limit::Records, false)));
+    }
+
+    #[test]
+    fn bytes_at_the_limit_refuse_senders() {
+        let below = Backlog::of_stream(stream(5000)).with_bytes(BYTES_MAX - WRITE_BYTES_MAX - 1);
+        assert!(below.has_room_at(None, 1_000_001) && !below.has_room_at(None, 1_000_002));
+        assert_eq!(below.clone().with_bytes(BYTES_MAX - 1).full(), []);
+        let full = below.with_bytes(BYTES_MAX).refuses(None).unwrap();
+        assert_eq!(full.to_string(), "the inbox holds 4294967296 bytes, and its limit is 4294967296");
+        let read: [Limit; 2] = serde_json::from_str(r#"["bytes", "newer"]"#).unwrap();
+        assert_eq!((read, Limit::Other as u8), ([full.limit, Limit::Other], 3));
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl Posted {
     }
 
     /// The size in bytes that [`Posted::named`] wrote into an id.
-    pub(super) fn bytes_of(id: &str) -> Option<u64> {
+    pub fn bytes_of(id: &str) -> Option<u64> {
         let (_random, size) = id.strip_prefix("hook-")?.split_once('-')?;
         Some(u64::from(size.strip_suffix('k')?.parse::<u16>().ok()?) << 10)
     }

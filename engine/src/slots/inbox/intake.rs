@@ -20,6 +20,9 @@ use crate::store::{Bucket, Store, operation};
 /// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
 const REFUSES_FOR: Duration = Duration::from_secs(1);
 
+/// How long a measurement of the bucket's bytes admits senders. Near that limit, each message would otherwise need one.
+const ADMITS_FOR: Duration = Duration::from_secs(1);
+
 /// How long [`Inbox::refusing`] reports a limit after its last measurement.
 const REPORTED_FOR: Duration = Duration::from_secs(60);
 
@@ -93,12 +96,22 @@ impl<S: Store> Inbox<S> {
         operation::list(&self.bucket, self.oldest("hooks", &Posted::filter(), after, limit)).await
     }
 
-    /// The limits that are reached now, in one request.
+    /// The limits that are reached now, in one request. A bucket with thousands of records needs a second one.
     ///
     /// # Errors
     /// Unknown.
     pub async fn full(&self) -> Result<Vec<Full>, Unknown> {
-        operation::list(&self.bucket, async { Ok(self.measure(true, self.bucket.deadline()).await?.full()) }).await
+        operation::list(&self.bucket, async {
+            let by = self.bucket.deadline();
+            let backlog = self.measure(true, by).await?;
+            let mut found = backlog.full();
+            if backlog.may_exceed_bytes() {
+                let of_stream = self.measure(false, by).await?.full();
+                found.extend(others(of_stream, &found));
+            }
+            Ok(found)
+        })
+        .await
     }
 
     /// The limits that this process found reached within the last minute. It sends no request.
@@ -127,7 +140,12 @@ impl<S: Store> Inbox<S> {
             let rule = format!("a delivery has at most {} as JSON", input::bytes(most as u64));
             return Err(BadArgument::new("value", format!("{bytes} bytes for {key}"), rule).into());
         }
-        if let Some(full) = self.refuses(integration).await? {
+        // A webhook becomes a message, and the index of webhooks does not have the bucket's bytes.
+        let full = match self.refuses(None).await? {
+            None if integration.is_some() => self.refuses(integration).await?,
+            full => full,
+        };
+        if let Some(full) = full {
             return Ok(Offered::Refused(full));
         }
         let announcement = self.create(op, &key, value).await?;
@@ -145,13 +163,18 @@ impl<S: Store> Inbox<S> {
         let _measuring = gauge.measuring.lock().await;
         let mut known = Vec::new();
         if let Some((at, backlog)) = &*gauge.last.lock() {
-            if backlog.has_room_at(integration, self.intake.revision.load(Ordering::Relaxed)) {
+            let revision = self.intake.revision.load(Ordering::Relaxed);
+            if backlog.has_room_at(integration, revision) {
                 return Ok(None);
             }
-            if let Some(full) = backlog.refuses(integration).filter(|_| env.now() < *at + REFUSES_FOR) {
-                return Ok(Some(full));
+            let age = env.now().since(*at);
+            match backlog.refuses(integration) {
+                Some(full) if age < REFUSES_FOR => return Ok(Some(full)),
+                None if age < ADMITS_FOR && backlog.has_room_but_for_bytes_at(integration, revision) => {
+                    return Ok(None);
+                }
+                Some(_) | None => known = backlog.full(),
             }
-            known = backlog.full();
         }
         let backlog = self.measure(integration.is_some(), by).await?;
         for full in others(backlog.full(), &known) {
@@ -171,7 +194,11 @@ impl<S: Store> Inbox<S> {
                 index => index.map(|index| Backlog::of_hooks(&index)),
             }
         } else {
-            self.bucket.standing(by).await.map(Backlog::of_stream)
+            match self.bucket.head(by).await {
+                Ok(Some(head)) => Ok(Backlog::of_stream(head.stream).with_bytes(head.bytes)),
+                Ok(None) => self.bucket.standing(by).await.map(Backlog::of_stream),
+                Err(unknown) => Err(unknown),
+            }
         };
         backlog.map_err(|unknown| unknown.during("measure", INBOX.name))
     }
@@ -195,6 +222,7 @@ mod tests {
     use crate::store::counting::Counting;
     use crate::store::faulty::{Fault, Faulty, Verb};
     use crate::store::memory::Memory;
+    use crate::store::{Expect, Put, Write};
 
     async fn open<S: Store>(store: &S) -> Inbox<S> {
         let settings = Settings { prefix: "t".into(), replicas: 1, retention: coordproto::slot::Retention::default() };
@@ -254,6 +282,40 @@ mod tests {
         }
         env.sleep(REFUSES_FOR).await;
         assert!(matches!(inbox.offer_webhook(&webhook("shop", 1000, 1), 0).await, Ok(Offered::Stored(_))));
+        assert_eq!(inbox.refusing(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn offers_at_the_limit_in_bytes_are_refused_until_messages_leave() {
+        let env = Env::seeded(1);
+        let store = Counting::new(Memory::new(env.clone()));
+        let (inbox, value) = (open(&store).await, bytes::Bytes::from(vec![0; 1_000_000]));
+        // The records share one buffer.
+        let fill = async |seat: &str, megabytes: u64| {
+            for n in 0..megabytes {
+                let key = Waiting::key_of((seat, &n.to_string())).unwrap();
+                let put = inbox.bucket.put(&key, Write::Value(value.clone()), Expect::Any).await;
+                assert!(matches!(put, Ok(Put::Stored(_))));
+            }
+        };
+        fill("ada", 4294).await;
+        store.take();
+        for n in 0..100 {
+            assert!(matches!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored(_))));
+        }
+        assert_eq!(store.take().total(), 101, "one measurement, also just below the limit");
+
+        fill("bob", 1).await;
+        env.sleep(ADMITS_FOR).await;
+        store.take();
+        let Ok(Offered::Refused(full)) = inbox.offer("alpha", &message(100)).await else { panic!("not refused") };
+        assert_eq!(inbox.offer_webhook(&webhook("shop", 0, 1), 0).await, Ok(Offered::Refused(full.clone())));
+        assert_eq!((full.limit, store.take().total()), (Limit::Bytes, 1));
+        assert_eq!((inbox.refusing(), inbox.full().await), (vec![full.clone()], Ok(vec![full])));
+
+        assert_eq!(inbox.clear("bob").await, Ok(1));
+        env.sleep(REFUSES_FOR).await;
+        assert!(matches!(inbox.offer("alpha", &message(100)).await, Ok(Offered::Stored(_))));
         assert_eq!(inbox.refusing(), []);
     }
 

@@ -1,9 +1,13 @@
 //! Reads a seat's deliveries from the oldest on, at a cost that does not grow with their number.
 //!
-//! An index names every key, and has no order. So one scan orders a long queue, and the holder keeps that order.
-//! Tests: `tests/src/cases/journal.rs`.
+//! An index names every key, and has no order. So one scan orders a long queue, and the holder keeps that order, with the
+//! sizes that it has seen. Tests: `queue/tests.rs`, `tests/src/cases/journal.rs`.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::{HashSet, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
@@ -12,37 +16,62 @@ use coordproto::listing::{Index, Version};
 use coordproto::record::delivery::{DeadLetter, FailedTurns, Waiting};
 use coordproto::record::keyed::Keyed;
 
-use super::{Inbox, Letter};
+use super::{Inbox, Letter, UNSIZED_AT_ONCE};
 use crate::env::Instant;
 use crate::slots::table::Row;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Bucket, Copy, KeyScan, Store, Values, operation};
 
-/// A read of more deliveries than this waits for its process's other such reads, because each may have 1 MiB.
+/// A read of more deliveries of unknown size waits for its process's other such reads, because each may have 1 MiB.
 const SMALL_READ: usize = 2;
+
+/// Above this many bytes, a scan finds the order of a short queue at a lower cost than its remaining values do.
+const UNORDERED_BYTES_MAX: usize = 2 << 20;
 
 /// How long a scan waits for its next key.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// The order of a long inbox, as the seat's holder remembers it.
+/// The order of an inbox that needs several turns, as the seat's holder remembers it.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Backlog {
-    keys: VecDeque<Key>,
+    /// Each with the size of its record, once it was read.
+    keys: VecDeque<(Key, Option<usize>)>,
     /// A sequence of the stream at which all of them were stored.
     seq: u64,
-    /// How many fitted into the last read. 0 before the first.
-    fitted: usize,
 }
 
 impl Backlog {
     /// Forgets a delivery that left the inbox.
     pub fn forget(&mut self, id: &str) {
-        if let Some(position) = self.keys.iter().position(|key| id_of(key).is_some_and(|known| known == id)) {
+        if let Some(position) = self.keys.iter().position(|(key, _)| id_of(key).is_some_and(|known| known == id)) {
             self.keys.remove(position);
         }
         if self.keys.is_empty() {
             *self = Backlog::default();
+        }
+    }
+
+    /// The keys at these positions that may still fit into `bytes` after `read`, and how many of them have no known size.
+    fn next_read(&self, positions: Range<usize>, mut read: usize, bytes: usize) -> (Vec<Key>, usize) {
+        let (mut keys, mut without_size) = (Vec::new(), 0);
+        for (key, size) in self.keys.iter().take(positions.end).skip(positions.start) {
+            let is_first = read == 0;
+            read += size.unwrap_or(1);
+            if (read > bytes && !is_first) || without_size == UNSIZED_AT_ONCE {
+                break;
+            }
+            without_size += usize::from(size.is_none());
+            keys.push(key.clone());
+        }
+        (keys, without_size)
+    }
+
+    /// Replaces the first `asked` keys by those that a read found.
+    fn learn(&mut self, asked: usize, found: &[(Key, Row)]) {
+        self.keys.drain(..asked);
+        for (key, row) in found.iter().rev() {
+            self.keys.push_front((key.clone(), Some(row.record.len())));
         }
     }
 }
@@ -70,23 +99,38 @@ impl<S: Store> Inbox<S> {
             let read = async {
                 if backlog.keys.is_empty() {
                     let index = self.index_if_short(&filter, by).await?;
-                    if let Some(index) = index.as_ref().filter(|index| index.len() <= limit) {
-                        let keys: Vec<Key> = index.keys().collect();
-                        let (letters, found) = self.fitting(&filter, &keys, index.last_seq, bytes, by).await?;
-                        return Ok(Front { is_all: letters.len() == found.len(), letters, through: index.last_seq });
+                    if let Some(index) = index.as_ref().filter(|index| index.len() <= limit)
+                        && let Some(found) = self.read_short(&filter, index, by).await?
+                    {
+                        let letters = self.fitting(&found, bytes)?;
+                        let is_all = letters.len() == found.len();
+                        if !is_all {
+                            backlog.seq = index.last_seq;
+                            backlog.learn(0, &found);
+                        }
+                        return Ok(Front { letters, is_all, through: index.last_seq });
                     }
                     *backlog = self.order(&filter, index.as_ref(), by).await?;
                 }
-                // Large deliveries would be read many times before their turn.
-                let width = if backlog.fitted == 0 { limit } else { limit.min(2 * backlog.fitted) };
-                let keys: Vec<Key> = backlog.keys.iter().take(width).cloned().collect();
-                let (letters, found) = self.fitting(&filter, &keys, backlog.seq, bytes, by).await?;
-                backlog.keys.drain(..keys.len());
-                found.into_iter().rev().for_each(|key| backlog.keys.push_front(key));
-                backlog.fitted = letters.len();
-                Ok(Front { letters, is_all: false, through: 0 })
+                let (mut found, mut asked) = (Vec::new(), 0);
+                loop {
+                    let (keys, without_size) = backlog.next_read(asked..limit, bytes_of(&found), bytes);
+                    if keys.is_empty() {
+                        break;
+                    }
+                    found.extend(self.read_rows(&filter, &keys, without_size, backlog.seq, by).await?);
+                    asked += keys.len();
+                }
+                found.sort_unstable_by_key(|(_, row)| row.revision);
+                backlog.learn(asked, &found);
+                Ok(Front { letters: self.fitting(&found, bytes)?, is_all: false, through: 0 })
             };
-            read.await.map_err(|unknown: Unknown| unknown.during("waiting", filter.as_str()).into())
+            let front: Result<Front, Unknown> = read.await;
+            if front.is_err() && self.bucket.may_be_lost(backlog.seq) {
+                // After the store went back to an older copy, every replica is stale for this sequence.
+                *backlog = Backlog::default();
+            }
+            Ok(front.map_err(|unknown| unknown.during("waiting", filter.as_str()))?)
         })
         .await
     }
@@ -121,7 +165,7 @@ impl<S: Store> Inbox<S> {
                     return Ok(None);
                 }
             }
-            let fits = found.len() <= limit && found.iter().map(|(_, row)| row.record.len()).sum::<usize>() <= bytes;
+            let fits = found.len() <= limit && bytes_of(&found) <= bytes;
             if !fits || !found.iter().any(|(_, row)| row.revision == announced) {
                 return Ok(None);
             }
@@ -191,32 +235,53 @@ impl<S: Store> Inbox<S> {
         }
     }
 
-    /// Reads `keys`. Returns the oldest that fit into `bytes`, and the keys of all that exist, in their order.
-    async fn fitting(
+    /// All deliveries of a short queue, the oldest first. `None` if they are too large to read together.
+    async fn read_short(
+        &self,
+        filter: &Filter,
+        index: &Index,
+        by: Instant,
+    ) -> Result<Option<Vec<(Key, Row)>>, Unknown> {
+        let (keys, mut found): (Vec<Key>, _) = (index.keys().collect(), Vec::new());
+        for keys in keys.chunks(UNSIZED_AT_ONCE) {
+            if bytes_of(&found) > UNORDERED_BYTES_MAX {
+                return Ok(None);
+            }
+            found.extend(self.read_rows(filter, keys, keys.len(), index.last_seq, by).await?);
+        }
+        found.sort_unstable_by_key(|(_, row)| row.revision);
+        Ok(Some(found))
+    }
+
+    /// Those of `keys` that exist, in any order.
+    async fn read_rows(
         &self,
         filter: &Filter,
         keys: &[Key],
+        without_size: usize,
         seq: u64,
-        bytes: usize,
         by: Instant,
-    ) -> Result<(Vec<Letter<Waiting>>, Vec<Key>), Unknown> {
-        if keys.is_empty() {
-            return Ok((Vec::new(), Vec::new()));
-        }
-        let _alone = if keys.len() > SMALL_READ { Some(self.large_read.lock().await) } else { None };
+    ) -> Result<Vec<(Key, Row)>, Unknown> {
+        let _alone = if without_size > SMALL_READ {
+            let alone = self.bucket.env().within(by, self.large_read.lock()).await;
+            Some(alone.map_err(|_late| Unknown::settled("read", filter.as_str(), Cause::Timeout))?)
+        } else {
+            None
+        };
         let found = self.bucket.since(filter, keys, seq, by).await?.into_iter();
-        let mut found: Vec<(Key, Row)> =
-            found.filter_map(|(key, version)| Some((key, Row::live(Some(version))?))).collect();
-        found.sort_unstable_by_key(|(_, row)| row.revision);
-        let (mut letters, mut keys, mut read) = (Vec::new(), Vec::new(), 0);
+        Ok(found.filter_map(|(key, version)| Some((key, Row::live(Some(version))?))).collect())
+    }
+
+    /// The first of `found`, and those after it that fit into `bytes`.
+    fn fitting(&self, found: &[(Key, Row)], bytes: usize) -> Result<Vec<Letter<Waiting>>, Unknown> {
+        let (mut letters, mut read) = (Vec::new(), 0);
         for (key, row) in found {
             read += row.record.len();
             if read <= bytes || letters.is_empty() {
-                letters.push(Letter::decode(&self.bucket, &key, row)?);
+                letters.push(Letter::decode(&self.bucket, key, row.clone())?);
             }
-            keys.push(key);
         }
-        Ok((letters, keys))
+        Ok(letters)
     }
 
     /// Orders a long queue. What a stale replica lacks is found after the others have left.
@@ -230,7 +295,7 @@ impl<S: Store> Inbox<S> {
             return Err(Unknown::settled("read", filter.as_str(), Cause::Stale { answered: 0, known }));
         };
         let seq = known.max(last.revision);
-        Ok(Backlog { keys: found.into_iter().map(|(key, _)| key).collect(), seq, fitted: 0 })
+        Ok(Backlog { keys: found.into_iter().map(|(key, _)| (key, None)).collect(), seq })
     }
 
     /// The keys that one member has, without values, in the order of their revisions. With `may_end_early`, the
@@ -265,6 +330,10 @@ fn keep_named(found: &mut Vec<(Key, Version)>, index: &Index) {
     let named = index.named_of(found.iter().map(|(key, _)| key.clone()).collect());
     let mut named: HashSet<Key> = named.into_iter().collect();
     found.retain(|(key, _)| named.remove(key));
+}
+
+fn bytes_of(found: &[(Key, Row)]) -> usize {
+    found.iter().map(|(_, row)| row.record.len()).sum()
 }
 
 fn id_of(key: &Key) -> Option<String> {

@@ -25,6 +25,12 @@ use crate::plane::{Plane, on};
 /// The longest wait of one acquire. The rest of the request's time is for the last claim.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// The most acquires that wait on a node for one lease. A crowd there leaves room to wait for other leases.
+const WAITERS_OF_LEASE_MAX: usize = 256;
+
+/// The most acquires that wait on a node for all leases.
+pub(crate) const WAITERS_MAX: usize = 512;
+
 /// The shortest TTL. It leaves a holder 750 ms.
 pub(crate) const TTL_MIN: Duration = Duration::from_secs(1);
 
@@ -56,6 +62,8 @@ pub(crate) enum LeaseError {
     Reserved(String),
     #[error("the node is stopping")]
     Stopping,
+    #[error("the lease is held, and the node has reached its limit of {most} acquires that wait for {what}")]
+    Busy { most: usize, what: &'static str },
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -173,7 +181,7 @@ impl Leases {
         if first.is_ok() || env.now() >= until {
             return Ok(first);
         }
-        let queue = self.queues.join(name.as_str());
+        let queue = self.queues.join(name.as_str())?;
         let _front = env.within(until, queue.front()).await;
         loop {
             if is_stopping() {

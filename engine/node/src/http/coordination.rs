@@ -12,7 +12,7 @@ use utoipa_axum::routes;
 
 use super::{Api, ApiError, Places, charges, draining, leases, limits, take_place};
 use crate::charges::Charges;
-use crate::leases::Leases;
+use crate::leases::{Leases, WAITERS_MAX};
 use crate::plane::Plane;
 use crate::runtime::Runtime;
 
@@ -29,14 +29,17 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
         .routes(routes!(leases::list))
         .routes(routes!(charges::spent))
         .routes(routes!(charges::charge));
-    let limited = |class: OpenApiRouter<Api>| {
+    let limited = |class: OpenApiRouter<Api>, most: usize| {
         class
             .layer(DefaultBodyLimit::disable())
             .layer(RequestBodyLimitLayer::new(BODY_BYTES_MAX))
             .layer(map_response_with_state(BODY_BYTES_MAX, limits::name_body))
-            .layer(from_fn_with_state(Places::new(api, CLIENTS_MAX), take_place))
+            .layer(from_fn_with_state(Places::new(api, most), take_place))
     };
-    limited(acquires).merge(limited(holders)).merge(limited(others))
+    // An acquire keeps its place while it waits. Full queues must leave places for the acquires of free leases.
+    limited(acquires, WAITERS_MAX + CLIENTS_MAX)
+        .merge(limited(holders, CLIENTS_MAX))
+        .merge(limited(others, CLIENTS_MAX))
 }
 
 /// The parts behind these routes, or 503 while the node is not connected.

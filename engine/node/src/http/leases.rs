@@ -134,6 +134,7 @@ impl From<LeaseError> for Failure {
                     .hint("use another class, such as `lock`"),
             ),
             LeaseError::Stopping => Failure::undecided("draining", error, false),
+            LeaseError::Busy { .. } => Failure::undecided("busy", error, false),
             LeaseError::Store(error) => error.into(),
         }
     }

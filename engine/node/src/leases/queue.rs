@@ -8,6 +8,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{self, MutexGuard, Notify};
 
+use super::{LeaseError, WAITERS_MAX, WAITERS_OF_LEASE_MAX};
+
 /// The queues by the lease's name. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Queues(Arc<Mutex<HashMap<String, Counted>>>);
@@ -30,11 +32,17 @@ pub(super) struct Waiter<'a> {
 }
 
 impl Queues {
-    pub(super) fn join<'a>(&'a self, name: &'a str) -> Waiter<'a> {
+    pub(super) fn join<'a>(&'a self, name: &'a str) -> Result<Waiter<'a>, LeaseError> {
         let mut queues = self.0.lock();
+        if queues.values().map(|(waiters, _)| waiters).sum::<usize>() >= WAITERS_MAX {
+            return Err(LeaseError::Busy { most: WAITERS_MAX, what: "any lease" });
+        }
         let (waiters, queue) = queues.entry(name.to_owned()).or_default();
+        if *waiters >= WAITERS_OF_LEASE_MAX {
+            return Err(LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" });
+        }
         *waiters += 1;
-        Waiter { queues: self, name, queue: queue.clone() }
+        Ok(Waiter { queues: self, name, queue: queue.clone() })
     }
 
     /// Lets the first request claim at once.

@@ -353,3 +353,17 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
         assert_eq!(*tenures.lock(), 40);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn acquire_with_full_queues_is_busy_only_if_it_must_wait() {
+    let f = Fleet::new().await;
+    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].queues.join(name).unwrap()));
+    let (_first, second) = (crowd("lock:a"), crowd("lock:b"));
+    for _repeat in 0..2 {
+        assert_eq!(tokens(f.wait(0, ANN, SECOND).await), Ok(1));
+    }
+    assert_eq!(f.acquire(0, BOB).await, Err(Some(1)));
+    assert!(matches!(f.wait(0, BOB, SECOND).await, Err(LeaseError::Busy { most: 512, .. })));
+    drop(second);
+    assert_eq!(tokens(f.wait(0, BOB, WAIT_MAX).await), Ok(2));
+}

@@ -246,5 +246,8 @@ async fn waiting_acquires_above_their_limit_are_busy_and_a_renewal_is_not() {
     let (status, reply) = waiters.next().await.unwrap();
     assert_eq!((status, &reply["error"], &reply["in_doubt"]), (503, &json!("busy"), &json!(false)), "{reply}");
     assert!(reply["detail"].as_str().unwrap().contains("256"), "{reply}");
+    for (path, status) in [("b/acquire", 200), ("c/acquire?wait=20", 200), ("b/acquire?wait=300ms", 409)] {
+        assert_eq!(post(&node, &format!("/leases/{path}"), &empty).await.0, status, "{path}");
+    }
     assert_eq!(post(&node, "/leases/a/renew", &lease).await.0, 200);
 }

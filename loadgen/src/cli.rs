@@ -56,10 +56,8 @@ impl Cli {
     pub fn log_filter(&self) -> &'static str {
         match self.command {
             _ if self.verbose => "warn,loadgen=info,engine=info",
-            // The run kills a broker on purpose, and each of its clients would warn about it.
-            Command::Size { .. } => {
-                "warn,engine::jetstream::connection=error,engine::store::follow=error,crewlet=error"
-            }
+            // The run overloads and kills brokers on purpose. Its summary counts the warnings of its many nodes.
+            Command::Size { .. } => "off,loadgen=warn,engine::broker=warn",
             _ => "warn",
         }
     }
@@ -88,8 +86,8 @@ Exit codes:
   0    no anomaly
   1    an anomaly was found, or loadgen itself failed
   2    invalid arguments, or a file that cannot be read
-  3    a service level was missed, seats had no holder at the end, a soak found growth, `size` found that the seats do not fit (also after a broker's loss), or a figure is worse than the baseline (with --fail-on-regression)
-  4    the brokers did not start or answer, no seat or key came up for a minute, `size` ends with \"No answer\", or the baseline is not comparable
+  3    a service level was missed, seats had no holder at the end, a soak found growth, a fleet did not recover from `overload`, `size` found that the seats do not fit (also after a broker's loss), or a figure is worse than the baseline (with --fail-on-regression)
+  4    the brokers did not start or answer, no seat or key came up for a minute, `size` ends with \"No answer\", `overload` could not send its load, or the baseline is not comparable
   130  interrupted (143: terminated), no anomaly; the report says how far the run got";
 
 #[derive(Debug, Subcommand)]
@@ -120,6 +118,11 @@ pub(crate) enum Command {
     #[command(mut_arg("creds", |arg| arg.hide(true)), mut_arg("tls_ca", |arg| arg.hide(true)))]
     Chaos(Order<crate::chaos::ChaosArgs>),
     #[cfg(feature = "rollout")]
+    #[command(mut_arg("duration", |arg| arg.help("Length of the overload, with a unit, like 90s or 1m30s")))]
+    #[command(mut_arg("url", |arg| arg.hide(true).value_parser(not_ours)), mut_arg("floor", |arg| arg.hide(true)))]
+    #[command(mut_arg("creds", |arg| arg.hide(true)), mut_arg("tls_ca", |arg| arg.hide(true)))]
+    Overload(Order<crate::overload::OverloadArgs>),
+    #[cfg(feature = "rollout")]
     Provider(crate::provider::ProviderArgs),
     #[cfg(feature = "rollout")]
     #[command(hide = true)]
@@ -136,6 +139,9 @@ pub(crate) enum Command {
     /// Runs a cluster of real nodes under random faults (needs a build with --features rollout).
     #[cfg(not(feature = "rollout"))]
     Chaos(Unbuilt),
+    /// Kills, restarts and overloads a fleet of real nodes (needs a build with --features rollout).
+    #[cfg(not(feature = "rollout"))]
+    Overload(Unbuilt),
     /// Measures what a company's nodes cost while nothing happens (needs a build with --features rollout).
     #[cfg(not(feature = "rollout"))]
     Idle(Unbuilt),

@@ -83,6 +83,8 @@ async fn dispatch(command: Command) -> ExitCode {
             #[cfg(feature = "rollout")]
             Command::Chaos(order) => drive::<crate::chaos::Chaos>(order, first).await,
             #[cfg(feature = "rollout")]
+            Command::Overload(order) => drive::<crate::overload::Overload>(order, first).await,
+            #[cfg(feature = "rollout")]
             Command::Provider(args) => crate::provider::command(args, first).await,
             #[cfg(feature = "rollout")]
             Command::Tool(args) => crate::tool::command(args).await,
@@ -94,9 +96,12 @@ async fn dispatch(command: Command) -> ExitCode {
             #[cfg(not(feature = "peers"))]
             Command::Peers(_) => Err(unbuilt("peers")),
             #[cfg(not(feature = "rollout"))]
-            Command::Chaos(_) | Command::Company(_) | Command::Idle(_) | Command::Provider(_) | Command::Rollout(_) => {
-                Err(unbuilt("rollout"))
-            }
+            Command::Chaos(_)
+            | Command::Company(_)
+            | Command::Idle(_)
+            | Command::Overload(_)
+            | Command::Provider(_)
+            | Command::Rollout(_) => Err(unbuilt("rollout")),
             Command::Soak(order) => drive::<Soak>(order, first).await,
             Command::Compare(args) => tasks::blocking(move || compare::command(&args)).await,
             Command::Report(args) => tasks::blocking(move || page::command(&args)).await,

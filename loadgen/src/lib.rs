@@ -20,6 +20,7 @@ mod driver;
 mod duration;
 mod entry;
 pub mod environment;
+mod events;
 mod exit;
 mod fleet;
 mod floor;
@@ -36,6 +37,8 @@ mod log;
 mod members;
 mod mix;
 mod outcome;
+#[cfg(feature = "rollout")]
+mod overload;
 mod page;
 mod peers_args;
 #[cfg(feature = "rollout")]

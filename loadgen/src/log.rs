@@ -5,12 +5,15 @@
 use std::process::ExitCode;
 
 use coordproto::{input, terminal};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, Layer};
 
 use crate::cli::Cli;
 use crate::console::{clear_progress, fail, may_colour, warn};
+use crate::events;
 use crate::exit::Exit;
 
 /// Starts the log of this process.
@@ -35,9 +38,10 @@ pub fn start_log(cli: &Cli) -> Result<(), ExitCode> {
         clear_progress();
         std::io::stderr()
     };
-    let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_writer(writer);
+    let log = tracing_subscriber::fmt::layer().fmt_fields(OneLine).with_writer(writer);
     // Errors of the log itself would go to the same closed stderr.
-    log.with_ansi(may_colour(&std::io::stderr())).log_internal_errors(false).init();
+    let log = log.with_ansi(may_colour(&std::io::stderr())).log_internal_errors(false).with_filter(filter);
+    tracing_subscriber::registry().with(log).with(events::counter(&events::COUNTS)).init();
     Ok(())
 }
 

@@ -3,6 +3,9 @@
 //!
 //! An incomplete answer is ignored. A broker without an answer is missing from that round and never counts as at rest.
 
+#[cfg(feature = "rollout")]
+mod requests;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;

@@ -82,6 +82,10 @@ fn html(runs: &[&Report]) -> String {
 fn readable(report: &Report) -> Value {
     let mut value = serde_json::to_value(report).expect("a report always serialises");
     value["seed"] = report.seed.to_string().into();
+    // The page does not draw these results, and would list them among the settings.
+    if let Some(params) = value["params"].as_object_mut() {
+        params.retain(|name, _| !["traffic", "resizes", "log_events"].contains(&name.as_str()));
+    }
     value
 }
 
@@ -100,6 +104,14 @@ mod tests {
     use super::*;
     use crate::report::Anomalies;
     use crate::report::tests::full;
+
+    #[test]
+    fn results_of_a_search_are_not_among_the_settings() {
+        let mut report = full(Anomalies::default());
+        let settings = json!(report.params);
+        report.params.extend(["traffic", "resizes", "log_events"].map(|result| (result.to_owned(), json!([1]))));
+        assert_eq!(readable(&report)["params"], settings);
+    }
 
     #[test]
     fn data_cannot_end_its_element_and_keeps_a_long_seed() {

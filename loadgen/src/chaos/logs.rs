@@ -27,30 +27,32 @@ const INTERRUPTS: [&str; 6] = [
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A process has claimed a seat.
-pub(super) struct Claim {
-    pub(super) process: String,
-    pub(super) seat: usize,
-    pub(super) token: u64,
-    pub(super) at: Instant,
+pub(crate) struct Claim {
+    pub(crate) process: String,
+    pub(crate) seat: usize,
+    pub(crate) token: u64,
+    pub(crate) at: Instant,
 }
 
 /// A process serves the company of an epoch.
-pub(super) struct Applied {
-    pub(super) process: String,
-    pub(super) epoch: u64,
-    pub(super) at: Instant,
+pub(crate) struct Applied {
+    pub(crate) process: String,
+    pub(crate) epoch: u64,
+    pub(crate) at: Instant,
 }
 
 #[derive(Default)]
-pub(super) struct Logs {
-    pub(super) claims: Vec<Claim>,
-    pub(super) applied: Vec<Applied>,
-    pub(super) interruptions: Vec<Interruption>,
+pub(crate) struct Logs {
+    pub(crate) claims: Vec<Claim>,
+    pub(crate) applied: Vec<Applied>,
+    pub(crate) interruptions: Vec<Interruption>,
+    /// The kind of each fault that a node raised, and when.
+    pub(crate) faults: Vec<(String, Instant)>,
 }
 
 impl Logs {
     /// Reads the log of every node below `dir`.
-    pub(super) fn read(dir: &Path, clock: Clock) -> io::Result<Logs> {
+    pub(crate) fn read(dir: &Path, clock: Clock) -> io::Result<Logs> {
         let mut logs = Logs::default();
         for entry in fs::read_dir(dir)? {
             let path = entry?.path().join("log");
@@ -62,7 +64,7 @@ impl Logs {
     }
 
     /// Adds the log of one node.
-    pub(super) fn add(&mut self, log: &str, clock: Clock) {
+    pub(crate) fn add(&mut self, log: &str, clock: Clock) {
         let mut process = "";
         for line in log.lines() {
             match line.strip_prefix(LOG_MARK) {
@@ -86,6 +88,7 @@ impl Logs {
                 self.claims.push(Claim { process, seat: seat?, token: field("token")?.parse().ok()?, at })
             }
             "config_applied" => self.applied.push(Applied { process, epoch: field("epoch")?.parse().ok()?, at }),
+            "fault_raised" => self.faults.push((field("kind")?.to_owned(), at)),
             _ if INTERRUPTS.contains(&event) => {
                 let from = clock.instant(clock.wall(at) - NOTICED_WITHIN);
                 self.interruptions.push(Interruption { process: Some(process), seat, from, to: at });

@@ -7,7 +7,7 @@ mod api;
 mod checks;
 mod cluster;
 mod faults;
-mod logs;
+pub(crate) mod logs;
 mod plant;
 mod relay;
 mod schedule;

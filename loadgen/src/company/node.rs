@@ -32,6 +32,9 @@ const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// How long a node may take to answer a message.
 const ACCEPTS_WITHIN: Duration = Duration::from_secs(5);
 
+/// How long an idle connection is kept. A node closes it after 15 s, and a request at that moment would get no answer.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+
 /// Whether a scenario started this process as a node, or a node started it as the guard of an MCP server. Such a process
 /// ends with its parent.
 pub fn is_node() -> bool {
@@ -205,7 +208,7 @@ impl Node {
 pub(crate) fn client() -> Result<Client, Unavailable> {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    let builder = Client::builder().no_proxy().timeout(ACCEPTS_WITHIN);
+    let builder = Client::builder().no_proxy().timeout(ACCEPTS_WITHIN).pool_idle_timeout(IDLE_MAX);
     builder.build().map_err(|error| Unavailable::Client(error.to_string()))
 }
 

@@ -8,6 +8,7 @@ mod fleet;
 mod load;
 #[cfg(feature = "rollout")]
 mod nodes;
+mod notes;
 mod result;
 mod search;
 mod sentence;
@@ -47,6 +48,7 @@ use crate::target::{Target, Unavailable};
 use crate::units::count as shown;
 use fleet::Fleet;
 use load::{OPS_OF_NODES, Work};
+use notes::Resized;
 use search::{NEAR_CPU_LIMIT, Search};
 use step::Measuring;
 
@@ -152,6 +154,7 @@ struct State {
     limit: Option<Limit>,
     before: Before,
     steps: Vec<Step>,
+    resizes: Vec<Resized>,
     lost_broker: Option<LostBroker>,
 }
 
@@ -280,7 +283,13 @@ impl Size {
             self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
-            if !growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await? {
+            let began = run.env.now();
+            let is_up = growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await?;
+            if !run.is_over() {
+                let seats_held_ns = is_up.then(|| nanos(run.env.now().since(began)));
+                self.state.lock().resizes.push(Resized { from: before, seats, seats_held_ns });
+            }
+            if !is_up {
                 let within = duration::format(fleet.up_within());
                 return Ok(Some(self.record(growing.fail(format!("not all seats came up within {within}")))));
             }
@@ -533,10 +542,13 @@ impl Scenario for Size {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
+        let resizes = json!(self.state.lock().resizes);
         vec![
             ("load", json!(self.chosen())),
             ("sizing", json!(self.sizing())),
             ("traffic", json!(self.run.traffic.rows())),
+            ("resizes", resizes),
+            ("log_events", json!(*crate::events::COUNTS.lock())),
         ]
     }
 
@@ -572,12 +584,13 @@ impl Scenario for Size {
 
     fn summary(report: &Report, style: &Style) -> Option<String> {
         let sizing = report.params.get("sizing").cloned().and_then(|sizing| serde_json::from_value(sizing).ok())?;
-        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, style.colour))
+        let notes = notes::lines(&report.params);
+        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, &notes, style.colour))
     }
 
     fn remarks(report: &Report) -> Vec<String> {
         let sentence = report.params.get("sizing").and_then(|sizing| sizing.get("sentence")).and_then(Value::as_str);
-        sentence.map(|sentence| sentence.replace("**", "")).into_iter().collect()
+        sentence.map(|sentence| sentence.replace("**", "")).into_iter().chain(notes::lines(&report.params)).collect()
     }
 }
 

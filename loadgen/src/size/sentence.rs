@@ -39,8 +39,8 @@ pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
 /// The most steps with a row; the last ones matter most.
 const STEPS: usize = 15;
 
-/// The steps in a table, and the sentence at the end.
-pub(super) fn summary(sizing: &Sizing, unsettled: u64, colour: bool) -> String {
+/// The steps in a table, the notes, and the sentence at the end.
+pub(super) fn summary(sizing: &Sizing, unsettled: u64, notes: &[String], colour: bool) -> String {
     let of_a_core = |cpu: Option<f64>| cpu.map_or_else(|| "-".to_owned(), percent);
     let row = |step: &Step| {
         let brokers: Option<f64> = step.brokers.iter().map(|broker| broker.cpu_percent).sum();
@@ -57,10 +57,11 @@ pub(super) fn summary(sizing: &Sizing, unsettled: u64, colour: bool) -> String {
             verdict,
         ]
     };
-    let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(STEPS)).map(row);
+    let room = STEPS.saturating_sub(notes.len());
+    let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(room)).map(row);
     let header = ["seats", "step", "renew p50", "p99", "answers/s", "brokers' CPU", "result"];
     let steps = if sizing.steps.is_empty() { String::new() } else { table(header.iter(), rows) + "\n\n" };
-    let mut facts = String::new();
+    let mut facts: String = notes.iter().flat_map(|note| [note, "\n"]).collect();
     if let Some(ns) = sizing.before.synced_write_ns {
         facts.push_str(&format!("A synced write to the idle disk took {}.\n", time(ns)));
     }
@@ -188,12 +189,12 @@ mod tests {
         let mut sizing = found();
         sizing.sentence = sentence(&sizing, Work::Nodes);
         sizing.steps = vec![slow(); 40];
-        let text = summary(&sizing, 0, false);
+        let text = summary(&sizing, 0, &[], false);
         assert!(text.lines().count() <= 20 && text.ends_with("\n\nThis cluster carries 12,000 seats at renew p99 < 50 ms, also with one broker lost. At 14,000 the disk of n2, which leads `leases`, fills up first.\n"), "{text}");
         assert!(text.contains("14,000") && text.contains("81.0 ms") && text.contains("60.0 %"), "{text}");
-        assert!(summary(&sizing, 0, true).contains("\x1b[1m12,000 seats\x1b[0m"));
+        assert!(summary(&sizing, 0, &[], true).contains("\x1b[1m12,000 seats\x1b[0m"));
         sizing.before.synced_write_ns = Some(210_000);
-        let text = summary(&sizing, 3, false);
+        let text = summary(&sizing, 3, &[], false);
         assert!(text.lines().count() <= 20 && text.contains(" took 210 us.\n") && text.contains(": 3.\n"), "{text}");
     }
 

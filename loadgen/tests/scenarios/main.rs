@@ -12,6 +12,7 @@ mod idle;
 mod input;
 mod listing;
 mod mix;
+mod overload;
 #[cfg(feature = "peers")]
 mod peers;
 mod rollout;

@@ -36,6 +36,24 @@ fn size_by_default_has_real_nodes_work_the_messages() {
     assert!(ok("send") > 0 && ok("deliver") > 0, "messages reach the provider: {}", ended.stdout);
     assert!(ok("renew") >= 60, "a heartbeat is answered: {}", ended.stdout);
     assert_eq!(ok("budgets/charge"), 0, "the generator simulates no turn");
+
+    let params = &report["params"];
+    let resized = &params["resizes"][0];
+    assert!(resized["from"] == 0 && resized["seats"] == 60 && resized["seats_held_ns"].as_u64() > Some(0), "{resized}");
+    assert!(ended.stdout.contains("All seats held: 60 after "), "{}", ended.stdout);
+    assert!(params["log_events"].is_object(), "{params}");
+
+    let grow = report["phases"].as_array().unwrap().iter().position(|phase| phase["name"] == "grow").unwrap();
+    let of_leases = |source: &str, figure: &str| -> u64 {
+        let rows = params["traffic"].as_array().unwrap().iter();
+        let rows = rows.filter(|row| row["phase"] == grow && row["source"] == source && row["kind"].is_string());
+        let rows = rows.filter(|row| row["bucket"].as_str().unwrap().ends_with("leases"));
+        rows.map(|row| row[figure].as_u64().unwrap()).sum()
+    };
+    for figure in ["requests", "replies", "bytes_out", "bytes_in"] {
+        assert!(of_leases("nodes", figure) >= 60, "each seat is claimed: {figure} in {}", params["traffic"]);
+    }
+    assert!(of_leases("generator", "requests") > 0, "a listing confirms the seats: {}", params["traffic"]);
 }
 
 #[test]

@@ -33,10 +33,13 @@ pub(super) const PREFIX: &str = "crewlet";
 /// The open files of a node: its connection, its database, and both ends of its connections to the provider.
 const FILES: u64 = 40;
 
-/// How often the seats are listed until all have a holder.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// How often the nodes' own counts of their seats are read. This needs no request.
+const COUNT_EVERY: Duration = Duration::from_millis(250);
 
-/// How long a new number of seats may take. Every node applies the company, and lists the seats before it claims some.
+/// The wait after a listing that did not confirm those counts.
+const LIST_AGAIN: Duration = Duration::from_secs(2);
+
+/// How long a new number of seats may take.
 const UP_WITHIN: Duration = Duration::from_secs(180);
 
 /// The settings of the fleet.
@@ -114,6 +117,15 @@ impl Nodes {
         }
     }
 
+    /// How many seats the nodes hold, by their own counts.
+    fn held(&self) -> u64 {
+        let held = |control: &Control| match &control.deps().plane {
+            Plane::Nats(node) => node.metrics().leases_held("seat"),
+            Plane::Memory(_) => None,
+        };
+        self.controls.iter().filter_map(held).sum()
+    }
+
     /// How many seats each owner holds, if the company's seats and no others have a holder.
     async fn holders(&self) -> Result<Option<BTreeMap<String, usize>>, engine::Error> {
         let (mut holders, mut is_beyond) = (BTreeMap::new(), false);
@@ -173,7 +185,10 @@ impl Resize for Nodes {
             Err(error) if is_first => return Err(error),
             Err(error) => tracing::warn!(%error, "nodes_not_added"),
         }
-        while run.env.now() < by && !run.before(run.env.now() + LOOK_EVERY).await {
+        while run.env.now() < by && !run.before(run.env.now() + COUNT_EVERY).await {
+            if self.held() != seats as u64 {
+                continue;
+            }
             match Box::pin(self.markers()).await {
                 Ok(Some(markers)) => {
                     self.start(markers);
@@ -182,6 +197,7 @@ impl Resize for Nodes {
                 Ok(None) => {}
                 Err(error) => tracing::debug!(%error, "seats_unknown"),
             }
+            run.before(run.env.now() + LIST_AGAIN).await;
         }
         Ok(false)
     }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Instant;
+use engine::tasks;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use reqwest::header::RETRY_AFTER;
 use reqwest::{Client, RequestBuilder};
 use serde::Deserialize;
 use serde_json::json;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::figures::Reply;
 use super::verdict::Seen;
@@ -48,7 +49,7 @@ pub(super) struct Sender<'a> {
     http: Client,
     provider: Provider,
     /// The address of each node, and the places for its pending requests.
-    nodes: Vec<(String, Semaphore)>,
+    nodes: Vec<(String, Arc<Semaphore>)>,
     /// For each seat, wakes its client when the provider has ended a call.
     answered: Arc<[Notify]>,
 }
@@ -72,7 +73,7 @@ impl<'a> Sender<'a> {
     }
 
     pub(super) fn set_nodes(&mut self, urls: Vec<String>) {
-        self.nodes = urls.into_iter().map(|url| (url, Semaphore::new(PENDING_MAX))).collect();
+        self.nodes = urls.into_iter().map(|url| (url, Arc::new(Semaphore::new(PENDING_MAX)))).collect();
     }
 
     fn authorized(&self, request: RequestBuilder) -> RequestBuilder {
@@ -95,7 +96,9 @@ impl<'a> Sender<'a> {
             part.end_at(env.now());
             done
         };
-        tokio::join!(work, Box::pin(part.open_loop("send", |number| first + rate.offset(number), send))).0
+        let sends = Box::pin(part.open_loop("send", |number| first + rate.offset(number), send));
+        // With tokio's budget for one task spent, the loop would see no reply until it has caught up with its schedule.
+        tokio::join!(work, tokio::task::coop::unconstrained(sends)).0
     }
 
     /// Counts the messages that are worked in `length`, while each client sends its next one after the provider's answer.
@@ -125,8 +128,14 @@ impl<'a> Sender<'a> {
         let (Run { env, recorder, .. }, phase) = (self.run, self.run.phase());
         let arrival = recorder.op("send").arrival(due);
         let mut nodes = (node..node + self.nodes.len()).map(|node| &self.nodes[node % self.nodes.len()]);
-        // Without a place, the message counts as dropped.
-        let (url, _place) = nodes.find_map(|(url, places)| Some((url, places.try_acquire().ok()?)))?;
+        let (url, place) = match nodes.find_map(|(url, places)| Some((url, places.clone().try_acquire_owned().ok()?))) {
+            Some(free) => free,
+            // A late generator starts many messages at once. One that gets no place within its phase counts as dropped.
+            None => {
+                let (url, places) = &self.nodes[node % self.nodes.len()];
+                (url, places.clone().acquire_owned().await.ok().filter(|_| self.run.phase() == phase)?)
+            }
+        };
         let sending = arrival.start(env.now());
         let number = {
             let started = Some(recorder.op("deliver").arrival(due).start(env.now()));
@@ -134,7 +143,11 @@ impl<'a> Sender<'a> {
             deliveries.push(Delivery { seat, sent: env.now(), accepted: false, started });
             deliveries.len() - 1
         };
-        let reply = self.post(url, seat, number).await;
+        let message = json!({"text": text(number), "id": format!("delivery-{number}")});
+        let request = self.http.post(format!("{url}/seats/{}/messages", handle(seat))).json(&message);
+        // In a task of its own, the request does not delay the schedule, and frees its place as soon as it has a reply.
+        let posted = tasks::spawn(post(self.authorized(request), place));
+        let reply = posted.join().await;
         let outcome = reply.outcome();
         sending.finish(outcome, env.now(), 0);
         self.seen.lock().figures.messages.entry(phase.to_owned()).or_default().add(&reply);
@@ -144,24 +157,6 @@ impl<'a> Sender<'a> {
             started.finish(outcome, env.now(), 0);
         }
         delivery.accepted.then_some(number)
-    }
-
-    async fn post(&self, url: &str, seat: usize, number: usize) -> Reply {
-        #[derive(Deserialize)]
-        struct Body {
-            error: Option<String>,
-        }
-        let message = json!({"text": text(number), "id": format!("delivery-{number}")});
-        let request = self.http.post(format!("{url}/seats/{}/messages", handle(seat))).json(&message);
-        let reply = match self.authorized(request).send().await {
-            Ok(reply) => reply,
-            Err(error) if error.is_connect() => return Reply::Unreachable,
-            Err(_) => return Reply::Missing,
-        };
-        let seconds = reply.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-        let status = reply.status().as_u16();
-        let error = reply.json::<Body>().await.ok().and_then(|body| body.error);
-        Reply::Status { status, error, has_retry_after: seconds.is_some() }
     }
 
     /// How many accepted messages have not reached the provider.
@@ -176,4 +171,20 @@ impl<'a> Sender<'a> {
             started.finish(Outcome::Unknown, self.run.env.now(), 0);
         }
     }
+}
+
+async fn post(request: RequestBuilder, _place: OwnedSemaphorePermit) -> Reply {
+    #[derive(Deserialize)]
+    struct Body {
+        error: Option<String>,
+    }
+    let reply = match request.send().await {
+        Ok(reply) => reply,
+        Err(error) if error.is_connect() => return Reply::Unreachable,
+        Err(_) => return Reply::Missing,
+    };
+    let seconds = reply.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+    let status = reply.status().as_u16();
+    let error = reply.json::<Body>().await.ok().and_then(|body| body.error);
+    Reply::Status { status, error, has_retry_after: seconds.is_some() }
 }

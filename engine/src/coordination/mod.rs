@@ -29,9 +29,10 @@ use crate::broadcast::Broadcast;
 use crate::broker::{AccessError, BrokerError, Cluster};
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
-use crate::jetstream::ConnectError;
+use crate::jetstream::{ConnectError, Jetstream};
 use crate::lease::{Claim, Config, Family, LeaseView, Leases, Refusal};
 use crate::metrics::answers::Answer;
+use crate::priority::Priority;
 use crate::slots::Settings;
 use crate::slots::brakes::Brakes;
 use crate::slots::buckets::{BootError, Buckets};
@@ -411,7 +412,7 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire`].
     pub async fn announce(&self, status: Value) -> Result<Acquire<S>, Error> {
         let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
-        self.acquire_as(request).await
+        Priority::Renewal.run(self.acquire_as(request)).await
     }
 
     /// The same leases, for holders outside this process, such as the clients of a node's API.
@@ -468,6 +469,22 @@ impl<S: Store> Coordination<S> {
         let hints = self.0.leases.hints(&Class::parse(class)?).await?;
         let own = hints.into_iter().filter(|(_, node)| *node == self.0.node);
         Ok(own.map(|(resource, _)| resource.name().to_owned()).collect())
+    }
+
+    /// The [`Request::preferred`] node of each of these leases that has one, held or not. Any replica answers, so a hint may be
+    /// stale or missing.
+    ///
+    /// # Errors
+    /// An invalid name, or unknown.
+    pub async fn hints_of(&self, names: &[String]) -> Result<Vec<(String, String)>, Error> {
+        let resources: Vec<Resource> = names.iter().map(|name| Resource::parse(name)).collect::<Result<_, _>>()?;
+        let hints = Priority::Listing.run(self.0.leases.hints_of(&resources)).await?;
+        Ok(hints.into_iter().map(|(resource, node)| (resource.name().to_owned(), node)).collect())
+    }
+
+    /// Whether the brokers answer this connection, but have been slow for some seconds. A caller should then start less work.
+    pub fn is_overloaded(&self) -> bool {
+        self.0.store.connection().is_some_and(Jetstream::is_overloaded)
     }
 
     /// Watches the leases of a class. See [`Watch::changed`].

@@ -25,6 +25,7 @@ use jiff::Timestamp;
 
 use super::connection::Jetstream;
 use super::counters::{Kind, add};
+use super::flow::Permit;
 use super::lame_duck::Held;
 use super::pending::{Event, Room};
 use super::reply_router::Waiting;
@@ -129,7 +130,6 @@ impl Jetstream {
             payload,
             by,
         };
-        let _permit = self.permit(&call).await?;
         let mut asking = Asking::begin(self, call, empty).await?;
         let answer = loop {
             match poll_fn(|context| asking.poll(context)).await {
@@ -164,7 +164,7 @@ struct Asking<'a> {
     /// Every attempt starts with this batch.
     empty: Batch<'a>,
     meter: Outstanding,
-    tally: std::sync::Arc<super::Tally>,
+    permit: Permit<'a>,
     /// The last attempt runs the timer, even after it failed.
     attempts: Vec<Attempt<'a>>,
     /// The time of the last reply or the last new attempt.
@@ -176,6 +176,7 @@ struct Asking<'a> {
 impl<'a> Asking<'a> {
     /// Sends the first attempt.
     async fn begin(jetstream: &'a Jetstream, mut call: Call<'a>, empty: Batch<'a>) -> Result<Asking<'a>, Unknown> {
+        let permit = jetstream.permit(&call).await?;
         let (first, reply) = loop {
             let attempt = Attempt::begin(jetstream, &call, empty.clone());
             if !jetstream.desk().moves.holds(Held::Requests) {
@@ -194,16 +195,7 @@ impl<'a> Asking<'a> {
         let meter = Meter::request();
         jetstream.desk().counters.request(call.kind);
         let heard = jetstream.env().now();
-        let asking = Asking {
-            tally: jetstream.tally(call.stream()),
-            jetstream,
-            call,
-            empty,
-            meter,
-            attempts: vec![first],
-            heard,
-            doubt: None,
-        };
+        let asking = Asking { permit, jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
         asking.sent(bytes);
         asking.attempts[0].waiting.turn().await;
         Ok(asking)
@@ -212,14 +204,14 @@ impl<'a> Asking<'a> {
     fn sent(&self, bytes: usize) {
         add(&self.jetstream.desk().counters.bytes_out, bytes);
         self.meter.sent(bytes);
-        self.tally.sent(Kind::Direct, bytes);
+        self.permit.sent(bytes);
     }
 
     /// Starts another attempt if one is due.
     fn hedge(&mut self) {
         let now = self.jetstream.env().now();
         let open = self.attempts.iter().filter(|attempt| !attempt.failed).count();
-        let mut due = self.heard + HEDGE;
+        let mut due = self.heard + self.jetstream.flow().patience(HEDGE);
         if open >= MOST_ATTEMPTS
             && let Some(oldest) = self.attempts.iter().find(|attempt| !attempt.failed)
         {
@@ -303,7 +295,7 @@ impl<'a> Asking<'a> {
     /// Returns the result if this message completes it.
     fn take(&mut self, n: usize, message: Message) -> Option<BatchGet> {
         self.meter.received(message.length);
-        self.tally.received(Kind::Direct, message.length);
+        self.permit.received(message.length);
         let attempt = &mut self.attempts[n];
         if attempt.failed {
             return None;

@@ -15,9 +15,10 @@ use async_nats::rustls::{self, AlertDescription};
 use async_nats::{Client, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
 use coordproto::api::verdict::StreamWatermark;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::counters::Stats;
+use super::flow::{Flow, PUBLISHES, REQUESTS};
 use super::lame_duck::{Held, Mover};
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
@@ -36,11 +37,6 @@ const MOVE_SPREAD: Duration = Duration::from_millis(10);
 const PING: Duration = Duration::from_secs(1);
 /// How long one attempt to connect may take.
 const ATTEMPT: Duration = Duration::from_secs(2);
-/// The most API requests for one stream at the same time. All connections of a server share an API queue of 10,000 entries.
-/// The server silently empties the queue when it overflows.
-const REQUESTS: usize = 64;
-/// The most writes to one stream at the same time.
-const PUBLISHES: usize = 1024;
 
 /// The settings of a connection.
 #[derive(Clone, Debug)]
@@ -104,12 +100,6 @@ pub enum ConnectError {
 #[derive(Clone)]
 pub struct Jetstream(Arc<Inner>);
 
-/// The permits for requests about one stream, and for writes to it.
-struct StreamPermits {
-    requests: Arc<Semaphore>,
-    publishes: Arc<Semaphore>,
-}
-
 struct Inner {
     env: Env,
     client: Client,
@@ -117,9 +107,7 @@ struct Inner {
     domain_api: Option<Box<str>>,
     bursts: Bursts,
     desk: Arc<ReplyRouter>,
-    /// The permits of each stream. A stream without a leader blocks no other stream.
-    permits: Mutex<HashMap<Box<str>, StreamPermits>>,
-    tallies: Mutex<HashMap<Box<str>, Arc<Tally>>>,
+    flow: Flow,
     resend_limit: Mutex<ResendLimit>,
     request_timeout: Duration,
     /// The highest known sequence of each stream.
@@ -202,11 +190,10 @@ impl Jetstream {
         Ok(Jetstream(Arc::new(Inner {
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
+            flow: Flow::new(env.clone()),
             env,
             client,
             desk,
-            permits: Mutex::default(),
-            tallies: Mutex::default(),
             resend_limit: Mutex::default(),
             request_timeout: options.request_timeout,
             marks: Mutex::default(),
@@ -252,11 +239,11 @@ impl Jetstream {
 
     /// The requests and bytes of this connection by bucket and kind, in no order.
     pub fn traffic(&self) -> Vec<Traffic> {
-        self.0.tallies.lock().iter().flat_map(|(bucket, tally)| tally.rows(bucket)).collect()
+        self.0.flow.traffic()
     }
 
     pub(crate) fn tally(&self, bucket: &str) -> Arc<Tally> {
-        self.0.tallies.lock().entry(bucket.into()).or_default().clone()
+        self.0.flow.tally(bucket)
     }
 
     /// The largest payload that the broker accepts, in bytes, headers included.
@@ -297,15 +284,18 @@ impl Jetstream {
         &self.0.desk
     }
 
-    /// The permits for writes to a bucket or stream, or for requests about it.
-    pub(super) fn permits(&self, about: &str, writes: bool) -> Arc<Semaphore> {
-        let mut permits = self.0.permits.lock();
-        if !permits.contains_key(about) {
-            let [requests, publishes] = [REQUESTS, PUBLISHES].map(|most| Arc::new(Semaphore::new(most)));
-            permits.insert(about.into(), StreamPermits { requests, publishes });
-        }
-        let permits = &permits[about];
-        if writes { permits.publishes.clone() } else { permits.requests.clone() }
+    pub(super) fn flow(&self) -> &Flow {
+        &self.0.flow
+    }
+
+    /// Whether the brokers answer, but have been slow for some seconds.
+    pub fn is_overloaded(&self) -> bool {
+        self.0.flow.is_overloaded()
+    }
+
+    /// The time of a try whose late reply is dropped. It grows up to threefold while requests are slow or time out.
+    pub(crate) fn try_within(&self, usual: Duration) -> Duration {
+        usual + usual * self.0.flow.level() / 2
     }
 
     /// Whether a request about `stream` may be sent again now. If so, it counts against the limit.

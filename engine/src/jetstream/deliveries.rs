@@ -18,6 +18,7 @@ use super::connection::Jetstream;
 use super::counters::{Kind, add};
 use super::lame_duck::OpenScan;
 use super::reply_router::Link;
+use super::request::bucket_of;
 use super::traffic::Tally;
 use crate::env::Instant;
 use crate::meter::Meter;
@@ -88,7 +89,7 @@ impl Deliveries {
             losses,
             heard: jetstream.env().now(),
             delivered: 0,
-            tally: jetstream.tally(stream.strip_prefix("KV_").unwrap_or(stream)),
+            tally: jetstream.tally(bucket_of(stream)),
             ended: false,
             _open: open,
         })

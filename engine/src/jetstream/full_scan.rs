@@ -22,7 +22,7 @@ use super::connection::Jetstream;
 use super::consumer::OPENING;
 use super::counters::{Kind, add};
 use super::deliveries::{Deliveries, ORPHAN};
-use super::request::{status, wire_len};
+use super::request::{bucket_of, status, wire_len};
 use crate::env::Instant;
 use crate::meter::{Meter, Outstanding};
 
@@ -53,6 +53,9 @@ impl Jetstream {
         let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN);
         let counted = self.create_consumer(stream, &config, by.min(self.env().now() + OPENING)).await?;
         goes_on(0, counted).map_err(|cause| deliveries.unknown(cause))?;
+        // The pulls follow one another, so they share one permit.
+        let permit = self.flow().permit(bucket_of(stream), Kind::ConsumerNext, DRAIN_BYTES, by).await;
+        let _permit = permit.map_err(|cause| deliveries.unknown(cause))?;
         deliveries.heard = self.env().now();
         let (mut last, mut early) = (0, EARLY);
         // Skip the request if there is nothing to deliver: the server would answer it only after it expires.
@@ -61,7 +64,7 @@ impl Jetstream {
             let mut pull = Pull::ask(&deliveries, by).await?;
             let before = deliveries.delivered;
             ended = loop {
-                let message = deliveries.message(SILENCE, by).await?;
+                let message = deliveries.message(self.try_within(SILENCE), by).await?;
                 pull.got(&message);
                 if let Some(code) = status(&message) {
                     let pending = message.headers.as_ref().is_some_and(|headers| headers.get(PENDING).is_some());

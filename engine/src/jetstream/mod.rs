@@ -12,6 +12,7 @@
 //! - A lost connection ends every pending request at once, as unknown. Without a connection, nothing is sent or queued.
 //! - When the server announces its stop, the connection moves to another one between two requests; see `lame_duck`.
 //! - A payload that is too large for the broker is refused here. The broker would close the connection.
+//! - Requests and bytes in flight are limited, and urgent requests go first; see `flow`.
 //! - A dropped request leaves nothing behind. Its late reply reaches no other request.
 //!
 //! A write that was queued just before a disconnect may still be sent after the reconnect. It is unknown and in doubt.
@@ -23,6 +24,7 @@ mod connection;
 mod consumer;
 mod counters;
 mod deliveries;
+mod flow;
 mod full_scan;
 mod lame_duck;
 mod message;

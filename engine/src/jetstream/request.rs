@@ -14,10 +14,10 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
 use coordproto::api::{Doubt, Judged};
 use futures_util::FutureExt;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::connection::Jetstream;
 use super::counters::{Kind, add};
+use super::flow::Permit;
 use super::lame_duck::Held;
 use super::pending::{Event, Room};
 use super::reply_router::Waiting;
@@ -48,7 +48,7 @@ impl Call<'_> {
         match self.resource.strip_prefix("$KV.") {
             Some(record) => record.split_once('.').map_or(record, |(bucket, _)| bucket),
             None if self.is_message() => "",
-            None => self.resource.strip_prefix("KV_").unwrap_or(self.resource),
+            None => bucket_of(self.resource),
         }
     }
 
@@ -93,6 +93,11 @@ impl Call<'_> {
     }
 }
 
+/// The bucket of a stream, or else the stream.
+pub(super) fn bucket_of(stream: &str) -> &str {
+    stream.strip_prefix("KV_").unwrap_or(stream)
+}
+
 /// The bytes of a message, without the protocol's own.
 pub(super) fn wire_len(subject: &str, headers: Option<&HeaderMap>, payload: &Bytes) -> usize {
     subject.len() + headers.map_or(0, headers_len) + payload.len()
@@ -120,7 +125,7 @@ impl Jetstream {
         mut call: Call<'_>,
         judge: impl Fn(&Message) -> Judged<T>,
     ) -> Result<T, Unknown> {
-        let _permit = self.permit(&call).await?;
+        let mut permit = self.permit(&call).await?;
         let (mut last_sent, (waiting, reply)) = loop {
             let sent = call.repeats().then(|| self.env().now());
             let pending = self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent)), Room::Answer);
@@ -137,25 +142,25 @@ impl Jetstream {
         let sent = call.message(reply.clone());
         let bytes = wire_len(&sent.subject, sent.headers.as_ref(), &sent.payload) + reply.len();
         self.hand_over(&call, &waiting, sent).await?;
-        let (meter, tally) = (Meter::request(), self.tally(call.stream()));
+        let meter = Meter::request();
         let counters = &self.desk().counters;
         counters.request(call.kind);
         add(&counters.bytes_out, bytes);
         meter.sent(bytes);
-        tally.sent(call.kind, bytes);
+        permit.sent(bytes);
         waiting.turn().await;
         let mut best = None;
         loop {
             match waiting.next().await {
                 Event::Reply(message) => {
                     meter.received(message.length);
-                    tally.received(call.kind, message.length);
+                    permit.received(message.length);
                     match judge(&message) {
                         Judged::Final(result) => {
                             if let Some(sent) = last_sent {
                                 self.record_reply(call.stream(), sent);
                             }
-                            return self.told(&call, &message, result);
+                            return self.told(&call, &message, result).inspect(|_| permit.answered());
                         }
                         Judged::Wait(result) => best = Some(self.told(&call, &message, result)),
                     }
@@ -173,7 +178,7 @@ impl Jetstream {
                         add(&counters.bytes_out, bytes);
                         meter.resent();
                         meter.sent(bytes);
-                        tally.sent(call.kind, bytes);
+                        permit.sent(bytes);
                         last_sent = Some(now);
                         waiting.resend_at(self.resend_after(now));
                     } else {
@@ -184,6 +189,7 @@ impl Jetstream {
                 Event::Expired => {
                     return best.unwrap_or_else(|| {
                         add(&counters.timeouts, 1);
+                        permit.timed_out();
                         Err(call.unanswered(Cause::Timeout))
                     });
                 }
@@ -198,21 +204,13 @@ impl Jetstream {
     }
 
     fn resend_after(&self, sent: Instant) -> Instant {
-        sent + RESEND + self.env().jitter(RESEND_JITTER)
+        sent + self.flow().patience(RESEND) + self.env().jitter(RESEND_JITTER)
     }
 
-    /// Limits the pending requests of a stream, because the server drops its whole queue when it overflows. The wait for a
-    /// permit counts against the deadline.
-    pub(super) async fn permit(&self, call: &Call<'_>) -> Result<OwnedSemaphorePermit, Unknown> {
-        let permits = self.permits(call.stream(), call.is_message());
-        if let Ok(permit) = permits.clone().try_acquire_owned() {
-            return Ok(permit);
-        }
-        match self.env().within(call.by, permits.acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(permit),
-            Ok(Err(_)) => Err(call.unsent(Cause::Disconnected)),
-            Err(_) => Err(call.unsent(Cause::Timeout)),
-        }
+    /// Waits until the request may be sent. The wait counts against the deadline.
+    pub(super) async fn permit(&self, call: &Call<'_>) -> Result<Permit<'_>, Unknown> {
+        let permit = self.flow().permit(call.stream(), call.kind, call.payload.len(), call.by).await;
+        permit.map_err(|cause| call.unsent(cause))
     }
 
     /// Queues a message on the connection. Nothing is sent before that.

@@ -30,6 +30,7 @@ use super::rollback::Pending;
 use super::version_gate::{OlderLease, Passage};
 use super::{Found, Inner, Lease, Leases, ROUNDS, contended};
 use crate::env::Instant;
+use crate::priority::Priority;
 use crate::safe_default::OrSafeDefault;
 use crate::store::modify::Begin;
 use crate::store::{Bucket, Expect, Last, Put, Store, Write, check_size};
@@ -126,7 +127,7 @@ impl<S: Store> Leases<S> {
                     // The winner still has writes to make, and an earlier read would not show them.
                     inner.back_off(tries).await;
                 }
-                match attempt.round(stands.take()).await {
+                match Priority::Claim.run(attempt.round(stands.take())).await {
                     Ok(Round::Done(claim)) => {
                         attempt.pending.disarm();
                         return Ok(claim);

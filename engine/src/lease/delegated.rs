@@ -17,6 +17,7 @@ use super::held::{Sent, lasts};
 use super::operation::Family;
 use super::{Claim, Inner, LeaseView, Leases, ROUNDS, Refusal, contended};
 use crate::env::Instant;
+use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 
 /// The leases of holders outside this process. Seats and presence cannot be held in this way.
@@ -94,7 +95,7 @@ impl<S: Store> Delegated<'_, S> {
             let renewed = Box::pin(self.0.inner.act(Act::Renew, resource, epoch, is_holder)).await;
             renewed.map_err(|error| error.during("renew", resource.name()))
         };
-        self.0.counted(Family::Renew, renewed).no_if(Result::is_err).await
+        self.0.counted(Family::Renew, Priority::Renewal.run(renewed)).no_if(Result::is_err).await
     }
 
     /// Ends the tenure at `epoch`, if `is_holder` accepts its owner and its TTL.

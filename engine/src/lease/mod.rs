@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Class, Resource};
+use coordproto::key::{Class, Key, Resource};
 use coordproto::lease::{Expiry, PROTOCOL, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::{EpochRecord, LeaseRecord};
@@ -244,19 +244,43 @@ impl<S: Store> Leases<S> {
             let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
             let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
             let listing = listing.map_err(|u| u.during("hints", class.as_str()))?;
-            let mut hints = Vec::new();
-            for (key, version) in listing.entries {
-                let Some(value) = version.value else { continue };
-                let Ok(resource) = Resource::from_key(&key) else { continue };
-                match EpochRecord::decode(&value) {
-                    Ok(EpochRecord { preferred: Some(node), .. }) => hints.push((resource, node)),
-                    Ok(_) => {}
-                    Err(cause) => tracing::warn!(%resource, %cause, "placement_hint_unreadable"),
-                }
-            }
-            Ok(hints)
+            Ok(listing.entries.into_iter().filter_map(hint).collect())
         })
         .await
+    }
+
+    /// The placement hints of these resources, from any replica.
+    pub(crate) async fn hints_of(&self, resources: &[Resource]) -> Result<Vec<(Resource, String)>, Unknown> {
+        let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
+        let mut hints = Vec::new();
+        // A bucket without a head may allow no direct get.
+        let has_batches = !resources.is_empty() && epochs.head(by).await?.is_some();
+        for part in resources.chunks(HINTS_AT_ONCE) {
+            let names: Vec<&str> = part.iter().map(|resource| resource.key().as_str()).collect();
+            if has_batches && let crate::store::Copy::Whole(copy) = epochs.copy(&names, by).await? {
+                hints.extend(copy.entries.into_iter().filter_map(hint));
+                continue;
+            }
+            let reads: Vec<_> = part.iter().map(|resource| epochs.read(resource.key(), by)).collect();
+            let read = part.iter().zip(futures_util::future::try_join_all(reads).await?);
+            hints.extend(read.filter_map(|(resource, version)| hint((resource.key().clone(), version?))));
+        }
+        Ok(hints)
+    }
+}
+
+/// The keys of one request for hints.
+const HINTS_AT_ONCE: usize = 1000;
+
+/// The placement hint in a counter.
+fn hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
+    let (Ok(resource), Some(value)) = (Resource::from_key(&key), version.value) else { return None };
+    match EpochRecord::decode(&value) {
+        Ok(record) => Some((resource, record.preferred?)),
+        Err(cause) => {
+            tracing::warn!(%resource, %cause, "placement_hint_unreadable");
+            None
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use super::operation::Family;
 use super::{Inner, Leases, ROUNDS, contended};
 use crate::env::{Env, Instant};
 use crate::metrics::answers::Answer;
+use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, Store, Write};
 
 /// The most renewals under way, twice what a connection sends at once. A waiting one takes several kilobytes.
@@ -158,7 +159,7 @@ fn too_large(op: &'static str, lease: &Lease, error: &BadArgument) -> Unknown {
 
 impl<B: Bucket> Inner<B> {
     async fn renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
-        let renewed = self.try_renew(lease, meta).await?;
+        let renewed = Priority::Renewal.run(self.try_renew(lease, meta)).await?;
         if renewed == Renew::Lost {
             lease.end();
         }

@@ -18,6 +18,7 @@ use coordproto::record::lease::LeaseRecord;
 use super::Inner;
 use super::leftovers::Leftover;
 use crate::env::Instant;
+use crate::priority::Priority;
 use crate::store::{Bucket, Put, Write, write_once};
 use crate::tasks;
 
@@ -83,7 +84,7 @@ impl<B: Bucket> Drop for Pending<'_, B> {
         let (inner, resource) = (self.inner.clone(), self.terms.resource.clone());
         let until = inner.env.now() + self.terms.ttl;
         // The caller may be gone, so this task outlives it. It ends when the record is settled, or after the TTL.
-        tasks::detach(async move { roll_back(&inner, &resource, written, until).await });
+        tasks::detach(async move { Priority::Claim.run(roll_back(&inner, &resource, written, until)).await });
     }
 }
 

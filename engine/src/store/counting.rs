@@ -1,5 +1,6 @@
 //! A store decorator that counts requests by verb. For tests of costs.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -7,10 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 
-use super::{Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
+use super::{Asked, Bucket, BucketSpec, Condition, Copy, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write};
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
@@ -57,6 +59,19 @@ struct Counters {
     drain: AtomicU64,
     standing: AtomicU64,
     asked: AtomicU64,
+    /// The records and names that were read, by the first segment of their keys.
+    records: Mutex<HashMap<String, u64>>,
+}
+
+impl Counters {
+    fn records(&self, key: &str, count: u64) {
+        let class = key.split('.').next().unwrap_or_default();
+        *self.records.lock().entry(class.to_owned()).or_default() += count;
+    }
+
+    fn entries(&self, entries: &[(Key, Version)]) {
+        entries.iter().for_each(|(key, _)| self.records(key.as_str(), 1));
+    }
 }
 
 /// Counts the calls to a store and to every bucket opened through it.
@@ -70,6 +85,11 @@ impl<S: Store> Counting<S> {
     /// Counts the requests to `store`.
     pub fn new(store: S) -> Counting<S> {
         Counting { below: store, counters: Arc::default() }
+    }
+
+    /// How many records of a class were asked for or delivered since the last call. A name in an index counts as a record.
+    pub fn take_records_read(&self, class: &str) -> u64 {
+        self.counters.records.lock().remove(class).unwrap_or_default()
     }
 
     /// The requests since the last call.
@@ -139,11 +159,13 @@ impl<B: Bucket> Bucket for Counting<B> {
 
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
+        self.counters.records(key.as_str(), 1);
         self.below.last(key, at_least, by).await
     }
 
     async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
+        self.counters.records(key.as_str(), 1);
         self.below.revision(key, by).await
     }
 
@@ -159,22 +181,26 @@ impl<B: Bucket> Bucket for Counting<B> {
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
-        self.below.index(filter, by).await
+        self.below.index(filter, by).await.inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
         self.counters.pass.fetch_add(1, Ordering::Relaxed);
-        self.below.pass(filter, values, by).await
+        self.below
+            .pass(filter, values, by)
+            .await
+            .inspect(|scan| self.counters.records(filter.as_str(), scan.to_deliver()))
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        names.iter().for_each(|name| self.counters.records(name, 1));
         self.below.copy(names, by).await
     }
 
     async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
         self.counters.drain.fetch_add(1, Ordering::Relaxed);
-        self.below.drain(by).await
+        self.below.drain(by).await.inspect(|scan| self.counters.entries(&scan.entries))
     }
 
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
@@ -189,7 +215,7 @@ impl<B: Bucket> Bucket for Counting<B> {
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
-        self.below.tail(filter, after, most, by).await
+        self.below.tail(filter, after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {

@@ -27,6 +27,7 @@ use super::{
     Barrier, Bucket, Copy, Expect, KeyScan, Listing, Put, ReadConsistency, ReplicaSnapshot, Values, Write, full_scan,
 };
 use crate::env::Instant;
+use crate::priority::Priority;
 
 /// The deadline of a listing whose caller sets none.
 pub const LIST_WITHIN: Duration = Duration::from_secs(10);
@@ -124,7 +125,8 @@ async fn within_deadline<B: Bucket, T>(
     by: Instant,
     listing: impl Future<Output = Result<T, Unknown>>,
 ) -> Result<T, Unknown> {
-    let listed = bucket.env().within(by + LAST_WORD, listing).await.unwrap_or_else(|_| Err(timeout()));
+    let listed =
+        bucket.env().within(by + LAST_WORD, Priority::Listing.run(listing)).await.unwrap_or_else(|_| Err(timeout()));
     listed.map_err(|unknown| unknown.during("list", describe(bucket, filter)))
 }
 

@@ -273,7 +273,7 @@ impl NatsBucket {
 
     /// The deadline of one try among several.
     fn patience(&self, by: Instant) -> Instant {
-        by.min(self.env().now() + STALE_FOR)
+        by.min(self.env().now() + self.jetstream.try_within(STALE_FOR))
     }
 
     async fn probe(&self, by: Instant) {
@@ -390,7 +390,7 @@ impl Bucket for NatsBucket {
     async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
         let subject = self.subject(key.as_str());
         let probe = self.jetstream.probe(&subject, by);
-        match self.env().within(by.min(self.env().now() + PROBE_WITHIN), probe).await {
+        match self.env().within(by.min(self.env().now() + self.jetstream.try_within(PROBE_WITHIN)), probe).await {
             Ok(Ok(revision)) => Ok(revision),
             // A read is sent again until a leader answers. It also works while a write of the key is in process.
             Ok(Err(_)) | Err(_) => Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision)),

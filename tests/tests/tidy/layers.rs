@@ -6,7 +6,7 @@ use super::tree;
 
 /// The modules of the engine, lowest layer first. Modules of one layer do not import each other.
 const ENGINE: [&[&str]; 7] = [
-    &["env", "input", "meter", "safe_default"],
+    &["env", "input", "meter", "priority", "safe_default"],
     &["bursts", "tasks"],
     &["broker", "jetstream"],
     &["broadcast", "metrics"],

@@ -1,0 +1,230 @@
+//! Limits the requests and bytes that a connection has in flight, and sends the urgent ones first.
+//!
+//! Each stream has its own lanes, so one without a leader blocks no other. The limits of all lanes fall while requests are slow
+//! or time out. Decision 56 has the reasons. Uses `pressure`. Tests: `flow/tests.rs`, `engine/tests/jetstream.rs`.
+
+mod pressure;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::Cause;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use self::pressure::Pressure;
+use super::counters::{KINDS, Kind};
+use super::traffic::{Tally, Traffic};
+use crate::env::{Env, Instant};
+use crate::priority::Priority;
+
+/// The most API requests for one stream at the same time. All connections of a server share an API queue of 10,000 entries.
+/// The server silently empties the queue when it overflows.
+pub(super) const REQUESTS: usize = 64;
+/// The most writes to one stream at the same time.
+pub(super) const PUBLISHES: usize = 1024;
+/// The most bytes of a lane's requests and their expected replies. A server drops a client with 64 MiB of unread replies.
+const BYTES: usize = 16 << 20;
+
+/// The flow control of one connection.
+pub(super) struct Flow {
+    env: Env,
+    streams: Mutex<HashMap<Box<str>, Arc<Stream>>>,
+    pressure: Mutex<Pressure>,
+}
+
+struct Stream {
+    tally: Arc<Tally>,
+    requests: Mutex<Lane>,
+    publishes: Mutex<Lane>,
+}
+
+impl Stream {
+    fn lane(&self, kind: Kind) -> &Mutex<Lane> {
+        if matches!(kind, Kind::Publish | Kind::Message) { &self.publishes } else { &self.requests }
+    }
+}
+
+/// A place in a lane's queue.
+type Ticket = (Priority, u64);
+
+#[derive(Default)]
+struct Lane {
+    most: usize,
+    /// What is in flight.
+    requests: usize,
+    bytes: usize,
+    /// The mean size of the last replies of each kind.
+    reply_bytes: [usize; KINDS.len()],
+    tickets: u64,
+    /// The waiting requests with their bytes. Dropping the sender wakes one.
+    queue: BTreeMap<Ticket, (usize, oneshot::Sender<()>)>,
+}
+
+impl Lane {
+    /// Counts a request as in flight if it fits. An empty lane takes any request.
+    fn admit(&mut self, priority: Priority, bytes: usize, level: u32) -> bool {
+        let halvings = match priority {
+            Priority::Renewal => 0,
+            Priority::Work => level,
+            Priority::Claim => level + level.div_ceil(2),
+            Priority::Listing => level * 3,
+        };
+        let fits =
+            self.requests == 0 || self.requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
+        if fits {
+            self.requests += 1;
+            self.bytes += bytes;
+        }
+        fits
+    }
+
+    fn admit_waiting(&mut self, level: u32) {
+        while let Some((&(priority, _), &(bytes, _))) = self.queue.first_key_value()
+            && self.admit(priority, bytes, level)
+        {
+            self.queue.pop_first();
+        }
+    }
+}
+
+impl Flow {
+    pub(super) fn new(env: Env) -> Flow {
+        Flow { env, streams: Mutex::default(), pressure: Mutex::default() }
+    }
+
+    fn stream(&self, name: &str) -> Arc<Stream> {
+        let mut streams = self.streams.lock();
+        if let Some(stream) = streams.get(name) {
+            return stream.clone();
+        }
+        let [requests, publishes] = [REQUESTS, PUBLISHES].map(|most| Mutex::new(Lane { most, ..Lane::default() }));
+        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes });
+        streams.insert(name.into(), stream.clone());
+        stream
+    }
+
+    /// Waits until a request with a payload of `bytes` may be sent, at the calling task's priority.
+    pub(super) async fn permit(
+        &self,
+        stream: &str,
+        kind: Kind,
+        bytes: usize,
+        by: Instant,
+    ) -> Result<Permit<'_>, Cause> {
+        let (stream, priority, asked) = (self.stream(stream), Priority::current(), self.env.now());
+        let level = self.pressure.lock().sent.at(asked);
+        let (bytes, ticket, admitted) = {
+            let mut lane = stream.lane(kind).lock();
+            lane.tickets += 1;
+            let (bytes, ticket) = (bytes + lane.reply_bytes[kind as usize], (priority, lane.tickets));
+            let is_first = lane.queue.first_key_value().is_none_or(|(first, _)| ticket < *first);
+            let admitted = (!(is_first && lane.admit(priority, bytes, level))).then(|| {
+                let (admit, admitted) = oneshot::channel();
+                lane.queue.insert(ticket, (bytes, admit));
+                // The limits may have risen since the last reply.
+                lane.admit_waiting(level);
+                admitted
+            });
+            (bytes, ticket, admitted)
+        };
+        let mut permit = Permit { flow: self, stream, kind, ticket, bytes, received: 0, asked, granted: asked };
+        if let Some(admitted) = admitted {
+            let waited = self.env.within(by, admitted).await;
+            permit.granted = self.env.now();
+            // A write that is sent at its deadline would only be in doubt.
+            if waited.is_err() || permit.granted >= by {
+                return Err(Cause::Timeout);
+            }
+        }
+        Ok(permit)
+    }
+
+    /// Stretches the wait before a request is repeated, while replies come but are slow.
+    pub(super) fn patience(&self, usual: Duration) -> Duration {
+        let (now, pressure) = (self.env.now(), self.pressure.lock());
+        usual * (1 << pressure.sent.at(now).min(pressure.answered.at(now)))
+    }
+
+    /// How often the limits of [`Priority::Work`] are halved now.
+    pub(super) fn level(&self) -> u32 {
+        self.pressure.lock().sent.at(self.env.now())
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.pressure.lock().is_overloaded(self.env.now())
+    }
+
+    pub(super) fn tally(&self, stream: &str) -> Arc<Tally> {
+        self.stream(stream).tally.clone()
+    }
+
+    pub(super) fn traffic(&self) -> Vec<Traffic> {
+        self.streams.lock().iter().flat_map(|(name, stream)| stream.tally.rows(name)).collect()
+    }
+}
+
+/// A request's place in its lane, until this is dropped.
+pub(super) struct Permit<'a> {
+    flow: &'a Flow,
+    stream: Arc<Stream>,
+    kind: Kind,
+    ticket: Ticket,
+    bytes: usize,
+    received: usize,
+    asked: Instant,
+    granted: Instant,
+}
+
+impl Permit<'_> {
+    pub(super) fn sent(&self, bytes: usize) {
+        self.stream.tally.sent(self.kind, bytes);
+    }
+
+    pub(super) fn received(&mut self, bytes: usize) {
+        self.received += bytes;
+        self.stream.tally.received(self.kind, bytes);
+    }
+
+    /// Whether idle brokers answer this kind at once.
+    fn is_quick(&self) -> bool {
+        matches!(self.kind, Kind::Publish | Kind::LeaderRead | Kind::Info | Kind::Index | Kind::Purge)
+    }
+
+    /// Notes a usable reply.
+    pub(super) fn answered(&self) {
+        if self.is_quick() {
+            // The other priorities queue behind their own bursts.
+            let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
+            let now = self.flow.env.now();
+            self.flow.pressure.lock().reply(queued, now.since(self.granted), now);
+        }
+    }
+
+    pub(super) fn timed_out(&self) {
+        if self.is_quick() {
+            let now = self.flow.env.now();
+            self.flow.pressure.lock().timeout(now.since(self.granted), now);
+        }
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let mut lane = self.stream.lane(self.kind).lock();
+        if lane.queue.remove(&self.ticket).is_none() {
+            lane.requests -= 1;
+            lane.bytes -= self.bytes;
+        }
+        if self.received > 0 {
+            let mean = &mut lane.reply_bytes[self.kind as usize];
+            *mean = mean.midpoint(self.received);
+        }
+        if !lane.queue.is_empty() {
+            lane.admit_waiting(self.flow.level());
+        }
+    }
+}

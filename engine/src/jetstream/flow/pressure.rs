@@ -1,0 +1,75 @@
+//! Judges from the times of replies how busy the brokers are.
+//!
+//! It judges whole periods, so one slow burst or one frozen broker counts once. Reads no clock. Tests: `flow/tests.rs`.
+
+use std::time::Duration;
+
+use crate::env::Instant;
+
+/// A request that takes longer is slow.
+pub(super) const SLOW: Duration = Duration::from_millis(250);
+
+/// A period has at least this length, and this many requests.
+const PERIOD: Duration = Duration::from_secs(1);
+const SAMPLES_MIN: u32 = 4;
+
+/// The highest level.
+const LEVEL_MAX: u32 = 4;
+
+/// From this level of late replies on, the brokers are overloaded.
+const OVERLOADED: u32 = 3;
+
+/// How long a judgement lasts without new requests. It spans the usual time between two bursts of renewals.
+pub(super) const REMEMBERED: Duration = Duration::from_secs(20);
+
+/// A level that rises after a period with mostly slow requests, and falls after any other.
+#[derive(Default)]
+pub(super) struct Level {
+    level: u32,
+    /// When the period began.
+    since: Option<Instant>,
+    samples: u32,
+    slow: u32,
+}
+
+impl Level {
+    pub(super) fn at(&self, now: Instant) -> u32 {
+        if self.since.is_some_and(|since| now.since(since) < REMEMBERED) { self.level } else { 0 }
+    }
+
+    fn sample(&mut self, took: Duration, now: Instant) {
+        self.samples += 1;
+        self.slow += u32::from(took >= SLOW);
+        if now.since(*self.since.get_or_insert(now)) >= PERIOD && self.samples >= SAMPLES_MIN {
+            let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(1) };
+            *self = Level { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Pressure {
+    /// By the time at the brokers, with or without a reply. The limits follow it. The wait for a permit is left out, because
+    /// lower limits would raise it.
+    pub(super) sent: Level,
+    /// By the time until a reply. Brokers without a quorum give none, so they do not count as overloaded.
+    pub(super) answered: Level,
+}
+
+impl Pressure {
+    pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {
+        self.sent.sample(took, now);
+        self.answered.sample(queued + took, now);
+    }
+
+    pub(super) fn timeout(&mut self, took: Duration, now: Instant) {
+        // A short deadline says nothing about the brokers.
+        if took >= SLOW {
+            self.sent.sample(took, now);
+        }
+    }
+
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.answered.at(now) >= OVERLOADED
+    }
+}

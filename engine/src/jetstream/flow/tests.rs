@@ -1,0 +1,94 @@
+//! The lanes and the pressure, on a clock that runs only while they wait.
+
+use futures_util::FutureExt;
+use futures_util::future::{join, join_all};
+
+use super::pressure::{REMEMBERED, SLOW};
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const ALL: [Priority; 4] = [Priority::Renewal, Priority::Work, Priority::Claim, Priority::Listing];
+
+/// The permits that a lane grants without a wait.
+fn fill<'a>(flow: &'a Flow, stream: &str, kind: Kind, priority: Priority, bytes: usize) -> Vec<Permit<'a>> {
+    let next = |_| priority.run(flow.permit(stream, kind, bytes, flow.env.now() + SECOND)).now_or_never();
+    (0..5_000).map_while(next).map(Result::unwrap).collect()
+}
+
+fn limits(flow: &Flow) -> [usize; 4] {
+    ALL.map(|priority| fill(flow, "other", Kind::Publish, priority, 0).len())
+}
+
+/// Sends one burst of writes a second, each of which ends after `took`.
+async fn load(flow: &Flow, seconds: u32, took: Duration, end: fn(&Permit<'_>)) {
+    for _ in 0..seconds {
+        let permits = fill(flow, "a", Kind::Publish, Priority::Work, 0);
+        flow.env.sleep(took).await;
+        permits.iter().for_each(end);
+        flow.env.sleep(SECOND.saturating_sub(took)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_requests_go_by_priority() {
+    let (flow, order) = (Flow::new(Env::seeded(1)), Mutex::new(Vec::new()));
+    let mut full = fill(&flow, "a", Kind::LeaderRead, Priority::Work, 0);
+    assert_eq!((full.len(), fill(&flow, "b", Kind::LeaderRead, Priority::Listing, 0).len()), (64, 64));
+    let requests = ALL.into_iter().rev().map(async |priority| {
+        let _permit = priority.run(flow.permit("a", Kind::LeaderRead, 0, flow.env.now() + SECOND)).await.unwrap();
+        order.lock().push(priority);
+    });
+    join(join_all(requests), async { drop(full.pop()) }).await;
+    assert_eq!(*order.lock(), ALL);
+}
+
+#[tokio::test]
+async fn listing_within_a_turn_has_the_priority_of_the_turn() {
+    let nested =
+        |outer: Priority, inner: Priority| outer.run(async move { inner.run(async { Priority::current() }).await });
+    assert_eq!(nested(Priority::Work, Priority::Listing).await, Priority::Work);
+    assert_eq!(nested(Priority::Work, Priority::Renewal).await, Priority::Renewal);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bytes_of_requests_and_expected_replies_are_limited() {
+    let flow = Flow::new(Env::seeded(1));
+    let granted = |kind, bytes| fill(&flow, "a", kind, Priority::Work, bytes);
+    assert_eq!([1 << 20, 99 << 20].map(|bytes| granted(Kind::Publish, bytes).len()), [16, 1]);
+    granted(Kind::Direct, 0).iter_mut().for_each(|permit| permit.received(4 << 20));
+    assert_eq!([Kind::Direct, Kind::Info].map(|kind| granted(kind, 0).len()), [4, 64]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn request_that_stops_waiting_leaves_nothing_behind() {
+    let flow = Flow::new(Env::seeded(1));
+    let full = fill(&flow, "other", Kind::Publish, Priority::Work, 9);
+    let permit = || flow.permit("other", Kind::Publish, 9, flow.env.now() + SECOND);
+    assert_eq!(permit().await.err(), Some(Cause::Timeout));
+    let mut admitted = Box::pin(permit());
+    assert!(admitted.as_mut().now_or_never().is_none());
+    drop(full);
+    drop(admitted);
+    assert_eq!((limits(&flow), flow.stream("other").publishes.lock().bytes), ([1024; 4], 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_replies_lower_all_limits_but_that_of_renewals_until_they_end() {
+    let flow = Flow::new(Env::seeded(1));
+    load(&flow, 2, SLOW, |permit| permit.answered()).await;
+    assert_eq!((limits(&flow), flow.is_overloaded()), ([1024, 512, 256, 128], false));
+    load(&flow, 9, SLOW, |permit| permit.answered()).await;
+    assert_eq!((limits(&flow), flow.is_overloaded(), flow.patience(SECOND)), ([1024, 64, 16, 1], true, SECOND * 16));
+    load(&flow, 6, SLOW / 2, |permit| permit.answered()).await;
+    assert_eq!((limits(&flow), flow.is_overloaded(), flow.patience(SECOND)), ([1024; 4], false, SECOND));
+}
+
+#[tokio::test(start_paused = true)]
+async fn timeouts_lower_the_limits_and_are_no_overload() {
+    let flow = Flow::new(Env::seeded(1));
+    load(&flow, 15, SECOND, |permit| permit.timed_out()).await;
+    assert_eq!((limits(&flow), flow.is_overloaded()), ([1024, 64, 16, 1], false));
+    assert_eq!(flow.patience(SECOND), SECOND, "resends find a new leader as soon as before");
+    flow.env.sleep(REMEMBERED).await;
+    assert_eq!(limits(&flow), [1024; 4]);
+}

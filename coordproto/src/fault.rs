@@ -67,9 +67,12 @@ pub enum Kind {
     RoleMissing,
     /// The fleet cannot register or remove the webhook of an integration.
     IntegrationFailing,
+    /// The brokers answer, but too slowly.
+    Overloaded = 18,
     /// A kind of a newer release.
+    // Serde needs it last, and it keeps its released number.
     #[serde(other)]
-    Other,
+    Other = 17,
 }
 
 impl Kind {
@@ -92,6 +95,7 @@ impl Kind {
         Kind::RoleMissing,
         Kind::EventsDropped,
         Kind::IntegrationFailing,
+        Kind::Overloaded,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -114,6 +118,7 @@ impl Kind {
             Kind::EventsDropped => "events_dropped",
             Kind::RoleMissing => "role_missing",
             Kind::IntegrationFailing => "integration_failing",
+            Kind::Overloaded => "overloaded",
             Kind::Other => "other",
         }
     }

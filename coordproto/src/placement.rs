@@ -72,6 +72,18 @@ pub fn obstacle(placement: &Placement, id: &str, node: &Node) -> Option<Obstacle
     node.withdrawn.then_some(Obstacle::Withdrawn)
 }
 
+/// The nodes that may hold a group of `seats` with this placement, each with its share.
+pub fn shares<'a>(placement: &Placement, seats: usize, nodes: &'a BTreeMap<String, Node>) -> BTreeMap<&'a str, usize> {
+    let eligible = nodes.iter().filter(|(id, node)| obstacle(placement, id, node).is_none());
+    let eligible: Vec<&str> = eligible.map(|(id, _)| id.as_str()).collect();
+    eligible.iter().enumerate().map(|(place, id)| (*id, share(seats, eligible.len(), place))).collect()
+}
+
+/// The first nodes take the remainder.
+fn share(seats: usize, nodes: usize, place: usize) -> usize {
+    seats / nodes + usize::from(place < seats % nodes)
+}
+
 /// The company's seats, and the nodes that may hold them.
 pub struct Fleet<'a> {
     nodes: &'a BTreeMap<String, Node>,
@@ -154,7 +166,7 @@ impl<'a> Fleet<'a> {
                 continue;
             };
             let (seats, nodes) = (group.seats.len(), group.eligible.len());
-            let share_of = |seats: usize| seats / nodes + usize::from(place < seats % nodes);
+            let share_of = |seats: usize| share(seats, nodes, place);
             let first_of = |seats: usize| seats / nodes * place + place.min(seats % nodes);
             let share = share_of(seats);
             if mine.len() > share {

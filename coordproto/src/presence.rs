@@ -89,6 +89,8 @@ presence! {
     secret_ids: BTreeSet<String>,
     /// The faults that it knows of. Release 0.1.0 lacks the field.
     faults: Vec<Fault>,
+    /// Whether it can offer free seats to other nodes. Releases before 0.3.0 lack the field.
+    places: bool,
 }
 
 /// How an MCP server of the company stands on a node.

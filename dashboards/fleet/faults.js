@@ -38,6 +38,10 @@ export const FAULTS = {
     advice: "Start the missing members on their own data, or repair the network. Do not restart those that run.",
     commands: [crewlet("run", "NODE_FILE"), crewlet("fleet")],
   },
+  overloaded: {
+    level: "warn", title: () => "The brokers are overloaded",
+    advice: "The nodes keep their seats, and refuse some new messages. Send less, or give the brokers more CPU or faster disks. Restart nothing.",
+  },
   write_refused: {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",

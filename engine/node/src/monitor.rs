@@ -165,7 +165,7 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         let usual = ROUND_EVERY.min(lease_ttl / 3);
         // Only the members hurry to see a fault end. They are few.
         let hurries = suspects.has_unconfirmed() || options.is_member() && suspects.has_any();
-        let wait = if hurries { SUSPECT_EVERY.min(usual) } else { usual };
+        let wait = if hurries && !plane.is_some_and(Plane::is_overloaded) { SUSPECT_EVERY.min(usual) } else { usual };
         if let Some(plane) = plane {
             pulse.beat(options, plane, store.is_watcher()).await;
         }

@@ -3,6 +3,7 @@
 //! One type for both, so that everything above is compiled once. Uses [`engine::Coordination`]. Tests: those of its callers.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use coordproto::presence::Presence;
 use engine::broadcast::Broadcast;
@@ -66,6 +67,11 @@ impl Plane {
         on!(self, store => store.bursts())
     }
 
+    /// Whether the brokers answer this node, but have been slow for some seconds.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        on!(self, store => store.is_overloaded())
+    }
+
     /// The ids of the nodes whose presence is current.
     ///
     /// # Errors
@@ -107,4 +113,12 @@ pub(crate) fn nodes_of(leases: &[LeaseView]) -> Nodes {
 /// The node of a lease's owner: an owner is a node and the number of its process.
 pub(crate) fn node_of(owner: &str) -> String {
     coordproto::record::brake::node_of(owner).to_owned()
+}
+
+/// A node's id is in hexadecimal digits, because it may have dots.
+pub(crate) fn subject(topic: &str, node: &str) -> String {
+    node.bytes().fold(format!("{topic}."), |mut subject, byte| {
+        write!(subject, "{byte:02x}").expect("a string takes every write");
+        subject
+    })
 }

@@ -14,6 +14,8 @@ mod links;
 mod means;
 #[path = "faults/members.rs"]
 mod members;
+#[path = "faults/overload.rs"]
+mod overload;
 #[path = "faults/sound.rs"]
 mod sound;
 mod support;

@@ -2,7 +2,6 @@
 //!
 //! Uses the fleet's broadcast and its list of nodes. Tests: `custody/tests.rs`.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use serde_json::Value;
 
 use super::{Events, ROLE};
 use crate::local::{Event, EventRow};
+pub(super) use crate::plane::subject;
 use crate::retry::Retry;
 
 /// The most bytes of events in a batch, or in a page of missed events.
@@ -158,14 +158,6 @@ impl Events {
 /// The error for a reply of another kind than the question has.
 pub(super) fn wrong_reply(node: &str) -> String {
     format!("node {node} sent the reply to another question")
-}
-
-/// A node's id is in hexadecimal digits, because it may have dots.
-pub(super) fn subject(topic: &str, node: &str) -> String {
-    node.bytes().fold(format!("{topic}."), |mut subject, byte| {
-        write!(subject, "{byte:02x}").expect("a string takes every write");
-        subject
-    })
 }
 
 pub(super) fn fit(mut event: Event, bytes_max: usize) -> Event {

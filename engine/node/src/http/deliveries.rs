@@ -128,6 +128,7 @@ pub(super) async fn message(
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (message, warnings) = super::messages::body::read(&headers, &body)?;
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
+    let _storing = api.0.storing.admit(plane)?;
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     Ok(match intake::message(plane, &crate::inbox::Skips::new(env, plane, local), &handle, &delivery).await {
@@ -153,6 +154,7 @@ pub(super) async fn message(
     )
 )]
 pub(super) async fn webhook(
+    State(api): State<Api>,
     Plane(control): Plane,
     Path(integration): Path<String>,
     headers: HeaderMap,
@@ -160,6 +162,7 @@ pub(super) async fn webhook(
 ) -> Result<Response, ApiError> {
     let missing = || ApiError::new(StatusCode::NOT_FOUND, "no_such_integration");
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
+    let _storing = api.0.storing.admit(&control.deps().plane)?;
     let request = Request { integration: &integration, headers: &headers, body: &body };
     Ok(match intake::webhook(&control.deps().env, &control.deps().plane, &applied, request).await {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),

@@ -24,6 +24,7 @@ mod limits;
 mod members;
 pub(crate) mod messages;
 pub mod metrics;
+mod overload;
 mod parameters;
 pub(crate) mod pauses;
 mod probes;
@@ -109,6 +110,7 @@ struct Inner {
     /// `None` before the node is connected, and after its control plane has stopped.
     control: watch::Sender<Option<Control>>,
     draining: AtomicBool,
+    storing: overload::Storing,
     /// What the node waits for before it can work.
     waiting_for: Mutex<Option<String>>,
     /// The broker that the node runs.
@@ -156,6 +158,7 @@ impl Api {
             started_at,
             control: watch::Sender::new(None),
             draining: AtomicBool::new(false),
+            storing: overload::Storing::default(),
             waiting_for: Mutex::default(),
             broker: Mutex::default(),
             present: watch::Sender::new(false),

@@ -143,6 +143,10 @@ impl Inboxes {
         let Shared { env, plane, seats, .. } = &*self.0;
         loop {
             env.sleep(plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0))).await;
+            if plane.is_overloaded() {
+                // The reply names every delivery of the fleet, so it is largest now.
+                env.sleep(ASK_AFTER.1 + env.jitter(ASK_AFTER.1)).await;
+            }
             let held: Vec<(String, Arc<Wake>)> = {
                 let mut seats = seats.lock();
                 seats.retain(|_, wake| wake.strong_count() > 0);
@@ -151,7 +155,7 @@ impl Inboxes {
             if held.is_empty() {
                 continue;
             }
-            let waiting = on!(plane, store => store.inbox().seats_waiting().await);
+            let waiting = on!(plane, store => engine::Priority::Listing.run(store.inbox().seats_waiting()).await);
             for (handle, wake) in held {
                 let has_some = match &waiting {
                     Ok(waiting) => waiting.contains(&handle),

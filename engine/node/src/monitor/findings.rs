@@ -18,7 +18,7 @@ pub(super) const AN_ELECTION: Duration = Duration::from_secs(15);
 pub(super) const A_CATCH_UP: Duration = Duration::from_secs(30);
 
 /// The kinds that the rounds raise and clear.
-const KINDS: [Kind; 7] = [
+const KINDS: [Kind; 8] = [
     Kind::BrokerDown,
     Kind::NoQuorum,
     Kind::MemberUnreachable,
@@ -26,6 +26,7 @@ const KINDS: [Kind; 7] = [
     Kind::ReplicaBehind,
     Kind::NodeSilent,
     Kind::Database,
+    Kind::Overloaded,
 ];
 
 struct Finding {

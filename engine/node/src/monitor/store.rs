@@ -58,8 +58,17 @@ impl Watch {
         if self.was_present && !is_present {
             round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
         }
-        if let Err(error) = self.look_at_fleet(options, plane, pulse, round).await {
-            round.found(Kind::NoQuorum, "", AN_ELECTION, format!("the brokers do not answer: {error}"));
+        let looked = self.look_at_fleet(options, plane, pulse, round).await;
+        let is_overloaded = plane.is_overloaded();
+        if is_overloaded {
+            let detail = "the brokers answer slowly, so the node takes less new work. Send less, or give them more CPU";
+            round.found(Kind::Overloaded, "", BRIEFLY, detail);
+        }
+        if let Err(error) = looked {
+            // These requests yield to all others. Without a quorum, the node's presence ends too.
+            if !is_overloaded {
+                round.found(Kind::NoQuorum, "", AN_ELECTION, format!("the brokers do not answer: {error}"));
+            }
             self.roles.unknown();
             round.unknown(unknown);
         }

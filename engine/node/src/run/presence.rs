@@ -83,7 +83,7 @@ impl About {
         }
         if let Some(status) = &mut self.status {
             let seats::Status { seats, withdrawn, .. } = *status.borrow_and_update();
-            (about.seats, about.withdrawn) = (Some(seats), Some(withdrawn));
+            (about.seats, about.withdrawn, about.places) = (Some(seats), Some(withdrawn), Some(true));
         }
         about.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
         about.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());

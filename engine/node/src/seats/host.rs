@@ -21,11 +21,17 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use super::claims::Claims;
+use super::map::Place;
+use super::messages::{Message, Messages, SUBJECT};
 use super::pauses::Pauses;
+use super::placer::Placer;
+use super::reports::Reports;
+use super::share::Groups;
 use super::sweep::Settling;
 use super::watchdog::Beat;
-use super::work::{Ended, Message, Messages, Releases};
+use super::work::{Ended, Releases};
 use super::{Block, End, Seat};
+use crate::plane::subject;
 use crate::runtime::{Applied, Runtime};
 
 /// How often the host checks the age of its leases, and says that it is alive.
@@ -117,9 +123,15 @@ pub struct Host<S: Store> {
     pub(super) seats: BTreeMap<String, Held>,
     pub(super) claims: Claims,
     pub(super) releases: Arc<Releases>,
-    /// The last known live nodes. `None` before the first answer.
-    pub(super) nodes: Option<BTreeMap<String, Node>>,
-    /// The names of their presence leases.
+    pub(super) reports: Reports,
+    pub(super) placer: Placer,
+    pub(super) groups: Option<Arc<Groups>>,
+    /// The last known live nodes. They are incomplete until the host `has_listed` them.
+    pub(super) nodes: BTreeMap<String, Node>,
+    pub(super) has_listed: bool,
+    /// Those that can be the placer.
+    pub(super) placers: BTreeSet<String>,
+    /// The nodes that have a presence record.
     pub(super) names: BTreeSet<String>,
     /// When the store last answered with these names.
     pub(super) named_at: Instant,
@@ -127,20 +139,14 @@ pub struct Host<S: Store> {
     pub(super) was_away: bool,
     /// When the nodes are listed although their names are the same.
     pub(super) nodes_at: Instant,
-    /// What nodes said about themselves just now. Their presence may say so a little later.
-    pub(super) heard: HashMap<String, (Node, Instant)>,
+    /// Until when a node's message counts in place of its presence, which follows a little later.
+    pub(super) heard: HashMap<String, Instant>,
     /// When this node gives up seats above its share. A node that has just joined claims none yet.
     pub(super) give_at: Instant,
     /// When this node may claim seats. `None` while it is missing from the fleet's list.
     pub(super) settling: Option<Settling>,
-    /// Seats without a holder, as far as this node knows.
-    pub(super) free: BTreeSet<String>,
-    /// When the seats are claimed that nodes gave up just now.
-    pub(super) claim_at: Option<Instant>,
     /// Seats that this node lost, and until when it leaves them to others.
     pub(super) resting: HashMap<String, Instant>,
-    /// Seats that this node held last, also before its start.
-    pub(super) hinted: BTreeSet<String>,
     pub(super) pauses: Pauses,
     /// Everything that runs in the background.
     pub(super) work: FuturesUnordered<BoxFuture<'static, Event<S>>>,
@@ -150,11 +156,6 @@ pub struct Host<S: Store> {
     pub(super) regular_sweep_at: Instant,
     /// When this node may align the fleet's watches of the pauses again.
     pub(super) align_at: Instant,
-    /// When the seats are listed although the nodes' counts say that none is free.
-    pub(super) list_at: Instant,
-    /// When the last listing of the seats began, and when the next one may begin.
-    pub(super) listed_at: Instant,
-    pub(super) may_list_at: Instant,
     pub(super) is_sweeping: bool,
     /// When a draining host stops waiting for its seats.
     drained_by: Option<Instant>,
@@ -175,11 +176,13 @@ pub(super) struct Held {
 pub(super) enum Event<S: Store> {
     Names(Result<BTreeSet<String>, Error>),
     Nodes(Result<Vec<LeaseView>, Error>),
-    Seats(Result<Vec<LeaseView>, Error>),
+    Seats(Result<HashMap<String, Place>, Error>),
     Claimed(String, Result<Acquire<S>, Error>),
     Ended(String, Ended),
     /// A message was sent.
     Sent,
+    /// A message of this host to itself.
+    Own(Message),
     Aligned(Result<(), Error>),
 }
 
@@ -196,7 +199,12 @@ impl<S: Store> Host<S> {
             seats: BTreeMap::new(),
             claims: Claims::default(),
             releases: Arc::default(),
-            nodes: None,
+            reports: Reports::default(),
+            placer: Placer::default(),
+            groups: None,
+            nodes: BTreeMap::new(),
+            has_listed: false,
+            placers: BTreeSet::new(),
             names: BTreeSet::new(),
             named_at: now,
             was_away: false,
@@ -204,19 +212,13 @@ impl<S: Store> Host<S> {
             heard: HashMap::new(),
             give_at: now,
             settling: None,
-            free: BTreeSet::new(),
-            claim_at: None,
             resting: HashMap::new(),
-            hinted: BTreeSet::new(),
             pauses: Pauses::default(),
             work: FuturesUnordered::new(),
             tick_at: now,
             sweep_at: now,
             regular_sweep_at: now,
             align_at: now,
-            list_at: now,
-            listed_at: now,
-            may_list_at: now,
             is_sweeping: false,
             drained_by: None,
             drain_logged_at: now,
@@ -227,11 +229,6 @@ impl<S: Store> Host<S> {
     /// Holds seats from `may_start` until [`Handle::drain`].
     pub async fn run(mut self, may_start: impl Future<Output = ()>) {
         let (env, mut drain) = (self.deps.env.clone(), self.handle.drain.subscribe());
-        let fleet = self.fleet.clone();
-        let hinted = async {
-            may_start.await;
-            fleet.hinted("seat").await
-        };
         let beat = self.deps.beat.clone();
         let stay_alive = async {
             loop {
@@ -239,21 +236,17 @@ impl<S: Store> Host<S> {
                 env.sleep(TICK).await;
             }
         };
-        let hinted = tokio::select! {
-            hinted = hinted => hinted,
+        tokio::select! {
+            () = may_start => {}
             () = stay_alive => unreachable!("it never ends"),
             () = is_set(&mut drain) => return beat.end(),
-        };
-        match hinted {
-            Ok(names) => self.hinted = names.iter().filter_map(|name| seat_of(name)).collect(),
-            // Without hints the seats may go to other nodes than before.
-            Err(error) => tracing::debug!(%error, "placement_hints_unread"),
         }
         let (mut company, mut posture) = (self.deps.runtime.watch(), self.deps.posture.clone());
         self.posture = posture.borrow_and_update().posture;
-        let mut known = company.borrow().clone();
+        self.groups = company.borrow_and_update().clone().map(Groups::of);
         let mut pauses = self.fleet.pauses().watch();
-        let mut messages = Messages::new(self.fleet.broadcast().clone());
+        let subjects = [SUBJECT.to_owned(), subject(SUBJECT, self.fleet.node())];
+        let [mut messages, mut own] = subjects.map(|subject| Messages::new(self.fleet.broadcast().clone(), subject));
         self.spread_sweeps();
         while !self.is_over() {
             self.publish();
@@ -261,12 +254,14 @@ impl<S: Store> Host<S> {
             tokio::select! {
                 Some(event) = self.work.next() => self.react(event),
                 () = env.sleep_until(wake_at) => {
-                    if self.claim_at.is_some_and(|at| at <= env.now()) {
-                        self.claim_collected();
+                    if self.reports.at.is_some_and(|at| at <= env.now()) {
+                        self.report();
                     }
                     if self.tick_at <= env.now() {
                         self.tick_at = env.now() + TICK;
                         self.tick();
+                        self.tick_reports();
+                        self.tick_placer();
                     }
                     self.sweep();
                 }
@@ -276,7 +271,7 @@ impl<S: Store> Host<S> {
                 }
                 () = changed(&mut company) => {
                     let next = company.borrow_and_update().clone();
-                    self.follow_company(std::mem::replace(&mut known, next).as_deref());
+                    self.follow_company(next);
                 }
                 event = pauses.next() => self.follow_pauses(event),
                 (message, question) = messages.next() => {
@@ -284,6 +279,7 @@ impl<S: Store> Host<S> {
                         messages.answer(&env, &question, &answer).await;
                     }
                 }
+                (message, _) = own.next() => drop(self.hear(message)),
                 () = is_set(&mut drain), if self.drained_by.is_none() => self.drain(),
             }
         }
@@ -302,7 +298,7 @@ impl<S: Store> Host<S> {
 
     fn wake_at(&self) -> Instant {
         let sweep_at = self.may_sweep().then_some(self.sweep_at);
-        [self.claim_at, sweep_at].into_iter().flatten().fold(self.tick_at, Instant::min)
+        [self.reports.at, sweep_at].into_iter().flatten().fold(self.tick_at, Instant::min)
     }
 
     fn react(&mut self, event: Event<S>) {
@@ -313,6 +309,7 @@ impl<S: Store> Host<S> {
             Event::Claimed(handle, answer) => self.claimed(handle, answer),
             Event::Ended(handle, ended) => self.ended(handle, ended),
             Event::Sent => self.sending -= 1,
+            Event::Own(message) => drop(self.hear(message)),
             Event::Aligned(Ok(())) => {}
             Event::Aligned(Err(error)) => tracing::debug!(%error, "watches_not_aligned"),
         }
@@ -342,22 +339,22 @@ impl<S: Store> Host<S> {
         }
     }
 
-    /// Claims seats that the company has gained, without a listing. All nodes divide the same seats, whenever they apply it.
-    fn follow_company(&mut self, before: Option<&Applied>) {
+    fn follow_company(&mut self, applied: Option<Arc<Applied>>) {
+        self.groups = applied.map(Groups::of);
+        self.groups.iter().for_each(|groups| self.placer.follow_company(groups));
+        self.claims.resumes_at = None;
         self.plan_anew();
-        let (Some(before), Some(applied)) = (before, self.deps.runtime.current()) else { return };
-        let added = applied.company.roles.keys().filter(|seat| !before.company.roles.contains_key(*seat));
-        let added: BTreeSet<String> = added.cloned().collect();
-        if !added.is_empty() {
-            // Other seats would shift this node's part. A listing finds them again.
-            self.free = added;
-            self.claim();
-        }
+        self.place();
+    }
+
+    /// The epoch of the company that this host follows.
+    pub(super) fn epoch(&self) -> u64 {
+        self.groups.as_ref().map_or(0, |groups| groups.applied.epoch)
     }
 
     /// Follows a change of the company or the posture.
     fn plan_anew(&mut self) {
-        self.claims.forget_plan();
+        self.forget_plan();
         self.give_up(0);
         self.sweep_at = self.deps.env.now();
         self.tick();
@@ -380,7 +377,7 @@ impl<S: Store> Host<S> {
         self.drain_logged_at = self.deps.env.now();
         self.drained_by = Some(self.drain_logged_at + within);
         self.publish();
-        self.claims.forget_plan();
+        self.forget_plan();
         tracing::info!(seats = self.seats_and_claims(), "seats_draining");
         self.held().for_each(|(seat, _)| seat.end(End::Voluntary));
     }
@@ -390,7 +387,7 @@ impl<S: Store> Host<S> {
     }
 
     fn is_over(&self) -> bool {
-        let has_ended = self.seats_and_claims() == 0 && self.sending == 0;
+        let has_ended = self.seats_and_claims() == 0 && self.sending == 0 && self.reports.returned.is_empty();
         self.drained_by.is_some_and(|by| has_ended || self.deps.env.now() >= by)
     }
 
@@ -433,13 +430,26 @@ impl<S: Store> Host<S> {
         });
         if was_withdrawn != status.withdrawn {
             // The others read the list of nodes only when its names change.
-            let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node() };
-            let (env, broadcast) = (self.deps.env.clone(), self.fleet.broadcast().clone());
-            self.sending += 1;
-            self.work.push(Box::pin(async move {
-                message.send(&env, &broadcast).await;
-                Event::Sent
-            }));
+            let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node(), places: true };
+            self.send(SUBJECT.to_owned(), message);
+        }
+    }
+
+    pub(super) fn send(&mut self, subject: String, message: Message) {
+        let (env, broadcast) = (self.deps.env.clone(), self.fleet.broadcast().clone());
+        self.sending += 1;
+        self.work.push(Box::pin(async move {
+            message.send(&env, &broadcast, &subject).await;
+            Event::Sent
+        }));
+    }
+
+    /// Sends a message to one host. One to this host needs no broker, and is never lost.
+    pub(super) fn send_to(&mut self, node: &str, message: Message) {
+        if node == self.fleet.node() {
+            self.work.push(Box::pin(std::future::ready(Event::Own(message))));
+        } else {
+            self.send(subject(SUBJECT, node), message);
         }
     }
 }

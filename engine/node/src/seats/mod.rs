@@ -5,8 +5,13 @@
 
 mod claims;
 mod host;
+mod map;
+mod messages;
 mod pauses;
+mod placer;
+mod reports;
 mod seat;
+mod share;
 mod sweep;
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use engine::store::follow::WatchEvent;
 use serde::{Deserialize, Serialize};
 
 use super::host::{Held, Host};
-use super::work::{Confirmation, Message, SUBJECT};
+use super::messages::{Confirmation, Message, SUBJECT};
 use super::{Block, End};
 use crate::plane::{Plane, node_of, on};
 

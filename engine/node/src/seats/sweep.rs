@@ -1,13 +1,12 @@
-//! The sweep of a seat host: which nodes are live, which seats are free, and which it gives up.
+//! The sweep of a seat host: which nodes are live, and which seats it gives up.
 //!
-//! A sweep reads the names of the live nodes, in one request. It lists the nodes only if a name is new or gone, and the seats only
-//! if this node lacks some of its share, and one may be free. An unknown answer changes nothing. Uses
-//! [`coordproto::placement`]. Tests: `seats/tests.rs`.
+//! A sweep reads the names of the live nodes, in one request. It lists the nodes only for a name that it has not heard of. An
+//! unknown answer changes nothing. Uses `share`. Tests: `seats/tests.rs`.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coordproto::placement::{Fleet, Node, Own, Plan, SEATS};
+use coordproto::placement::{Node, SEATS};
 use coordproto::presence::Presence;
 use engine::Error;
 use engine::env::Instant;
@@ -15,19 +14,15 @@ use engine::lease::LeaseView;
 use engine::store::Store;
 
 use super::End;
-use super::host::{Event, Host, seat_of};
-use super::work::{Confirmation, Message};
+use super::host::{Event, Host};
+use super::messages::{Confirmation, Message};
+use super::share::Plan;
 
 /// The longest time between two sweeps.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
-/// How often a node lists the nodes although their names are the same, and the seats although the nodes' counts say that none is
-/// free. A message may be lost.
+/// How often a node lists the nodes although it knows all their names, on average. A message may be lost.
 const LIST_EVERY: Duration = Duration::from_secs(60);
-
-/// The wait after a listing of the seats, as a multiple of its duration. Busy brokers then have time for claims and renewals.
-const LISTING_WAIT: u32 = 20;
-const LISTING_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node is in the fleet's list before it claims seats. Nodes that start together then know each other, and take their
 /// shares at once.
@@ -44,11 +39,6 @@ const ALIGN_EVERY: Duration = Duration::from_secs(14);
 /// How many seats above its share a node gives up in one sweep. Their turns end first.
 const GIVE_BACKS: usize = 50;
 
-/// How long a node collects the seats that others give up, for each node of the fleet. It then chooses among many, and few nodes
-/// want the same one.
-pub(super) const COLLECT: Duration = Duration::from_millis(10);
-const COLLECT_MAX: Duration = Duration::from_millis(500);
-
 /// The wait of a node that has entered the fleet's list.
 #[derive(Clone, Copy)]
 pub(super) struct Settling {
@@ -57,7 +47,7 @@ pub(super) struct Settling {
 }
 
 impl<S: Store> Host<S> {
-    /// Chooses the second of this node's regular sweeps. After a node has died, the others must not all list the seats at once.
+    /// Chooses the second of this node's regular sweeps. Those of a fleet must not all come at once.
     pub(super) fn spread_sweeps(&mut self) {
         let env = &self.deps.env;
         self.regular_sweep_at = env.now() + self.fleet.bursts().align(SWEEP_EVERY - env.jitter(SWEEP_EVERY));
@@ -75,10 +65,11 @@ impl<S: Store> Host<S> {
         }
         if now >= self.regular_sweep_at {
             self.regular_sweep_at = now + self.fleet.bursts().align(SWEEP_EVERY);
+            self.recall_placers();
         }
         self.sweep_at = self.regular_sweep_at;
         self.resting.retain(|_, until| now < *until);
-        self.heard.retain(|_, (_, until)| now < *until);
+        self.heard.retain(|_, until| now < *until);
         self.is_sweeping = true;
         let fleet = self.fleet.clone();
         self.work.push(Box::pin(async move { Event::Names(fleet.names("node").await) }));
@@ -87,20 +78,25 @@ impl<S: Store> Host<S> {
     pub(super) fn found_names(&mut self, names: Result<BTreeSet<String>, Error>) {
         self.is_sweeping = false;
         let names = match names {
-            Ok(names) => names,
+            Ok(names) => names.iter().filter_map(|name| node_id(name)).collect::<BTreeSet<String>>(),
             Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
         };
         let now = self.deps.env.now();
         let silence = now.since(std::mem::replace(&mut self.named_at, now));
         if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.names.len() > 1 {
             (self.settling, self.was_away) = (None, true);
+            self.nodes_at = now;
+            self.placer.forget();
         }
-        let is_present = names.contains(&format!("node:{}", self.fleet.node()));
+        let is_present = names.contains(self.fleet.node());
         // After an outage the other nodes enter the list at their next try. This one must not take their seats before.
         let wait = if self.was_away { SETTLE_MAX } else { SETTLE };
         self.was_away &= !is_present;
         self.settling = is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + wait }));
-        if names == self.names && now < self.nodes_at {
+        let knows_all = names.iter().all(|id| self.nodes.contains_key(id));
+        self.keep_nodes(|id, _| names.contains(id));
+        self.names = names;
+        if knows_all && now < self.nodes_at {
             return self.balance();
         }
         self.is_sweeping = true;
@@ -114,39 +110,70 @@ impl<S: Store> Host<S> {
             Ok(leases) => leases,
             Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
         };
-        // The index also names claims under way and ended leases. While it has one, each sweep lists the nodes.
-        let names = leases.iter().map(|lease| lease.resource.name().to_owned()).collect();
-        let node = |lease: LeaseView| {
-            let id = lease.resource.name().strip_prefix("node:")?.to_owned();
-            let listed = Presence::read(lease.meta.as_ref()).placement();
-            let node = self.heard.get(&id).map_or(listed, |(heard, _)| heard.clone());
-            Some((id, node))
-        };
-        let nodes: BTreeMap<String, Node> = leases.into_iter().filter_map(node).collect();
-        let now = self.deps.env.now();
-        if nodes.iter().any(|(id, node)| self.joins(id, node)) {
-            self.give_at = now + SETTLE;
-            self.claims.forget_plan();
+        let (mut listed, mut has_new) = (BTreeSet::new(), false);
+        for lease in leases {
+            let Some(id) = node_id(lease.resource.name()) else { continue };
+            has_new |= !self.nodes.contains_key(&id);
+            if !self.heard.contains_key(&id) {
+                let about = Presence::read(lease.meta.as_ref());
+                self.learn(id.clone(), about.placement(), about.places == Some(true));
+            }
+            listed.insert(id);
         }
+        // The index names an ended lease for a TTL. A node that has left in order stays known, or each sweep would list again.
+        self.keep_nodes(|id, node| listed.contains(id) || node.withdrawn);
+        self.has_listed = true;
+        // Nodes that started together must not keep listing together.
+        let usual = LIST_EVERY * 3 / 4 + self.deps.env.jitter(LIST_EVERY / 2);
         // A new node may say something else a moment later, and its message may have come before this node listened.
-        let next = if names == self.names { LIST_EVERY } else { SWEEP_EVERY };
-        if !self.names.is_subset(&names) {
-            // The seats of a node that is gone must not wait.
-            self.may_list_at = now;
-        }
-        (self.nodes, self.names, self.nodes_at) = (Some(nodes), names, now + next);
+        self.nodes_at = self.deps.env.now() + if has_new { SWEEP_EVERY } else { usual };
         self.balance();
     }
 
-    /// Gives up seats above this node's share, or looks for free ones.
+    /// Drops the nodes that are gone. One that has just spoken may be newer than the store's answer.
+    fn keep_nodes(&mut self, stays: impl Fn(&str, &Node) -> bool) {
+        let is_gone =
+            |id: &String, node: &mut Node| id != self.fleet.node() && !stays(id, node) && !self.heard.contains_key(id);
+        for (id, _) in self.nodes.extract_if(.., is_gone) {
+            self.placer.node_gone(&id);
+            self.placers.remove(&id);
+            self.reports.passed.remove(&id);
+        }
+        self.place();
+    }
+
+    /// Notes what a node says about itself. Returns whether it takes seats from now on.
+    fn learn(&mut self, id: String, node: Node, places: bool) -> bool {
+        let takes_seats = id != self.fleet.node() && !node.withdrawn;
+        if places {
+            self.placers.insert(id.clone());
+        } else {
+            self.placers.remove(&id);
+        }
+        // One that restarts quickly stays in the list, and only withdraws meanwhile.
+        let joins = self.nodes.insert(id, node).is_none_or(|known| known.withdrawn) && takes_seats;
+        if joins {
+            self.give_at = self.deps.env.now() + SETTLE;
+            self.forget_plan();
+        }
+        joins
+    }
+
+    /// Whether one of the last two sweeps had an answer.
+    pub(super) fn reaches_store(&self) -> bool {
+        self.deps.env.now().since(self.named_at) <= 2 * SWEEP_EVERY && self.fleet.broadcast().is_connected()
+    }
+
+    /// Gives up seats above this node's share, or asks for more.
     fn balance(&mut self) {
         let now = self.deps.env.now();
         let may_give = now >= self.give_at;
-        let room = self.give_up(if may_give { GIVE_BACKS } else { 0 });
+        self.give_up(if may_give { GIVE_BACKS } else { 0 });
         if !may_give {
             self.sweep_at = self.sweep_at.min(self.give_at);
         }
         if !self.has_settled() {
+            self.forget_plan();
             let ends = self.settling.map(|settling| settling.ends);
             self.sweep_at = self.sweep_at.min(ends.unwrap_or(self.tick_at));
             // A node that started a moment earlier was listed as withdrawn. The shares need its current presence.
@@ -154,23 +181,13 @@ impl<S: Store> Host<S> {
             return;
         }
         self.align_watches();
-        // First it claims what the last listing found. In a large fleet, a listing costs more than many claims.
-        if room == 0 || !self.claims.under_way.is_empty() || now < self.may_list_at || self.is_draining() {
-            return;
-        }
-        if now >= self.list_at || self.with_fleet(|fleet, _| fleet.may_have_free()) == Some(true) {
-            (self.listed_at, self.list_at) = (now, now + LIST_EVERY);
-            self.is_sweeping = true;
-            // Seats that are released from now on are added.
-            self.free.clear();
-            let fleet = self.fleet.clone();
-            self.work.push(Box::pin(async move { Event::Seats(fleet.list("seat").await) }));
-        }
+        self.resume_claims();
+        self.report();
     }
 
     /// In a large fleet, the first node that takes seats aligns the heartbeats of all watches of the pauses.
     fn align_watches(&mut self) {
-        let (now, Some(nodes)) = (self.deps.env.now(), &self.nodes) else { return };
+        let (now, nodes) = (self.deps.env.now(), &self.nodes);
         let first = nodes.iter().find(|(_, node)| node.roles.contains(SEATS) && !node.withdrawn);
         if now < self.align_at || nodes.len() < ALIGN_FROM || first.is_none_or(|(id, _)| id != self.fleet.node()) {
             return;
@@ -181,30 +198,8 @@ impl<S: Store> Host<S> {
             .push(Box::pin(async move { Event::Aligned(fleet.pauses().align_watches().await.map_err(Error::from)) }));
     }
 
-    /// Whether another node takes seats from now on. One that restarts quickly stays in the list, and only withdraws meanwhile.
-    fn joins(&self, id: &str, node: &Node) -> bool {
-        let is_withdrawn = |nodes: &BTreeMap<String, Node>| nodes.get(id).is_none_or(|known| known.withdrawn);
-        id != self.fleet.node() && !node.withdrawn && self.nodes.as_ref().is_none_or(is_withdrawn)
-    }
-
     pub(super) fn has_settled(&self) -> bool {
         self.settling.is_some_and(|settling| self.deps.env.now() >= settling.ends)
-    }
-
-    pub(super) fn found_seats(&mut self, seats: Result<Vec<LeaseView>, Error>) {
-        self.is_sweeping = false;
-        let now = self.deps.env.now();
-        let factor = if seats.is_ok() { LISTING_WAIT } else { 1 };
-        self.may_list_at = now + (now.since(self.listed_at) * factor).min(LISTING_WAIT_MAX);
-        let Some(applied) = self.deps.runtime.current() else { return };
-        match seats {
-            Ok(leases) => {
-                let held: HashSet<String> = leases.iter().filter_map(|lease| seat_of(lease.resource.name())).collect();
-                self.free.extend(applied.company.roles.keys().filter(|seat| !held.contains(*seat)).cloned());
-                self.claim();
-            }
-            Err(error) => tracing::debug!(%error, "seat_sweep_skipped"),
-        }
     }
 
     /// What this node says about itself.
@@ -212,81 +207,68 @@ impl<S: Store> Host<S> {
         Node { withdrawn: self.is_withdrawn(), seats: Some(self.seats_and_claims()), ..self.options.about.clone() }
     }
 
-    /// Calls `decide` with the fleet as this node knows it. `None` while the company or the nodes are unknown.
-    pub(super) fn with_fleet<T>(&self, decide: impl FnOnce(&Fleet<'_>, Own<'_>) -> T) -> Option<T> {
-        let (applied, mut nodes) = (self.deps.runtime.current()?, self.nodes.clone()?);
+    /// What this node lacks and gives up. Nothing while the company or the nodes are unknown.
+    pub(super) fn plan(&mut self) -> Plan {
         // This node counts also while its presence is missing.
-        let id = self.fleet.node();
-        nodes.insert(id.to_owned(), self.own_node());
-        let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
-        let held = self.handles();
-        let own = Own { node: id, held: &held, free: &self.free, hinted: &self.hinted };
-        Some(decide(&Fleet::new(roles, &nodes), own))
+        self.nodes.insert(self.fleet.node().to_owned(), self.own_node());
+        let groups = self.groups.as_ref().filter(|_| self.has_listed);
+        groups.map(|groups| groups.plan(&self.nodes, self.fleet.node(), &self.handles())).unwrap_or_default()
     }
 
-    /// Ends the seats that this node may not hold, and some above its share. Returns how many more it may claim.
-    pub(super) fn give_up(&mut self, surplus: usize) -> usize {
-        let plan = self.with_fleet(|fleet, own| fleet.plan(own));
-        let Some(Plan { room, leave, surplus: above, .. }) = plan else { return 0 };
+    /// Ends the seats that this node may not hold, and some above its share.
+    pub(super) fn give_up(&mut self, surplus: usize) {
+        let Plan { leave, surplus: above, .. } = self.plan();
         // A node that cannot apply the company stops its turns: they follow the old one.
         let end = if self.admits_work() { End::Voluntary } else { End::Fenced };
         let ends = leave.into_iter().map(|seat| (seat, end));
-        let above: Vec<String> = above.into_iter().take(surplus).collect();
-        for seat in &above {
-            self.hinted.remove(seat);
-        }
-        let ends: BTreeMap<String, End> = ends.chain(above.into_iter().map(|seat| (seat, End::Moved))).collect();
-        for (handle, end) in ends {
+        for (handle, end) in ends.chain(above.into_iter().take(surplus).map(|seat| (seat, End::Moved))) {
             if let Some(held) = self.seats.get(&handle) {
                 held.seat.0.end(end);
             }
         }
-        room
     }
 
     /// Takes note of a message, and returns the answer to a question.
     pub(super) fn hear(&mut self, message: Message) -> Option<Confirmation> {
         match message {
-            Message::Node { id, .. } if id == self.fleet.node() => None,
-            Message::Node { id, node } => {
-                self.hear_of(id, node);
-                None
-            }
-            Message::Released { node, .. } if node == self.fleet.node() => None,
+            Message::Node { id, .. } if id == self.fleet.node() => {}
+            Message::Node { id, node, places } => self.hear_of(id, node, places),
+            // These nodes also report it.
+            Message::Released { node, .. } if node == self.fleet.node() || self.placers.contains(&node) => {}
             Message::Released { node, seat, withdrawn } => {
-                let known = self.nodes.as_ref().and_then(|nodes| nodes.get(&node)).cloned();
-                if let Some(known) = known.filter(|known| withdrawn && !known.withdrawn) {
-                    self.hear_of(node, Node { withdrawn, ..known });
+                self.placer.note(&node, &[seat], false);
+                self.place();
+                if let Some(known) = self.nodes.get(&node).filter(|known| withdrawn && !known.withdrawn).cloned() {
+                    self.hear_of(node, Node { withdrawn, ..known }, false);
                 }
-                // The node that took over a lost seat gives it back.
-                self.resting.remove(&seat);
-                let nodes = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
-                let most = COLLECT.saturating_mul(nodes).min(COLLECT_MAX);
-                self.collect(seat, self.deps.env.jitter(most));
-                None
             }
+            Message::Report(report) => self.take_report(report),
+            Message::Offer(offer) => self.take_offer(offer),
             Message::Paused { seat, turn_stopped } => {
                 let (held, _) = &self.seats.get(&seat)?.seat;
                 let confirmation = Confirmation { node: self.fleet.node().to_owned(), has_turn: held.state().has_turn };
-                self.pauses.follow_one(&seat, turn_stopped).then_some(confirmation)
+                return self.pauses.follow_one(&seat, turn_stopped).then_some(confirmation);
             }
         }
+        None
     }
 
-    /// Takes note of what a node says about itself. It may change the shares, so the next tick sweeps.
-    fn hear_of(&mut self, id: String, node: Node) {
+    /// Takes note of a node's message about itself. It may change the shares and the placer.
+    fn hear_of(&mut self, id: String, node: Node, places: bool) {
         let now = self.deps.env.now();
-        if self.joins(&id, &node) {
-            self.give_at = now + SETTLE;
-            self.claims.forget_plan();
+        self.heard.insert(id.clone(), now + SWEEP_EVERY);
+        self.reports.passed.remove(&id);
+        if self.learn(id, node, places) {
+            self.sweep_at = self.sweep_at.min(if self.is_withdrawn() { self.tick_at } else { self.give_at });
             if let Some(Settling { since, ends }) = self.settling.as_mut().filter(|settling| now < settling.ends) {
                 *ends = (now + SETTLE_AFTER_JOIN).clamp(*ends, *since + SETTLE_MAX);
             }
         }
-        self.heard.insert(id.clone(), (node.clone(), now + SWEEP_EVERY));
-        if let Some(nodes) = &mut self.nodes {
-            nodes.insert(id, node);
-        }
-        self.sweep_at = self.sweep_at.min(self.tick_at);
+        self.report_at(now);
     }
+}
+
+/// The id of a node, from the name of its lease.
+fn node_id(lease: &str) -> Option<String> {
+    lease.strip_prefix("node:").map(str::to_owned)
 }

@@ -2,7 +2,9 @@
 
 mod brokers;
 mod bursts;
+mod counted;
 mod late;
+mod placers;
 mod rest;
 mod scale;
 mod withheld;
@@ -87,14 +89,21 @@ fn options(node: &str) -> coordination::Options {
 
 /// Gives every node a company with this many seats.
 fn apply(runtime: &Runtime, seats: usize) {
-    let roles: BTreeMap<String, serde_json::Value> = (0..seats).map(|at| (format!("s{at:03}"), json!({}))).collect();
-    runtime.publish(Arc::new(Applied {
-        epoch: 1,
+    runtime.publish(company(1, roles(seats)));
+}
+
+fn roles(seats: usize) -> BTreeMap<String, serde_json::Value> {
+    (0..seats).map(|at| (format!("s{at:03}"), json!({}))).collect()
+}
+
+pub(super) fn company(epoch: u64, roles: BTreeMap<String, serde_json::Value>) -> Arc<Applied> {
+    Arc::new(Applied {
+        epoch,
         revision: "cfg-1".to_owned(),
         activated_at: Timestamp::UNIX_EPOCH,
         company: Company::read(&json!({"name": "acme", "roles": roles})).unwrap(),
         values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
-    }));
+    })
 }
 
 /// Starts the seat host of a node.
@@ -178,11 +187,16 @@ impl Fleet {
     }
 
     async fn start(&self, name: &str) -> Node {
+        self.start_with(name, &self.runtime).await
+    }
+
+    /// Starts a node that follows a company of its own.
+    async fn start_with(&self, name: &str, runtime: &Runtime) -> Node {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
         let counted = Counting::new(self.memory.clone());
         let store = Faulty::new(counted.clone(), env.clone(), |_| Fault::None);
         let fleet: Coordination<Buckets<Cut>> = Coordination::open(env.clone(), &store, options(name)).await.unwrap();
-        let running = start(&env, &fleet, &self.runtime, &self.work);
+        let running = start(&env, &fleet, runtime, &self.work);
         Node { counted, store, plane: Plane::Counted(fleet), running }
     }
 
@@ -216,6 +230,13 @@ impl Node {
     /// Cuts the node off from the store.
     fn cut(&self, is_cut: bool) {
         self.store.choose(move |_| if is_cut { Fault::DropRequest } else { Fault::None });
+    }
+
+    /// Ends the node without a release or a message.
+    fn kill(self, fleet: &Fleet) {
+        self.cut(true);
+        let name = on!(&self.plane, store => store.node());
+        fleet.work.held.lock().retain(|_, (node, _)| node != name);
     }
 
     /// Stops the node in order.

@@ -1,0 +1,155 @@
+//! The messages between the seat hosts of a fleet. Any of them may be lost.
+//!
+//! Uses the fleet's broadcast. Tests: `seats/tests/placers.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordproto::company::Placement;
+use coordproto::placement::Node;
+use engine::broadcast::{Broadcast, Listener, Message as Received};
+use engine::env::Env;
+use serde::{Deserialize, Serialize};
+
+/// The subject of messages to every host. Each host also has a subject below it.
+pub(super) const SUBJECT: &str = "seats";
+
+/// The most entries in a list of a message.
+pub(super) const LIST_MAX: usize = 1024;
+
+/// How long a message may take.
+const SEND_WITHIN: Duration = Duration::from_secs(2);
+
+/// A message of a host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "about", rename_all = "lowercase")]
+pub(super) enum Message {
+    /// A node has joined, or withdraws, or takes seats again.
+    Node {
+        /// Its id.
+        id: String,
+        /// What it says about itself.
+        node: Node,
+        /// Whether it can be the placer. Releases before 0.3.0 cannot.
+        #[serde(default)]
+        places: bool,
+    },
+    /// A node gave up a seat, in a fleet with a release before 0.3.0.
+    Released {
+        /// The node.
+        node: String,
+        /// The seat's handle.
+        seat: String,
+        /// Whether the node gives up all of its seats.
+        withdrawn: bool,
+    },
+    /// Asks the holder of a seat whether it follows a pause. The answer is a [`Confirmation`].
+    Paused {
+        /// The seat's handle.
+        seat: String,
+        /// Whether the running turn has to stop, too.
+        turn_stopped: bool,
+    },
+    /// To the placer, which answers at once with an [`Offer`].
+    Report(Report),
+    /// From the placer.
+    Offer(Offer),
+}
+
+/// What has changed on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) node: String,
+    /// The epoch of its company.
+    pub(super) epoch: u64,
+    /// The seats that it has released, or was offered and has not claimed.
+    pub(super) returned: Vec<String>,
+    /// `None` while it works on an offer.
+    pub(super) demand: Option<Demand>,
+}
+
+/// The state of a node that claims no seat at the moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Demand {
+    /// The number of the last offer with seats that it got.
+    pub(super) offer: u64,
+    /// How many seats it holds.
+    pub(super) held: usize,
+    /// How many more it takes of each group, the most constrained first.
+    pub(super) room: Vec<(Placement, usize)>,
+    /// The seats that it has lost, and leaves to others for now.
+    pub(super) resting: BTreeSet<String>,
+}
+
+/// Seats that seem to be free. The placer offers each to one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) placer: String,
+    pub(super) number: u64,
+    pub(super) seats: Vec<String>,
+    /// Whether the placer has the company of the report, and can read the store.
+    pub(super) is_ready: bool,
+}
+
+/// The holder of a paused seat starts no turn of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Confirmation {
+    /// The holder.
+    pub(super) node: String,
+    /// Whether a turn still runs that began before the pause.
+    pub(super) has_turn: bool,
+}
+
+impl Message {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("it has a JSON form")
+    }
+
+    pub(super) async fn send(&self, env: &Env, broadcast: &Broadcast, subject: &str) {
+        let sent = env.within(env.now() + SEND_WITHIN, broadcast.send(subject, self.encode().into())).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            tracing::debug!(subject, "seat_message_not_sent");
+        }
+    }
+}
+
+/// Receives the messages of the other hosts.
+pub(super) struct Messages {
+    broadcast: Broadcast,
+    subject: String,
+    listener: Option<Listener>,
+}
+
+impl Messages {
+    pub(super) fn new(broadcast: Broadcast, subject: String) -> Messages {
+        Messages { broadcast, subject, listener: None }
+    }
+
+    /// The next message, and what to answer to. After a failure it waits: the caller calls again at its next tick.
+    pub(super) async fn next(&mut self) -> (Message, Received) {
+        loop {
+            if self.listener.is_none() {
+                self.listener = self.broadcast.listen(&self.subject).await.ok();
+            }
+            let received = match &mut self.listener {
+                Some(listener) => listener.next().await,
+                None => std::future::pending().await,
+            };
+            let Some(received) = received else {
+                self.listener = None;
+                std::future::pending::<()>().await;
+                continue;
+            };
+            // A newer build may send others.
+            if let Ok(message) = serde_json::from_slice(&received.payload) {
+                return (message, received);
+            }
+        }
+    }
+
+    pub(super) async fn answer(&self, env: &Env, question: &Received, answer: &Confirmation) {
+        let answer = serde_json::to_vec(answer).expect("it has a JSON form");
+        // Without an answer, the one who asks repeats the question.
+        let _unheard = env.within(env.now() + SEND_WITHIN, self.broadcast.answer(question, answer.into())).await;
+    }
+}

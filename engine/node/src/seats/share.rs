@@ -1,0 +1,107 @@
+//! A node's share of the seats: how many it lacks, and which it gives up.
+//!
+//! A plan reads the node's own seats, not those of the company. Uses [`coordproto::placement`]. Tests: in this file.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use coordproto::company::Placement;
+use coordproto::placement::{Node, Obstacle, obstacle, shares};
+
+use crate::runtime::Applied;
+
+/// A company, and how many seats have each placement.
+pub(super) struct Groups {
+    pub(super) applied: Arc<Applied>,
+    pub(super) sizes: BTreeMap<Placement, usize>,
+}
+
+/// What a node does about its seats.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// How many seats it lacks of each group, the most constrained first.
+    pub(super) room: Vec<(Placement, usize)>,
+    /// The seats above its share. The first goes first.
+    pub(super) surplus: Vec<String>,
+    /// The seats that it may not hold any more.
+    pub(super) leave: Vec<String>,
+}
+
+impl Groups {
+    pub(super) fn of(applied: Arc<Applied>) -> Arc<Groups> {
+        let mut sizes = BTreeMap::<&Placement, usize>::new();
+        applied.company.roles.values().for_each(|role| *sizes.entry(&role.placement).or_default() += 1);
+        let sizes = sizes.into_iter().map(|(placement, size)| (placement.clone(), size)).collect();
+        Arc::new(Groups { applied, sizes })
+    }
+
+    /// `None` if the company lacks the seat.
+    pub(super) fn placement(&self, seat: &str) -> Option<&Placement> {
+        self.applied.company.roles.get(seat).map(|role| &role.placement)
+    }
+
+    /// The plan of the node `id`, which is one of `nodes`. It gives up the last of `held` first.
+    pub(super) fn plan(&self, nodes: &BTreeMap<String, Node>, id: &str, held: &[&str]) -> Plan {
+        let mut own = BTreeMap::<Option<&Placement>, Vec<&str>>::new();
+        held.iter().for_each(|seat| own.entry(self.placement(seat)).or_default().push(seat));
+        let mut eligible = Vec::new();
+        for (placement, size) in &self.sizes {
+            match obstacle(placement, id, &nodes[id]) {
+                None => eligible.push((placement, shares(placement, *size, nodes))),
+                // It keeps the seats that no other node could take.
+                Some(Obstacle::Withdrawn) if shares(placement, *size, nodes).is_empty() => {
+                    own.remove(&Some(placement));
+                }
+                Some(_) => {}
+            }
+        }
+        eligible.sort_by_key(|(_, shares)| shares.len());
+        let mut plan = Plan::default();
+        for (placement, shares) in eligible {
+            let (own, share) = (own.remove(&Some(placement)).unwrap_or_default(), shares[id]);
+            if own.len() < share {
+                plan.room.push((placement.clone(), share - own.len()));
+            }
+            plan.surplus.extend(own.into_iter().skip(share).map(str::to_owned));
+        }
+        plan.surplus.reverse();
+        plan.leave = own.into_values().flatten().map(str::to_owned).collect();
+        plan
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use coordproto::placement::{Fleet, Own};
+    use engine::env::Env;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Nodes of older releases follow [`Fleet::plan`], and all shares must add up.
+    #[tokio::test]
+    async fn plan_in_random_fleets_equals_that_of_older_releases() {
+        let env = Env::seeded(1);
+        let placements = [json!({}), json!({"node": "n0"}), json!({"node": "n1"}), json!({"labels": {"zone": "z0"}})];
+        for _ in 0..300 {
+            let role = |at| (format!("s{at:02}"), json!({"placement": placements[env.below(4) as usize]}));
+            let groups = Groups::of(crate::seats::tests::company(1, (0..env.below(30)).map(role).collect()));
+            let node = |at| {
+                let (zone, withdrawn) = (format!("z{}", env.below(2)), env.below(4) == 0);
+                let about = json!({"roles": ["seats"], "labels": {"zone": zone}, "withdrawn": withdrawn});
+                (format!("n{at}"), Node::read(Some(&about)))
+            };
+            let nodes: BTreeMap<_, _> = (0..2 + env.below(3)).map(node).collect();
+            let held: Vec<String> = (0..30).rev().filter(|_| env.below(2) == 0).map(|at| format!("s{at:02}")).collect();
+            let (held, none) = (held.iter().map(String::as_str).collect::<Vec<_>>(), BTreeSet::new());
+            let roles = groups.applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
+            let older = Fleet::new(roles, &nodes).plan(Own { node: "n1", held: &held, free: &none, hinted: &none });
+            let Plan { room, surplus, mut leave } = groups.plan(&nodes, "n1", &held);
+            leave.sort_unstable();
+            let room: usize = room.iter().map(|(_, room)| room).sum();
+            assert_eq!((room, surplus, leave), (older.room, older.surplus, older.leave));
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Placement when the placer's advice is missing or wrong, and beside nodes of release 0.2.0.
+
+use engine::{Acquire, Lease};
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::bursts::writes_seat;
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+const THREE: [(&str, usize); 3] = [("n1", 10), ("n2", 10), ("n3", 10)];
+
+type Held = Lease<Buckets<Memory>>;
+
+/// A node as release 0.2.0 shows itself, with the first `seats` seats. Its id would make it the placer.
+async fn older(fleet: &Fleet, seats: usize) -> (Coordination<Buckets<Memory>>, Held, Vec<Held>) {
+    let node = Coordination::open(fleet.env.clone(), &fleet.memory, options("n0")).await.unwrap();
+    let Ok(Acquire::Held(presence)) = node.announce(json!({"roles": ["seats"]})).await else { panic!("it is new") };
+    let held = join_all((0..seats).map(async |at| node.wait_for(&format!("seat:s{at:03}"), TTL).await.unwrap())).await;
+    (node, presence, held)
+}
+
+#[tokio::test(start_paused = true)]
+async fn seats_pass_to_and_from_an_older_node_at_once() {
+    let fleet = Fleet::new(30);
+    let (old, _presence, mut held) = older(&fleet, 11).await;
+    let (_n1, n2) = tokio::join!(fleet.start("n1"), fleet.start("n2"));
+    fleet.until("the free seats are held", SWEEP, || fleet.work.nodes().len() == 19).await;
+    held.pop().unwrap().release().await.unwrap();
+    let released = r#"{"about":"released","node":"n0","seat":"s010","withdrawn":false}"#;
+    old.broadcast().send("seats", released.into()).await.unwrap();
+    fleet.shared(&[("n1", 10), ("n2", 10)], SECOND).await;
+
+    let mut listener = old.broadcast().listen("seats").await.unwrap();
+    n2.stop().await;
+    let mut heard = 0;
+    while let Ok(Some(message)) = fleet.env.within(fleet.env.now() + SECOND, listener.next()).await {
+        let message: Value = serde_json::from_slice(&message.payload).unwrap();
+        heard += usize::from(message["about"] == "released" && message["withdrawn"] == true);
+    }
+    assert_eq!(heard, 10);
+    fleet.shared(&[("n1", 15)], SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_whose_message_is_lost_is_found_by_ever_rarer_listings() {
+    let fleet = Fleet::new(20);
+    let (_old, _presence, mut held) = older(&fleet, 11).await;
+    let n1 = fleet.start("n1").await;
+    fleet.shared(&[("n1", 9)], SWEEP).await;
+    n1.counted.take_records_read("seat");
+    fleet.env.sleep(600 * SECOND).await;
+    let read = n1.counted.take_records_read("seat");
+    assert!((20..=12 * 2 * 20).contains(&read), "{read} records in ten minutes");
+    held.pop().unwrap().release().await.unwrap();
+    fleet.shared(&[("n1", 10)], 62 * SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_placer_is_passed_over_before_its_presence_ends() {
+    let fleet = Fleet::new(30);
+    let (n1, _n2, _n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&THREE, SWEEP).await;
+    n1.kill(&fleet);
+    fleet.apply(60);
+    fleet.shared(&[("n2", 20), ("n3", 20)], SWEEP).await;
+    fleet.shared(&[("n2", 30), ("n3", 30)], TTL + SWEEP).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn placer_with_an_older_company_is_passed_over() {
+    let (fleet, behind) = (Fleet::new(30), Runtime::default());
+    apply(&behind, 30);
+    let _nodes = tokio::join!(fleet.start_with("n1", &behind), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&THREE, SWEEP).await;
+    fleet.runtime.publish(company(2, roles(60)));
+    fleet.shared(&[("n1", 10), ("n2", 20), ("n3", 20)], 5 * SWEEP).await;
+    behind.publish(company(2, roles(60)));
+    fleet.shared(&[("n1", 20), ("n2", 20), ("n3", 20)], SWEEP).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn placer_whose_listings_fail_waits_longer_each_time_and_is_passed_over() {
+    let fleet = Fleet::new(20);
+    let (n1, _n2) = tokio::join!(fleet.start("n1"), fleet.start("n2"));
+    let (env, times) = (fleet.env.clone(), Arc::<Mutex<Vec<engine::env::Instant>>>::default());
+    let seen = times.clone();
+    n1.store.choose(move |call| {
+        let lists = call.verb == Verb::Index && call.about.starts_with("seat");
+        seen.lock().extend(lists.then(|| env.now()));
+        if lists { Fault::DropRequest } else { Fault::None }
+    });
+    fleet.shared(&[("n1", 10), ("n2", 10)], 120 * SECOND).await;
+    let pauses: Vec<Duration> = times.lock().windows(2).map(|pair| pair[1].since(pair[0])).collect();
+    assert!(pauses.len() >= 2 && pauses[0] < pauses[1] && pauses.is_sorted(), "{pauses:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unknown_claim_keeps_the_rest_of_its_offer_and_causes_no_listing() {
+    let fleet = Fleet::new(300);
+    let n1 = fleet.start("n1").await;
+    let mut writes = 0;
+    n1.store.choose(move |call| {
+        writes += usize::from(writes_seat(call));
+        match writes_seat(call) {
+            true if writes == 1 => Fault::DropRequest,
+            true => Fault::Delay(2 * SECOND),
+            false => Fault::None,
+        }
+    });
+    fleet.until("it claims", 3 * SWEEP, || !fleet.shares().is_empty()).await;
+    n1.counted.take_records_read("seat");
+    fleet.shared(&[("n1", 300)], TTL).await;
+    let read = n1.counted.take_records_read("seat");
+    assert!(read < 20, "{read} records");
+}
+
+#[tokio::test(start_paused = true)]
+async fn seats_return_to_their_hinted_nodes_after_all_have_crashed() {
+    let fleet = Fleet::new(30);
+    let n3 = fleet.start("n3").await;
+    fleet.shared(&[("n3", 30)], SWEEP).await;
+    let (n2, n1) = tokio::join!(fleet.start("n2"), fleet.start("n1"));
+    fleet.shared(&THREE, 2 * SWEEP).await;
+    let before = fleet.work.nodes();
+    [n1, n2, n3].into_iter().for_each(|node| node.kill(&fleet));
+    fleet.env.sleep(2 * TTL).await;
+    // Each node has room beyond its hints, and must not fill it with those of another.
+    fleet.apply(45);
+    let _nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&[("n1", 15), ("n2", 15), ("n3", 15)], SWEEP).await;
+    assert_eq!(fleet.work.nodes().into_iter().take(30).collect::<BTreeMap<_, _>>(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn seats_that_get_a_pin_move_to_its_node() {
+    let fleet = Fleet::new(30);
+    let _nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&THREE, SWEEP).await;
+    let mut pinned = roles(30);
+    pinned.values_mut().step_by(2).for_each(|role| *role = json!({"placement": {"node": "n2"}}));
+    fleet.runtime.publish(company(2, pinned));
+    fleet.shared(&[("n1", 5), ("n2", 20), ("n3", 5)], SWEEP).await;
+    assert!(fleet.work.nodes().values().step_by(2).all(|node| node == "n2"));
+}

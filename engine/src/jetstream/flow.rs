@@ -29,6 +29,8 @@ pub(super) const PUBLISHES: usize = 1024;
 /// The most bytes of a lane's requests and their expected replies. A server drops a client with 64 MiB of unread replies.
 const BYTES: usize = 16 << 20;
 
+const PRIORITIES: [Priority; 4] = [Priority::Renewal, Priority::Work, Priority::Claim, Priority::Listing];
+
 /// The flow control of one connection.
 pub(super) struct Flow {
     env: Env,
@@ -54,8 +56,8 @@ type Ticket = (Priority, u64);
 #[derive(Default)]
 struct Lane {
     most: usize,
-    /// What is in flight.
-    requests: usize,
+    /// What is in flight. The requests count by priority.
+    requests: [usize; PRIORITIES.len()],
     bytes: usize,
     /// The mean size of the last replies of each kind.
     reply_bytes: [usize; KINDS.len()],
@@ -68,26 +70,35 @@ impl Lane {
     /// Counts a request as in flight if it fits. An empty lane takes any request.
     fn admit(&mut self, priority: Priority, bytes: usize, level: u32) -> bool {
         let halvings = match priority {
+            // Each priority keeps one request going, so that none starves.
+            _ if self.requests[priority as usize] == 0 => 0,
             Priority::Renewal => 0,
             Priority::Work => level,
             Priority::Claim => level + level.div_ceil(2),
             Priority::Listing => level * 3,
         };
-        let fits =
-            self.requests == 0 || self.requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
+        let requests: usize = self.requests.iter().sum();
+        let fits = requests == 0 || requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
         if fits {
-            self.requests += 1;
+            self.requests[priority as usize] += 1;
             self.bytes += bytes;
         }
         fits
     }
 
     fn admit_waiting(&mut self, level: u32) {
-        while let Some((&(priority, _), &(bytes, _))) = self.queue.first_key_value()
-            && self.admit(priority, bytes, level)
-        {
-            self.queue.pop_first();
+        for priority in PRIORITIES {
+            while let Some((&ticket, &(bytes, _))) = self.queue.range((priority, 0)..=(priority, u64::MAX)).next()
+                && (self.is_first(ticket) || self.requests[priority as usize] == 0)
+                && self.admit(priority, bytes, level)
+            {
+                self.queue.remove(&ticket);
+            }
         }
+    }
+
+    fn is_first(&self, ticket: Ticket) -> bool {
+        self.queue.first_key_value().is_none_or(|(first, _)| ticket <= *first)
     }
 }
 
@@ -121,8 +132,7 @@ impl Flow {
             let mut lane = stream.lane(kind).lock();
             lane.tickets += 1;
             let (bytes, ticket) = (bytes + lane.reply_bytes[kind as usize], (priority, lane.tickets));
-            let is_first = lane.queue.first_key_value().is_none_or(|(first, _)| ticket < *first);
-            let admitted = (!(is_first && lane.admit(priority, bytes, level))).then(|| {
+            let admitted = (!(lane.is_first(ticket) && lane.admit(priority, bytes, level))).then(|| {
                 let (admit, admitted) = oneshot::channel();
                 lane.queue.insert(ticket, (bytes, admit));
                 // The limits may have risen since the last reply.
@@ -216,7 +226,7 @@ impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let mut lane = self.stream.lane(self.kind).lock();
         if lane.queue.remove(&self.ticket).is_none() {
-            lane.requests -= 1;
+            lane.requests[self.ticket.0 as usize] -= 1;
             lane.bytes -= self.bytes;
         }
         if self.received > 0 {

@@ -40,6 +40,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// How often a draining host logs what it waits for.
 const DRAIN_LOGGED_EVERY: Duration = Duration::from_secs(5);
 
+/// How often a host says that it has joined or withdrawn. A node that misses all of them learns it from a later listing.
+const ANNOUNCEMENTS: u32 = 3;
+
 /// Works a seat. It returns when the seat has ended and its turn is over.
 pub type Worker = Arc<dyn Fn(Seat) -> BoxFuture<'static, ()> + Send + Sync>;
 
@@ -163,6 +166,8 @@ pub struct Host<S: Store> {
     drain_logged_at: Instant,
     /// Messages that are being sent. The last one tells the other nodes to take this node's share, so the host waits for it.
     sending: usize,
+    /// How often it still says whether it takes seats.
+    announcements: u32,
 }
 
 /// A seat that this node holds.
@@ -223,6 +228,7 @@ impl<S: Store> Host<S> {
             drained_by: None,
             drain_logged_at: now,
             sending: 0,
+            announcements: 0,
         }
     }
 
@@ -429,7 +435,15 @@ impl<S: Store> Host<S> {
             std::mem::replace(known, status) != status
         });
         if was_withdrawn != status.withdrawn {
-            // The others read the list of nodes only when its names change.
+            self.announcements = ANNOUNCEMENTS;
+            self.announce();
+        }
+    }
+
+    /// Tells the other nodes whether this one takes seats, if that has changed lately.
+    pub(super) fn announce(&mut self) {
+        if self.announcements > 0 {
+            self.announcements -= 1;
             let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node(), places: true };
             self.send(SUBJECT.to_owned(), message);
         }

@@ -27,7 +27,7 @@ const OFFER_ARRIVES_WITHIN: Duration = Duration::from_secs(3);
 /// The first pause between two listings, and the longest. It doubles while they do not help.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
-/// The least pause after a listing, as a multiple of its duration. It adds at most [`WAIT_MAX`].
+/// The least pause after a listing, as a multiple of its duration. It is at most one sweep.
 const PAUSE_FACTOR: u32 = 20;
 
 /// After this many failed listings in a row, the placer lets the next node try.
@@ -134,11 +134,14 @@ impl<S: Store> Host<S> {
                 client.demand.room.clear();
             }
         }
-        if self.placer.clients.values().all(is_silent) {
+        if !self.placer.clients.values().any(Client::waits) && self.placer.failures == 0 {
             self.placer.listings = 0;
-            if self.placer.map.is_some() && self.placer_id() != self.fleet.node() {
-                self.placer.forget();
-            }
+        }
+        if self.placer.map.is_some()
+            && self.placer.clients.values().all(is_silent)
+            && self.placer_id() != self.fleet.node()
+        {
+            self.placer.forget();
         }
         self.place();
     }
@@ -153,8 +156,8 @@ impl<S: Store> Host<S> {
         if self.is_listing_due() {
             self.list_seats();
         }
-        // A wrong map costs refused claims. That is better than no claims while listings fail.
-        if self.placer.listing.is_none() || self.placer.failures > 0 {
+        // A wrong map costs refused claims. That is better than no claims during a slow listing.
+        if self.placer.listing.as_ref().is_none_or(|listing| self.deps.env.now().since(listing.began) >= PAUSE.0) {
             waiting.iter().for_each(|node| self.offer(node));
         }
     }
@@ -203,19 +206,21 @@ impl<S: Store> Host<S> {
         let (now, placer) = (self.deps.env.now(), &mut self.placer);
         let (Some(Listing { began, changes }), Some(groups)) = (placer.listing.take(), &self.groups) else { return };
         placer.listings += 1;
-        let mut pause = placer.pause(PAUSE.0, SWEEP_EVERY).max((now.since(began) * PAUSE_FACTOR).min(WAIT_MAX));
+        let mut pause = placer.pause(PAUSE.0, SWEEP_EVERY).max((now.since(began) * PAUSE_FACTOR).min(SWEEP_EVERY));
         match listed {
             Ok(listed) => {
                 let mut places = placer.map.take().map(Map::into_places).unwrap_or_default();
                 places.values_mut().for_each(|place| place.is_held = false);
                 places.extend(listed);
+                // Their counts are older than the listing, and they may have got seats from another placer.
+                placer.clients.retain(|_, client| client.waits() || client.offer.is_some() || client.reported >= began);
                 (placer.map, placer.failures) = (Some(Map::new(groups.clone(), places)), 0);
                 changes.into_iter().for_each(|(seat, place)| placer.note(&place.node, &[seat], place.is_held));
             }
             Err(error) => {
                 tracing::debug!(%error, "seat_sweep_skipped");
                 placer.failures += 1;
-                pause *= placer.failures.min(FAILURES_MAX);
+                pause *= 1 + placer.failures.min(FAILURES_MAX);
             }
         }
         placer.listed = Some((now, now + pause));

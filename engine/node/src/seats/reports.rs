@@ -68,6 +68,9 @@ impl<S: Store> Host<S> {
             self.send(SUBJECT.to_owned(), Message::Released { node, seat, withdrawn });
         }
         self.reports.returned.push(seat);
+        if self.seats.is_empty() {
+            self.announce();
+        }
         // No other seat can follow the last one.
         let last = self.reports.returned_at.filter(|_| !self.seats.is_empty());
         self.report_at(last.map_or(now, |last| last + GATHER));

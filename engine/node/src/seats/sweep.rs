@@ -66,6 +66,7 @@ impl<S: Store> Host<S> {
         if now >= self.regular_sweep_at {
             self.regular_sweep_at = now + self.fleet.bursts().align(SWEEP_EVERY);
             self.recall_placers();
+            self.announce();
         }
         self.sweep_at = self.regular_sweep_at;
         self.resting.retain(|_, until| now < *until);
@@ -93,10 +94,9 @@ impl<S: Store> Host<S> {
         let wait = if self.was_away { SETTLE_MAX } else { SETTLE };
         self.was_away &= !is_present;
         self.settling = is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + wait }));
-        let knows_all = names.iter().all(|id| self.nodes.contains_key(id));
         self.keep_nodes(|id, _| names.contains(id));
         self.names = names;
-        if knows_all && now < self.nodes_at {
+        if self.knows_all() && now < self.nodes_at {
             return self.balance();
         }
         self.is_sweeping = true;
@@ -104,11 +104,25 @@ impl<S: Store> Host<S> {
         self.work.push(Box::pin(async move { Event::Nodes(fleet.list("node").await) }));
     }
 
+    fn knows_all(&self) -> bool {
+        self.names.iter().all(|id| self.nodes.contains_key(id))
+    }
+
     pub(super) fn found_nodes(&mut self, nodes: Result<Vec<LeaseView>, Error>) {
         self.is_sweeping = false;
+        // Nodes that started together must not keep listing together.
+        let usual = LIST_EVERY * 3 / 4 + self.deps.env.jitter(LIST_EVERY / 2);
         let leases = match nodes {
             Ok(leases) => leases,
-            Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
+            Err(error) => {
+                tracing::debug!(%error, "seat_sweep_skipped");
+                // The listing was only a check, and the names are enough for this sweep.
+                if self.has_listed && self.knows_all() {
+                    self.nodes_at = self.deps.env.now() + usual;
+                    self.balance();
+                }
+                return;
+            }
         };
         let (mut listed, mut has_new) = (BTreeSet::new(), false);
         for lease in leases {
@@ -123,8 +137,6 @@ impl<S: Store> Host<S> {
         // The index names an ended lease for a TTL. A node that has left in order stays known, or each sweep would list again.
         self.keep_nodes(|id, node| listed.contains(id) || node.withdrawn);
         self.has_listed = true;
-        // Nodes that started together must not keep listing together.
-        let usual = LIST_EVERY * 3 / 4 + self.deps.env.jitter(LIST_EVERY / 2);
         // A new node may say something else a moment later, and its message may have come before this node listened.
         self.nodes_at = self.deps.env.now() + if has_new { SWEEP_EVERY } else { usual };
         self.balance();
@@ -256,6 +268,10 @@ impl<S: Store> Host<S> {
     /// Takes note of a node's message about itself. It may change the shares and the placer.
     fn hear_of(&mut self, id: String, node: Node, places: bool) {
         let now = self.deps.env.now();
+        let is_same = |known: &Node| *known == Node { seats: known.seats, ..node.clone() };
+        if self.nodes.get(&id).is_some_and(is_same) && self.placers.contains(&id) == places {
+            return;
+        }
         self.heard.insert(id.clone(), now + SWEEP_EVERY);
         self.reports.passed.remove(&id);
         if self.learn(id, node, places) {

@@ -40,8 +40,11 @@ impl Level {
     fn sample(&mut self, took: Duration, now: Instant) {
         self.samples += 1;
         self.slow += u32::from(took >= SLOW);
-        if now.since(*self.since.get_or_insert(now)) >= PERIOD && self.samples >= SAMPLES_MIN {
-            let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(1) };
+        let length = now.since(*self.since.get_or_insert(now));
+        if length >= PERIOD && self.samples >= SAMPLES_MIN {
+            // A quiet connection has long periods, and recovers in as many seconds as a busy one.
+            let fall = u32::try_from(length.as_secs()).unwrap_or(u32::MAX);
+            let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(fall) };
             *self = Level { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
         }
     }

@@ -7,7 +7,6 @@ use super::pressure::{REMEMBERED, SLOW};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
-const ALL: [Priority; 4] = [Priority::Renewal, Priority::Work, Priority::Claim, Priority::Listing];
 
 /// The permits that a lane grants without a wait.
 fn fill<'a>(flow: &'a Flow, stream: &str, kind: Kind, priority: Priority, bytes: usize) -> Vec<Permit<'a>> {
@@ -16,7 +15,7 @@ fn fill<'a>(flow: &'a Flow, stream: &str, kind: Kind, priority: Priority, bytes:
 }
 
 fn limits(flow: &Flow) -> [usize; 4] {
-    ALL.map(|priority| fill(flow, "other", Kind::Publish, priority, 0).len())
+    PRIORITIES.map(|priority| fill(flow, "other", Kind::Publish, priority, 0).len())
 }
 
 /// Sends one burst of writes a second, each of which ends after `took`.
@@ -34,12 +33,12 @@ async fn waiting_requests_go_by_priority() {
     let (flow, order) = (Flow::new(Env::seeded(1)), Mutex::new(Vec::new()));
     let mut full = fill(&flow, "a", Kind::LeaderRead, Priority::Work, 0);
     assert_eq!((full.len(), fill(&flow, "b", Kind::LeaderRead, Priority::Listing, 0).len()), (64, 64));
-    let requests = ALL.into_iter().rev().map(async |priority| {
+    let requests = PRIORITIES.into_iter().rev().map(async |priority| {
         let _permit = priority.run(flow.permit("a", Kind::LeaderRead, 0, flow.env.now() + SECOND)).await.unwrap();
         order.lock().push(priority);
     });
     join(join_all(requests), async { drop(full.pop()) }).await;
-    assert_eq!(*order.lock(), ALL);
+    assert_eq!(*order.lock(), PRIORITIES);
 }
 
 #[tokio::test]
@@ -91,4 +90,14 @@ async fn timeouts_lower_the_limits_and_are_no_overload() {
     assert_eq!(flow.patience(SECOND), SECOND, "resends find a new leader as soon as before");
     flow.env.sleep(REMEMBERED).await;
     assert_eq!(limits(&flow), [1024; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_priority_keeps_one_request_beside_a_queue_of_work() {
+    let flow = Flow::new(Env::seeded(1));
+    load(&flow, 9, SLOW, |permit| permit.answered()).await;
+    let work = fill(&flow, "a", Kind::Index, Priority::Work, 0);
+    let mut waiting = Box::pin(flow.permit("a", Kind::Index, 0, flow.env.now() + SECOND));
+    assert!(work.len() == 4 && waiting.as_mut().now_or_never().is_none());
+    assert_eq!(PRIORITIES.map(|priority| fill(&flow, "a", Kind::Index, priority, 0).len()), [60, 0, 1, 1]);
 }

@@ -143,3 +143,22 @@ async fn seats_that_get_a_pin_move_to_its_node() {
     fleet.shared(&[("n1", 5), ("n2", 20), ("n3", 5)], SWEEP).await;
     assert!(fleet.work.nodes().values().step_by(2).all(|node| node == "n2"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn seats_of_a_dead_node_move_while_listings_of_the_nodes_fail() {
+    let fleet = Fleet::new(30);
+    let (n1, n2, n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&THREE, SWEEP).await;
+    for node in [&n1, &n2] {
+        node.store.choose(|call| {
+            let goes_on = matches!(call.verb, Verb::Index | Verb::Put)
+                || call.about.starts_with("seat.")
+                || !call.bucket.ends_with("_leases");
+            if goes_on { Fault::None } else { Fault::DropRequest }
+        });
+    }
+    fleet.env.sleep(2 * TTL).await;
+    assert!(n1.plane.nodes().await.is_err());
+    n3.kill(&fleet);
+    fleet.shared(&[("n1", 15), ("n2", 15)], TTL + 3 * SWEEP).await;
+}

@@ -86,7 +86,7 @@ async fn placer_whose_listings_fail_waits_longer_each_time_and_is_passed_over() 
     let (env, times) = (fleet.env.clone(), Arc::<Mutex<Vec<engine::env::Instant>>>::default());
     let seen = times.clone();
     n1.store.choose(move |call| {
-        let lists = call.verb == Verb::Index && call.about.starts_with("seat");
+        let lists = call.verb == Verb::Index && call.about.starts_with("seat.");
         seen.lock().extend(lists.then(|| env.now()));
         if lists { Fault::DropRequest } else { Fault::None }
     });

@@ -144,7 +144,7 @@ pub(crate) async fn run_with(
     }
 }
 
-/// The node without type parameters, so that it is compiled once, in this crate.
+/// The node without type parameters, so only this crate compiles its body.
 #[inline(never)]
 fn erased(
     env: Env,

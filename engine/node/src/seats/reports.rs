@@ -19,7 +19,7 @@ const GATHER: Duration = Duration::from_millis(100);
 /// How many ticks a host waits for an answer, at first and at most. Ticks leave out the time in which this process stalled.
 const SILENT_TICKS: (usize, usize) = (3, 8);
 
-/// How long a placer may say that it is not ready. It may learn of a new company one poll later than this node.
+/// How long a host waits for its placer to become ready. The placer may learn of a new company one poll later than this node.
 const READY_WITHIN: Duration = Duration::from_secs(15);
 
 /// What a host has to tell its placer, and what it knows about it.

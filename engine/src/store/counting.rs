@@ -1,6 +1,7 @@
 //! A store decorator that counts requests by verb. For tests of costs.
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -59,8 +60,8 @@ struct Counters {
     drain: AtomicU64,
     standing: AtomicU64,
     asked: AtomicU64,
-    /// The records and names that were read, by the first segment of their keys.
-    records: Mutex<HashMap<String, u64>>,
+    /// The records and names that were read, by the first segment of their keys. A panic leaves valid counts.
+    records: AssertUnwindSafe<Mutex<HashMap<String, u64>>>,
 }
 
 impl Counters {

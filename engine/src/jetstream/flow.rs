@@ -15,7 +15,7 @@ use coordproto::answer::Cause;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::pressure::Pressure;
+use self::pressure::{Pressure, STARVED};
 use super::counters::{KINDS, Kind};
 use super::traffic::{Tally, Traffic};
 use crate::env::{Env, Instant};
@@ -42,6 +42,8 @@ struct Stream {
     tally: Arc<Tally>,
     requests: Mutex<Lane>,
     publishes: Mutex<Lane>,
+    /// When the leader last answered.
+    answered_at: Mutex<Option<Instant>>,
 }
 
 impl Stream {
@@ -113,7 +115,7 @@ impl Flow {
             return stream.clone();
         }
         let [requests, publishes] = [REQUESTS, PUBLISHES].map(|most| Mutex::new(Lane { most, ..Lane::default() }));
-        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes });
+        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes, answered_at: Mutex::default() });
         streams.insert(name.into(), stream.clone());
         stream
     }
@@ -127,7 +129,7 @@ impl Flow {
         by: Instant,
     ) -> Result<Permit<'_>, Cause> {
         let (stream, priority, asked) = (self.stream(stream), Priority::current(), self.env.now());
-        let level = self.pressure.lock().sent.at(asked);
+        let level = self.pressure.lock().level(asked);
         let (bytes, ticket, admitted) = {
             let mut lane = stream.lane(kind).lock();
             lane.tickets += 1;
@@ -155,13 +157,12 @@ impl Flow {
 
     /// Stretches the wait before a request is repeated, while replies come but are slow.
     pub(super) fn patience(&self, usual: Duration) -> Duration {
-        let (now, pressure) = (self.env.now(), self.pressure.lock());
-        usual * (1 << pressure.sent.at(now).min(pressure.answered.at(now)))
+        usual * (1 << self.pressure.lock().patience(self.env.now()))
     }
 
     /// How often the limits of [`Priority::Work`] are halved now.
     pub(super) fn level(&self) -> u32 {
-        self.pressure.lock().sent.at(self.env.now())
+        self.pressure.lock().level(self.env.now())
     }
 
     pub(super) fn is_overloaded(&self) -> bool {
@@ -204,20 +205,34 @@ impl Permit<'_> {
         matches!(self.kind, Kind::Publish | Kind::LeaderRead | Kind::Info | Kind::Index | Kind::Purge)
     }
 
+    fn is_info(&self) -> bool {
+        matches!(self.kind, Kind::Info | Kind::Index)
+    }
+
     /// Notes a usable reply.
     pub(super) fn answered(&self) {
         if self.is_quick() {
             // The other priorities queue behind their own bursts.
             let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
             let now = self.flow.env.now();
-            self.flow.pressure.lock().reply(queued, now.since(self.granted), now);
+            *self.stream.answered_at.lock() = Some(now);
+            let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
+            pressure.reply(queued, took, now);
+            if self.is_info() {
+                pressure.info(took, now);
+            }
         }
     }
 
     pub(super) fn timed_out(&self) {
         if self.is_quick() {
             let now = self.flow.env.now();
-            self.flow.pressure.lock().timeout(now.since(self.granted), now);
+            let has_leader = *self.stream.answered_at.lock() > Some(self.granted);
+            let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
+            pressure.timeout(took, now);
+            if self.is_info() && has_leader && took >= STARVED {
+                pressure.info(took, now);
+            }
         }
     }
 }

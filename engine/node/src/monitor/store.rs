@@ -1,12 +1,19 @@
 //! One round of questions to the fleet's store, as any client may ask them. An external NATS allows no others.
 //!
-//! Uses [`crate::plane`], `nodes` and `roles`. Tests: `engine/node/tests/faults.rs`.
+//! Uses [`crate::plane`], `nodes` and `roles`. Tests: `engine/node/tests/faults.rs`, `seats/tests/rest.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
+use coordproto::answer::{Cause, Unknown};
 use coordproto::api::info::ReplicaState;
 use coordproto::fault::Kind;
+use coordproto::key::Key;
+use coordproto::slot::LEASES;
+use engine::Priority;
+use engine::store::{Bucket, Sent, Write};
+use futures_util::future::{OptionFuture, join};
 
 use super::broker::buckets;
 use super::findings::{A_CATCH_UP, AN_ELECTION, BRIEFLY, Round};
@@ -25,6 +32,8 @@ const WATCHERS: usize = 2;
 #[derive(Default)]
 pub(super) struct Watch {
     was_present: bool,
+    /// Whether the last round's read of the nodes timed out.
+    has_timed_out: bool,
     nodes: Nodes,
     roles: Roles,
     is_watcher: bool,
@@ -58,8 +67,14 @@ impl Watch {
         if self.was_present && !is_present {
             round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
         }
-        let looked = self.look_at_fleet(options, plane, pulse, round).await;
-        let is_overloaded = plane.is_overloaded();
+        // Busy brokers drop these reads first. A write tells them from brokers without a quorum.
+        let write = OptionFuture::from(self.has_timed_out.then(|| Box::pin(write_to_leases(plane))));
+        let (looked, written) = join(self.look_at_fleet(options, plane, pulse, round), write).await;
+        self.has_timed_out = matches!(
+            &looked,
+            Err(engine::Error::Unknown(Unknown { cause: Cause::Timeout, resource, .. })) if &**resource == "node"
+        );
+        let is_overloaded = plane.is_overloaded() || self.has_timed_out && matches!(written, Some(Ok(Sent::Stored(_))));
         if is_overloaded {
             let detail = "the brokers answer slowly, so the node takes less new work. Send less, or give them more CPU";
             round.found(Kind::Overloaded, "", BRIEFLY, detail);
@@ -135,4 +150,12 @@ impl Watch {
         }
         Ok(())
     }
+}
+
+/// Sends one write without an effect to the bucket of the leases.
+async fn write_to_leases(plane: &Plane) -> Result<Sent, coordproto::answer::Error> {
+    on!(plane, store => {
+        let (_, leases) = store.buckets().iter().find(|(slot, _)| slot.name == LEASES.name).expect("all slots are open");
+        Priority::Renewal.run(leases.send(&Key::barrier(), Write::Value(Bytes::new()), None, leases.deadline())).await
+    })
 }

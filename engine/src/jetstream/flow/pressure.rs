@@ -9,6 +9,9 @@ use crate::env::Instant;
 /// A request that takes longer is slow.
 pub(super) const SLOW: Duration = Duration::from_millis(250);
 
+/// The same for `STREAM.INFO`. An idle broker may need [`SLOW`] for a large index.
+pub(super) const STARVED: Duration = Duration::from_millis(750);
+
 /// A period has at least this length, and this many requests.
 const PERIOD: Duration = Duration::from_secs(1);
 const SAMPLES_MIN: u32 = 4;
@@ -24,7 +27,7 @@ pub(super) const REMEMBERED: Duration = Duration::from_secs(20);
 
 /// A level that rises after a period with mostly slow requests, and falls after any other.
 #[derive(Default)]
-pub(super) struct Level {
+struct Level {
     level: u32,
     /// When the period began.
     since: Option<Instant>,
@@ -33,13 +36,13 @@ pub(super) struct Level {
 }
 
 impl Level {
-    pub(super) fn at(&self, now: Instant) -> u32 {
+    fn at(&self, now: Instant) -> u32 {
         if self.since.is_some_and(|since| now.since(since) < REMEMBERED) { self.level } else { 0 }
     }
 
-    fn sample(&mut self, took: Duration, now: Instant) {
+    fn sample(&mut self, is_slow: bool, now: Instant) {
         self.samples += 1;
-        self.slow += u32::from(took >= SLOW);
+        self.slow += u32::from(is_slow);
         let length = now.since(*self.since.get_or_insert(now));
         if length >= PERIOD && self.samples >= SAMPLES_MIN {
             // A quiet connection has long periods, and recovers in as many seconds as a busy one.
@@ -54,25 +57,42 @@ impl Level {
 pub(super) struct Pressure {
     /// By the time at the brokers, with or without a reply. The limits follow it. The wait for a permit is left out, because
     /// lower limits would raise it.
-    pub(super) sent: Level,
+    sent: Level,
     /// By the time until a reply. Brokers without a quorum give none, so they do not count as overloaded.
-    pub(super) answered: Level,
+    answered: Level,
+    /// By `STREAM.INFO` alone. A broker serves it only while no other API request waits, so it starves while most requests are fast.
+    info: Level,
 }
 
 impl Pressure {
     pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {
-        self.sent.sample(took, now);
-        self.answered.sample(queued + took, now);
+        self.sent.sample(took >= SLOW, now);
+        self.answered.sample(queued + took >= SLOW, now);
+    }
+
+    /// Notes how long a live leader has kept a `STREAM.INFO` waiting.
+    pub(super) fn info(&mut self, took: Duration, now: Instant) {
+        self.info.sample(took >= STARVED, now);
     }
 
     pub(super) fn timeout(&mut self, took: Duration, now: Instant) {
         // A short deadline says nothing about the brokers.
         if took >= SLOW {
-            self.sent.sample(took, now);
+            self.sent.sample(true, now);
         }
     }
 
+    /// How often the limits of work are halved.
+    pub(super) fn level(&self, now: Instant) -> u32 {
+        self.sent.at(now).max(self.info.at(now))
+    }
+
+    /// How often the wait before a resend is doubled.
+    pub(super) fn patience(&self, now: Instant) -> u32 {
+        self.sent.at(now).min(self.answered.at(now)).max(self.info.at(now))
+    }
+
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
-        self.answered.at(now) >= OVERLOADED
+        self.answered.at(now).max(self.info.at(now)) >= OVERLOADED
     }
 }

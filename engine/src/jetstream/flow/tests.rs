@@ -101,3 +101,21 @@ async fn each_priority_keeps_one_request_beside_a_queue_of_work() {
     assert!(work.len() == 4 && waiting.as_mut().now_or_never().is_none());
     assert_eq!(PRIORITIES.map(|priority| fill(&flow, "a", Kind::Index, priority, 0).len()), [60, 0, 1, 1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn indexes_that_time_out_beside_fast_writes_are_an_overload_only_in_the_same_bucket() {
+    for (bucket, expected) in [("a", (true, 64, SECOND * 16)), ("without-leader", (false, 1024, SECOND))] {
+        let flow = Flow::new(Env::seeded(1));
+        for _ in 0..6 {
+            let indexes = fill(&flow, bucket, Kind::Index, Priority::Work, 0);
+            load(&flow, 1, SLOW / 10, |permit| permit.answered()).await;
+            indexes.iter().for_each(Permit::timed_out);
+        }
+        assert_eq!((flow.is_overloaded(), limits(&flow)[1], flow.patience(SECOND)), expected, "{bucket}");
+        for _ in 0..6 {
+            fill(&flow, bucket, Kind::Index, Priority::Work, 0).iter().for_each(Permit::answered);
+            flow.env.sleep(SECOND).await;
+        }
+        assert_eq!((flow.is_overloaded(), limits(&flow)), (false, [1024; 4]), "{bucket}");
+    }
+}

@@ -1,11 +1,13 @@
 //! What whole nodes ask for while nothing happens.
 
+use coordproto::fault::Kind;
 use engine::store::counting::Calls;
 use tempfile::TempDir;
 
 use super::bursts::record;
 use super::*;
 use crate::control::{self, Control};
+use crate::faults::Faults;
 use crate::gauges;
 use crate::inbox::{Inboxes, ingress, maintenance, schedule};
 use crate::local::Local;
@@ -27,12 +29,7 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
         runtime: runtime.clone(),
     };
     let (reconciler, control): (_, Control) = control::new(deps, control::Options::new(name));
-    let faults = crate::faults::Faults::new(env.clone());
-    let (members, lease_ttl) = (Default::default(), Duration::from_secs(45));
-    let monitor =
-        Monitor::start(monitor::Options { env: env.clone(), node: name.to_owned(), members, lease_ttl, faults });
-    let present = tokio::sync::watch::channel(true).1;
-    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
+    let (monitor, _) = start_monitor(fleet, node, &local, name);
     let gauges = start_gauges(fleet, &plane, control.watch());
     let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
     let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });
@@ -46,9 +43,19 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
     (tasks::spawn(running), turns)
 }
 
+fn start_monitor(fleet: &Fleet, node: &Node, local: &Local, name: &str) -> (Monitor, Faults) {
+    let (env, faults) = (fleet.env.clone(), Faults::new(fleet.env.clone()));
+    let (members, lease_ttl) = (Default::default(), Duration::from_secs(45));
+    let monitor =
+        Monitor::start(monitor::Options { env, node: name.to_owned(), members, lease_ttl, faults: faults.clone() });
+    let present = watch::channel(true).1;
+    monitor.joined(Joined { plane: node.plane.clone(), local: local.clone(), present, runtime: fleet.runtime.clone() });
+    (monitor, faults)
+}
+
 fn start_gauges(fleet: &Fleet, plane: &Plane, posture: watch::Receiver<Decision>) -> Task<()> {
     let (env, plane, runtime) = (fleet.env.clone(), plane.clone(), fleet.runtime.clone());
-    let (faults, sources) = (crate::faults::Faults::new(env.clone()), crate::metrics::Sources::default());
+    let (faults, sources) = (Faults::new(env.clone()), crate::metrics::Sources::default());
     tasks::spawn(gauges::run(gauges::Options { env, plane, runtime, posture, faults, sources }, std::future::pending()))
 }
 
@@ -111,5 +118,25 @@ async fn node_at_rest_asks_at_whole_seconds_and_sweeps_as_often() {
             reads.iter().filter(|read| read.bucket.ends_with(bucket)).map(|read| read.at.since(began)).collect();
         assert!(times.len() >= 39 && times.iter().all(|at| at.subsec_millis() == 0), "{bucket}: {times:?}");
         assert!(bucket != "leases" || times.windows(2).all(|pair| pair[1] - pair[0] <= SWEEP), "{times:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_time_out_are_an_overload_while_writes_are_stored() {
+    for (of_writes, expected) in [(Fault::None, Kind::Overloaded), (Fault::DropRequest, Kind::NoQuorum)] {
+        let (fleet, dir) = (Fleet::new(1), tempfile::tempdir().unwrap());
+        let node = fleet.start("n1").await;
+        let local = Local::open(&dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+        let (_monitor, faults) = start_monitor(&fleet, &node, &local, "n1");
+        let kinds = || {
+            let kinds = faults.all().into_iter().map(|fault| fault.kind);
+            kinds.filter(|kind| matches!(kind, Kind::Overloaded | Kind::NoQuorum)).collect::<Vec<_>>()
+        };
+        node.store.choose(move |call| if call.verb == Verb::Put { of_writes } else { Fault::DropRequest });
+        fleet.env.sleep(Duration::from_secs(60)).await;
+        assert_eq!(kinds(), [expected]);
+        node.store.choose(|_| Fault::None);
+        fleet.env.sleep(Duration::from_secs(30)).await;
+        assert_eq!(kinds(), []);
     }
 }

@@ -4,14 +4,20 @@
 
 use std::sync::Arc;
 
+use coordproto::answer::{Cause, Unknown};
+use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::plane::{Plane, on};
+use crate::retry::Retry;
 
 /// Fewer seats read their own inboxes, because the shared request names every delivery of the fleet.
 const SEATS_MIN: usize = 8;
+
+/// How often the shared request may time out. Its reply may be too large for slow brokers.
+const TRIES: usize = 3;
 
 /// A seat, and where its answer goes.
 type Asked = (String, oneshot::Sender<u64>);
@@ -22,7 +28,7 @@ pub(super) struct FirstLook(Arc<Mutex<Vec<Asked>>>);
 
 impl FirstLook {
     /// A sequence of the inbox after this call at which the seat had no delivery. Without one, the seat reads its inbox.
-    pub(super) async fn empty_at(&self, plane: &Plane, seat: &str) -> Option<u64> {
+    pub(super) async fn empty_at(&self, env: &Env, plane: &Plane, seat: &str) -> Option<u64> {
         let (answer, answered) = oneshot::channel();
         let is_first = {
             let mut asked = self.0.lock();
@@ -31,22 +37,32 @@ impl FirstLook {
         };
         if is_first {
             // The other seats wait for it, also if this one ends.
-            tasks::detach(look(plane.clone(), self.0.clone()));
+            tasks::detach(look(env.clone(), plane.clone(), self.0.clone()));
         }
         answered.await.ok()
     }
 }
 
-async fn look(plane: Plane, asked: Arc<Mutex<Vec<Asked>>>) {
+async fn look(env: Env, plane: Plane, asked: Arc<Mutex<Vec<Asked>>>) {
     plane.bursts().next().await;
     tokio::task::yield_now().await;
     let asked = std::mem::take(&mut *asked.lock());
-    if asked.len() < SEATS_MIN {
-        return;
-    }
-    // After an unknown, each seat asks for itself and reports the error.
-    let Ok((waiting, seq)) = on!(&plane, store => store.inbox().seats_waiting_at().await) else { return };
-    for (_, answer) in asked.into_iter().filter(|(seat, _)| !waiting.contains(seat)) {
-        let _ended = answer.send(seq);
+    let mut retry = Retry::default();
+    for _ in 0..TRIES {
+        if asked.iter().filter(|(_, answer)| !answer.is_closed()).count() < SEATS_MIN {
+            return;
+        }
+        match on!(&plane, store => store.inbox().seats_waiting_at().await) {
+            Ok((waiting, seq)) => {
+                for (_, answer) in asked.into_iter().filter(|(seat, _)| !waiting.contains(seat)) {
+                    let _ended = answer.send(seq);
+                }
+                return;
+            }
+            // Busy brokers must not get a request from each seat instead.
+            Err(Unknown { cause: Cause::Timeout, .. }) => retry.wait(&env).await,
+            // Each seat asks for itself and reports the error.
+            Err(_) => return,
+        }
     }
 }

@@ -63,7 +63,8 @@ impl<'a> Worker<'a> {
         rest.until(Next::Announced).await;
         let (_covered, losses) = (self.wake.take(), plane.broadcast().losses());
         let empty_at = tokio::select! {
-            empty_at = first_look.empty_at(plane, seat.handle()) => empty_at,
+            empty_at = first_look.empty_at(env, plane, seat.handle()) => empty_at,
+            () = self.wake.until_heard() => None,
             () = ended(seat) => None,
         };
         if let Some(through) = empty_at {

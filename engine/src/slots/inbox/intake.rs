@@ -159,8 +159,9 @@ impl<S: Store> Inbox<S> {
     /// The limit that refuses a webhook of this integration, or a message.
     async fn refuses(&self, integration: Option<&str>) -> Result<Option<Full>, Unknown> {
         let gauge = if integration.is_some() { &self.intake.webhooks } else { &self.intake.messages };
-        let (env, by) = (self.bucket.env(), self.bucket.deadline());
-        let _measuring = gauge.measuring.lock().await;
+        let env = self.bucket.env();
+        let measuring = env.within(self.bucket.deadline(), gauge.measuring.lock()).await;
+        let _measuring = measuring.map_err(|_late| Unknown::settled("measure", INBOX.name, Cause::Timeout))?;
         let mut known = Vec::new();
         if let Some((at, backlog)) = &*gauge.last.lock() {
             let revision = self.intake.revision.load(Ordering::Relaxed);
@@ -176,7 +177,8 @@ impl<S: Store> Inbox<S> {
                 Some(_) | None => known = backlog.full(),
             }
         }
-        let backlog = self.measure(integration.is_some(), by).await?;
+        // With only the rest of its deadline, each waiting sender would send a request and give it up at once.
+        let backlog = self.measure(integration.is_some(), self.bucket.deadline()).await?;
         for full in others(backlog.full(), &known) {
             tracing::warn!(why = %full, "inbox_full");
         }
@@ -317,6 +319,23 @@ mod tests {
         env.sleep(REFUSES_FOR).await;
         assert!(matches!(inbox.offer("alpha", &message(100)).await, Ok(Offered::Stored(_))));
         assert_eq!(inbox.refusing(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn offers_behind_a_silent_measurement_add_no_requests() {
+        let env = Env::seeded(1);
+        let store = Counting::new(Faulty::new(Memory::new(env.clone()), env.clone(), |call| match call.verb {
+            Verb::Index | Verb::StreamState => Fault::DropReply,
+            _ => Fault::None,
+        }));
+        let inbox = open(&store).await;
+        store.take();
+        let offers = (0..40).map(async |n| {
+            env.sleep(Duration::from_millis(n * 10)).await;
+            assert!(matches!(inbox.offer("alpha", &message(n)).await, Err(Error::Unknown(_))));
+        });
+        futures_util::future::join_all(offers).await;
+        assert_eq!(store.take().total(), 2);
     }
 
     #[tokio::test(start_paused = true)]

@@ -109,6 +109,23 @@ async fn seats_that_start_together_share_one_look_and_miss_no_delivery() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shared_look_that_times_out_is_repeated_once_for_all_seats() {
+    let fleet = Fleet::new().await;
+    fleet.send(&["before"]).await;
+    let (_lost, inboxes) = (count(&fleet, Verb::Index, Fault::DropRequest), fleet.inboxes());
+    let handles = (0..200).map(|n| format!("s{n}")).chain(["ada".to_owned()]);
+    let _working: Vec<_> = handles.map(|seat| fleet.work_in(inboxes.clone(), &Seat::new(seat, 1, []), done)).collect();
+    fleet.env.sleep(TICK * 2).await;
+    let indexes = count(&fleet, Verb::Index, Fault::None);
+    send(&fleet.plane, "s100", &delivery("new")).await.unwrap();
+    fleet.env.sleep(TICK * 2).await;
+    assert_eq!(*fleet.turns.lock(), [["new"]], "an announced delivery does not wait for the look");
+    fleet.env.sleep(Duration::from_secs(20)).await;
+    assert_eq!(*fleet.turns.lock(), [["new"], ["before"]]);
+    assert!(indexes() <= 8, "{} indexes for 201 seats", indexes());
+}
+
+#[tokio::test(start_paused = true)]
 async fn announced_delivery_that_another_holder_has_begun_is_no_first_attempt() {
     let (fleet, _working) = resting().await;
     on!(&fleet.plane, store => {

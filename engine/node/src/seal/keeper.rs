@@ -110,7 +110,7 @@ impl Keeper {
             }
         };
         let look = async {
-            let mut retry = Retry::default();
+            let (mut retry, mut was_at_rest) = (Retry::default(), false);
             loop {
                 env.sleep(SOONEST).await;
                 let next = Box::pin(self.look()).await.unwrap_or_else(|error| {
@@ -121,16 +121,18 @@ impl Keeper {
                     match next {
                         Next::AtRest => {
                             retry = Retry::default();
-                            env.sleep(plane.bursts().align(AT_REST)).await;
+                            // A start or a change wakes all nodes together. They must not keep listing together.
+                            let wait = if was_at_rest { AT_REST } else { env.jitter(AT_REST) };
+                            env.sleep(plane.bursts().align(wait)).await;
                         }
                         Next::Later => retry.wait(&env).await,
                         Next::Soon => {}
                     }
                 };
-                tokio::select! {
-                    () = due => {}
-                    () = keyring.0.look.notified() => {}
-                }
+                was_at_rest = tokio::select! {
+                    () = due => next == Next::AtRest,
+                    () = keyring.0.look.notified() => false,
+                };
             }
         };
         tokio::select! {

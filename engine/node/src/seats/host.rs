@@ -329,7 +329,7 @@ impl<S: Store> Host<S> {
             // A turn that starts now owns its seat for at least the other half of the TTL.
             let is_late = env.now().since(lease.confirmed()) >= late_after;
             let is_unsure = is_late || !matches!(lease.state(env), LeaseState::Valid { .. });
-            withheld += usize::from(is_unsure && !seat.state().blocks.contains(&Block::Lease));
+            withheld += usize::from(is_unsure && !seat.is_fenced() && !seat.state().blocks.contains(&Block::Lease));
             seat.block(Block::Lease, is_unsure);
             // A seat that ends starts no turn in any case.
             has_late |= is_unsure && seat.state().end.is_none();

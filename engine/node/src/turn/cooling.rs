@@ -48,6 +48,8 @@ impl Cooling {
 
     /// Follows the other nodes, from now on.
     pub(super) async fn pull(self) {
+        // Nodes that start together must not keep reading together.
+        let mut wait = self.env.jitter(PULL_EVERY);
         loop {
             let now = self.env.wall();
             self.known.lock().retain(|_, until| *until > now);
@@ -58,7 +60,7 @@ impl Cooling {
                     tracing::info!(provider, hint, seconds, "credential_cooled_by_peer");
                 }
             }
-            self.env.sleep(self.plane.bursts().align(PULL_EVERY)).await;
+            self.env.sleep(self.plane.bursts().align(std::mem::replace(&mut wait, PULL_EVERY))).await;
         }
     }
 

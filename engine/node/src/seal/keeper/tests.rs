@@ -386,3 +386,23 @@ async fn sealed_record_opens_at_its_own_key_only_and_an_outcome_counts_without_o
     node.keyring.unseal(&plain).await.unwrap();
     assert_eq!(plain.ledger().outcome("ada", "m1").await, Ok(Some(outcome)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn keepers_that_start_together_list_the_nodes_at_different_times() {
+    let (fleet, mut nodes) = (Fleet::new(), Vec::new());
+    for number in 0..8 {
+        nodes.push(fleet.started(&format!("n{number}"), cluster(&["secret"]), &[]).await);
+    }
+    let _running: Vec<_> = nodes.into_iter().map(|node| engine::tasks::spawn(node.keeper.run())).collect();
+    fleet.env.sleep(2 * AT_REST).await;
+    let (env, began, (listed, seconds)) = (fleet.env.clone(), fleet.env.now(), std::sync::mpsc::channel());
+    fleet.store.choose(move |call| {
+        if call.about.starts_with("node") {
+            listed.send(env.now().since(began).as_secs()).unwrap();
+        }
+        Fault::None
+    });
+    fleet.env.sleep(AT_REST + SOONEST).await;
+    let seconds: BTreeSet<u64> = seconds.try_iter().collect();
+    assert!((5..=9).contains(&seconds.len()), "{seconds:?}");
+}

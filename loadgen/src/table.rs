@@ -83,6 +83,11 @@ fn verdict(report: &Report) -> String {
     if missed > 0 {
         line.push_str(&format!(", but {} missed", plural(missed, "service level was", "service levels were")));
     }
+    let checks = report.params.get("checks").and_then(serde_json::Value::as_array).into_iter().flatten();
+    let wrong = checks.filter(|check| check["wrong"].as_u64() > Some(0)).count() as u64;
+    if wrong > 0 && report.findings.verdict == Verdict::Ok {
+        line.push_str(&format!(", but {} wrong", plural(wrong, "check is", "checks are")));
+    }
     let cores = report.environment.cores.unwrap_or(1) as f64;
     if let Some(other) = report.own.other_cpu_percent.filter(|other| *other > OTHER_MOST * 100.0 * cores) {
         line.push_str(&format!(", but other work took {other:.0} % of a core"));

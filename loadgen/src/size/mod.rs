@@ -223,6 +223,9 @@ impl Size {
             if self.state.lock().steps.last().is_some_and(step::is_overloaded) {
                 search.overloaded();
             }
+            if self.state.lock().steps.last().is_some_and(|step| step::is_near_level(step, &self.slos)) {
+                search.near_level();
+            }
             let limit = self.limit(&search, brokers).await;
             let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
             {

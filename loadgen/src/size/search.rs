@@ -31,6 +31,8 @@ pub(super) struct Search {
     proved: Option<u64>,
     /// The share of the machine that the last step took.
     used: f64,
+    /// Whether twice the seats of the last step would miss a service level.
+    is_near_level: bool,
 }
 
 impl Search {
@@ -45,6 +47,7 @@ impl Search {
             unproved: false,
             proved: None,
             used: 0.0,
+            is_near_level: false,
         }
     }
 
@@ -68,6 +71,11 @@ impl Search {
         self.proved = None;
     }
 
+    /// Keeps the next size from doubling the last one.
+    pub(super) fn near_level(&mut self) {
+        self.is_near_level = true;
+    }
+
     /// The next size to measure; `None` when not even the smallest holds.
     pub(super) fn next(&self) -> Option<(Stage, u64)> {
         let (holds, too_many) = match (self.holds(), self.too_many) {
@@ -75,7 +83,7 @@ impl Search {
             (Some(holds), None) if holds < self.most && (self.used <= PROVE_FIRST || self.proved == Some(holds)) => {
                 // Seats that leave keep their records. A size far above the limit would slow down all later steps.
                 let more = match self.used {
-                    used if used <= BUSY => holds,
+                    used if used <= BUSY && !self.is_near_level => holds,
                     used if used <= NEAR_CPU_LIMIT => holds / 4,
                     _ => holds / 8,
                 };
@@ -98,7 +106,7 @@ impl Search {
 
     /// Takes the result of a step.
     pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, used: f64) {
-        self.used = used;
+        (self.used, self.is_near_level) = (used, false);
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
         if stage == Stage::Prove {
@@ -159,6 +167,16 @@ mod tests {
         use Stage::{Double, Prove};
         let last = [(Double, 16_000), (Double, 20_000), (Double, 22_500), (Prove, 20_000)];
         assert_eq!(steps_when_busy(21_000, 28_000).1[3..], last);
+    }
+
+    #[test]
+    fn search_near_a_service_level_grows_by_a_quarter() {
+        let mut search = Search::new(32_000, 100_000);
+        search.measured((Stage::Double, 32_000), true, 0.4);
+        search.near_level();
+        assert_eq!(search.next(), Some((Stage::Double, 40_000)));
+        search.measured((Stage::Double, 40_000), true, 0.4);
+        assert_eq!(search.next(), Some((Stage::Double, 80_000)));
     }
 
     #[test]

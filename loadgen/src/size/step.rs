@@ -61,6 +61,13 @@ pub(super) fn is_idle(step: &Step) -> bool {
     step.verdict == StepVerdict::Holds && is_measured && used(step) < IDLE
 }
 
+/// Whether a latency is above a third of its limit. On an idle machine that is the disk's or the network's, and does not grow.
+pub(super) fn is_near_level(step: &Step, slos: &[Slo]) -> bool {
+    let mut latencies =
+        slos.iter().zip(&step.slos).filter_map(|(slo, judged)| slo.latency_limit().zip(judged.measured));
+    used(step) >= IDLE && latencies.any(|(limit, ns)| ns * 3.0 > nanos(limit) as f64)
+}
+
 /// The size that overloaded the brokers, if they have not recovered: the last step got under half the answers of a smaller one.
 pub(super) fn lasting_overload(steps: &[Step]) -> Option<u64> {
     let last = steps.last().filter(|last| last.verdict == StepVerdict::TooSlow)?;
@@ -314,6 +321,15 @@ pub(super) mod tests {
             generator_cpu_percent: Some(20.0),
             other_cpu_percent: Some(0.0),
             brokers: vec![broker("n1", 0.6, 0.4), broker("n2", 0.7, 2.5)],
+        }
+    }
+
+    #[test]
+    fn latency_is_near_its_level_only_on_busy_cores() {
+        for (level, share, is_near) in [("200ms", 0.4, true), ("250ms", 0.4, false), ("200ms", 0.2, false)] {
+            let generator_cpu_percent = Some(share * 100.0 * cores() as f64);
+            let step = Step { generator_cpu_percent, brokers: Vec::new(), ..slow() };
+            assert_eq!(is_near_level(&step, &[format!("renew.p99<{level}").parse().unwrap()]), is_near);
         }
     }
 

@@ -36,6 +36,9 @@ fn the_first_line_is_the_verdict() {
     let mut slow = report.clone();
     slow.slos = vec!["renew.p99<1us".parse::<crate::slo::Slo>().unwrap().judge(&report.measurements)];
     assert_eq!(first(&slow), "verdict: ok, but 1 service level was missed");
+    let mut wrong = report.clone();
+    wrong.params.insert("checks".into(), serde_json::json!([{"wrong": 0}, {"wrong": 7}]));
+    assert_eq!(first(&wrong), "verdict: ok, but 1 check is wrong");
     report.interrupted = true;
     report.duration_ns = 31_240_000_000;
     assert_eq!(first(&report), "verdict: ok (interrupted after 31.2 s)");

@@ -91,6 +91,13 @@ impl Placer {
         self.note(node, &seats, false);
     }
 
+    /// Drops the demand of a node that takes no more seats, and frees its open offer. It may end without another report.
+    pub(super) fn node_withdrawn(&mut self, node: &str) {
+        if let Some((offer, _)) = self.clients.remove(node).and_then(|client| client.offer) {
+            self.note(node, &offer.seats, false);
+        }
+    }
+
     pub(super) fn follow_company(&mut self, groups: &Arc<Groups>) {
         self.map = self.map.take().map(|map| Map::new(groups.clone(), map.into_places()));
     }

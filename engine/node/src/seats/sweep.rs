@@ -157,6 +157,9 @@ impl<S: Store> Host<S> {
     /// Notes what a node says about itself. Returns whether it takes seats from now on.
     fn learn(&mut self, id: String, node: Node, places: bool) -> bool {
         let takes_seats = id != self.fleet.node() && !node.withdrawn;
+        if node.withdrawn && id != self.fleet.node() {
+            self.placer.node_withdrawn(&id);
+        }
         if places {
             self.placers.insert(id.clone());
         } else {

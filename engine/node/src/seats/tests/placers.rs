@@ -162,3 +162,15 @@ async fn seats_of_a_dead_node_move_while_listings_of_the_nodes_fail() {
     n3.kill(&fleet);
     fleet.shared(&[("n1", 15), ("n2", 15)], TTL + 3 * SWEEP).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_drains_while_it_waits_gets_no_offer() {
+    let fleet = Fleet::new(30);
+    let _old = older(&fleet, 30).await;
+    let (_n1, n2, _n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.env.sleep(2 * SWEEP).await;
+    n2.stop().await;
+    fleet.env.sleep(SECOND).await;
+    fleet.apply(60);
+    fleet.until("the new seats are held", SWEEP, || fleet.work.nodes().len() == 30).await;
+}

@@ -138,6 +138,10 @@ pub(super) fn appendix(report: &Report) -> String {
             }
         }
     }
+    let overload = figures.messages_of(OVERLOAD);
+    if overload.accepted > 0 && overload.accepted == overload.sent() {
+        text += "The nodes accepted the whole overload, so the run tested no refusal. Raise --sustainable for that.\n";
+    }
     for check in checks(report) {
         for case in check["cases"].as_array().into_iter().flatten().filter_map(Value::as_str) {
             text += &format!("{}: {case}\n", check["name"].as_str().unwrap_or_default());

@@ -55,7 +55,7 @@ pub(crate) struct OverloadArgs {
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = count::<1, 100_000>)]
     seats: usize,
     /// How long a lease lasts without a renewal: three heartbeats.
-    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = duration::whole_seconds)]
+    #[arg(long, value_name = "TIME", default_value = "45s", value_parser = lease_ttl)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
     /// Nodes to kill; defaults to a tenth of --nodes.
@@ -71,6 +71,12 @@ pub(crate) struct OverloadArgs {
     #[arg(long, value_name = "RATE")]
     #[serde(skip_serializing_if = "Option::is_none")]
     sustainable: Option<Rate>,
+}
+
+/// Parses a TTL that a node's file accepts.
+fn lease_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = duration::whole_seconds(text)?;
+    if (5..=3600).contains(&ttl.as_secs()) { Ok(ttl) } else { Err("a time from 5s to 1h is expected".to_owned()) }
 }
 
 impl OverloadArgs {

@@ -44,7 +44,11 @@ pub(crate) fn summary(report: &Report, remarks: &[String], style: &Style) -> Str
             table(["operation", "answers", "unknown", "p50", "p99", "max"].iter(), rows).lines().map(str::to_owned),
         );
     }
-    let more = if all > shown { format!("{} more operations, and ", all - shown) } else { String::new() };
+    let more = if all > shown {
+        format!("{}, and ", plural((all - shown) as u64, "more operation", "more operations"))
+    } else {
+        String::new()
+    };
     lines.push(format!(
         "{} measured, seed {}; --table prints {more}every figure",
         time(report.duration_ns),

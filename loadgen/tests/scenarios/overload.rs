@@ -27,14 +27,19 @@ fn overload_of_a_small_fleet_runs_every_phase_without_an_anomaly() {
         assert!(figures[name].as_f64() > Some(0.0), "{name}: {figures}");
     }
     assert_eq!(figures["scheduled"], figures["probe_worked"].as_u64().unwrap().max(1) * 5);
+    let overload = &figures["messages"]["overload"];
+    let took_all = overload["accepted"] != 0 && overload["refused"] == 0 && overload["unknown"] == 0;
+    assert_eq!(ended.stdout.contains("The nodes accepted the whole overload"), took_all, "{output}");
     for phase in ["bring_up", "kill", "restart", "steady", "probe", "overload", "backlog", "recovered"] {
         assert!(ended.stdout.contains(&format!("\n{phase} ")), "{phase}: {}", ended.stdout);
     }
 }
 
 #[test]
-fn overload_that_would_kill_all_nodes_is_refused() {
-    let ended = Running::scenario("overload", "--nodes 2 --kill 2 --brokers 1").end();
-    assert_eq!(ended.code, Some(2), "{}", ended.stderr);
-    assert!(ended.stderr.contains("less than --nodes"), "{}", ended.stderr);
+fn overload_that_cannot_run_is_refused() {
+    for (args, why) in [("--nodes 2 --kill 2 --brokers 1", "less than --nodes"), ("--lease-ttl 4s", "from 5s to 1h")] {
+        let ended = Running::scenario("overload", args).end();
+        assert_eq!(ended.code, Some(2), "{}", ended.stderr);
+        assert!(ended.stderr.contains(why), "{}", ended.stderr);
+    }
 }

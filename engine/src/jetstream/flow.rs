@@ -15,7 +15,7 @@ use coordproto::answer::Cause;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::pressure::{Pressure, STARVED};
+use self::pressure::{Leader, Pressure, STARVED};
 use super::counters::{KINDS, Kind};
 use super::traffic::{Tally, Traffic};
 use crate::env::{Env, Instant};
@@ -42,8 +42,7 @@ struct Stream {
     tally: Arc<Tally>,
     requests: Mutex<Lane>,
     publishes: Mutex<Lane>,
-    /// When the leader last answered.
-    answered_at: Mutex<Option<Instant>>,
+    leader: Mutex<Leader>,
 }
 
 impl Stream {
@@ -115,7 +114,7 @@ impl Flow {
             return stream.clone();
         }
         let [requests, publishes] = [REQUESTS, PUBLISHES].map(|most| Mutex::new(Lane { most, ..Lane::default() }));
-        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes, answered_at: Mutex::default() });
+        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes, leader: Mutex::default() });
         streams.insert(name.into(), stream.clone());
         stream
     }
@@ -166,7 +165,9 @@ impl Flow {
     }
 
     pub(super) fn is_overloaded(&self) -> bool {
-        self.pressure.lock().is_overloaded(self.env.now())
+        let now = self.env.now();
+        let of_connection = self.pressure.lock().is_overloaded(now);
+        of_connection || self.streams.lock().values().any(|stream| stream.leader.lock().is_overloaded(now))
     }
 
     pub(super) fn tally(&self, stream: &str) -> Arc<Tally> {
@@ -215,7 +216,12 @@ impl Permit<'_> {
             // The other priorities queue behind their own bursts.
             let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
             let now = self.flow.env.now();
-            *self.stream.answered_at.lock() = Some(now);
+            let mut leader = self.stream.leader.lock();
+            leader.answered_at = Some(now);
+            if self.ticket.0 == Priority::Work {
+                leader.reply_to_work(now.since(self.asked), now);
+            }
+            drop(leader);
             let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
             pressure.reply(queued, took, now);
             if self.is_info() {
@@ -227,7 +233,7 @@ impl Permit<'_> {
     pub(super) fn timed_out(&self) {
         if self.is_quick() {
             let now = self.flow.env.now();
-            let has_leader = *self.stream.answered_at.lock() > Some(self.granted);
+            let has_leader = self.stream.leader.lock().answered_at > Some(self.granted);
             let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
             pressure.timeout(took, now);
             if self.is_info() && has_leader && took >= STARVED {

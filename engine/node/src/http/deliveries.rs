@@ -128,7 +128,7 @@ pub(super) async fn message(
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (message, warnings) = super::messages::body::read(&headers, &body)?;
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
-    let _storing = api.0.storing.admit(plane)?;
+    let _storing = api.0.storing_messages.admit(env, plane.is_overloaded())?;
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     Ok(match intake::message(plane, &crate::inbox::Skips::new(env, plane, local), &handle, &delivery).await {
@@ -162,9 +162,10 @@ pub(super) async fn webhook(
 ) -> Result<Response, ApiError> {
     let missing = || ApiError::new(StatusCode::NOT_FOUND, "no_such_integration");
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
-    let _storing = api.0.storing.admit(&control.deps().plane)?;
+    let crate::control::Dependencies { env, plane, .. } = control.deps();
+    let _storing = api.0.storing_webhooks.admit(env, plane.is_overloaded())?;
     let request = Request { integration: &integration, headers: &headers, body: &body };
-    Ok(match intake::webhook(&control.deps().env, &control.deps().plane, &applied, request).await {
+    Ok(match intake::webhook(env, plane, &applied, request).await {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
         Ok(Received::Challenge(challenge)) => challenge.into_response(),
         Err(refusal @ Refusal::Signature(_)) => {

@@ -110,7 +110,9 @@ struct Inner {
     /// `None` before the node is connected, and after its control plane has stopped.
     control: watch::Sender<Option<Control>>,
     draining: AtomicBool,
-    storing: overload::Storing,
+    /// Apart, so that a flood of webhooks refuses no message.
+    storing_messages: overload::Storing,
+    storing_webhooks: overload::Storing,
     /// What the node waits for before it can work.
     waiting_for: Mutex<Option<String>>,
     /// The broker that the node runs.
@@ -158,7 +160,8 @@ impl Api {
             started_at,
             control: watch::Sender::new(None),
             draining: AtomicBool::new(false),
-            storing: overload::Storing::default(),
+            storing_messages: overload::Storing::default(),
+            storing_webhooks: overload::Storing::default(),
             waiting_for: Mutex::default(),
             broker: Mutex::default(),
             present: watch::Sender::new(false),

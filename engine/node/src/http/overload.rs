@@ -1,31 +1,104 @@
-//! Refuses new work while the brokers are overloaded.
+//! Refuses new work while the brokers are overloaded, and admits it again step by step.
 //!
-//! Uses [`crate::plane`]. Tests: `engine/node/tests/faults/overload.rs`.
+//! Uses [`engine::env`]. Tests: in this file, and `engine/node/tests/faults/overload.rs`.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use axum::http::StatusCode;
+use engine::env::{Env, Instant};
+use parking_lot::Mutex;
 
 use super::ApiError;
-use crate::plane::Plane;
 
-/// How many deliveries an overloaded node stores at once. They show it when the overload ends, and a lone sender on slow
-/// brokers is never refused.
+/// How many deliveries of one route an overloaded node stores at once. They show it when the overload ends, and a lone sender
+/// on slow brokers is never refused.
 const AT_ONCE: usize = 2;
 
-/// Counts the deliveries that the API is storing: each holds a clone.
-#[derive(Clone, Default)]
-pub(super) struct Storing(Arc<()>);
+/// After an overload the limit doubles in this time, this often, and then ends. All waiting senders at once would renew it.
+const DOUBLES_EVERY: Duration = Duration::from_secs(3);
+const DOUBLINGS: u64 = 4;
+
+/// A delivery that takes this long meanwhile sets the limit back.
+const SLOW: Duration = Duration::from_secs(1);
+
+/// The deliveries that one route is storing.
+#[derive(Default)]
+pub(super) struct Storing(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    count: usize,
+    overloaded_at: Option<Instant>,
+}
+
+impl State {
+    fn limit(&self, now: Instant) -> Option<usize> {
+        let doublings = now.since(self.overloaded_at?).as_secs() / DOUBLES_EVERY.as_secs();
+        (doublings <= DOUBLINGS).then(|| AT_ONCE << doublings)
+    }
+}
+
+/// Counts a delivery until this is dropped.
+pub(super) struct Admitted<'a> {
+    storing: &'a Storing,
+    env: &'a Env,
+    at: Instant,
+}
 
 impl Storing {
-    /// Counts one more until the result is dropped.
-    pub(super) fn admit(&self, plane: &Plane) -> Result<Storing, ApiError> {
-        if Arc::strong_count(&self.0) > AT_ONCE && plane.is_overloaded() {
+    pub(super) fn admit<'a>(&'a self, env: &'a Env, is_overloaded: bool) -> Result<Admitted<'a>, ApiError> {
+        let (mut state, now) = (self.0.lock(), env.now());
+        if is_overloaded {
+            state.overloaded_at = Some(now);
+        }
+        if state.limit(now).is_some_and(|limit| state.count >= limit) {
             let refusal = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded");
             return Err(refusal
                 .detail("the brokers are overloaded, and nothing was stored")
                 .hint("send it again later"));
         }
-        Ok(self.clone())
+        state.count += 1;
+        Ok(Admitted { storing: self, env, at: now })
+    }
+}
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        let (mut state, now) = (self.storing.0.lock(), self.env.now());
+        state.count -= 1;
+        if now.since(self.at) >= SLOW && state.limit(now).is_some() {
+            state.overloaded_at = Some(now);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn limit_doubles_after_an_overload_while_deliveries_are_fast() {
+        let (env, storing) = (Env::seeded(1), Storing::default());
+        // Whether the brokers are overloaded, how many of 100 are admitted, and whether those are slow.
+        for (step, (is_overloaded, limit, are_slow)) in [
+            (false, 100, true),
+            (false, 100, false),
+            (true, 2, false),
+            (false, 4, true),
+            (false, 2, false),
+            (false, 4, false),
+            (false, 8, false),
+            (false, 16, false),
+            (false, 32, false),
+            (false, 100, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            let admitted: Vec<_> = (0..100).flat_map(|_| storing.admit(&env, is_overloaded)).collect();
+            assert_eq!(admitted.len(), limit, "step {step}");
+            let _slow = are_slow.then_some(admitted);
+            env.sleep(DOUBLES_EVERY).await;
+        }
     }
 }

@@ -70,7 +70,11 @@ async fn slow_broker_is_named_as_overload_and_ends_no_lease() {
             () = sending => {}
             () = overload => {}
         }
-        assert_eq!(send(&node).await, [6, 0]);
+        let by = node.env.now() + ROUTED;
+        while send(&node).await != [6, 0] {
+            assert!(node.env.now() < by, "it still refuses messages");
+            node.env.sleep(Duration::from_millis(500)).await;
+        }
     };
     tokio::select! {
         () = relays => unreachable!("it never ends"),

@@ -9,7 +9,7 @@ use crate::env::Instant;
 /// A request that takes longer is slow.
 pub(super) const SLOW: Duration = Duration::from_millis(250);
 
-/// The same for `STREAM.INFO`. An idle broker may need [`SLOW`] for a large index.
+/// The same where a part of the requests is judged alone. An idle broker may need [`SLOW`] for a large index.
 pub(super) const STARVED: Duration = Duration::from_millis(750);
 
 /// A period has at least this length, and this many requests.
@@ -50,6 +50,23 @@ impl Level {
             let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(fall) };
             *self = Level { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
         }
+    }
+}
+
+/// The replies of one stream's leader. It has its own queue, so it can fall behind while the other streams are fast.
+#[derive(Default)]
+pub(super) struct Leader {
+    pub(super) answered_at: Option<Instant>,
+    work: Level,
+}
+
+impl Leader {
+    pub(super) fn reply_to_work(&mut self, took: Duration, now: Instant) {
+        self.work.sample(took >= STARVED, now);
+    }
+
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.work.at(now) >= OVERLOADED
     }
 }
 

@@ -119,3 +119,16 @@ async fn indexes_that_time_out_beside_fast_writes_are_an_overload_only_in_the_sa
         assert_eq!((flow.is_overloaded(), limits(&flow)), (false, [1024; 4]), "{bucket}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn one_slow_bucket_among_fast_ones_is_an_overload_unless_only_bursts_are_slow() {
+    for (priority, is_overloaded) in [(Priority::Work, true), (Priority::Renewal, false)] {
+        let flow = Flow::new(Env::seeded(1));
+        for _ in 0..4 {
+            let slow = fill(&flow, "slow", Kind::Purge, priority, 0);
+            load(&flow, 1, SLOW / 10, |permit| permit.answered()).await;
+            slow.iter().for_each(Permit::answered);
+        }
+        assert_eq!((flow.is_overloaded(), flow.level()), (is_overloaded, 0));
+    }
+}

@@ -324,11 +324,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn offers_behind_a_silent_measurement_add_no_requests() {
         let env = Env::seeded(1);
-        let store = Counting::new(Faulty::new(Memory::new(env.clone()), env.clone(), |call| match call.verb {
-            Verb::Index | Verb::StreamState => Fault::DropReply,
-            _ => Fault::None,
-        }));
+        let lossy = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+        let slow = Faulty::new(lossy.clone(), env.clone(), |_| Fault::None);
+        let store = Counting::new(slow.clone());
         let inbox = open(&store).await;
+        let timeout = inbox.bucket.deadline().since(env.now());
+        lossy.choose(|_| Fault::DropReply);
+        slow.choose(move |_| Fault::Delay(timeout));
         store.take();
         let offers = (0..40).map(async |n| {
             env.sleep(Duration::from_millis(n * 10)).await;

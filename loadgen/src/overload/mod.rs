@@ -4,6 +4,7 @@
 //! Tests: `overload/tests.rs` and `loadgen/tests/scenarios/overload.rs`.
 
 mod figures;
+mod nice;
 mod nodes;
 mod script;
 mod sender;
@@ -156,7 +157,7 @@ impl Scenario for Overload {
         let mut sender = Sender::start(run, args.seats, seen).await?;
         let mut nodes = Nodes::new(self, &fleet, dir.path(), (&target.access, &sender.load.token))?;
         sender.set_nodes(nodes.urls());
-        let script = Script { run, args, seen, fleet: &fleet, sender: &sender, members, brokers: brokers.len() };
+        let script = Script { run, args, seen, fleet: &fleet, sender: &sender, members, brokers };
         let played = tokio::select! {
             played = Box::pin(script.play(&mut nodes)) => played,
             () = run.over() => Ok(()),

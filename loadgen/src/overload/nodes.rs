@@ -84,6 +84,10 @@ impl<'a> Nodes<'a> {
         self.all.iter().map(|node| node.url.clone()).collect()
     }
 
+    pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
+        self.all.iter().filter_map(Node::pid).map(|pid| pid.as_raw_nonzero().get().cast_unsigned())
+    }
+
     /// Starts those of these nodes that do not run.
     pub(super) fn start(&mut self, nodes: Range<usize>) -> io::Result<()> {
         for node in self.all[nodes].iter_mut().filter(|node| node.pid().is_none()) {

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use coordproto::presence::Presence;
 use engine::Coordination;
+use engine::broker::Member;
 use parking_lot::Mutex;
 
-use super::OverloadArgs;
 use super::figures::{OVERLOAD, RECOVERED};
 use super::nodes::{Goal, Nodes, until};
 use super::sender::Sender;
 use super::verdict::{Leases, Seen};
+use super::{OverloadArgs, nice};
 use crate::company::account::Interruption;
 use crate::histogram::nanos;
 use crate::members::Members;
@@ -36,7 +37,7 @@ pub(super) struct Script<'a> {
     pub(super) fleet: &'a Coordination,
     pub(super) sender: &'a Sender<'a>,
     pub(super) members: Members,
-    pub(super) brokers: usize,
+    pub(super) brokers: &'a [Member],
 }
 
 impl Script<'_> {
@@ -50,6 +51,7 @@ impl Script<'_> {
         sender.during(args.rate, Box::pin(self.kill_and_restart(nodes))).await?;
 
         run.enter("settle");
+        self.brokers.iter().filter_map(Member::pid).chain(nodes.pids()).for_each(nice::lower);
         self.backlog(Duration::ZERO).await;
         // The last requests of the restart would raise the rate that the recovery is compared with.
         let before = self.request_rate(args.lease_ttl / 3, "steady").await;
@@ -157,7 +159,7 @@ impl Script<'_> {
         let Script { run, args, .. } = *self;
         let read = async || {
             let asked = run.env.now();
-            let count = self.members.requests(self.brokers).await;
+            let count = self.members.requests(self.brokers.len()).await;
             count.map(|count| (count, asked)).ok_or("a broker did not count its requests")
         };
         let measure = async {

@@ -6,6 +6,8 @@
 //!
 //! Tests: in this file.
 
+use std::path::Path;
+
 use serde_json::Value;
 
 use crate::baseline::{Baseline, Fact, Table, first_line};
@@ -69,7 +71,22 @@ fn summary(line: &str) -> Result<(usize, u64), String> {
     let metrics = &summary["profiles"][0]["data"]["total"]["metrics"];
     let count = metrics["Ir"]["values"]["new"].as_u64();
     let count = count.ok_or_else(|| format!("a summary of {id} without its instructions: {metrics}"))?;
-    Ok((number, count))
+    let [Some(root), Some(dir), Some(function)] =
+        ["project_root", "output_dir", "function_name"].map(|key| summary[key].as_str())
+    else {
+        return Ok((number, count));
+    };
+    let path = Path::new(root).join(dir).join(format!("callgrind.{function}.{id}.out"));
+    let profile = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok((number, count.saturating_sub(of_test_clock(&profile))))
+}
+
+/// The instructions of tokio's test clock in a profile, without the real clock that it calls.
+///
+/// No program has that clock. `cargo bench` without `-p` builds it in, because the tests of other packages need it.
+fn of_test_clock(profile: &str) -> u64 {
+    let mut lines = profile.lines().skip_while(|line| *line != "fn=tokio::time::instant::variant::now");
+    lines.nth(1).and_then(|own| own.strip_prefix("0 ")?.parse().ok()).unwrap_or(0)
 }
 
 /// Compares counts with the baseline. A missing path is an error. A new path is one only if its count is 0.
@@ -118,6 +135,13 @@ mod tests {
         {
             assert!(read(&bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn test_clock_counts_without_its_caller_and_its_callee() {
+        let caller = "fn=caller\n0 128\ncfn=tokio::time::instant::variant::now\ncalls=130 0\n0 5120\n\n";
+        let clock = "fn=tokio::time::instant::variant::now\n0 1536\ncfn=real\ncalls=130 0\n0 3584\n";
+        assert_eq!([of_test_clock(caller), of_test_clock(&format!("{caller}{clock}"))], [0, 1536]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! heartbeats. `search` chooses the sizes and `step` decides whether one holds. The size found is measured for a minute, and again
 //! after the loss of the broker that leads the leases.
 
+mod args;
 mod fleet;
 mod load;
 #[cfg(feature = "rollout")]
@@ -19,21 +20,19 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::Args;
 use engine::broker::Member;
 use engine::env::Env;
 use engine::store::nats::Nats;
 use engine::tasks;
 use parking_lot::Mutex;
-use serde::Serialize;
 use serde_json::{Value, json};
 
+pub(crate) use args::SizeArgs;
 pub use result::{Answer, Before, BrokerLoad, Limit, Load, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
 
 use crate::console::say;
-use crate::duration::{self, count};
+use crate::duration;
 use crate::exit::Exit;
-use crate::fleet::heartbeat;
 use crate::histogram::nanos;
 use crate::members::Members;
 use crate::mix::{self, Mix};
@@ -85,40 +84,6 @@ const SETTLE: Duration = Duration::from_secs(5);
 
 /// The length of a measurement that ends with an event.
 const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
-
-const EXAMPLES: &str = "\
-The search needs an idle machine.
-
-Examples:
-  loadgen size
-  loadgen size --slo 'renew.p99<20ms' --slo 'deliver.p99<1s'
-  loadgen size --load mix --slo 'budgets/charge.p99<500ms'
-  loadgen size --seats 30000    # does this many fit? status 0: yes, 3: no";
-
-/// Finds how many seats the brokers carry at a service level, and what fills up first.
-#[derive(Debug, Args, Serialize)]
-#[command(after_help = EXAMPLES)]
-pub(crate) struct SizeArgs {
-    /// Checks only whether this many seats fit.
-    #[arg(long, value_name = "N", value_parser = count::<1, SEATS_MOST>)]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    seats: Option<usize>,
-    /// What a seat does: nodes is real nodes that work messages; mix is the load of `loadgen mix`; heartbeats is renewals alone. Defaults to nodes, and to mix where nodes cannot run, as with --url.
-    #[arg(long, value_name = "nodes|mix|heartbeats", value_enum, hide_possible_values = true)]
-    load: Option<Work>,
-    /// Turns per seat, as a rate; defaults to 1/5m, one in five minutes.
-    #[arg(long, value_name = "RATE")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    turns: Option<Rate>,
-    /// Real nodes for the load nodes, all in this process; defaults to 100, or to one for every 100 of --seats if that is fewer.
-    #[arg(long, value_name = "N", value_parser = count::<1, 1_000>)]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    nodes: Option<usize>,
-    /// Interval between renewals of a seat; a lease lasts three intervals.
-    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = heartbeat)]
-    #[serde(with = "duration")]
-    heartbeat: Duration,
-}
 
 fn turns_by_default() -> Rate {
     mix::TURNS.parse().expect("a constant rate")

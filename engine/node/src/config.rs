@@ -10,6 +10,7 @@ mod keys;
 mod logging;
 mod references;
 mod report;
+mod store_dir;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -262,7 +263,7 @@ impl<'a> Resolver<'a> {
             Some(path) => self.data_path("store.path", path),
             None => self.data("store.path").join("node.db"),
         };
-        let broker = self.broker(&file, &node);
+        let broker = self.broker(&file, &node, &store);
         let keyring = self.keyring(&file.secrets, &broker, &store);
         self.log_format();
         Settings {
@@ -304,7 +305,7 @@ impl<'a> Resolver<'a> {
         read.filter
     }
 
-    fn broker(&mut self, file: &NodeFile, node: &str) -> Broker {
+    fn broker(&mut self, file: &NodeFile, node: &str, database: &Path) -> Broker {
         let stream = &file.stream;
         self.only_for_external(stream);
         self.additions.local_leases = file.coordination() == CoordinationKind::Local;
@@ -315,7 +316,7 @@ impl<'a> Resolver<'a> {
                 let directory = match stream.store_dir.as_deref() {
                     Some("") => None,
                     Some(path) => Some(self.data_path("stream.store_dir", path)),
-                    None => Some(self.data("stream.store_dir").join("broker")),
+                    None => Some(self.default_store_dir(database)),
                 };
                 let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node, stream.replicas));
                 Broker::Embedded(Box::new(NodeSettings { directory, cluster, ..NodeSettings::new(node) }))

@@ -128,3 +128,31 @@ fn node_file_of_the_cluster_guide_is_read() {
     let Broker::Embedded(broker) = files.load(Some("node.toml")).unwrap().broker else { panic!("the default broker") };
     assert!(broker.cluster.unwrap().peers.contains_key(&broker.name));
 }
+
+#[test]
+fn default_store_dir_is_the_one_that_has_the_nodes_records() {
+    let (local, own) = ("coordination.type = 'local'\n", "store.path = 'a.db'\n");
+    let (both, shared) = (format!("{local}{own}"), "data/crewlet/broker");
+    let unsealed = format!("{both}secrets.keep_old_format = true\n");
+    for (toml, existing, want) in [
+        (&*both, &[][..], "a.db.broker"),
+        (&both, &["a.db", shared], "a.db.broker"),
+        (&both, &["a.db", "a.db.keys", shared], shared),
+        (&both, &["a.db", "a.db.keys", "a.db.broker", shared], "a.db.broker"),
+        (&unsealed, &["a.db", shared], shared),
+        (&unsealed, &[shared], "a.db.broker"),
+        (own, &["a.db.broker", shared], "a.db.broker"),
+        (own, &[], shared),
+        (local, &[], shared),
+    ] {
+        let files = Files::new();
+        let path = |name: &str| files.dir.path().join(name);
+        fs::create_dir_all(path("data/crewlet")).unwrap();
+        existing.iter().for_each(|name| files.write(name, r#"{"format": 3, "keys": {}}"#));
+        files.write("node.toml", toml);
+        let variables = |name: &str| (name == "XDG_DATA_HOME").then(|| path("data").display().to_string());
+        let settings = config::load(Some(&path("node.toml")), &variables).unwrap();
+        let Broker::Embedded(broker) = settings.broker else { panic!("{toml}: no broker") };
+        assert_eq!(broker.directory, Some(path(want)), "{toml} with {existing:?}");
+    }
+}

@@ -46,6 +46,34 @@ async fn local_leases_end_with_the_process_and_records_stay() {
     }
 }
 
+/// Three nodes of one user name no `store_dir`. The first has stored a secret where release 0.2.0 put it.
+#[tokio::test]
+async fn local_nodes_with_their_own_databases_have_their_own_stores() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |name: &str, stream: Value| {
+        let mut fleet = Fleet::new(&dir.path().join(name), 1);
+        fleet.files[0]["coordination"] = json!({"type": "local"});
+        fleet.files[0]["stream"] = stream;
+        let node = fleet.start(0, &[("XDG_DATA_HOME", dir.path().to_str().unwrap())]);
+        node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node
+    };
+    let shared = json!({"store_dir": dir.path().join("crewlet/broker")});
+    for (name, stream) in [("A", shared), ("B", json!({})), ("C", json!({}))] {
+        let mut node = start(name, stream).await;
+        assert_eq!(node.crewlet(&["secrets", "set", name], "hush").await.0, 0);
+        node.signal(Signal::INT);
+        assert_eq!(node.ended().await, Some(0));
+    }
+    let mut running = Vec::new();
+    for name in ["C", "B", "A"] {
+        let node = start(name, json!({})).await;
+        let secrets = &node.get("/secrets").await.unwrap().1["secrets"];
+        assert_eq!((&secrets[0]["name"], &secrets[1]), (&json!(name), &Value::Null));
+        running.push(node);
+    }
+}
+
 /// The index of the node whose broker leads the bucket of the leases.
 async fn leader_of_leases(node: &Node) -> usize {
     let file = node.read("broker/server/nats.conf");

@@ -11,7 +11,7 @@ mod text;
 pub use duration::{capped_duration, duration};
 pub use filter::{LogFilter, log_filter};
 pub use number::{bytes, count, size};
-pub use text::{Unreadable, text, trimmed, value};
+pub use text::{Unreadable, secret, text, trimmed, trimmed_if_one_line, value};
 
 /// Why a text is no duration, count or size, and how to write it. Of the text, it quotes only digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -48,6 +48,19 @@ pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
     Ok(part(decode(bytes)?, trimmed))
 }
 
+/// As [`value`], but a text of several lines keeps its final line end.
+///
+/// # Errors
+/// As [`value`].
+pub fn secret(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+    Ok(part(decode(bytes)?, trimmed_if_one_line))
+}
+
+/// As [`trimmed`], but a text of several lines keeps its final line end. An SSH key is invalid without it.
+pub fn trimmed_if_one_line(text: &str) -> &str {
+    if text.trim_ascii().contains('\n') { text.trim_start_matches(BOM) } else { trimmed(text) }
+}
+
 /// A value without a leading byte order mark, and without one final line end.
 pub fn trimmed(text: &str) -> &str {
     let text = text.trim_start_matches(BOM);

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use coordproto::company::{Company, Template, Unset};
-use coordproto::input::{self, trimmed};
+use coordproto::input::{self, trimmed_if_one_line};
 use zeroize::Zeroizing;
 
 /// The variables of this process.
@@ -28,11 +28,13 @@ impl Values {
         Values { secrets: Arc::new(secrets), environment }
     }
 
-    /// The value of a name. An empty one counts as none. A variable loses a byte order mark and one final line end.
+    /// The value of a name. An empty one counts as none. A variable loses a byte order mark, and a single line its end.
     pub fn get(&self, name: &str) -> Option<Zeroizing<String>> {
         let value = match self.secrets.get(name) {
             Some(secret) => secret.as_ref().ok().cloned(),
-            None => (self.environment)(name).map(Zeroizing::new).map(|text| trimmed(&text).to_owned().into()),
+            None => {
+                (self.environment)(name).map(Zeroizing::new).map(|text| trimmed_if_one_line(&text).to_owned().into())
+            }
         };
         value.filter(|value| !value.is_empty())
     }
@@ -70,9 +72,7 @@ impl Values {
     }
 
     fn with_stray_bytes<'a>(&'a self, company: &'a Company) -> impl Iterator<Item = &'a String> {
-        // A text of several lines, such as a PEM key, ends with a line end.
-        let is_stray =
-            |text: &str| text.starts_with('\u{feff}') || (trimmed(text) != text && !trimmed(text).contains('\n'));
+        let is_stray = |text: &str| trimmed_if_one_line(text) != text;
         company
             .references()
             .keys()
@@ -90,7 +90,7 @@ pub(crate) fn of_process(name: &str) -> Option<String> {
 /// # Errors
 /// Why they are no value. It quotes none of them.
 pub(crate) fn entered(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
-    match input::value(bytes) {
+    match input::secret(bytes) {
         Ok(text) if text.is_empty() => Err("the value is empty, and an empty secret counts as not set".to_owned()),
         Ok(text) => Ok(Zeroizing::new(text.into_owned())),
         Err(error) => Err(error.to_string()),
@@ -136,6 +136,12 @@ mod tests {
         for none in ["EMPTY", "SEALED", "JIRA"] {
             assert_eq!(get(none), None);
         }
+    }
+
+    #[test]
+    fn variable_of_several_lines_keeps_its_last_line_end() {
+        let values = Values::new(BTreeMap::new(), Arc::new(|name| Some(name.to_owned())));
+        assert_eq!(["a\nb\n", "a\n"].map(|text| values.get(text).unwrap().to_string()), ["a\nb\n", "a"]);
     }
 
     #[test]

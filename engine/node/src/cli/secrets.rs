@@ -24,7 +24,7 @@ use crate::values::entered;
 pub(crate) enum Command {
     /// Prints a new key for the node file. Asks no node
     Keygen,
-    /// Sets a secret to what standard input has, without a byte order mark and one final line end
+    /// Sets a secret to what standard input has, without a byte order mark and one final line end. A PEM file keeps its line end
     ///
     /// A new value reaches the nodes with the next `crewlet config apply` or `crewlet config reload`.
     Set {
@@ -103,7 +103,10 @@ fn value(file: &Path, exact: bool) -> CommandResult<Vec<u8>> {
         return Ok(bytes);
     }
     let text = entered(&bytes).map_err(|why| usage(&format!("{name}: {why}. --exact stores the bytes as they are")))?;
-    Ok(text.as_bytes().to_vec())
+    // `echo` adds a line end to every value, but that of a PEM file belongs to its format.
+    let is_pem = text.lines().last().is_some_and(|line| line.starts_with("-----END "));
+    let has_kept_line_end = text.trim_ascii().contains('\n');
+    Ok(if has_kept_line_end && !is_pem { coordproto::input::trimmed(&text) } else { &text }.into())
 }
 
 fn keygen(output: Output) -> CommandResult<Exit> {

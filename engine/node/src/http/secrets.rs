@@ -104,7 +104,7 @@ pub(super) struct Reading {
     exact: bool,
 }
 
-/// Sets a secret to the body's text, without a byte order mark and one final line end.
+/// Sets a secret to the body's text, without a byte order mark. A single line loses its line end.
 #[utoipa::path(put, path = "/secrets/{name}", operation_id = "set_secret", tag = "secrets",
     security(("token" = ["operate"])),
     params(("name" = String, Path, description = "The secret's name."), Reading),

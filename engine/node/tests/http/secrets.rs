@@ -30,7 +30,7 @@ async fn secret_loses_its_mark_and_one_line_end_unless_it_is_exact() {
     let node = Served::start().await;
     let stored = async || node.get("/secrets?reveal=true").await.1["secrets"][0]["value"].clone();
     let put = async |path: &str, body: &[u8]| answer(node.request(Method::PUT, path).body(body.to_vec())).await;
-    for (given, clean) in [("k\r\n", "k"), ("\u{feff}k\n", "k"), (" a\r\nb\n\n", " a\r\nb\n")] {
+    for (given, clean) in [("k\r\n", "k"), ("\u{feff}k\n", "k"), (" a\n\n", " a\n")] {
         for (flags, query, want) in [(&[][..], "", clean), (&["--exact"], "?exact=true", given)] {
             assert_eq!(run(&node, &[&["secrets", "set", "KEY"], flags].concat(), given).await.0, 0);
             assert_eq!(stored().await, want, "{flags:?}");
@@ -49,6 +49,19 @@ async fn secret_loses_its_mark_and_one_line_end_unless_it_is_exact() {
     }
     let (exit, _, messages) = run(&node, &["secrets", "set", "KEY"], "\n").await;
     assert!(exit == 2 && messages.contains("standard input: the value is empty"), "{messages}");
+}
+
+#[tokio::test]
+async fn secret_of_several_lines_keeps_its_bytes_by_http_and_a_pem_file_also_by_command() {
+    let node = Served::start().await;
+    let stored = async || node.get("/secrets?reveal=true").await.1["secrets"][0]["value"].clone();
+    let key = "-----BEGIN OPENSSH PRIVATE KEY-----\nbm8ga2V5\n-----END OPENSSH PRIVATE KEY-----\n";
+    for (given, by_command) in [(key, key), (" a\r\nb\n\n", " a\r\nb\n")] {
+        answer(node.request(Method::PUT, "/secrets/KEY").body(given)).await;
+        assert_eq!(stored().await, given);
+        assert_eq!(run(&node, &["secrets", "set", "KEY"], given).await.0, 0);
+        assert_eq!(stored().await, by_command);
+    }
 }
 
 /// The largest value and the longest name, larger ones, and /dev/zero.

@@ -26,6 +26,7 @@ pub mod lease;
 pub mod ledger;
 pub mod mailbox;
 pub mod named;
+pub mod newest_body;
 pub mod objects;
 mod opaque;
 pub mod outcome;

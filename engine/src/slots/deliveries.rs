@@ -1,6 +1,6 @@
 //! Claims on deliveries: whether any node has handled one already.
 //!
-//! A delivery is named by its source and its id there. Deliveries without an id cannot be claimed. The first claim wins
+//! A delivery is named by its source and its id there. One without an id is compared with the newest body. The first claim wins
 //! until its deadline. The next claimant checks the deadline with its own clock. The bucket's age must be longer than the
 //! longest claim.
 //!
@@ -16,6 +16,7 @@ use std::time::Duration;
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::Key;
 use coordproto::record::claim::{self, ClaimRecord, Stands};
+use coordproto::record::newest_body::{self, Arrival};
 use coordproto::slot::CLAIMS;
 use jiff::{SignedDuration, Timestamp};
 
@@ -112,6 +113,25 @@ impl<S: Store> DeliveryClaims<S> {
             .await
         })
         .no_if(|delivery| matches!(delivery, Delivery::Seen { .. }))
+        .await
+    }
+
+    /// Says for each of a source's arrivals without an id whether it is new. A repeat of the newest body `within` that time is
+    /// not. Takes one read and at most one write.
+    ///
+    /// # Errors
+    /// As [`DeliveryClaims::attempt`]. Unknown: call it again with these arrivals, or the stored body may not be the newest.
+    pub async fn claim_bodies(&self, source: &str, arrivals: &[Arrival], within: Duration) -> Result<Vec<bool>, Error> {
+        operation::write(&self.bucket, async {
+            modify(&self.bucket, &newest_body::key(source)?, Begin::Reading, ("claim", source), |found| {
+                Ok(match newest_body::judge(found.map(|value| &value[..]), arrivals, within) {
+                    (are_new, Some(newest)) => Step::Put(Write::Value(newest), are_new),
+                    (are_new, None) => Step::Keep(are_new),
+                })
+            })
+            .await
+        })
+        .no_if(|are_new| !are_new.contains(&true))
         .await
     }
 

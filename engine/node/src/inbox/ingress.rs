@@ -9,17 +9,13 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::posture::gate::Work;
 use coordproto::record::delivery::{Delivery, Hook, Posted};
-use engine::safe_default::OrSafeDefault;
-use engine::slots::deliveries::Delivery as Claim;
 use engine::slots::table::Row;
 use futures_util::future::{join_all, try_join_all};
-use jiff::Timestamp;
-use sha2::{Digest, Sha256};
 
 use super::duty::Duty;
 use super::intake::body::Body;
 use super::intake::proof::recipient;
-use super::signature::hex;
+use super::retries::{self, Judged};
 use super::{ASK_AFTER, Retry, Skips, Wake, announce, is_current, listen};
 use crate::control::{Control, Dependencies};
 use crate::local::payload::{SkipReason, TriggerSkipped};
@@ -39,18 +35,12 @@ const HOOKS_MAX: usize = 100;
 /// How many webhooks are handled together. Their bodies have at most 10 MiB in total.
 const HOOKS_TOGETHER: usize = 20;
 
-/// How long a claim on a sender's id lasts. The ledger catches a later retry, by the id of its delivery.
-const RETRIED_WITHIN: Duration = Duration::from_secs(30 * 60);
-
-/// How long the same body without an id counts as a retry.
-const REPEATED_WITHIN: Duration = Duration::from_secs(5 * 60);
-
 /// A webhook whose signature is right.
-struct Verified<'a> {
-    row: &'a Row<Posted>,
+pub(super) struct Verified<'a> {
+    pub(super) row: &'a Row<Posted>,
     seat: &'a str,
     /// Its body as text.
-    text: String,
+    pub(super) text: String,
 }
 
 /// Stores a webhook until it is verified. The limits of the inbox do not apply.
@@ -140,16 +130,18 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
             Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
         }
     }
-    let first = join_all(verified.iter().map(|one| valid(&one.row.record.hook, is_first(plane, one, now)))).await;
-    let delivered = verified.into_iter().zip(first).map(|(one, is_first)| async move {
-        let (row, seat) = (one.row, one.seat);
-        let reason = match is_first? {
-            Some(true) => {
-                (valid(&row.record.hook, deliver(plane, one)).await? == Some(false)).then_some(SkipReason::Waiting)
+    let judged = retries::judge(plane, &verified, now).await;
+    let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
+        let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
+        let reason = match valid(hook, is_first)? {
+            Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
+            Some(false) => {
+                tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
+                Some(SkipReason::Repeated)
             }
-            Some(false) => Some(SkipReason::Repeated),
             None => None,
         };
+        unnoted.map_or(Ok(()), Err)?;
         let skipped = reason.map(|reason| {
             let (delivery, from) = (row.record.delivery_id(), sender(&row.record.hook));
             TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
@@ -172,8 +164,8 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
 }
 
 /// The answer of a step. `None`: the webhook breaks a rule, and is dropped.
-async fn valid(hook: &Hook, step: impl Future<Output = Result<bool, Error>>) -> Result<Option<bool>, Error> {
-    match step.await {
+fn valid(hook: &Hook, step: Result<bool, Error>) -> Result<Option<bool>, Error> {
+    match step {
         Err(Error::BadArgument(error)) => {
             WEBHOOKS_REFUSED.add(&["body"], 1);
             tracing::warn!(integration = hook.integration, why = %error, "webhook_dropped");
@@ -192,31 +184,6 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
     Ok(Verified { row, seat, text: body.text().into_owned() })
-}
-
-/// Whether this is the first webhook with its sender's id, or without an id the first with its body. A retry is not.
-async fn is_first(plane: &Plane, verified: &Verified<'_>, now: Timestamp) -> Result<bool, Error> {
-    let Hook { integration, id, sender_id, at, .. } = &verified.row.record.hook;
-    let (name, from, within) = match sender_id {
-        Some(sender_id) => (sender_id.clone(), now, RETRIED_WITHIN),
-        // Equal bodies that came an hour apart are two events, also when they are verified together.
-        None => (format!("body {}", hex(&Sha256::digest(&verified.text))), *at, REPEATED_WITHIN),
-    };
-    // The claim has the id of this record, so the record passes again after an interruption.
-    let ttl = on!(plane, store => store.deliveries().longest_claim()).min(within);
-    let claim = on!(plane, store => {
-        let claims = store.deliveries();
-        claims.claim(&claims.attempt_as(integration, &name, id)?, ttl, from).await
-    });
-    let is_first = match claim.or_safe_default()? {
-        // The claim of an equal body that came much later says nothing about this one.
-        Claim::Seen { until } => sender_id.is_none() && from.duration_until(until).unsigned_abs() >= 2 * ttl,
-        Claim::First => true,
-    };
-    if !is_first {
-        tracing::debug!(integration, sender_id = name, "webhook_repeated");
-    }
-    Ok(is_first)
 }
 
 /// Puts a verified webhook into the inbox of its seat.

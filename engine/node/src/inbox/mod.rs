@@ -17,6 +17,7 @@ pub(crate) mod intake;
 mod listeners;
 pub mod maintenance;
 mod rest;
+mod retries;
 pub mod schedule;
 mod signature;
 mod skips;

@@ -129,6 +129,37 @@ async fn same_body_without_an_id_runs_once_in_five_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn body_that_returns_after_another_one_is_no_retry() {
+    let bodies = ["firing", "firing", "resolved", "firing", "firing"];
+    for together in 1..=bodies.len() {
+        let (door, mut handled) = (Door::new().await, Vec::new());
+        for some in bodies.chunks(together) {
+            for body in some {
+                door.signed("a", &[], body.as_bytes()).await;
+            }
+            handled.extend(door.handled().await);
+        }
+        assert_eq!(handled, ["firing", "resolved", "firing"], "{together} together");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn body_that_came_while_the_claims_were_away_is_delivered_and_becomes_the_newest() {
+    let door = Door::new().await;
+    let (fleet, control) = (&door.fleet, door.control.clone());
+    door.signed("a", &[], b"firing").await;
+    assert_eq!(door.handled().await, ["firing"]);
+    fleet.store.choose(|call| if call.bucket.ends_with("claims") { Fault::DropRequest } else { Fault::None });
+    let verifying = tasks::spawn(async move { ingress::run(&control).await });
+    door.signed("a", &[], b"resolved").await;
+    fleet.until("it is delivered", async || !fleet.is_empty().await).await;
+    drop(verifying);
+    fleet.store.choose(|_| Fault::None);
+    door.signed("a", &[], b"firing").await;
+    assert_eq!(door.handled().await, ["resolved", "firing"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn same_body_verified_after_a_much_later_one_still_runs() {
     let door = Door::new().await;
     door.signed("a", &[], b"ping").await;

@@ -274,7 +274,10 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
             }
         }
     } else if can_wait && client.is_stopped_here().await {
-        return args.stopped.import(args.stopped.open().await?, output, &document, &summary, allowed).await;
+        return args
+            .stopped
+            .import(args.stopped.open(client.address()).await?, output, &document, &summary, allowed)
+            .await;
     } else {
         args.stopped.warn_of_no_effect();
     }

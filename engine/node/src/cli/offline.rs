@@ -9,7 +9,7 @@ use coordproto::company::{Plan, Preview};
 use engine::env::Env;
 use serde_json::json;
 
-use super::client::{CommandResult, usage};
+use super::client::{CommandResult, DEFAULT_API, usage};
 use super::document::Document;
 use super::exit::Exit;
 use super::output::{Output, cell, print, tell};
@@ -22,7 +22,7 @@ pub(crate) const UNCHANGED: &str = "unchanged: nothing was written\n";
 /// Which node to change while it is stopped.
 #[derive(clap::Args)]
 pub(crate) struct Stopped {
-    /// The file of a node on this machine, whose database is changed while it is stopped. Default: the node of `crewlet run`, if it has run before
+    /// The file of a node on this machine, whose database is changed while it is stopped. Default: the node of `crewlet run`
     #[arg(long, value_name = "FILE")]
     node_file: Option<PathBuf>,
 }
@@ -53,10 +53,10 @@ impl Stopped {
         }
     }
 
-    /// Refuses to create the default database. The node at hand may run at another address, with another database.
-    fn check_is_meant(&self) -> CommandResult<()> {
+    /// Refuses to create the default database for another address than the default one. Such an address means another node.
+    fn check_is_meant(&self, address: &str) -> CommandResult<()> {
         let default = || Some(crate::config::own_data_dir()?.join("node.db"));
-        if self.node_file.is_some() || default().is_some_and(|path| path.is_file()) {
+        if self.node_file.is_some() || address == DEFAULT_API || default().is_some_and(|path| path.is_file()) {
             return Ok(());
         }
         tell!("crewlet: no node answers, and nothing was written");
@@ -64,8 +64,9 @@ impl Stopped {
         Err(Exit::Unknown)
     }
 
-    /// Opens the database, and refuses one that a node holds.
-    pub(crate) async fn open(&self) -> CommandResult<Opened> {
+    /// Opens the database of the node that does not answer at `address`, and refuses one that a node holds.
+    pub(crate) async fn open(&self, address: &str) -> CommandResult<Opened> {
+        self.check_is_meant(address)?;
         match self.find().await? {
             Found::Stopped(opened) => Ok(*opened),
             Found::Running { error, .. } => {
@@ -78,7 +79,6 @@ impl Stopped {
 
     /// Opens the database, unless a node holds it.
     pub(crate) async fn find(&self) -> CommandResult<Found> {
-        self.check_is_meant()?;
         let loaded = crate::config::load_all(self.node_file.as_deref());
         let (settings, additions) = loaded.map_err(|error| usage(&error.to_string()))?;
         additions.warn();
@@ -130,8 +130,8 @@ impl Stopped {
     }
 
     /// Stores a secret.
-    pub(crate) async fn set_secret(&self, name: &str, value: &[u8]) -> CommandResult<Exit> {
-        let (node, _) = self.open().await?;
+    pub(crate) async fn set_secret(&self, address: &str, name: &str, value: &[u8]) -> CommandResult<Exit> {
+        let (node, _) = self.open(address).await?;
         node.set_secret(name, value, &login()).await.map_err(|error| {
             tell!("crewlet: {error}");
             match error {

@@ -71,7 +71,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         Command::Set { name, file, exact, stopped } => {
             let body = value(&file, exact)?;
             if client.is_stopped_here().await {
-                return stopped.set_secret(&name, &body).await;
+                return stopped.set_secret(client.address(), &name, &body).await;
             }
             stopped.warn_of_no_effect();
             // The node must not drop a second line end.

@@ -4,19 +4,47 @@ use std::os::unix::net::UnixDatagram;
 
 use super::*;
 
-#[tokio::test]
-async fn node_without_a_file_works_and_finds_everything_again() {
-    let home = tempfile::tempdir().unwrap();
-    let env = Env::system();
+/// Listens on the default port. The guard keeps it from the other tests, also after the listener has closed.
+async fn default_port() -> (impl Drop, TcpListener) {
+    static PORT: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let (guard, env) = (PORT.lock().await, Env::system());
     // Another program on this machine may have the port for a while.
     let by = env.now() + Duration::from_secs(60);
-    let taken = loop {
+    loop {
         match TcpListener::bind("127.0.0.1:8080") {
-            Ok(listener) => break listener,
+            Ok(listener) => return (guard, listener),
             Err(error) => assert!(env.now() < by, "the default port is in use: {error}"),
         }
         env.sleep(Duration::from_millis(100)).await;
-    };
+    }
+}
+
+#[tokio::test]
+async fn document_and_secret_before_the_first_run_are_stored_for_it() {
+    let (_port, taken) = default_port().await;
+    drop(taken);
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("company.yaml");
+    fs::write(&file, "name: Acme\n").unwrap();
+    for args in [&["config", "apply"][..], &["secrets", "set", "KEY", "--file"]] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_crewlet"));
+        let output = command.args(args).arg(&file).env_clear().env("HOME", home.path()).output().await.unwrap();
+        let told = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && told.contains("at its next start: `crewlet run`"), "{told}");
+    }
+    let mut node = Node::start(home.path(), &[], 8080, None, &[]);
+    node.until("it serves", Duration::from_secs(60), |health| health["applied_epoch"].as_u64() > Some(0)).await;
+    node.token = node.read(".local/share/crewlet/api-token").trim().to_owned();
+    assert_eq!(node.get("/config").await.unwrap().1["name"], "Acme");
+    assert_eq!(node.get("/secrets").await.unwrap().1["secrets"][0]["name"], "KEY");
+    node.signal(Signal::INT);
+    assert_eq!(node.ended().await, Some(0));
+}
+
+#[tokio::test]
+async fn node_without_a_file_works_and_finds_everything_again() {
+    let (_port, taken) = default_port().await;
+    let (home, env) = (tempfile::tempdir().unwrap(), Env::system());
     let mut refused = Node::start(home.path(), &[], 8080, None, &[]);
     assert_eq!(refused.ended().await, Some(3));
     assert!(refused.read("log").contains("api.port = 8080: cannot listen on 127.0.0.1: Address already in use"));

@@ -37,7 +37,7 @@ use self::cooling::Cooling;
 use self::history::Histories;
 pub(crate) use self::journal::Journal;
 pub(crate) use self::pace::{Mark, Pace};
-use self::refusals::Refusals;
+use self::refusals::{Refusals, ToolLimits};
 use crate::local::payload::{Payload, TurnEnded};
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
@@ -144,6 +144,7 @@ struct Shared {
     options: Options,
     providers: Client,
     refusals: Refusals,
+    tool_limits: ToolLimits,
     histories: Histories,
     budget_doubts: budget::Doubts,
     late_events: Arc<Semaphore>,
@@ -187,6 +188,7 @@ impl Turns {
             options,
             providers,
             refusals,
+            tool_limits: ToolLimits::default(),
             histories,
             budget_doubts,
             late_events,

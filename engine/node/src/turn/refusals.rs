@@ -1,4 +1,4 @@
-//! Notices a provider that refuses every delivery of a seat. Its words may hide that the configuration is the cause.
+//! Notices a provider that refuses every delivery of a seat, or its number of tools. Its words may hide the cause.
 //!
 //! Tests: `turn/tests/ends.rs`.
 
@@ -27,5 +27,19 @@ impl Refusals {
     /// The provider has answered a request of the seat.
     pub(super) fn clear(&self, seat: &str) {
         self.0.lock().remove(seat);
+    }
+}
+
+/// By seat, the epoch in which its provider refused all tools and then accepted fewer. Another epoch may have another provider.
+#[derive(Default)]
+pub(super) struct ToolLimits(Mutex<HashMap<String, u64>>);
+
+impl ToolLimits {
+    pub(super) fn add(&self, seat: &str, epoch: u64) {
+        self.0.lock().insert(seat.to_owned(), epoch);
+    }
+
+    pub(super) fn has(&self, seat: &str, epoch: u64) -> bool {
+        self.0.lock().get(seat) == Some(&epoch)
     }
 }

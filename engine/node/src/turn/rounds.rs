@@ -45,13 +45,16 @@ pub(super) async fn run(
     let budget =
         Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room: false.into() };
     let past = shared.histories.take(env, plane, seat).await?;
-    let tools = Toolbox::of(&shared.options.servers, applied, handle).await;
+    let mut tools = Toolbox::of(&shared.options.servers, applied, handle).await;
+    if shared.tool_limits.has(handle, applied.epoch) {
+        tools.shorten();
+    }
     if !matches!(journal::next(journal.entries()), Next::End(..)) {
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
     let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
     let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
-    let mut size = Size::default();
+    let (mut size, mut tries_fewer_tools) = (Size::default(), false);
     let outcome = loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
@@ -62,8 +65,21 @@ pub(super) async fn run(
                 let messages = conversation.messages(journal.entries(), provider.name());
                 let request = provider.request(&messages, &tools.offered, is_last);
                 drop(messages);
+                let has_fewer_tools = std::mem::take(&mut tries_fewer_tools);
                 let answer = match answer(shared, &budget, &provider, &request, spent).await {
+                    Ok(answer) if has_fewer_tools => {
+                        shared.tool_limits.add(handle, applied.epoch);
+                        tools.warn_of_limit(handle);
+                        answer
+                    }
                     Ok(answer) => answer,
+                    // Providers name this limit in many ways, so the next request finds out.
+                    Err(NoAnswer { owner: Owner::Request | Owner::Configuration, tokens: 0, .. })
+                        if tools.shorten() =>
+                    {
+                        tries_fewer_tools = true;
+                        continue;
+                    }
                     Err(none) if is_free_refusal(&none) && conversation.shorten(journal.entries()) => {
                         tracing::warn!(seat = handle, why = none.why, "conversation_shortened");
                         continue;

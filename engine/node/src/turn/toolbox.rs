@@ -14,7 +14,7 @@ pub(super) use crate::mcp::{Called, Meta, Missing};
 use crate::mcp::{Servers, Serving, Target};
 use crate::runtime::Applied;
 
-/// The most tools that OpenAI accepts in a request.
+/// The most tools that OpenAI accepts in a request. Other providers take more.
 const OFFERED_MAX: usize = 128;
 
 /// The tools that a model may call. They stay the same for the whole turn.
@@ -24,6 +24,8 @@ pub(super) struct Toolbox {
     named: BTreeMap<String, (Target, bool)>,
     /// The tools, as a request lists them.
     pub(super) offered: Vec<Value>,
+    /// The tools above [`OFFERED_MAX`], as `SERVER/TOOL`.
+    above_limit: Vec<String>,
     /// The servers that the seat should have, and that do not run.
     pub(super) missing: Vec<Missing>,
 }
@@ -50,7 +52,7 @@ impl Toolbox {
         // The node's own tool comes first, so that the limit never leaves it out.
         let mut offered = Vec::from_iter(channels::tool::offered(company, seat));
         let (mut named, mut missing) = (BTreeMap::new(), Vec::new());
-        let (mut left_out, mut unknown) = (Vec::new(), Vec::new());
+        let (mut above_limit, mut unknown) = (Vec::new(), Vec::new());
         for serving in servers.serving(applied, seat, &chosen).await {
             let Serving { server, row, tools } = match serving {
                 Ok(serving) => serving,
@@ -68,29 +70,35 @@ impl Toolbox {
                 if !choice.has(&server, &tool.name) || named.contains_key(&name) {
                     continue;
                 }
-                if offered.len() < OFFERED_MAX {
-                    let description = tool.description.as_deref().unwrap_or_default();
-                    let parameters = schema::accepted(&tool.input_schema);
-                    let function = json!({"name": name, "description": description, "parameters": parameters});
-                    offered.push(json!({"type": "function", "function": function}));
-                } else {
-                    left_out.push(format!("{server}/{}", tool.name));
+                if offered.len() >= OFFERED_MAX {
+                    above_limit.push(format!("{server}/{}", tool.name));
                 }
-                // A tool above the limit stays callable: another node may have offered it earlier in this turn.
+                let description = tool.description.as_deref().unwrap_or_default();
+                let parameters = schema::accepted(&tool.input_schema);
+                let function = json!({"name": name, "description": description, "parameters": parameters});
+                offered.push(json!({"type": "function", "function": function}));
                 let hints = tool.annotations.iter().flat_map(|hints| [hints.read_only_hint, hints.idempotent_hint]);
                 let is_repeatable = hints.flatten().any(|hint| hint);
                 named.insert(name, (Target { row: row.clone(), tool: tool.name.to_string(), within }, is_repeatable));
             }
         }
-        if servers.is_news(seat, [&left_out[..], &unknown].concat()) {
-            if !left_out.is_empty() {
-                tracing::warn!(seat, limit = OFFERED_MAX, tools = left_out.join(", "), "tools_above_limit");
-            }
-            if !unknown.is_empty() {
-                tracing::warn!(seat, tools = unknown.join(", "), "chosen_tools_unknown");
-            }
+        if servers.is_news(seat, unknown.clone()) && !unknown.is_empty() {
+            tracing::warn!(seat, tools = unknown.join(", "), "chosen_tools_unknown");
         }
-        Toolbox { servers: servers.clone(), named, offered, missing }
+        Toolbox { servers: servers.clone(), named, offered, above_limit, missing }
+    }
+
+    /// Offers only the first [`OFFERED_MAX`] tools, and returns whether there were more. The others stay callable: an earlier
+    /// round may have offered them.
+    pub(super) fn shorten(&mut self) -> bool {
+        let had_more = self.offered.len() > OFFERED_MAX;
+        self.offered.truncate(OFFERED_MAX);
+        had_more
+    }
+
+    /// Names the tools that [`Toolbox::shorten`] leaves out.
+    pub(super) fn warn_of_limit(&self, seat: &str) {
+        tracing::warn!(seat, limit = OFFERED_MAX, tools = self.above_limit.join(", "), "tools_above_limit");
     }
 
     /// Checks a call of the model, and sends nothing. The error is the text that the model reads.

@@ -92,6 +92,8 @@ class Handler(BaseHTTPRequestHandler):
         status, headers = 200, {"content-type": "application/json"}
         if self.path == "/chat/completions" and request["messages"][-1]["content"].endswith('{"gzip":true}'):
             headers["content-encoding"], parts = "gzip", [gzip.compress(b" " * (1 << 20))] * 4096
+        elif len(request.get("tools", [])) > 128:
+            status, parts = 400, ['{"error":{"message":"array too long","param":"tools"}}']
         elif self.path == "/chat/completions":
             parts = completion(request["messages"], request.get("tools", []))
         elif "id" not in request:

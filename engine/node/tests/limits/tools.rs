@@ -81,13 +81,15 @@ async fn list_of_tools_is_read_below_its_limits_and_fails_its_server_above() {
 #[tokio::test]
 async fn tools_and_standard_error_above_their_limits_are_left_out() {
     let rig = Rig::start().await;
-    let (offered, began) = (limit("tools that one turn offers"), rig.node.env.now());
+    let (offered, began) = (limit("tools for a provider that refuses more"), rig.node.env.now());
     for (tools, is_above) in [(offered.most, false), (20 * offered.most, true)] {
         assert!(!rig.node.read("log").contains("tools_above_limit"));
         rig.apply(json!({"t": child("tools", tools)}), json!({})).await;
         assert_eq!(rig.turn(json!({"offered": true})).await["reply"], offered.name);
         if is_above {
-            offered.is_named(&rig.logged(&["tools_above_limit"]).await.split_once("tools_above_limit").unwrap().1);
+            let line = rig.logged(&["tools_above_limit"]).await;
+            offered.is_named(&line.split_once("tools_above_limit").unwrap().1);
+            assert_eq!(line.matches("t/t").count(), tools - offered.most, "it names each of the others");
         }
     }
     let [lines, bytes] = limits("a child's standard error in the log");

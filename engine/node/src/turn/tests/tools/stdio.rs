@@ -70,16 +70,36 @@ async fn call_is_checked_before_it_is_sent_and_carries_its_identity() {
 }
 
 #[tokio::test]
-async fn offer_has_accepted_names_and_schemas_and_names_the_tools_above_the_limit() {
+async fn offer_has_accepted_names_and_schemas() {
     let bench = Bench::new();
     let applied = with(json!({"1password": bench.child("many", &["--many"])}));
     let tools = bench.toolbox(&applied).await;
-    assert_eq!((tools.offered.len(), names(&tools)[0]), (128, "_1password__t000"));
+    assert_eq!((tools.offered.len(), names(&tools)[0]), (130, "_1password__t000"));
     assert_eq!(tools.offered[0]["function"]["parameters"], json!({"type": "object", "properties": {}}));
     assert_eq!(call(&tools, "_1password__t000", "").await, ok("sk-one"));
-    let left_out = || vec!["1password/t128".to_owned(), "1password/t129".to_owned()];
-    assert!(!bench.servers.is_news("ada", left_out()), "the turn has warned about exactly these");
-    assert!(bench.servers.is_news("bob", left_out()));
+}
+
+#[tokio::test]
+async fn provider_gets_all_tools_unless_it_refuses_so_many() {
+    for (most, param, want) in
+        [(130, None, &[130, 130][..]), (128, Some("tools"), &[130, 128, 128]), (128, None, &[130, 128, 128])]
+    {
+        let refusal = json!({"error": {"message": "array too long", "param": param}}).to_string();
+        let provider = Provider::start(move |request| match offered(request).len() > most {
+            true => Reply::Raw(400, Vec::new(), refusal.clone()),
+            false => Reply::Says("yes".to_owned()),
+        })
+        .await;
+        let (bench, mut company) = (Bench::new(), company(&provider.url));
+        company["mcp_servers"] = json!({"many": bench.child("many", &["--many"])});
+        let node = bench.fleet.node("n1", &company).await;
+        node.servers.apply(&company_of(&node.runtime)).await.unwrap();
+        for text in ["one", "two"] {
+            node.says(&seat("ada"), text).await;
+        }
+        assert_eq!(provider.requests().iter().map(|request| offered(request).len()).collect::<Vec<_>>(), want);
+        node.servers.stop().await;
+    }
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! The proxy rule of every HTTP client: the command line, providers and MCP servers.
 //!
-//! Only HTTPS to another machine uses a proxy, through a tunnel. A proxy would read the token of a plain request, and its
-//! loopback is not this machine's. Uses `reqwest`. Tests: `engine/node/tests/access/proxy.rs`.
+//! HTTPS to another machine uses a proxy, through a tunnel. A proxy reads a plain request, so only providers get one for that.
+//! Its loopback is not this machine's. Uses `reqwest`. Tests: `engine/node/tests/access/proxy.rs`.
 
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 
@@ -12,11 +12,21 @@ const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ff
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    let direct = reqwest::Client::builder().no_proxy();
-    match first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"])
-        .inspect(|url| warn_of_scheme(url))
-        .map(Proxy::https)
-    {
+    with_proxy(reqwest::Client::builder().no_proxy(), ["HTTPS_PROXY", "https_proxy"], Proxy::https)
+}
+
+/// As [`client`], and it follows `HTTP_PROXY` too.
+pub(crate) fn provider_client() -> ClientBuilder {
+    with_proxy(client(), ["HTTP_PROXY", "http_proxy"], Proxy::http)
+}
+
+fn with_proxy(
+    direct: ClientBuilder,
+    [name, lower]: [&str; 2],
+    proxy: fn(String) -> reqwest::Result<Proxy>,
+) -> ClientBuilder {
+    let setting = format!("{name} or ALL_PROXY");
+    match first(&[name, lower, "ALL_PROXY", "all_proxy"]).inspect(|url| warn_of_scheme(&setting, url)).map(proxy) {
         None => direct,
         Some(Ok(proxy)) => {
             let others = first(&["NO_PROXY", "no_proxy"]).map(|hosts| format!(",{hosts}")).unwrap_or_default();
@@ -24,7 +34,7 @@ pub(crate) fn client() -> ClientBuilder {
         }
         // The error's text can quote the proxy's password.
         Some(Err(_)) => {
-            tracing::warn!(note = "HTTPS_PROXY or ALL_PROXY is not a URL", "proxy_ignored");
+            tracing::warn!(note = format!("{setting} is not a URL"), "proxy_ignored");
             direct
         }
     }
@@ -42,9 +52,9 @@ fn first(names: &[&str]) -> Option<String> {
 }
 
 /// The client library takes any scheme, and then skips the proxy or fails each request.
-fn warn_of_scheme(url: &str) {
+fn warn_of_scheme(setting: &str, url: &str) {
     if url.split_once("://").is_some_and(|(scheme, _)| !["http", "https"].contains(&&*scheme.to_ascii_lowercase())) {
         let note = "only a proxy with http:// or https:// works";
-        tracing::warn!(setting = "HTTPS_PROXY or ALL_PROXY", note, "setting_warning");
+        tracing::warn!(setting, note, "setting_warning");
     }
 }

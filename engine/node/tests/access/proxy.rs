@@ -105,3 +105,20 @@ async fn node_sends_no_credential_to_the_proxy() {
     until(|| !provider.keys().is_empty() || !proxy.heard().is_empty(), || node.read("log")).await;
     assert_eq!(proxy.heard(), "");
 }
+
+/// The provider has another machine's name. The proxy answers in its place, so the name is never resolved.
+#[tokio::test]
+async fn remote_provider_without_tls_is_reached_through_the_proxy() {
+    for variable in ["HTTP_PROXY", "ALL_PROXY"] {
+        let (dir, proxy) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("pong".into())).await);
+        let unset = ["HTTP_PROXY", "http_proxy", "NO_PROXY", "no_proxy"].map(|name| (name, ""));
+        let variables = [&unset[..], &[(variable, proxy.url.trim_end_matches("/v1"))]].concat();
+        let node = started(&alone(dir.path()), &variables).await;
+        let provider = json!({"base_url": "http://models.invalid/v1", "model": "m"});
+        let company = json!({"name": "Acme", "providers": {"p": provider}, "roles": {"ada": {}}});
+        assert_eq!(node.config(&["apply", "-", "--wait"], &company.to_string()).await.0, 0);
+        let (exit, told) = node.crewlet(&["seats", "send", "ada", "ping", "--wait"], "").await;
+        assert!(exit == 0 && told.contains("pong"), "{variable}: {told}");
+        assert_eq!(proxy.requests()[0].uri, "http://models.invalid/v1/chat/completions");
+    }
+}

@@ -91,6 +91,8 @@ presence! {
     faults: Vec<Fault>,
     /// Whether it can offer free seats to other nodes. Releases before 0.3.0 lack the field.
     places: bool,
+    /// The version of its build. Releases before 0.3.0 lack the field: use [`Presence::release`].
+    version: String,
 }
 
 /// How an MCP server of the company stands on a node.
@@ -134,6 +136,12 @@ impl Presence {
     /// The `meta` for the node's lease.
     pub fn meta(&self) -> Value {
         serde_json::json!(self)
+    }
+
+    /// The version of its build. The first two releases name none, and differ in their fields. `None` for another program.
+    pub fn release(&self) -> Option<&str> {
+        let early = self.event_protocol.map(|_| "0.2.0").or_else(|| self.company_version.map(|_| "0.1.0"));
+        self.version.as_deref().or_else(|| early.filter(|_| !self.unread.contains(&"version")))
     }
 
     /// Whether the node has a role. `None` if it does not name its roles.

@@ -14,7 +14,7 @@ import { count, plural, span } from "./words.js";
 const SEARCH_FROM = 9;
 
 /** @type {Parameters<typeof table>[1]} */
-const HEADS = ["Node", "State", "Epoch", { name: "Seats", number: true }, { name: "Turns", number: true }, "MCP servers", "Broker and replicas", { name: "Up for", number: true }];
+const HEADS = ["Node", "State", "Epoch", { name: "Seats", number: true }, { name: "Turns", number: true }, "MCP servers", "Broker and replicas", "Version", { name: "Up for", number: true }];
 
 /**
  * @param {HTMLElement} place
@@ -66,6 +66,7 @@ function row(standing, fleet, faults, { now, route, readings: { fleet: { current
     turnsCell(standing),
     serversCell(standing),
     brokerCell(standing, fleet, faults),
+    node?.version ?? unknown(),
     isLive && node?.started_at ? span(readAt - Date.parse(node.started_at)) : unknown(),
   ];
   // The cells have judged the node already. A rollout in progress has no badge, so it does not reorder the rows.

@@ -41,6 +41,7 @@
  * @property {string[] | null} roles
  * @property {Record<string, string> | null} labels
  * @property {string | null} started_at
+ * @property {string | null} version
  * @property {string | null} posture
  * @property {boolean | null} draining
  * @property {number | null} seats

@@ -73,3 +73,16 @@ fn role_is_missing_only_if_every_live_node_names_its_roles() {
     assert_eq!(missing(&[json!(ROLES), Value::Null]).unwrap(), "");
     assert_eq!([missing(&[json!(["seats"]), Value::Null]), missing(&[])], [None, None]);
 }
+
+#[test]
+fn release_without_a_version_is_known_by_its_fields() {
+    for (fields, want) in [
+        (json!({}), Some("0.1.0")),
+        (json!({"event_protocol": 1}), Some("0.2.0")),
+        (json!({"event_protocol": 1, "version": "0.9.1"}), Some("0.9.1")),
+        (json!({"event_protocol": 1, "version": 9}), None),
+        (json!({"company_version": null}), None),
+    ] {
+        assert_eq!(read(&fields).release(), want, "{fields}");
+    }
+}

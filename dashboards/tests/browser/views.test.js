@@ -34,6 +34,7 @@ test("a healthy fleet is all well, with each node and its seats", async (t) => {
   await shows(page.locator("#answer"), /^All is well$/);
   await shows(page.locator("#summary"), "3 live nodes, 18 of 18 seats held");
   for (const { id } of nodes) await shows(page.locator(`tr[data-node=${id}] [data-name=Seats]`), /^6$/);
+  await shows(page.locator("tr[data-node=n1] [data-name=Version]"), /^\d+\.\d+\.\d+$/);
   await picture(page, "well");
 });
 

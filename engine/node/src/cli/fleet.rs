@@ -32,7 +32,7 @@ pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
 }
 
 fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin }: &FleetReport) -> String {
-    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES"];
+    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "VERSION"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
@@ -44,6 +44,7 @@ fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin }
             or_dash(node.turns),
             or_dash(node.started_at.map(time)),
             or_dash(roles),
+            or_dash(node.version.as_ref()),
         ]
     });
     let mut text = table(heads, nodes) + &describe_faults(faults);

@@ -68,6 +68,8 @@ pub struct NodeView {
     pub config_reported_at: Option<Timestamp>,
     /// Its seats whose deliveries wait, by the cause.
     pub waits: Option<Vec<Group>>,
+    /// The version of its build.
+    pub version: Option<String>,
 }
 
 /// The state of a server. The worst comes last.
@@ -229,6 +231,7 @@ impl NodeView {
 
     fn present(lease: LeaseView, about: Presence, now: Timestamp) -> NodeView {
         NodeView {
+            version: about.release().map(str::to_owned),
             id: bare(&lease),
             roles: about.roles.map(BTreeSet::from_iter),
             labels: about.labels,

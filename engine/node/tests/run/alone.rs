@@ -64,6 +64,9 @@ async fn node_without_a_file_works_and_finds_everything_again() {
     assert!(!printed.contains(&node.token) && !node.read("log").contains(&node.token), "the token is a secret");
     let (exit, told) = node.config(&["apply", "-", "--wait"], "name: Acme\n").await;
     assert_eq!((exit, node.ready().await.0), (0, 200), "{told}");
+    let (version, table) = (env!("CARGO_PKG_VERSION"), node.crewlet(&["fleet"], "").await.1);
+    assert_eq!(node.get("/query/fleet").await.unwrap().1["nodes"][0]["version"], version);
+    assert!(table.lines().nth(1).unwrap().ends_with(version), "{table}");
     let epoch = node.get("/health").await.unwrap().1["applied_epoch"].clone();
     node.signal(Signal::INT);
     assert_eq!(node.ended().await, Some(0));

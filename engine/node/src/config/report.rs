@@ -104,10 +104,16 @@ impl Resolver<'_> {
         NodeFile::read(value).ok()
     }
 
-    /// The rules that a node meets only later, when it starts its log and its broker.
+    /// The rules that a node meets only later, when it starts its log and its broker, and joins its fleet.
     pub(super) fn check_start(&mut self, settings: &Settings) {
         if let Some(Err(rule)) = settings.log.as_deref().map(crate::log::parse) {
             self.refuse("logging.level", rule);
+        }
+        // An empty list has a warning of its own.
+        let roles = &settings.about.roles;
+        if !roles.is_empty() && !roles.iter().any(|role| role == "data") {
+            let rule = "without data, this node keeps no event log. Give that role to at least one node, or the fleet is degraded";
+            self.warn("node.roles", rule);
         }
         let Broker::Embedded(broker) = &settings.broker else { return };
         let Some(cluster) = &broker.cluster else {

@@ -76,6 +76,7 @@ async fn setting_without_effect_is_named() {
         ("stream = {type = 'memory', store_dir = 'a'}", secret, "stream.store_dir: no effect with stream.type memory"),
         ("stream = {type = 'nats', urls = ['nats://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
         ("node.roles = []", secret, "node.roles: an empty list"),
+        ("node.roles = ['seats', 'ingress', 'workers']", secret, "node.roles: without data"),
         ("api.auth.tokens = []", secret, "api.auth.tokens: an empty list"),
         ("api = {port = 0, host = '::'}", secret, "api.host: no effect"),
         ("api.host = 'localhost:80'", secret, "api.host: a name or an IP address"),

@@ -1,7 +1,8 @@
 //! Compares serde_json and our own scanner with simd-json. Decisions 13 and 20 have the results and the reasons.
 
+mod brief;
+
 use std::hint::black_box;
-use std::time::Duration;
 
 use benches::{budget, index_reply, record};
 use bytes::Bytes;
@@ -54,10 +55,5 @@ fn indexes(c: &mut Criterion) {
     group.finish();
 }
 
-/// Short runs: a difference that needs longer ones does not matter.
-fn quick() -> Criterion {
-    Criterion::default().warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(1))
-}
-
-criterion_group!(name = comparisons; config = quick(); targets = records, indexes);
+criterion_group!(name = comparisons; config = brief::criterion(); targets = records, indexes);
 criterion_main!(comparisons);

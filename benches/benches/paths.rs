@@ -1,5 +1,7 @@
 //! Measures the pure paths with criterion, and also leases and budgets on the in-memory store.
 
+mod brief;
+
 use std::hint::black_box;
 use std::time::Duration;
 
@@ -96,10 +98,5 @@ fn twin(c: &mut Criterion) {
     group.finish();
 }
 
-/// Short runs, because the gate decides.
-fn quick() -> Criterion {
-    Criterion::default().warm_up_time(Duration::from_millis(300)).measurement_time(Duration::from_secs(1))
-}
-
-criterion_group!(name = every; config = quick(); targets = pure, twin);
+criterion_group!(name = every; config = brief::criterion(); targets = pure, twin);
 criterion_main!(every);

@@ -1,6 +1,6 @@
 //! The question that gathers the nodes' histories of scheduled messages, and its answer.
 //!
-//! Each node keeps the runs that it sent itself. Tests: `engine/node/tests/together/roles.rs`.
+//! Each node keeps the runs that it sent itself. Tests: `engine/node/tests/node/together/roles.rs`.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -17,6 +17,7 @@ use engine::store::faulty::{Call, Fault, Verb};
 use engine::store::listing::LIST_WITHIN;
 use engine::store::{Bucket, Listing, ReadConsistency, Store, Watch};
 use futures_util::FutureExt;
+use kit::Wait;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::block_in_place;
 
@@ -122,18 +123,11 @@ impl<S: Store> Fixture<S> {
 }
 
 /// Waits until `probe` returns a value. Fails with `what` after the time limit.
-pub async fn eventually<T, F>(env: &Env, what: &str, mut probe: impl FnMut() -> F) -> T
+pub async fn eventually<T, F>(env: &Env, what: &str, probe: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let until = env.now() + PATIENCE;
-    loop {
-        if let Some(value) = probe().await {
-            return value;
-        }
-        assert!(env.now() < until, "not within {PATIENCE:?}: {what}");
-        env.sleep(Duration::from_millis(20)).await;
-    }
+    Wait::new(env, PATIENCE).some(what, probe).await
 }
 
 /// Makes the first batch get of a listing stale.

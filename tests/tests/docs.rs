@@ -275,9 +275,11 @@ fn the_index_of_decisions_is_complete() {
 #[test]
 fn the_check_runs_what_the_readme_says() {
     let (readme, check) = (tree::read("README.md"), tree::read(".ci/run"));
-    for command in ["cargo test --workspace", "cargo run --release -p loadgen --no-default-features -- fleet"] {
+    for (command, step) in
+        [("cargo test --workspace", "cargo test --workspace"), ("loadgen fleet", "\"$target/debug/loadgen\" fleet")]
+    {
         assert!(readme.lines().any(|line| line == command), "README.md does not say {command}");
-        assert!(check.contains(&format!("\nrun {command}")), ".ci/run does not run {command}");
+        assert!(check.contains(&format!("\nrun {step}")), ".ci/run does not run {command}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Refusals that no retry changes: the limits of an account or a stream, and settings that a server rejects.
 //!
 //! The error code decides. Only a cluster's failed placement has one code for all causes, so there the text decides too.
-//! Tests: in this file, and `engine/node/tests/external.rs`.
+//! Tests: in this file, and `engine/node/tests/node/external.rs`.
 
 use std::fmt;
 

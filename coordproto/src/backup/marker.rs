@@ -1,4 +1,4 @@
-//! The marker of a restore, in the bucket `objects`. While it is unfinished, no node serves. Tests: `engine/node/tests/backup.rs`.
+//! The marker of a restore, in the bucket `objects`. While it is unfinished, no node serves. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Turns a node file as it is written into the values that it means: references, `~`, letter case, and numbers in quotes.
 //!
-//! The caller knows the variables and the file system. Tests: `node_file/tests.rs`, `engine/node/tests/saved.rs`.
+//! The caller knows the variables and the file system. Tests: `node_file/tests.rs`, `engine/node/tests/node/saved.rs`.
 
 use serde::Deserialize;
 use serde_json::Value;

@@ -1,7 +1,7 @@
 //! The JSON Schema of the node file, for editors.
 //!
 //! It describes each key in its plain spelling, or with references. It cannot know the rules between keys.
-//! Tests: `node_file/tests.rs`, and `engine/node/tests/saved/check.rs` for the examples of the docs.
+//! Tests: `node_file/tests.rs`, and `engine/node/tests/node/saved/check.rs` for the examples of the docs.
 
 use serde_json::{Value, json};
 

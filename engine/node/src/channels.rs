@@ -2,7 +2,7 @@
 //!
 //! Every step can be repeated, because all ids follow from the turn and its call. `docs/internals/delivery.md` has the
 //! protocol. Uses [`crate::post`] and the slot `channels`. Tests: `channels/tests.rs` and
-//! `engine/node/tests/together/channels.rs`.
+//! `engine/node/tests/node/together/channels.rs`.
 
 mod answer;
 mod ask;

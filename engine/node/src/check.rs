@@ -1,6 +1,6 @@
 //! Finds every problem of a company document or a node file, without a node.
 //!
-//! Uses the reader of [`crate::control::document`], and the decisions of `apply` and `run`. Tests: `engine/node/tests/documents.rs`.
+//! Uses the reader of [`crate::control::document`], and the decisions of `apply` and `run`. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::collections::HashSet;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Reads the node file, and turns it into the settings of a node.
 //!
 //! `${NAME}` stands for a variable of the process. A relative path begins at the file's directory. Without a file, every key
-//! has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node_file.rs`, `engine/node/tests/saved.rs`.
+//! has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/saved.rs`.
 
 mod api;
 mod cluster;

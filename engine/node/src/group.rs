@@ -1,7 +1,7 @@
 //! A command in a process group that ends with this process, also when this process is killed.
 //!
 //! A *guard*, a second process of this program, leads the group. It reads a pipe from this process. The pipe closes when this
-//! process ends, and the guard then kills the group. Tests: `engine/node/tests/run/mcp.rs`.
+//! process ends, and the guard then kills the group. Tests: `engine/node/tests/node/run/mcp.rs`.
 
 use std::io;
 use std::process::{ExitStatus, Stdio};

@@ -69,6 +69,8 @@ mod runs;
 pub mod runtime;
 pub mod seal;
 pub mod seats;
+#[cfg(test)]
+mod testing;
 pub mod turn;
 pub mod values;
 mod views;

@@ -1,7 +1,7 @@
 //! The log of this process. A thread writes it to standard error, so a reader that stalls never stops the node.
 //!
 //! Lines wait in a bounded queue. What does not fit, or cannot be written, is dropped and counted. Uses [`crate::faults`].
-//! Tests: `engine/node/tests/process.rs`.
+//! Tests: `engine/node/tests/node/process.rs`.
 
 mod json;
 

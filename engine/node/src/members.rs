@@ -1,7 +1,7 @@
 //! Keeps the members of the brokers equal to those in the node files, and names every difference.
 //!
 //! Any member may take a step: a repeated one changes nothing. Uses [`coordproto::members`], which decides. Tests:
-//! `engine/node/tests/members.rs`.
+//! `engine/node/tests/node/members.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

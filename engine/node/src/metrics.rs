@@ -1,7 +1,7 @@
 //! The table of the node's metrics. The page `/metrics` and `docs/reference/metrics.md` both come from it.
 //!
 //! A part counts an event with [`Metric::add`] or [`Metric::observe`]. A gauge is read from memory at each scrape, by one of the
-//! [`Sources`], so it cannot keep an old value. Uses [`::metrics`]. Tests: `metrics/tests.rs`, `engine/node/tests/metrics.rs`.
+//! [`Sources`], so it cannot keep an old value. Uses [`::metrics`]. Tests: `metrics/tests.rs`, `engine/node/tests/node/metrics.rs`.
 
 mod buckets;
 pub(crate) mod fleet;

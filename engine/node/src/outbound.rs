@@ -1,7 +1,7 @@
 //! The proxy rule of every HTTP client: the command line, providers and MCP servers.
 //!
 //! HTTPS to another machine uses a proxy, through a tunnel. A proxy reads a plain request, so only providers get one for that.
-//! Its loopback is not this machine's. Uses `reqwest`. Tests: `engine/node/tests/access/proxy.rs`.
+//! Its loopback is not this machine's. Uses `reqwest`. Tests: `engine/node/tests/node/access/proxy.rs`.
 
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 

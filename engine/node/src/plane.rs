@@ -23,10 +23,7 @@ pub enum Plane {
     Memory(Coordination<Buckets<Memory>>),
     /// In this process, with faults that a test chooses.
     #[cfg(test)]
-    Faulty(Coordination<Buckets<engine::store::faulty::Faulty<Memory>>>),
-    /// As `Faulty`, with a count of its requests.
-    #[cfg(test)]
-    Counted(Coordination<Buckets<engine::store::faulty::Faulty<engine::store::counting::Counting<Memory>>>>),
+    Faulty(crate::testing::Joined),
 }
 
 impl From<Coordination> for Plane {
@@ -49,8 +46,6 @@ macro_rules! on {
             $crate::plane::Plane::Memory($handle) => $work,
             #[cfg(test)]
             $crate::plane::Plane::Faulty($handle) => $work,
-            #[cfg(test)]
-            $crate::plane::Plane::Counted($handle) => $work,
         }
     };
 }

@@ -4,7 +4,7 @@
 //! Stop: the watchdog, the seats, the control plane, the MCP servers, the presence, the broker, the database, the API. The
 //! probes answer throughout.
 //!
-//! Uses every other part. Tests: `engine/node/tests/run.rs` and in this file.
+//! Uses every other part. Tests: `engine/node/tests/node/run.rs` and in this file.
 
 mod custody;
 mod gauges;

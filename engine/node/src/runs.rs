@@ -1,6 +1,6 @@
 //! The history of the schedules' messages. The scheduler's duty moves, so a question gathers the rows of every live node.
 //!
-//! Uses [`crate::local`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/together/roles.rs`.
+//! Uses [`crate::local`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

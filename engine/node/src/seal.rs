@@ -3,7 +3,7 @@
 //! Large documents are compressed first, so that 4 MiB fit into a record. Without keys, text stays as it is: text never starts with
 //! a zero byte, and an envelope does. `keeper` gives a keyring the keys that the node file does not list.
 //!
-//! Uses `envelope`. Tests: in this file, and `engine/node/tests/sealed.rs`.
+//! Uses `envelope`. Tests: in this file, and `engine/node/tests/node/sealed.rs`.
 
 mod envelope;
 pub(crate) mod fleet;

@@ -3,7 +3,7 @@
 //! An embedded cluster provides an [`Access`]. For any other NATS, use [`Access::external`]. Passwords are separate from
 //! the addresses, because the client library ignores them there. No log line contains them.
 //!
-//! Tests: `engine/tests/broker_access.rs` and in this file.
+//! Tests: `engine/tests/engine/broker_access.rs` and in this file.
 
 use std::path::{Path, PathBuf};
 

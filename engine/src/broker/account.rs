@@ -1,6 +1,6 @@
 //! The settings of an [`Access`] beyond its URLs: a login, a JetStream domain, and the names and sizes of the buckets.
 //!
-//! Uses `access`. Tests: in this file, and `engine/node/tests/external.rs`.
+//! Uses `access`. Tests: in this file, and `engine/node/tests/node/external.rs`.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Reads the files of a server's store, and verifies their checksums.
 //!
 //! nats-server cuts a damaged block off when it loads it, and after a crash it logs nothing about that. So the node reads the
-//! files first. Tests: `engine/node/tests/faults/damage.rs`, on the files of the real server.
+//! files first. Tests: `engine/node/tests/node/faults/damage.rs`, on the files of the real server.
 
 use std::fs;
 use std::io;

@@ -1,6 +1,6 @@
 //! An embedded cluster of NATS servers.
 //!
-//! Uses `member`, `ready` and `directory`. Tests: `engine/tests/broker.rs`.
+//! Uses `member`, `ready` and `directory`. Tests: `engine/tests/engine/broker.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

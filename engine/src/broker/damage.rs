@@ -1,7 +1,7 @@
 //! Keeps a server from starting on a damaged store, until an operator accepts the loss.
 //!
 //! Checksums show changed and cut records. Two small files beside the data show records that are gone without a trace. Decision
-//! 39 has the reasons. Uses `blocks`. Tests: `engine/node/tests/faults/damage.rs`.
+//! 39 has the reasons. Uses `blocks`. Tests: `engine/node/tests/node/faults/damage.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //! nats-server accepts a second server on the same store without a warning, so the directory is locked. The members inherit
 //! the lock. It is free only when the last of them has ended, even if the parent was killed.
 //!
-//! Tests: in this file and in `engine/tests/broker.rs`.
+//! Tests: in this file and in `engine/tests/engine/broker.rs`.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Seek, Write};

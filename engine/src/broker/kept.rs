@@ -1,6 +1,6 @@
 //! What a directory keeps between two starts: the port for clients, and the passwords. Other programs have the URL.
 //!
-//! Only the owner can read these files. Uses `ports`. Tests: `engine/node/tests/broker_cli.rs`.
+//! Only the owner can read these files. Uses `ports`. Tests: `engine/node/tests/node/broker_cli.rs`.
 
 use std::fs;
 use std::io::{self, Write};

@@ -1,6 +1,6 @@
 //! One server of a cluster: start, stop, freeze and kill it.
 //!
-//! Uses `process` and `ready`. Tests: `engine/tests/broker.rs`.
+//! Uses `process` and `ready`. Tests: `engine/tests/engine/broker.rs`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! Reads and changes the members of a node's cluster, and the replicas of its streams.
 //!
-//! Each request goes through the node's own server. [`coordproto::members`] decides. Tests: `engine/node/tests/members.rs`.
+//! Each request goes through the node's own server. [`coordproto::members`] decides. Tests: `engine/node/tests/node/members.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

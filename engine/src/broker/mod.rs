@@ -10,8 +10,8 @@
 //! On macOS, members survive a parent that was killed by SIGKILL. The port of a stopped member can be taken there. Linux
 //! prevents both.
 //!
-//! Tests: `engine/tests/broker.rs`, `engine/tests/broker_node.rs`, `engine/tests/broker_binary.rs`,
-//! `engine/tests/broker_access.rs`.
+//! Tests: `engine/tests/engine/broker.rs`, `engine/tests/engine/broker_node.rs`, `engine/tests/engine/broker_binary.rs`,
+//! `engine/tests/engine/broker_access.rs`.
 
 mod access;
 mod account;

@@ -4,7 +4,7 @@
 //! clients' requests on to the members. All servers connect to each other. A server that ends is started again on its own
 //! data.
 //!
-//! Uses `member` and `directory`. Tests: `engine/tests/broker_node.rs`, and in `node_settings` and `restart`.
+//! Uses `member` and `directory`. Tests: `engine/tests/engine/broker_node.rs`, and in `node_settings` and `restart`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

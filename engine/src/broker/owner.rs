@@ -2,7 +2,7 @@
 //!
 //! The file `owner` has the answer. Each change of it is one rename, so a crash leaves a state that the next start knows.
 //!
-//! Uses `directory` and `kept`. Tests: in this file and `engine/tests/broker_node.rs`.
+//! Uses `directory` and `kept`. Tests: in this file and `engine/tests/engine/broker_node.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

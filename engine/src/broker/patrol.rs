@@ -1,7 +1,7 @@
 //! Looks for damage while a node's server runs, and keeps the notes that the next start relies on.
 //!
 //! The server reads a record with a wrong checksum as absent, and logs nothing. Uses `damage`, `blocks` and `system`. Tests:
-//! `engine/node/tests/faults/damage.rs`.
+//! `engine/node/tests/node/faults/damage.rs`.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Gives PEM files with a byte order mark, or in UTF-16, to the NATS client and server, whose parsers would skip sections.
 //!
 //! Both read a plain file themselves, so they see a renewed one. Any other file is read once. Uses [`crate::input`].
-//! Tests: `engine/node/tests/external/logins.rs`, `engine/node/tests/saved/nodes.rs`.
+//! Tests: `engine/node/tests/node/external/logins.rs`, `engine/node/tests/node/saved/nodes.rs`.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

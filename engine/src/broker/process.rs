@@ -7,7 +7,7 @@
 //!
 //! One lock guards signals and reaping, so that no signal can hit a new process with a reused id.
 //!
-//! Uses `output`. Tests: `engine/tests/broker.rs` and in this file.
+//! Uses `output`. Tests: `engine/tests/engine/broker.rs` and in this file.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};

@@ -8,7 +8,7 @@
 //! - New routes between members lose messages for a moment. Every member must therefore first receive a message from every
 //!   other.
 //!
-//! Uses `member` and `access`. Tests: `engine/tests/broker.rs`.
+//! Uses `member` and `access`. Tests: `engine/tests/engine/broker.rs`.
 
 use std::collections::HashSet;
 use std::fmt;

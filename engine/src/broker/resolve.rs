@@ -10,7 +10,7 @@
 //! binaries are checked by their SHA-256, and all others by `--version`. Every step is logged as `broker_binary`, and the
 //! error lists all steps.
 //!
-//! Uses `provision`. Tests: `engine/tests/broker_binary.rs` and in this file.
+//! Uses `provision`. Tests: `engine/tests/engine/broker_binary.rs` and in this file.
 
 use std::ffi::OsString;
 use std::fmt;

@@ -1,8 +1,8 @@
 //! Supervises a node's server: starts it again when it ends or cannot write, and stops it when its store is damaged.
 //!
 //! The server keeps its data, port and passwords, so clients reconnect by themselves. The wait between two starts grows, and
-//! is random. A lost quorum restarts nothing. Uses `damage` and `patrol`. Tests: `engine/tests/broker_node.rs`,
-//! `engine/node/tests/faults.rs` and in this file.
+//! is random. A lost quorum restarts nothing. Uses `damage` and `patrol`. Tests: `engine/tests/engine/broker_node.rs`,
+//! `engine/node/tests/node/faults.rs` and in this file.
 
 use std::future::pending;
 use std::io::{self, Write};

@@ -3,7 +3,7 @@
 //! A server accepts one password for routes. During a rotation it dials each member with one of two, and changes to the
 //! other while the route is missing. Both at once do not work: a refused connection displaces the good one as a duplicate.
 //!
-//! Uses `config` and `membership`. Tests: `engine/node/tests/members.rs`.
+//! Uses `config` and `membership`. Tests: `engine/node/tests/node/members.rs`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! Asks a node's own server about itself and its links, through the system account.
 //!
-//! Uses `access`. Tests: `engine/node/tests/faults.rs`.
+//! Uses `access`. Tests: `engine/node/tests/node/faults.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

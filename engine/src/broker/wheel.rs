@@ -6,7 +6,7 @@
 //! The library and the build script of the feature `bundled` both compile this file. It may use only the standard library
 //! and `sha2`.
 //!
-//! Tests: `engine/tests/broker_binary.rs`.
+//! Tests: `engine/tests/engine/broker_binary.rs`.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! Connects to a running NATS, or starts an embedded broker.
 //!
-//! Uses [`crate::broker`] and [`crate::jetstream`]. Tests: `engine/examples`, `engine/node/tests/lock_cli.rs`.
+//! Uses [`crate::broker`] and [`crate::jetstream`]. Tests: `engine/examples`, `engine/node/tests/node/lock_cli.rs`.
 
 use std::future::{Future, IntoFuture};
 use std::path::PathBuf;

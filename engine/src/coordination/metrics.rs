@@ -1,6 +1,6 @@
 //! Collects the counts of one handle.
 //!
-//! Uses [`crate::metrics`]. Tests: `engine/tests/metrics.rs`.
+//! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
 use super::Coordination;
 use crate::jetstream::{Jetstream, Traffic};

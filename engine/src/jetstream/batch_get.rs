@@ -6,7 +6,7 @@
 //! A frozen member never answers. After a short silence, another attempt starts beside the first, and the first complete
 //! result counts. Every attempt has a reply subject of its own, so that the replies of two members never mix.
 //!
-//! Uses `pending`. Tests: `engine/tests/direct.rs`.
+//! Uses `pending`. Tests: `engine/tests/engine/direct.rs`.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};

@@ -1,6 +1,6 @@
 //! Connects to the broker, reconnects, and tracks the state of each stream.
 //!
-//! Uses `async_nats`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `async_nats`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use std::collections::HashMap;
 use std::error::Error as _;

@@ -1,6 +1,6 @@
 //! Creates and deletes consumers, and scans the records of a stream with one.
 //!
-//! Uses `deliveries`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `deliveries`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use std::time::Duration;
 

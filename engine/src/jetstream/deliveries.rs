@@ -1,6 +1,6 @@
 //! Receives the messages of one ephemeral consumer, in order and without gaps. Deletes the consumer at the end.
 //!
-//! Uses `connection`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `connection`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

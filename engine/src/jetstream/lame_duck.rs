@@ -3,7 +3,7 @@
 //! A reconnect ends every pending request. So the move holds new scans and requests back, waits for the open ones, and
 //! reconnects while the connection is idle. Held requests are sent afterwards. Without another server, the connection stays.
 //!
-//! Uses `reply_router`. Tests: `engine/node/tests/external.rs`.
+//! Uses `reply_router`. Tests: `engine/node/tests/node/external.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;

@@ -1,6 +1,6 @@
 //! Messages between processes, outside any stream. Nothing stores them, so any of them may be lost.
 //!
-//! Uses `request`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `request`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use async_nats::client::traits::Publisher;
 use async_nats::message::OutboundMessage;

@@ -17,7 +17,7 @@
 //!
 //! A write that was queued just before a disconnect may still be sent after the reconnect. It is unknown and in doubt.
 //!
-//! Uses `async_nats`. Tests: `engine/tests/jetstream.rs`, `engine/tests/direct.rs`.
+//! Uses `async_nats`. Tests: `engine/tests/engine/jetstream.rs`, `engine/tests/engine/direct.rs`.
 
 mod batch_get;
 mod connection;

@@ -1,6 +1,6 @@
 //! Publishes messages: conditional and plain writes with an acknowledgement, and messages without one.
 //!
-//! Uses `request`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `request`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use async_nats::client::traits::Publisher;
 use async_nats::header::{HeaderName, NATS_EXPECTED_LAST_SUBJECT_SEQUENCE, NATS_MESSAGE_TTL, NATS_ROLLUP};

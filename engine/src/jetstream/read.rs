@@ -1,6 +1,6 @@
 //! Reads from a stream's leader: one record, or the stream's state.
 //!
-//! Uses `request`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `request`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use async_nats::Message;
 use coordproto::answer::Unknown;

@@ -1,7 +1,7 @@
 //! Remembers the buckets that refuse writes, because they or their account are full, or their store has failed.
 //!
 //! Such a write is only unknown to its caller, so an operator needs the server's words from here. Uses
-//! [`coordproto::api::lasting`]. Tests: in this file, and `engine/node/tests/external/limits.rs`.
+//! [`coordproto::api::lasting`]. Tests: in this file, and `engine/node/tests/node/external/limits.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Sends one request and waits for its reply.
 //!
-//! Uses `reply_router`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `reply_router`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use std::future::poll_fn;
 use std::pin::pin;

@@ -3,7 +3,7 @@
 //! A dead leader and an overloaded one are both silent. Resends find the new leader, but they prolong an overload. So a stream
 //! earns resends with fast replies, and all silent streams share a fixed rate. See decision 29 in `docs/decisions`.
 //!
-//! Tests: in this file, and `engine/tests/jetstream.rs`.
+//! Tests: in this file, and `engine/tests/engine/jetstream.rs`.
 
 use std::collections::HashMap;
 use std::time::Duration;

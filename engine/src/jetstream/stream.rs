@@ -1,6 +1,6 @@
 //! Creates, updates, purges and deletes streams. Each request is sent once.
 //!
-//! Uses `request`. Tests: `engine/tests/jetstream.rs`.
+//! Uses `request`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use async_nats::Message;
 use bytes::Bytes;

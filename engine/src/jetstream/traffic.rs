@@ -1,6 +1,6 @@
 //! Counts the requests and bytes of one connection by bucket and kind.
 //!
-//! Uses `counters`. Tests: `engine/tests/metrics.rs`.
+//! Uses `counters`. Tests: `engine/tests/engine/metrics.rs`.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

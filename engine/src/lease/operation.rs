@@ -1,6 +1,6 @@
 //! Counts the operations on leases.
 //!
-//! Uses [`crate::metrics`]. Tests: `engine/tests/metrics.rs`.
+//! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
 use super::Leases;
 use crate::metrics::Operations;

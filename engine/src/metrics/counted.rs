@@ -1,6 +1,6 @@
 //! Counts one operation: its answer and its time. See `docs/decisions/0045-the-engine-counts-its-operations.md`.
 //!
-//! Uses [`crate::env`]. Tests: `engine/tests/metrics.rs`.
+//! Uses [`crate::env`]. Tests: `engine/tests/engine/metrics.rs`.
 
 use std::cell::Cell;
 use std::pin::Pin;

@@ -2,7 +2,7 @@
 //!
 //! The counting is always on. [`Coordination::metrics`](crate::Coordination::metrics) returns a [`Metrics`] without a request.
 //!
-//! Uses [`crate::jetstream`]. Tests: in these files, and `engine/tests/metrics.rs`.
+//! Uses [`crate::jetstream`]. Tests: in these files, and `engine/tests/engine/metrics.rs`.
 
 pub(crate) mod answers;
 pub(crate) mod counted;

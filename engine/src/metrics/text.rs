@@ -1,6 +1,6 @@
 //! Writes [`Metrics`] in Prometheus's text format.
 //!
-//! Uses [`super::table`]. Tests: in this file, and `engine/tests/metrics.rs`.
+//! Uses [`super::table`]. Tests: in this file, and `engine/tests/engine/metrics.rs`.
 
 use std::fmt::{self, Display, Formatter};
 

@@ -1,7 +1,7 @@
 //! Seals the records with the text of conversations: deliveries, webhooks, journals, outcomes and histories.
 //!
 //! Without a [`Sealer`] they are written as plain JSON, and a sealed one is unknown. Uses [`crate::store::sealing`]. Tests:
-//! `engine/node/tests/sealed.rs`.
+//! `engine/node/tests/node/sealed.rs`.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! The record of the keys that seal a fleet's records. It holds no key in plain text.
 //!
-//! Uses [`table`](super::table). Tests: `engine/node/tests/sealed.rs`.
+//! Uses [`table`](super::table). Tests: `engine/node/tests/node/sealed.rs`.
 
 use coordproto::record::keys::FleetKeys;
 

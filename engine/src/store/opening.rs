@@ -2,7 +2,7 @@
 //!
 //! An existing bucket keeps its settings. Too few replicas are an error, because they show only when a disk is lost. So are
 //! settings that let the broker delete records that it acknowledged. A shorter age is raised if the slot's table says so.
-//! Other differences are logged. Tests: in this file, `tests/src/cases/opening.rs` and `engine/tests/broker_node.rs`.
+//! Other differences are logged. Tests: in this file, `tests/src/cases/opening.rs` and `engine/tests/engine/broker_node.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Counts the operations of a slot. Each public method of a slot runs its work in [`read`], [`write()`] or [`list`].
 //!
-//! Uses [`crate::metrics`]. Tests: `engine/tests/metrics.rs`.
+//! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
 use super::Bucket;
 use crate::metrics::answers::Answers;

@@ -1,7 +1,7 @@
 //! Seals and opens the values of a bucket, with keys that the caller has.
 //!
 //! A sealed value is an optional JSON object in plain text, and then an envelope. An envelope begins with a zero byte, which JSON
-//! never has. It is bound to the slot, the key and the plain part. Tests: `engine/node/tests/sealed.rs`.
+//! never has. It is bound to the slot, the key and the plain part. Tests: `engine/node/tests/node/sealed.rs`.
 
 use std::fmt;
 use std::panic::AssertUnwindSafe;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use engine::env::Env;
 use engine::tasks;
+pub(crate) use kit::until_gone;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -217,18 +218,6 @@ fn stat(pid: u32) -> Option<(char, u32)> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
     Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))
-}
-
-/// Waits until these processes have ended.
-pub(crate) async fn until_gone(pids: &[u32]) {
-    let env = Env::system();
-    let deadline = env.now() + Duration::from_secs(20);
-    // An ended orphan stays a zombie when the system does not reap it.
-    let alive = |pid: &u32| stat(*pid).is_some_and(|(state, _)| state != 'Z');
-    while pids.iter().any(alive) {
-        assert!(env.now() < deadline, "left behind: {pids:?}");
-        env.sleep(Duration::from_millis(5)).await;
-    }
 }
 
 /// Interrupts a run when this text appears. Checks that it ends in order and leaves no servers, and returns its report.

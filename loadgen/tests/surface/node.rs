@@ -1,13 +1,12 @@
 //! A real node with a scripted provider, and a client of its API.
 
 use std::cell::RefCell;
-use std::fs::{self, File};
-use std::net::TcpListener;
+use std::fs::{self};
 use std::process::Stdio;
 use std::time::Duration;
 
 use engine::env::Env;
-use reqwest::Client;
+use kit::{TOKEN, free_port};
 use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -16,7 +15,6 @@ use tokio::process::{Child, Command};
 
 use crate::program;
 
-const TOKEN: &str = "the token of an operator";
 /// How long a condition may take on a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
@@ -30,15 +28,13 @@ pub(crate) struct Seen {
 }
 
 pub(crate) struct Node {
-    env: Env,
-    url: String,
-    http: Client,
+    process: kit::Node,
     /// The `base_url` of the provider.
     pub(crate) provider: String,
     /// Every exchange so far, those of a wait too.
     pub(crate) seen: RefCell<Vec<Seen>>,
-    _processes: [Child; 2],
-    home: TempDir,
+    _provider: Child,
+    _home: TempDir,
 }
 
 impl Node {
@@ -50,9 +46,7 @@ impl Node {
         let mut printed = BufReader::new(provider.stdout.as_mut().unwrap()).lines();
         let base_url = env.within(env.now() + SOON, printed.next_line()).await.unwrap().unwrap().unwrap();
 
-        // The system gives these ports to no connection by itself.
-        let mut ports = (0..100).map(|_| 10_000 + u16::try_from(env.below(20_000)).unwrap());
-        let port = ports.find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
+        let port = free_port(&env);
         let settings = json!({
             "node": {"id": "n1", "labels": {"zone": "a"}},
             "stream": {"type": "memory"},
@@ -60,14 +54,10 @@ impl Node {
             "api": {"port": port, "auth": {"tokens": [{"id": "operator", "token": TOKEN}]}},
         });
         fs::write(home.path().join("node.yaml"), settings.to_string()).unwrap();
-        let mut node = Command::from(program("crewlet"));
-        node.args(["run", "node.yaml"]).current_dir(&home).env("HOME", home.path()).env("PATH", "/usr/bin:/bin");
-        node.stdout(Stdio::null()).stderr(File::create(home.path().join("log")).unwrap()).kill_on_drop(true);
-
-        let _installed = rustls::crypto::ring::default_provider().install_default();
-        let http = Client::builder().no_proxy().timeout(SOON).build().unwrap();
-        let (url, _processes) = (format!("http://127.0.0.1:{port}"), [provider, node.spawn().unwrap()]);
-        let node = Node { env, url, http, provider: base_url, seen: RefCell::default(), _processes, home };
+        let mut command = Command::from(program("crewlet"));
+        command.current_dir(&home).env("PATH", "/usr/bin:/bin");
+        let process = kit::Node::start_program(command, home.path(), &["node.yaml"], port, Some(TOKEN), &[]);
+        let node = Node { process, provider: base_url, seen: RefCell::default(), _provider: provider, _home: home };
         node.until("GET /query/fleet", |fleet| fleet["nodes"][0].is_object()).await;
         node
     }
@@ -75,8 +65,8 @@ impl Node {
     /// Sends a request such as `GET /health`. A text is sent as it is, `signed` with a signature, and null sends no body.
     async fn try_send(&self, line: &str, body: &Value) -> reqwest::Result<(u16, Value)> {
         let (method, path) = line.split_once(' ').unwrap();
-        let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url));
-        let request = request.bearer_auth(TOKEN).header("x-summary", "a tour");
+        let request = self.process.http.request(method.parse().unwrap(), format!("{}{path}", self.process.url));
+        let request = request.bearer_auth(TOKEN).timeout(SOON).header("x-summary", "a tour");
         let request = match body {
             Value::Null => request,
             Value::String(text) if text == "signed" => request.header("x-signature", "00").body(text.clone()),
@@ -100,15 +90,10 @@ impl Node {
 
     /// Repeats a request until its reply has status 200 and meets the condition.
     pub(crate) async fn until(&self, request: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        let by = self.env.now() + SOON;
-        loop {
-            match self.try_send(request, &Value::Null).await {
-                Ok((200, reply)) if holds(&reply) => return reply,
-                other if self.env.now() >= by => {
-                    panic!("{request}: {other:?}\n{}", fs::read_to_string(self.home.path().join("log")).unwrap())
-                }
-                _ => self.env.sleep(Duration::from_millis(50)).await,
-            }
-        }
+        let ask = async || match self.try_send(request, &Value::Null).await {
+            Ok((200, reply)) if holds(&reply) => Ok(reply),
+            other => Err(format!("{request}: {other:?}")),
+        };
+        self.process.wait(SOON).get(ask).await
     }
 }

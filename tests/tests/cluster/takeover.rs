@@ -7,6 +7,7 @@ use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
 use engine::store::nats::Nats;
 use engine::tasks;
 use futures_util::future::join_all;
+use kit::Wait;
 use tests::{Brokers, held, terms};
 use tokio::sync::watch;
 
@@ -42,15 +43,11 @@ impl Node {
 /// Renews on all of these nodes until every lease is renewed in one round.
 async fn until_renewed(brokers: &Brokers, nodes: &mut [&mut Node], what: &str) {
     let began = brokers.env.now();
-    let until = began + Duration::from_secs(40);
-    loop {
-        let renewed = join_all(nodes.iter_mut().map(|node| node.renew())).await;
-        if renewed.into_iter().all(|all| all) {
-            break;
-        }
-        assert!(brokers.env.now() < until, "{what}: not all renewed again");
-        brokers.env.sleep(Duration::from_millis(50)).await;
-    }
+    let renew = async || join_all(nodes.iter_mut().map(|node| node.renew())).await.into_iter().all(|all| all);
+    Wait::new(&brokers.env, Duration::from_secs(40))
+        .every_ms(50)
+        .until(&format!("{what}: all renew again"), renew)
+        .await;
     println!("{what}: all renewed after {:?}", brokers.env.now().since(began));
 }
 

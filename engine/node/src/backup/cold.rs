@@ -3,7 +3,7 @@
 //! `crewlet restore --cold` leaves a note with the time beside each node's database. A node with a note serves only after a
 //! restore that began later. A lift purges its bucket, so the records wait in `objects` meanwhile, where any node finds them.
 //!
-//! Uses `hold`. Tests: `engine/node/tests/backup/cold.rs`.
+//! Uses `hold`. Tests: `engine/node/tests/node/backup/cold.rs`.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};

@@ -1,6 +1,6 @@
 //! The directory of a backup: one file for each part, and the manifest. Every function here blocks.
 //!
-//! Uses [`coordproto::backup::frame`]. Tests: `engine/node/tests/backup/files.rs`.
+//! Uses [`coordproto::backup::frame`]. Tests: `engine/node/tests/node/backup/files.rs`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead, BufReader, Read, Write};

@@ -1,7 +1,7 @@
 //! A node's side of a restore: checks the store and the keys, then stores the pages in their order.
 //!
 //! Every attempt begins with an empty store and a new floor. So it needs nothing from an earlier one, which may have had another
-//! backup. Uses `hold`. Tests: `engine/node/tests/backup.rs`.
+//! backup. Uses `hold`. Tests: `engine/node/tests/node/backup.rs`.
 
 use base64_simd::STANDARD;
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Keeps a node from serving a store whose restore is unfinished, and names that fault.
 //!
 //! A restore begins only in a store without a company. So a node that has one never asks. Uses `hold` and `cold`. Tests:
-//! `engine/node/tests/backup/unfinished.rs`.
+//! `engine/node/tests/node/backup/unfinished.rs`.
 
 use std::io;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! The right of one attempt to change the store: it holds the marker, and writes only shortly after it has renewed that.
 //!
 //! So an attempt whose marker is older than [`IDLE`] has no write under way, and another may take over. Uses
-//! [`engine::store::bulk`]. Tests: `engine/node/tests/backup/unfinished.rs`.
+//! [`engine::store::bulk`]. Tests: `engine/node/tests/node/backup/unfinished.rs`.
 
 use std::time::Duration;
 

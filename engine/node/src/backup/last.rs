@@ -1,6 +1,6 @@
 //! The time of the fleet's newest complete backup. The command that took or restored a backup reports it.
 //!
-//! Uses the bucket `objects`. Tests: in this file, and `engine/node/tests/gauges.rs`.
+//! Uses the bucket `objects`. Tests: in this file, and `engine/node/tests/node/gauges.rs`.
 
 use std::time::Duration;
 

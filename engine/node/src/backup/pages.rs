@@ -1,6 +1,6 @@
 //! A node's side of a backup: the pages of each part, and the keys that a restore needs. Records stay as they are stored.
 //!
-//! Uses [`engine::store::bulk`] and [`crate::local`]. Tests: `engine/node/tests/backup.rs`.
+//! Uses [`engine::store::bulk`] and [`crate::local`]. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 

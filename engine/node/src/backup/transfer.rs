@@ -1,6 +1,6 @@
 //! Moves a backup between a directory and a node, one page at a time.
 //!
-//! Uses `files`. Tests: `engine/node/tests/backup.rs`.
+//! Uses `files`. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;

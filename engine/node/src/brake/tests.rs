@@ -1,50 +1,37 @@
 //! Processes on one store in memory, on a clock that runs only while they wait. A process dies when its `Brakes` are dropped.
 
 use coordproto::record::brake::node_of;
-use engine::coordination;
-use engine::slots::buckets::Buckets;
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::memory::Memory;
-use engine::{Acquire, Coordination, Lease};
+use engine::store::faulty::Fault;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use super::*;
+use crate::testing::{self, Link};
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-type Store = Faulty<Memory>;
 
 struct Process {
     env: Env,
     plane: Plane,
     brakes: Brakes,
-    store: Store,
-    _presence: Lease<Buckets<Store>>,
+    store: Link,
+    _presence: testing::Held,
 }
 
-struct Fleet(Memory);
+type Fleet = testing::Fleet<Crashes>;
+
+struct Crashes;
 
 impl Fleet {
     fn new() -> Fleet {
-        Fleet(Memory::new(Env::seeded(1)))
+        testing::fleet(1).with_part(Crashes)
     }
 
     /// Starts a process that began at this time.
     async fn start(&self, name: &str, seed: u64, started_at: Timestamp) -> Process {
         let env = Env::seeded(seed);
-        let store = Faulty::new(self.0.clone(), env.clone(), |_| Fault::None);
-        let options = coordination::Options {
-            node: Some(name.to_owned()),
-            prefix: "t".to_owned(),
-            replicas: 1,
-            lease_ttl: Duration::from_secs(45),
-        };
-        let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
-        let Acquire::Held(presence) = fleet.announce(json!({crate::changes::STARTED_AT: started_at})).await.unwrap()
-        else {
-            panic!("{name} is there twice")
-        };
+        let (_, store, fleet) = self.join_apart(&env, name).await;
+        let presence = testing::announce(&fleet, json!({crate::changes::STARTED_AT: started_at})).await;
         let plane = Plane::Faulty(fleet);
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
         Process { env, plane, brakes, store, _presence: presence }

@@ -5,10 +5,7 @@ use std::time::Duration;
 use coordproto::company::Company;
 use coordproto::record::keyed::Keyed;
 use coordproto::record::outcome::{End, Outcome};
-use engine::Coordination;
-use engine::env::Env;
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::memory::Memory;
+use engine::store::faulty::Fault;
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -18,6 +15,7 @@ use super::*;
 use crate::inbox::maintenance;
 use crate::post::{self, Found};
 use crate::runtime::Runtime;
+use crate::testing::{self};
 
 const TURN: &str = "00c0ffee00c0ffee";
 const ASK: &str = "ask-00c0ffee00c0ffee-1";
@@ -25,9 +23,9 @@ const ANSWER: &str = "answer-00c0ffee00c0ffee-1";
 /// How long the duty of these tests leaves an idle channel open, and keeps a closed one.
 const KEPT: Duration = Duration::from_secs(3600);
 
-struct Fleet {
-    env: Env,
-    store: Faulty<Memory>,
+type Fleet = testing::Fleet<Asking>;
+
+struct Asking {
     plane: Plane,
     company: Company,
 }
@@ -35,13 +33,10 @@ struct Fleet {
 impl Fleet {
     /// A fleet in which `ada` has asked `bob`.
     async fn new() -> Fleet {
-        let env = Env::seeded(5);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let (node, prefix, lease_ttl) = (Some("n1".to_owned()), "t".to_owned(), Duration::from_secs(45));
-        let options = engine::coordination::Options { node, prefix, replicas: 1, lease_ttl };
-        let plane = Plane::Faulty(Coordination::open(env.clone(), &store, options).await.unwrap());
+        let fleet = testing::fleet(5);
+        let plane = fleet.plane("n1").await;
         let company = Company::adopt(&json!({"name": "Acme", "roles": {"ada": {"asks": ["bob"]}, "bob": {}}})).unwrap();
-        let fleet = Fleet { env, store, plane, company };
+        let fleet = fleet.with_part(Asking { plane, company });
         assert_eq!(fleet.ask("call-1").await, Ok(tool::result("bob", ASK)));
         fleet
     }

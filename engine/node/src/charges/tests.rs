@@ -1,47 +1,30 @@
 //! Charges of clients through two nodes, over a store in memory with faults.
 
-use std::collections::BTreeMap;
-
-use coordproto::company::Company;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::{Coordination, coordination};
+use engine::store::faulty::{Fault, Verb};
 use futures_util::future::join_all;
 use serde_json::json;
 
 use super::*;
-use crate::values::Values;
+use crate::testing::{self};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Fleet {
-    env: Env,
-    faults: Faulty<Memory>,
+type Fleet = testing::Fleet<Chargers>;
+
+struct Chargers {
     nodes: [Charges; 2],
 }
 
 impl Fleet {
     /// The company may spend 100 tokens a month, and its seat `ada` 50.
     async fn new() -> Fleet {
-        let (env, runtime) = (Env::seeded(1), Runtime::default());
+        let fleet = testing::fleet(1);
         let roles = json!({"ada": {"budget": {"month": 50}}});
         let company = json!({"name": "acme", "time_zone": "Asia/Kolkata", "budget": {"month": 100}, "roles": roles});
-        runtime.publish(Arc::new(Applied {
-            epoch: 1,
-            revision: "cfg-1".to_owned(),
-            activated_at: jiff::Timestamp::UNIX_EPOCH,
-            company: Company::read(&company).unwrap(),
-            values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
-        }));
-        let faults = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let node = async |node: &str| {
-            let (node, lease_ttl) = (Some(node.to_owned()), 45 * SECOND);
-            let options = coordination::Options { node, prefix: "t".into(), replicas: 1, lease_ttl };
-            let store = Box::pin(Coordination::open(env.clone(), &faults, options)).await.unwrap();
-            Charges::new(env.clone(), Plane::Faulty(store), runtime.clone())
-        };
+        fleet.runtime.publish(testing::applied(1, &company));
+        let node = async |node: &str| Charges::new(fleet.env.clone(), fleet.plane(node).await, fleet.runtime.clone());
         let nodes = [node("n1").await, node("n2").await];
-        Fleet { env, faults, nodes }
+        fleet.with_part(Chargers { nodes })
     }
 
     /// Charges `ada` 7 tokens under one id.
@@ -58,7 +41,7 @@ impl Fleet {
     /// Gives the next writes of the charge's record these faults.
     fn befall(&self, faults: impl IntoIterator<Item = Fault>) {
         let mut faults = Vec::from_iter(faults).into_iter();
-        self.faults.choose(move |call| match (call.verb, call.about) {
+        self.store.choose(move |call| match (call.verb, call.about) {
             (Verb::Put, "charge.c1") => faults.next().unwrap_or(Fault::None),
             _ => Fault::None,
         });
@@ -66,7 +49,7 @@ impl Fleet {
 
     /// Gives every call of these kinds on a counter this fault.
     fn on_counters(&self, verbs: &'static [Verb], about: &'static str, fault: Fault) {
-        self.faults.choose(move |call| {
+        self.store.choose(move |call| {
             let is_hit = verbs.contains(&call.verb) && call.bucket.ends_with("budgets") && call.about.contains(about);
             if is_hit { fault } else { Fault::None }
         });
@@ -162,7 +145,7 @@ async fn charge_in_doubt_is_never_made_again() {
 #[tokio::test(start_paused = true)]
 async fn repeat_is_in_doubt_until_the_result_is_stored() {
     let f = Fleet::new().await;
-    f.faults.choose(|call| match call.value {
+    f.store.choose(|call| match call.value {
         Some(value) if String::from_utf8_lossy(value).contains("counted") => Fault::DropRequest,
         _ => Fault::None,
     });

@@ -1,6 +1,6 @@
 //! `crewlet backup` and `crewlet restore`.
 //!
-//! Uses [`crate::backup`] over `client`. Tests: `engine/node/tests/backup.rs`.
+//! Uses [`crate::backup`] over `client`. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //!
 //! When the cluster is ready, it prints one line: the URLs with user and password, as `--url` takes them.
 //!
-//! Uses [`engine::broker`]. Tests: `engine/node/tests/broker_cli.rs`.
+//! Uses [`engine::broker`]. Tests: `engine/node/tests/node/broker_cli.rs`.
 
 use std::io::{self, Write};
 use std::path::PathBuf;

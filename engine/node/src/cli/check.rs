@@ -1,6 +1,6 @@
 //! `crewlet check`: prints the problems of company documents and node files, without a node.
 //!
-//! Uses [`crate::check`]. Tests: `engine/node/tests/documents.rs`.
+//! Uses [`crate::check`]. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::path::{Path, PathBuf};
 

@@ -1,6 +1,6 @@
 //! The command line's connection to a running node.
 //!
-//! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/access.rs`.
+//! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/node/access.rs`.
 
 use std::error::Error;
 use std::io;

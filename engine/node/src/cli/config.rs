@@ -1,6 +1,6 @@
 //! `crewlet config`: shows and changes the company's configuration through a running node.
 //!
-//! Uses `client`. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/together/texts.rs`.
+//! Uses `client`. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/node/together/texts.rs`.
 
 use std::path::PathBuf;
 use std::time::Duration;

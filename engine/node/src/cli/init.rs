@@ -1,7 +1,7 @@
 //! Process 1 of a container. It starts this command again as its only child, passes signals on, and reaps orphans.
 //!
 //! A node that reaped orphans itself would also take the exit statuses of its broker and its MCP servers. Tests:
-//! `engine/node/tests/process.rs`.
+//! `engine/node/tests/node/process.rs`.
 
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};

@@ -1,6 +1,6 @@
 //! `crewlet integrations`: lists how far each webhook is registered, and disconnects or connects one.
 //!
-//! Uses `client`. Tests: `engine/node/tests/together/integrations.rs`.
+//! Uses `client`. Tests: `engine/node/tests/node/together/integrations.rs`.
 
 use std::fmt::Write;
 

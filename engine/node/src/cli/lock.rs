@@ -1,6 +1,6 @@
 //! `crewlet lock`: runs a command while it holds a lease.
 //!
-//! Uses a node's API, or [`engine::Coordination`]. Tests: `engine/node/tests/lock_cli.rs`, `engine/node/tests/together/lock.rs`.
+//! Uses a node's API, or [`engine::Coordination`]. Tests: `engine/node/tests/node/lock_cli.rs`, `engine/node/tests/node/together/lock.rs`.
 
 pub(super) mod guard;
 mod job;

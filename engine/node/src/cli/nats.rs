@@ -1,7 +1,7 @@
 //! The flags of a command that connects to a NATS by itself.
 //!
 //! No flag holds a secret, because other users can read a process's arguments. Uses [`engine::broker::Access`]. Tests:
-//! `engine/node/tests/external/logins.rs`.
+//! `engine/node/tests/node/external/logins.rs`.
 
 use std::path::{Path, PathBuf};
 

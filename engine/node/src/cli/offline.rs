@@ -1,6 +1,6 @@
 //! What `crewlet config apply`, `import` and `crewlet secrets set` do while the node is stopped: they change its database.
 //!
-//! Uses [`crate::control::Offline`]. Tests: `engine/node/tests/http/offline.rs`, `engine/node/tests/access/stopped.rs`.
+//! Uses [`crate::control::Offline`]. Tests: `engine/node/tests/http/offline.rs`, `engine/node/tests/node/access/stopped.rs`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};

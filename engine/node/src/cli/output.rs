@@ -1,7 +1,7 @@
 //! Prints answers: as tables for people, or as the node's JSON for programs.
 //!
 //! Every command prints through this file, which escapes what a terminal would obey. A reader such as `head` may end before
-//! the output does. That is no error. Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/terminal.rs`.
+//! the output does. That is no error. Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/node/terminal.rs`.
 
 use std::io::Write;
 use std::os::fd::AsFd;

@@ -1,6 +1,6 @@
 //! SIGHUP in a node with `api.tls`: it reads the certificate again, and does not stop the node.
 //!
-//! Uses [`crate::http::tls`]. Tests: `engine/node/tests/access/https.rs`.
+//! Uses [`crate::http::tls`]. Tests: `engine/node/tests/node/access/https.rs`.
 
 use std::io;
 

@@ -1,6 +1,6 @@
 //! `crewlet retire`: removes a stopped member from the brokers' cluster.
 //!
-//! Uses `client`. Tests: `engine/node/tests/members.rs`.
+//! Uses `client`. Tests: `engine/node/tests/node/members.rs`.
 
 use coordproto::members::Retired;
 use reqwest::Method;

@@ -1,6 +1,6 @@
 //! `crewlet run`: the process of a node.
 //!
-//! When the node serves, it prints how to use its API. Uses [`crate::run`]. Tests: `engine/node/tests/run.rs`.
+//! When the node serves, it prints how to use its API. Uses [`crate::run`]. Tests: `engine/node/tests/node/run.rs`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -1,6 +1,6 @@
 //! `crewlet schedules`: the messages that the company's schedules have sent.
 //!
-//! Uses `client`. Tests: `engine/node/tests/together/roles.rs`.
+//! Uses `client`. Tests: `engine/node/tests/node/together/roles.rs`.
 
 use clap::Subcommand;
 

@@ -1,6 +1,6 @@
 //! `crewlet seats dead-letters`. It follows the node's pages, unless it is asked for one.
 //!
-//! Uses `client`. Tests: `engine/node/tests/limits/dead_letters.rs`.
+//! Uses `client`. Tests: `engine/node/tests/node/limits/dead_letters.rs`.
 
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! `crewlet seats log`.
 //!
-//! Uses `client`. Tests: `engine/node/tests/run/answers.rs`.
+//! Uses `client`. Tests: `engine/node/tests/node/run/answers.rs`.
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;

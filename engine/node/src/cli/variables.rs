@@ -1,6 +1,6 @@
 //! The variables of the command line: the parsers of flags that have one, and a warning for a misspelled name.
 //!
-//! Uses [`coordproto::input`]. Tests: in this file, and `engine/node/tests/saved/commands.rs`.
+//! Uses [`coordproto::input`]. Tests: in this file, and `engine/node/tests/node/saved/commands.rs`.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;

@@ -1,6 +1,6 @@
 //! The node file's `api`: the address, the tokens with their scopes, and the certificate.
 //!
-//! Uses [`crate::http`]. Tests: `engine/node/tests/node_file.rs`, `engine/node/tests/access.rs`.
+//! Uses [`crate::http`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/access.rs`.
 
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};

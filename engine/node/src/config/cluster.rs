@@ -1,6 +1,6 @@
 //! Reads `[stream.cluster]`: the members, where this node's broker listens, and the secrets.
 //!
-//! Uses [`engine::broker`]. Tests: in this file, `engine/node/tests/node_file.rs` and `engine/node/tests/members.rs`.
+//! Uses [`engine::broker`]. Tests: in this file, `engine/node/tests/node/node_file.rs` and `engine/node/tests/node/members.rs`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

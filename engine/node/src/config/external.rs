@@ -1,6 +1,6 @@
 //! The node file's keys for an external NATS: addresses, login, TLS, domain, and the names and sizes of the buckets.
 //!
-//! Uses [`engine::broker::Access`]. Tests: `engine/node/tests/external.rs`.
+//! Uses [`engine::broker::Access`]. Tests: `engine/node/tests/node/external.rs`.
 
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,6 +1,6 @@
 //! Reads what the node file says about keys, and the files that the node keeps for them.
 //!
-//! Uses [`crate::seal`]. Tests: in this file, `engine/node/tests/node_file.rs`, `engine/node/tests/sealed.rs`.
+//! Uses [`crate::seal`]. Tests: in this file, `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/sealed.rs`.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! Reads `logging.format`. Tests: `engine/node/tests/metrics/log.rs`.
+//! Reads `logging.format`. Tests: `engine/node/tests/node/metrics/log.rs`.
 
 use std::path::{Path, PathBuf};
 

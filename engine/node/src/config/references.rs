@@ -1,6 +1,6 @@
 //! Resolves what the node file takes from elsewhere: variables, `~`, and the files of secrets.
 //!
-//! Uses [`engine::input`]. Tests: `engine/node/tests/saved.rs`.
+//! Uses [`engine::input`]. Tests: `engine/node/tests/node/saved.rs`.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

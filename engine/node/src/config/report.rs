@@ -1,7 +1,7 @@
 //! Collects what is wrong or doubtful in a node file, and checks a file without starting its node.
 //!
 //! A value that this machine lacks stops a node, but is only a warning in a check: a CI has no secrets. Such a value gets a
-//! stand-in, and what later rules say about the stand-in is dropped. Tests: `engine/node/tests/saved/check.rs`.
+//! stand-in, and what later rules say about the stand-in is dropped. Tests: `engine/node/tests/node/saved/check.rs`.
 
 use std::fs::File;
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! The directory of the embedded broker, where the node file names none.
 //!
-//! Uses the file system. Tests: `engine/node/tests/process/leases.rs`, `engine/node/tests/node_file.rs`.
+//! Uses the file system. Tests: `engine/node/tests/node/process/leases.rs`, `engine/node/tests/node/node_file.rs`.
 
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 //!
 //! A parser fills a `tree`, and `typing` makes a value of it by the table of fields. No error quotes a value, because a value
 //! can be a credential. `docs/decisions/0042-the-table-types-the-text.md` has the reasons. Tests: `document/tests.rs`,
-//! `engine/node/tests/documents.rs`.
+//! `engine/node/tests/node/documents.rs`.
 
 mod from_json;
 mod from_toml;

@@ -1,6 +1,6 @@
 //! Gives up a key that no node has: the conversations that it sealed are deleted, so that their seats work again.
 //!
-//! Uses [`crate::seal::fleet`] and the slot `conversations`. Tests: `engine/node/tests/sealed.rs`.
+//! Uses [`crate::seal::fleet`] and the slot `conversations`. Tests: `engine/node/tests/node/sealed.rs`.
 
 use std::time::Duration;
 

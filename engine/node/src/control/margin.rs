@@ -1,6 +1,6 @@
 //! How many more members may fail, and whether the members that stay reach each other.
 //!
-//! Uses [`coordproto::cluster`] and the members' answers. Tests: `engine/node/tests/faults/links.rs`.
+//! Uses [`coordproto::cluster`] and the members' answers. Tests: `engine/node/tests/node/faults/links.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

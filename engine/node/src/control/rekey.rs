@@ -3,7 +3,7 @@
 //! A call works for some seconds. It skips what has the key already, and replaces a record only if nobody changed it since, so
 //! it can end at any time and begin again. Each node seals its own history. The earlier keys stay in the store, wrapped under
 //! the active one, for the records that are never rewritten. Uses the fleet's slots and [`crate::local`].
-//! Tests: `control/tests/rekey.rs`, `engine/node/tests/sealed.rs`.
+//! Tests: `control/tests/rekey.rs`, `engine/node/tests/node/sealed.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -23,15 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::posture::Posture;
+use engine::Coordination;
 use engine::env::Env;
-use engine::slots::buckets::Buckets;
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::memory::Memory;
+use engine::store::faulty::Fault;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use super::stage::{Part, Stage, Step};
 use super::{ActivateError, Activated, Author, AuthorKind, Change, Control, Dependencies, Expect, Options};
@@ -39,15 +36,13 @@ use crate::local::{Event, EventQuery, Local};
 use crate::plane::Plane;
 use crate::runtime::{Applied, Runtime};
 use crate::seal::Keyring;
+use crate::testing::{self};
 
-type Presence = engine::Lease<Buckets<Faulty<Memory>>>;
+type Presence = testing::Held;
 
-/// The store that all nodes share.
-struct Fleet {
-    env: Env,
-    store: Faulty<Memory>,
-    dir: TempDir,
-}
+type Fleet = testing::Fleet<Controls>;
+
+struct Controls;
 
 /// What a node's part does in its stage.
 #[derive(Clone, Debug, Default)]
@@ -111,9 +106,7 @@ struct Node {
 
 impl Fleet {
     fn new() -> Fleet {
-        let env = Env::seeded(7);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        Fleet { env, store, dir: tempfile::tempdir().unwrap() }
+        testing::fleet(7).with_part(Controls)
     }
 
     async fn node(&self, name: &str) -> Node {
@@ -133,7 +126,7 @@ impl Fleet {
             ..Options::new(name)
         };
         set(&mut options);
-        let local = Local::open(&self.dir.path().join(name), env.clone()).await.unwrap();
+        let local = self.database(&env, name).await;
         let deps = Dependencies { env, plane: Plane::Faulty(store), local, keyring, runtime: Runtime::default() };
         let (reconciler, control) = super::new(deps, options);
         let running = tasks::spawn(async move { reconciler.run().await.expect("the node starts") });
@@ -141,28 +134,16 @@ impl Fleet {
     }
 
     /// Announces a node without a control plane.
-    async fn presence(&self, name: &str, about: Value) -> (Env, Coordination<Buckets<Faulty<Memory>>>, Presence) {
+    async fn presence(&self, name: &str, about: Value) -> (Env, testing::Joined, Presence) {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
-        let options = engine::coordination::Options {
-            node: Some(name.to_owned()),
-            prefix: "t".to_owned(),
-            replicas: 1,
-            lease_ttl: Duration::from_secs(45),
-        };
-        let store = Coordination::open(env.clone(), &self.store, options).await.unwrap();
-        match store.announce(about).await.unwrap() {
-            Acquire::Held(lease) => (env, store, lease),
-            Acquire::Refused(by) => panic!("{name}: {by}"),
-        }
+        let store = testing::open(&env, &self.store, name).await;
+        let presence = testing::announce(&store, about).await;
+        (env, store, presence)
     }
 
     /// Waits until `holds`.
     async fn until(&self, what: &str, within: Duration, mut holds: impl FnMut() -> bool) {
-        let by = self.env.now() + within;
-        while !holds() {
-            assert!(self.env.now() < by, "not within {within:?}: {what}");
-            self.env.sleep(Duration::from_millis(20)).await;
-        }
+        self.within(within).until(what, async || holds()).await;
     }
 
     /// Waits until every node serves the epoch.

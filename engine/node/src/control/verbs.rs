@@ -1,6 +1,6 @@
 //! What `crewlet config import`, `export` and `activate` need beyond an activation.
 //!
-//! Uses `activate`, `history` and `reload`. Tests: `engine/node/tests/together/texts.rs`.
+//! Uses `activate`, `history` and `reload`. Tests: `engine/node/tests/node/together/texts.rs`.
 
 use coordproto::company::{self, Company};
 use coordproto::record::config::Proposal;

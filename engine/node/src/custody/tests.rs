@@ -7,35 +7,30 @@ use std::time::Duration;
 
 use coordproto::events::{PROTOCOL, Question, Reply};
 use coordproto::fault::Kind;
-use engine::env::Env;
-use engine::slots::buckets::Buckets;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{Fault, Verb};
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::peers::{BATCH_BYTES_MAX, fit, subject};
 use super::publisher::{BATCHES_APART, FLUSH_WITHIN};
 use super::{CUSTODY, CatchUp, EVENTS, Events, Handle, to_wire};
 use crate::faults::Faults;
-use crate::local::{Event, EventQuery, EventRow, Local, OUTBOX_MAX, TRIGGER_SKIPPED, TURN_ENDED};
+use crate::local::{Event, EventQuery, EventRow, OUTBOX_MAX, TRIGGER_SKIPPED, TURN_ENDED};
 use crate::plane::{Plane, on};
 use crate::seal::Keyring;
+use crate::testing::{self};
 
 /// Longer than every back-off.
 const SETTLED: Duration = Duration::from_secs(60);
 
 const SHARED: &str = "config_revision_applied";
 
-struct Fleet {
-    env: Env,
-    store: Faulty<Memory>,
+type Fleet = testing::Fleet<Keepers>;
+
+struct Keepers {
     keyring: Keyring,
-    dir: TempDir,
 }
 
 /// A node that is in the list of nodes.
@@ -45,15 +40,13 @@ struct Node {
     has_role: bool,
     present: watch::Sender<bool>,
     running: Option<(Handle, Task<()>)>,
-    presence: engine::Lease<Buckets<Faulty<Memory>>>,
+    presence: testing::Held,
 }
 
 impl Fleet {
     fn new() -> Fleet {
-        let env = Env::seeded(7);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let keyring = Keyring::new(&[crate::seal::generate().unwrap()], None).unwrap();
-        Fleet { env, store, keyring, dir: tempfile::tempdir().unwrap() }
+        testing::fleet(7)
+            .with_part(Keepers { keyring: Keyring::new(&[crate::seal::generate().unwrap()], None).unwrap() })
     }
 
     async fn node(&self, name: &str, has_role: bool) -> Node {
@@ -81,15 +74,8 @@ impl Fleet {
 
     async fn announce(&self, name: &str, has_role: bool, about: Value) -> Node {
         let (env, node) = (self.env.clone(), name.to_owned());
-        let options = engine::coordination::Options {
-            node: Some(node.clone()),
-            prefix: "t".to_owned(),
-            replicas: 1,
-            lease_ttl: Duration::from_secs(45),
-        };
-        let store = Coordination::open(env.clone(), &self.store, options).await.unwrap();
-        let Acquire::Held(presence) = store.announce(about).await.unwrap() else { panic!("{name} is in use") };
-        let local = Local::open(&self.dir.path().join(name), env.clone()).await.unwrap();
+        let store = self.join(name).await;
+        let (presence, local) = (testing::announce(&store, about).await, self.database(&env, name).await);
         let events =
             Events { env: env.clone(), node, plane: Plane::Faulty(store), local, keyring: self.keyring.clone() };
         Node { events, faults: Faults::new(env), has_role, present: watch::Sender::new(false), running: None, presence }

@@ -1,7 +1,7 @@
 //! The gauges of members and replicas. A full survey asks about every bucket and link, so a sound one serves for a while.
 //!
 //! Each member's monitor watches its links and replicas, and its presence names their faults. Uses [`crate::control`]'s margin.
-//! Tests: in this file, and `engine/node/tests/gauges.rs`.
+//! Tests: in this file, and `engine/node/tests/node/gauges.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,57 +2,45 @@
 
 use std::collections::BTreeMap;
 
-use coordproto::company::Company;
 use coordproto::fault::Kind;
-use coordproto::posture::{Inputs, Pointer, Posture, decide};
+use coordproto::posture::Posture;
 use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::window::Windows;
 use engine::slots::buckets::Buckets;
 use engine::slots::table::Row;
 use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty};
+use engine::store::faulty::Fault;
 use engine::store::memory::Memory;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination, Lease, coordination};
+use engine::{Acquire, Coordination, Lease};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::*;
 use crate::metrics::Page;
-use crate::values::Values;
+use crate::testing::{self, Link, TTL, decision, options};
 
-const TTL: Duration = Duration::from_secs(45);
 const ROUND: Duration = Duration::from_secs(15);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The store, and a node that holds seats and exports nothing.
-struct Fleet {
-    env: Env,
-    memory: Memory,
-    runtime: Runtime,
+type Fleet = testing::Fleet<Hosted>;
+
+struct Hosted {
+    /// A node that holds seats and exports nothing.
     host: Coordination<Buckets<Memory>>,
 }
 
 /// A node that asks for the duty.
 struct Node {
     counted: Counting<Memory>,
-    store: Faulty<Counting<Memory>>,
+    store: Link,
     posture: watch::Sender<Decision>,
     faults: Faults,
     sources: Sources,
     stop: oneshot::Sender<()>,
     task: Task<()>,
-}
-
-fn options(node: &str) -> coordination::Options {
-    coordination::Options { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL }
-}
-
-fn decision(posture: Posture) -> Decision {
-    let serves = Inputs { pointer: Pointer::Epoch(1), applied: Some(1), ..Inputs::default() };
-    Decision { posture, ..decide(&serves, Duration::ZERO) }
 }
 
 fn message(id: usize) -> Delivery {
@@ -66,20 +54,13 @@ fn held(acquired: Result<Acquire<Buckets<Memory>>, engine::Error>) -> Lease<Buck
 
 impl Fleet {
     async fn new() -> Fleet {
-        let env = Env::seeded(1);
-        let memory = Memory::new(env.clone());
-        let host = Coordination::open(env.clone(), &memory, options("host")).await.unwrap();
-        Fleet { env, memory, runtime: Runtime::default(), host }
+        let fleet = testing::fleet(1);
+        let host = Coordination::open(fleet.env.clone(), &fleet.memory, options("host")).await.unwrap();
+        fleet.with_part(Hosted { host })
     }
 
     fn apply(&self, roles: &Value) {
-        self.runtime.publish(Arc::new(Applied {
-            epoch: 1,
-            revision: "cfg-1".to_owned(),
-            activated_at: Timestamp::UNIX_EPOCH,
-            company: Company::read(&json!({"name": "acme", "budget": {"week": 900}, "roles": roles})).unwrap(),
-            values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
-        }));
+        self.runtime.publish(testing::applied(1, &json!({"name": "acme", "budget": {"week": 900}, "roles": roles})));
     }
 
     /// Lets the host take these seats, and say so.
@@ -92,9 +73,9 @@ impl Fleet {
     }
 
     async fn start(&self, name: &str) -> Node {
-        let (env, counted) = (self.env.clone(), Counting::new(self.memory.clone()));
-        let store = Faulty::new(counted.clone(), env.clone(), |_| Fault::None);
-        let plane = Plane::Counted(Coordination::open(env.clone(), &store, options(name)).await.unwrap());
+        let env = self.env.clone();
+        let (counted, store, joined) = self.join_apart(&env, name).await;
+        let plane = Plane::Faulty(joined);
         let (posture, (stop, stopped)) = (watch::Sender::new(decision(Posture::Serve)), oneshot::channel());
         let (faults, sources, runtime) = (Faults::new(env.clone()), Sources::default(), self.runtime.clone());
         let options = Options {

@@ -1,7 +1,7 @@
 //! Who sends a request, and what the sender may do: bearer tokens, compared in constant time, and their scopes.
 //!
 //! A wrong token is refused even where none is needed, so that a client notices it at once. A route's first extractor names
-//! its scope. Tests: in this file, `engine/node/tests/http.rs` and `engine/node/tests/access/scopes.rs`.
+//! its scope. Tests: in this file, `engine/node/tests/http/main.rs` and `engine/node/tests/node/access/scopes.rs`.
 
 use axum::extract::{FromRequestParts, Request, State};
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};

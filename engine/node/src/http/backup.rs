@@ -1,7 +1,7 @@
 //! The steps of a backup and of a restore, and the refusal of other writes while a restore is unfinished.
 //!
 //! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crate::backup`]. Tests:
-//! `engine/node/tests/backup.rs`.
+//! `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 

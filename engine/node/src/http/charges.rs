@@ -1,6 +1,6 @@
 //! Reads and charges the company's token budgets for programs in any language.
 //!
-//! Uses [`crate::charges`]. Tests: `engine/node/tests/together/http_leases.rs`.
+//! Uses [`crate::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use std::num::NonZeroU64;
 

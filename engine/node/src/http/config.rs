@@ -1,6 +1,6 @@
 //! The company's configuration: read, change, undo and compare it.
 //!
-//! A document comes as JSON or YAML. `ETag` and `If-Match` carry the revision's id. Tests: `engine/node/tests/http.rs`.
+//! A document comes as JSON or YAML. `ETag` and `If-Match` carry the revision's id. Tests: `engine/node/tests/http/main.rs`.
 
 pub(super) mod verbs;
 

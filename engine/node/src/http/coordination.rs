@@ -1,6 +1,6 @@
 //! The routes of leases and charges, their limits, and the parts behind them.
 //!
-//! Uses [`crate::leases`] and [`crate::charges`]. Tests: `engine/node/tests/together/http_leases.rs`.
+//! Uses [`crate::leases`] and [`crate::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use axum::extract::{DefaultBodyLimit, FromRequestParts};
 use axum::http::request::Parts;

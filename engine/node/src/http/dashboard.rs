@@ -1,6 +1,6 @@
 //! The fleet's page and its files, which are part of the binary. They hold no data, so they need no token.
 //!
-//! Uses `dashboards/` and the list that `build.rs` writes. Tests: `engine/node/tests/live/page.rs`.
+//! Uses `dashboards/` and the list that `build.rs` writes. Tests: `engine/node/tests/node/live/page.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

@@ -1,6 +1,6 @@
 //! The list of dead letters, by pages or as a whole.
 //!
-//! Uses the slot `inbox`. Tests: `engine/node/tests/limits/dead_letters.rs`.
+//! Uses the slot `inbox`. Tests: `engine/node/tests/node/limits/dead_letters.rs`.
 
 use axum::Json;
 use axum::extract::Query;

@@ -1,6 +1,6 @@
 //! The third answer of the routes of leases and charges: a 503 that says whether a write is in doubt.
 //!
-//! Uses [`super::error`]. Tests: in this file, and `engine/node/tests/together/http_leases.rs`.
+//! Uses [`super::error`]. Tests: in this file, and `engine/node/tests/node/together/http_leases.rs`.
 
 use std::time::Duration;
 

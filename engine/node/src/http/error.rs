@@ -1,6 +1,6 @@
 //! Every error of the API as JSON: a code for programs, and text for people.
 //!
-//! An internal failure says no more than `internal_error`; the log has the rest. Tests: `engine/node/tests/http.rs`.
+//! An internal failure says no more than `internal_error`; the log has the rest. Tests: `engine/node/tests/http/main.rs`.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,6 @@
 //! The event log: this node's, or those of the data nodes.
 //!
-//! Uses [`crate::custody`]. Tests: `engine/node/tests/http.rs`.
+//! Uses [`crate::custody`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query};

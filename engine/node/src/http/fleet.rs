@@ -1,6 +1,6 @@
 //! The fleet as the coordination store shows it.
 //!
-//! Uses [`crate::control`]. Tests: `engine/node/tests/http.rs`.
+//! Uses [`crate::control`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};

@@ -1,6 +1,6 @@
 //! The status of the company's integrations, and an operator's request to disconnect or connect one.
 //!
-//! Uses [`crate::integrations`]. Tests: `engine/node/tests/together/integrations.rs`.
+//! Uses [`crate::integrations`]. Tests: `engine/node/tests/node/together/integrations.rs`.
 
 use axum::Json;
 use axum::extract::Path;

@@ -1,6 +1,6 @@
 //! Acquires, renews, releases and lists leases for programs in any language.
 //!
-//! Uses [`crate::leases`]. Tests: `engine/node/tests/together/http_leases.rs`.
+//! Uses [`crate::leases`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use std::time::Duration;
 

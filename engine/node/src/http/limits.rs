@@ -1,6 +1,6 @@
 //! Names the limit in the refusals that the framework writes without a cause.
 //!
-//! Uses [`super::error`]. Tests: `engine/node/tests/limits/api.rs`.
+//! Uses [`super::error`]. Tests: `engine/node/tests/node/limits/api.rs`.
 
 use axum::extract::State;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};

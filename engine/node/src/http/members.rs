@@ -1,6 +1,6 @@
 //! The members of the brokers' cluster.
 //!
-//! Uses [`crate::members`]. Tests: `engine/node/tests/members.rs`.
+//! Uses [`crate::members`]. Tests: `engine/node/tests/node/members.rs`.
 
 use axum::Json;
 use axum::extract::{Path, State};

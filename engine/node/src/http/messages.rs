@@ -1,7 +1,7 @@
 //! What became of a seat's deliveries: the outcome of one, the seat's log, and the removal of what waits.
 //!
 //! Every route here needs a token: replies, errors and causes can quote a message. Uses [`crate::inbox`].
-//! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/run/answers.rs`.
+//! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/node/run/answers.rs`.
 
 pub(super) mod body;
 pub(crate) mod discard;

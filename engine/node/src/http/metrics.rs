@@ -1,7 +1,7 @@
 //! The metrics of this process, in Prometheus's text format.
 //!
 //! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crate::metrics`. Tests:
-//! `engine/node/tests/metrics.rs`, and in this file.
+//! `engine/node/tests/node/metrics.rs`, and in this file.
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};

@@ -1,7 +1,7 @@
 //! The operator's API and the probes. Each route checks its arguments and makes one call; none decides.
 //!
 //! The server listens before the node is connected, so that `/health` answers while a node waits for its broker. Uses
-//! [`crate::control`]. Tests: `engine/node/tests/http.rs`.
+//! [`crate::control`]. Tests: `engine/node/tests/http/main.rs`.
 
 pub mod auth;
 mod backup;

@@ -1,6 +1,6 @@
 //! Refuses new work while the brokers are overloaded, and admits it again step by step.
 //!
-//! Uses [`engine::env`]. Tests: in this file, and `engine/node/tests/faults/overload.rs`.
+//! Uses [`engine::env`]. Tests: in this file, and `engine/node/tests/node/faults/overload.rs`.
 
 use std::time::Duration;
 

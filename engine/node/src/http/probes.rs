@@ -1,6 +1,6 @@
 //! The probes, and the metrics. They never need a token.
 //!
-//! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http.rs`.
+//! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http/main.rs`.
 
 use std::collections::BTreeMap;
 

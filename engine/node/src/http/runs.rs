@@ -1,6 +1,6 @@
 //! The messages that the schedules have sent.
 //!
-//! Uses [`crate::runs`]. Tests: `engine/node/tests/together/roles.rs`.
+//! Uses [`crate::runs`]. Tests: `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! The fleet's secrets: names for everyone who may operate, and values only on request.
 //!
-//! Uses [`crate::control`]. Tests: `engine/node/tests/http.rs`.
+//! Uses [`crate::control`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::body::Bytes;

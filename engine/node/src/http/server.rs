@@ -1,7 +1,7 @@
 //! Accepts connections, with limits that a slow client cannot escape, and ends them gracefully.
 //!
 //! `axum::serve` has no timeout for headers, so this is hyper's own loop. Uses `hyper` and `tls`. Tests:
-//! `engine/node/tests/http.rs`, `engine/node/tests/access/https.rs`.
+//! `engine/node/tests/http/main.rs`, `engine/node/tests/node/access/https.rs`.
 
 use std::future::Future;
 use std::io;

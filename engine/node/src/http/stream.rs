@@ -1,7 +1,7 @@
 //! `GET /events/stream`: this node's events and the views of the operators' routes, as server-sent events.
 //!
 //! One task for each client takes the next message only when the connection has room, so a slow client gets the newest view.
-//! Uses [`crate::views`] and the cursors of [`crate::local`]. Tests: `engine/node/tests/live.rs`.
+//! Uses [`crate::views`] and the cursors of [`crate::local`]. Tests: `engine/node/tests/node/live.rs`.
 
 mod events;
 pub(crate) mod message;

@@ -1,6 +1,6 @@
 //! The API's certificate for HTTPS, which a running node can read again.
 //!
-//! Uses `rustls`. Tests: in this file, and `engine/node/tests/access/https.rs`.
+//! Uses `rustls`. Tests: in this file, and `engine/node/tests/node/access/https.rs`.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

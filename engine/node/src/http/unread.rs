@@ -1,7 +1,7 @@
 //! Tells a client that its connection ends, after a reply that left the request's body unread.
 //!
 //! hyper closes such a connection without a word, and the client's next request on it fails. Tests:
-//! `engine/node/tests/access/scopes.rs`.
+//! `engine/node/tests/node/access/scopes.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

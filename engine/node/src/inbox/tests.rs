@@ -13,10 +13,8 @@ use std::path::Path;
 
 use coordproto::company::Company;
 use coordproto::window::Windows;
-use engine::Coordination;
 use engine::slots::budgets::Caps;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{Fault, Verb};
 use engine::tasks::{self, Task};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
@@ -28,26 +26,24 @@ use crate::local::Local;
 use crate::runtime::Applied;
 use crate::seal::Keyring;
 use crate::seats::{Block, End};
+use crate::testing::{self};
 use crate::values::Values;
 
 /// The texts of each turn, in their order.
 type Turns = Arc<Mutex<Vec<Vec<String>>>>;
 
-/// A fleet, whose nodes share a store.
-struct Fleet {
-    env: Env,
-    store: Faulty<Memory>,
+type Fleet = testing::Fleet<Worked>;
+
+struct Worked {
     plane: Plane,
-    runtime: Runtime,
     turns: Turns,
 }
 
 impl Fleet {
     async fn new() -> Fleet {
-        let env = Env::seeded(3);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let plane = node(&env, &store, "n1").await;
-        Fleet { env, store, plane, runtime: Runtime::default(), turns: Turns::default() }
+        let fleet = testing::fleet(3);
+        let plane = fleet.plane("n1").await;
+        fleet.with_part(Worked { plane, turns: Turns::default() })
     }
 
     async fn send(&self, ids: &[&str]) {
@@ -96,11 +92,10 @@ impl Fleet {
     }
 
     async fn until(&self, what: &str, is_so: impl AsyncFn() -> bool) {
-        let by = self.env.now() + Duration::from_secs(3600);
-        while !is_so().await {
-            assert!(self.env.now() < by, "{what}: {:?}", self.turns.lock());
-            self.env.sleep(Duration::from_millis(100)).await;
-        }
+        self.within(Duration::from_secs(3600))
+            .every_ms(100)
+            .until_or(is_so, || format!("{what}: {:?}", self.turns.lock()))
+            .await;
     }
 
     async fn is_empty(&self) -> bool {
@@ -111,16 +106,6 @@ impl Fleet {
         let letters = on!(&self.plane, store => store.inbox().dead_letters().await).unwrap();
         letters.into_iter().map(|row| format!("{}: {}", row.record.delivery.id, row.record.error)).collect()
     }
-}
-
-async fn node(env: &Env, store: &Faulty<Memory>, name: &str) -> Plane {
-    let options = engine::coordination::Options {
-        node: Some(name.to_owned()),
-        prefix: "t".to_owned(),
-        replicas: 1,
-        lease_ttl: Duration::from_secs(45),
-    };
-    Plane::Faulty(Coordination::open(env.clone(), store, options).await.unwrap())
 }
 
 fn delivery(id: &str) -> Delivery {
@@ -201,7 +186,8 @@ async fn seat_that_moves_during_a_turn_loses_no_delivery() {
     seat.end(End::Fenced);
     working.join().await;
 
-    let next = Fleet { plane: node(&fleet.env, &fleet.store, "n2").await, ..fleet };
+    let mut next = fleet;
+    next.plane = next.plane("n2").await;
     let _working = next.work(&Seat::new("ada", 2, []), done);
     next.until("they are handled", async || next.is_empty().await).await;
     assert_eq!(next.turns.lock()[1..].concat(), ["a", "b"]);
@@ -351,7 +337,7 @@ async fn turn_whose_seat_is_lost_before_it_is_recorded_does_not_run_again() {
 async fn control(fleet: &Fleet, name: &str, dir: &Path, runtime: &Runtime) -> Control {
     let env = fleet.env.clone();
     let local = Local::open(&dir.join(name), env.clone()).await.unwrap();
-    let (plane, runtime) = (node(&env, &fleet.store, name).await, runtime.clone());
+    let (plane, runtime) = (fleet.plane(name).await, runtime.clone());
     let deps = Dependencies { env, plane, local, keyring: Keyring::default(), runtime };
     control::new(deps, control::Options::new(name)).1
 }

@@ -12,13 +12,13 @@ use coordproto::posture::{Inputs, Pointer, Posture, decide};
 use coordproto::record::config::{Origin, Proposal};
 use coordproto::record::integration::Integration;
 use coordproto::record::registration::{Disconnect, Phase};
+use engine::Coordination;
 use engine::slots::buckets::Buckets;
 use engine::slots::config::Activation;
 use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{Fault, Verb};
 use engine::store::memory::Memory;
 use engine::tasks::{self, Task};
-use engine::{Coordination, coordination};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 
 use super::*;
 use crate::runtime::Applied;
+use crate::testing::{self, Link, options};
 use crate::values::Values;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -113,12 +114,11 @@ impl Surface for Scripted {
     }
 }
 
-struct Fleet {
-    env: Env,
-    memory: Memory,
+type Fleet = testing::Fleet<Hosted>;
+
+struct Hosted {
     /// The operator's node, which has no duty.
     host: Coordination<Buckets<Memory>>,
-    runtime: Runtime,
     outside: Arc<Mutex<Outside>>,
     /// The clock of the loops. Its wall clock follows the paused time.
     clock: Env,
@@ -127,22 +127,17 @@ struct Fleet {
 
 struct Node {
     counted: Counting<Memory>,
-    store: Faulty<Counting<Memory>>,
+    store: Link,
     posture: watch::Sender<Decision>,
     options: Options,
     stop: oneshot::Sender<()>,
     task: Task<()>,
 }
 
-fn options(node: &str) -> coordination::Options {
-    coordination::Options { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: 45 * SECOND }
-}
-
 impl Fleet {
     async fn new(document: &Value) -> Fleet {
-        let env = Env::seeded(1);
-        let memory = Memory::new(env.clone());
-        let host = Coordination::open(env.clone(), &memory, options("host")).await.unwrap();
+        let fleet = testing::fleet(1);
+        let host = Coordination::open(fleet.env.clone(), &fleet.memory, options("host")).await.unwrap();
         let clock = Env::seeded(2);
         let ticks = clock.clone();
         let _ticking = tasks::spawn(async move {
@@ -151,7 +146,7 @@ impl Fleet {
                 ticks.set_forward(5 * SECOND);
             }
         });
-        let fleet = Fleet { env, memory, host, runtime: Runtime::default(), outside: Arc::default(), clock, _ticking };
+        let fleet = fleet.with_part(Hosted { host, outside: Arc::default(), clock, _ticking });
         fleet.activate(document, &[]).await;
         fleet
     }
@@ -171,9 +166,9 @@ impl Fleet {
     }
 
     async fn start(&self, name: &str, posture: Posture) -> Node {
-        let (env, counted) = (self.env.clone(), Counting::new(self.memory.clone()));
-        let store = Faulty::new(counted.clone(), env.clone(), |_| Fault::None);
-        let plane = Plane::Counted(Coordination::open(env.clone(), &store, options(name)).await.unwrap());
+        let env = self.env.clone();
+        let (counted, store, joined) = self.join_apart(&env, name).await;
+        let plane = Plane::Faulty(joined);
         let (posture, (stop, stopped)) = (watch::Sender::new(decision(posture)), oneshot::channel());
         let (faults, runtime, node) = (Faults::new(env.clone()), Runtime::default(), name.to_owned());
         runtime.publish(self.runtime.current().unwrap());

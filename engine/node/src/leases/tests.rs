@@ -3,24 +3,22 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;
-use engine::store::counting::Counting;
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
-use engine::store::memory::Memory;
 use engine::{Acquire, Coordination, coordination};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
 use super::*;
+use crate::testing::{self};
 
 const TTL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 const ANN: &str = "the secret of ann";
 const BOB: &str = "the secret of bob";
 
-struct Fleet {
-    env: Env,
-    counts: Counting<Memory>,
-    faults: Faulty<Counting<Memory>>,
+type Fleet = testing::Fleet<Lock>;
+
+struct Lock {
     nodes: [Leases; 2],
     name: Name,
 }
@@ -31,18 +29,16 @@ impl Fleet {
     }
 
     async fn with(seed: u64, rates: FaultRates) -> Fleet {
-        let env = Env::seeded(seed);
-        let counts = Counting::new(Memory::new(env.clone()));
-        let faults = Faulty::seeded(counts.clone(), env.clone(), rates);
+        let mut fleet = testing::fleet(seed);
+        fleet.store = Faulty::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
         let node = async |node: &str| loop {
-            let options =
-                coordination::Options { node: Some(node.into()), prefix: "t".into(), replicas: 1, lease_ttl: TTL };
-            if let Ok(store) = Box::pin(Coordination::open(env.clone(), &faults, options)).await {
-                return Leases::new(env.clone(), Plane::Counted(store));
+            let options = coordination::Options { lease_ttl: TTL, ..testing::options(node) };
+            if let Ok(store) = Box::pin(Coordination::open(fleet.env.clone(), &fleet.store, options)).await {
+                return Leases::new(fleet.env.clone(), Plane::Faulty(store));
             }
         };
         let nodes = [node("n1").await, node("n2").await];
-        Fleet { env, counts, faults, nodes, name: Name::parse("report").unwrap() }
+        fleet.with_part(Lock { nodes, name: Name::parse("report").unwrap() })
     }
 
     async fn wait(&self, node: usize, secret: &str, wait: Duration) -> Result<Answer, LeaseError> {
@@ -70,7 +66,7 @@ impl Fleet {
     /// Gives the next calls of this kind on the lease's record these faults.
     fn befall(&self, verb: Verb, faults: impl IntoIterator<Item = Fault>) {
         let mut faults = Vec::from_iter(faults).into_iter();
-        self.faults.choose(move |call| {
+        self.store.choose(move |call| {
             if call.verb == verb && is_record(call) { faults.next().unwrap_or(Fault::None) } else { Fault::None }
         });
     }
@@ -212,7 +208,7 @@ async fn stale_read_never_makes_a_lease_lost() {
 async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
     let f = Fleet::new().await;
     assert_eq!(f.acquire(0, ANN).await, Ok(1));
-    f.faults.choose(|call| match call.verb {
+    f.store.choose(|call| match call.verb {
         Verb::Read => Fault::Before,
         Verb::Put => Fault::DropRequest,
         _ => Fault::None,
@@ -301,7 +297,7 @@ async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() 
 #[tokio::test(start_paused = true)]
 async fn clients_and_the_library_exclude_each_other() {
     let f = Fleet::new().await;
-    let Plane::Counted(library) = &f.nodes[0].plane else { unreachable!() };
+    let Plane::Faulty(library) = &f.nodes[0].plane else { unreachable!() };
     let Acquire::Held(lease) = library.acquire("lock:report", TTL).await.unwrap() else { panic!("it is free") };
     assert_eq!((f.acquire(1, ANN).await, f.release(0, 1, library.owner()).await), (Err(Some(1)), Err(Some(1))));
     lease.release().await.unwrap();

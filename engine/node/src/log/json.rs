@@ -1,6 +1,6 @@
 //! The log as JSON: one object on each line. `docs/reference/log-events.md` lists its keys.
 //!
-//! Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/metrics/log.rs`.
+//! Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/node/metrics/log.rs`.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! One process of an MCP server: its start, its connection and its end. Tests: `engine/node/tests/run/mcp.rs`.
+//! One process of an MCP server: its start, its connection and its end. Tests: `engine/node/tests/node/run/mcp.rs`.
 
 use std::io;
 use std::os::fd::AsFd;

@@ -2,7 +2,7 @@
 //!
 //! After an apply, a server restarts only if its command, arguments, environment, URL or headers moved. They are compared in
 //! memory after their references were resolved, so a rotated secret restarts exactly the servers that use it. A server that
-//! fails is a row, and is started again. Uses `crate::group`. Tests: `engine/node/tests/run/mcp.rs`, and in each file.
+//! fails is a row, and is started again. Uses `crate::group`. Tests: `engine/node/tests/node/run/mcp.rs`, and in each file.
 
 mod call;
 mod child;

@@ -1,4 +1,4 @@
-//! Keeps one MCP server running, and starts it again after a failure. Tests: `engine/node/tests/run/mcp.rs` and in this file.
+//! Keeps one MCP server running, and starts it again after a failure. Tests: `engine/node/tests/node/run/mcp.rs` and in this file.
 
 use std::sync::Arc;
 use std::time::Duration;

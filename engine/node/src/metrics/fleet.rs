@@ -1,4 +1,4 @@
-//! The rows for the whole fleet. One node exports them, see `gauges.rs`. Tests: `engine/node/tests/gauges.rs`.
+//! The rows for the whole fleet. One node exports them, see `gauges.rs`. Tests: `engine/node/tests/node/gauges.rs`.
 
 use coordproto::window::Period;
 

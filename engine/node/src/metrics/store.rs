@@ -1,6 +1,6 @@
 //! The engine's metrics on the node's page. The engine owns their names, labels and counts.
 //!
-//! Uses [`engine::metrics`]. Tests: in this file, and `engine/node/tests/metrics/store.rs`.
+//! Uses [`engine::metrics`]. Tests: in this file, and `engine/node/tests/node/metrics/store.rs`.
 
 use std::sync::{Arc, OnceLock};
 

@@ -1,6 +1,6 @@
 //! One round of questions to the node's own broker: whether it answers, which members it reaches, and what it leads.
 //!
-//! Uses [`engine::broker::System`] and `links`. Tests: `engine/node/tests/faults.rs`.
+//! Uses [`engine::broker::System`] and `links`. Tests: `engine/node/tests/node/faults.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

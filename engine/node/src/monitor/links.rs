@@ -1,6 +1,6 @@
 //! Asks the members which other members they reach, and answers that question.
 //!
-//! Uses the fleet's broadcast, which needs no quorum. Tests: `engine/node/tests/faults/links.rs`.
+//! Uses the fleet's broadcast, which needs no quorum. Tests: `engine/node/tests/node/faults/links.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

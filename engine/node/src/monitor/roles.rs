@@ -1,7 +1,7 @@
 //! Names each role that no live node has, once that has lasted a lease TTL. A start or a restart takes less.
 //!
 //! The roles of a process never change, so one listing serves until the processes do. A fleet that lacks a role for good
-//! therefore costs no request. Uses [`coordproto::presence`]. Tests: in this file, and `engine/node/tests/together/roles.rs`.
+//! therefore costs no request. Uses [`coordproto::presence`]. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

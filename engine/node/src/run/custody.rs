@@ -1,6 +1,6 @@
 //! Starts the custody of events.
 //!
-//! Uses [`crate::custody`]. Tests: `engine/node/tests/together/custody.rs`.
+//! Uses [`crate::custody`]. Tests: `engine/node/tests/node/together/custody.rs`.
 
 use crate::control::Control;
 use crate::custody::{self, Handle, ROLE};

@@ -1,6 +1,6 @@
 //! Starts the duty of the fleet's gauges in a node that serves `/metrics`.
 //!
-//! Uses [`crate::gauges`]. Tests: `engine/node/tests/gauges.rs`.
+//! Uses [`crate::gauges`]. Tests: `engine/node/tests/node/gauges.rs`.
 
 use engine::tasks::{self, Task};
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 //! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next start
 //! continues after a crash at any step: see decision 40 in `docs/decisions`.
 //!
-//! Uses [`crate::backup`] and [`LoneData`]. Tests: `engine/node/tests/members.rs`.
+//! Uses [`crate::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Starts the integration reconcile loop in a node with the role `workers`.
 //!
-//! Uses [`crate::integrations`]. Tests: `engine/node/tests/together/integrations.rs`.
+//! Uses [`crate::integrations`]. Tests: `engine/node/tests/node/together/integrations.rs`.
 
 use engine::tasks::{self, Task};
 use tokio::sync::oneshot;

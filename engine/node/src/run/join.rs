@@ -1,6 +1,6 @@
 //! How a node joins its fleet: it starts its broker, if it has one, and opens the buckets.
 //!
-//! Uses [`engine::broker`]. Tests: `engine/node/tests/members.rs` and in this file.
+//! Uses [`engine::broker`]. Tests: `engine/node/tests/node/members.rs` and in this file.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! `coordination.type = "local"`: the leases of a lone node end with its process. Its clients' leases stay.
 //!
-//! The lock of the broker's directory proves that the earlier process has ended. Tests: `engine/node/tests/process.rs`.
+//! The lock of the broker's directory proves that the earlier process has ended. Tests: `engine/node/tests/node/process.rs`.
 
 use crate::plane::Plane;
 

@@ -1,7 +1,7 @@
 //! Tells the service manager's watchdog that the node makes progress: at boot, at work and in a drain.
 //!
 //! It shares a task with the node's start and stop, so it ends when that task stands still. Tests:
-//! `engine/node/tests/process.rs`, and in this file.
+//! `engine/node/tests/node/process.rs`, and in this file.
 
 use std::convert::Infallible;
 use std::time::Duration;

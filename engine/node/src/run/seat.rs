@@ -1,6 +1,6 @@
 //! What a node does with each seat that it holds: its start-up, its deliveries, and its end.
 //!
-//! Uses [`crate::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/run/seats.rs`.
+//! Uses [`crate::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/node/run/seats.rs`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The gauges of the parts that work a node's seats. Tests: `engine/node/tests/metrics.rs`.
+//! The gauges of the parts that work a node's seats. Tests: `engine/node/tests/node/metrics.rs`.
 
 use crate::mcp::{Servers, State};
 use crate::metrics::{Page, node};

@@ -1,6 +1,6 @@
 //! Where a node's keys come from, beside `secrets.keys`: its own key file, its cluster's secrets, and its copy of the fleet's record.
 //!
-//! Uses the file system. Tests: `engine/node/tests/sealed.rs`.
+//! Uses the file system. Tests: `engine/node/tests/node/sealed.rs`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};

@@ -1,6 +1,6 @@
 //! The keys of a node without its fleet: those of its files, and those that its database needs.
 //!
-//! Uses [`super::source`] and [`crate::local`]. Tests: `engine/node/tests/sealed.rs`.
+//! Uses [`super::source`] and [`crate::local`]. Tests: `engine/node/tests/node/sealed.rs`.
 
 use std::collections::BTreeSet;
 

@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use coordproto::company::Company;
 use coordproto::placement::Node as About;
-use coordproto::posture::{Decision, Inputs, Pointer, Posture, decide};
+use coordproto::posture::{Decision, Posture};
 use coordproto::record::seat_pause::SeatPause;
+use engine::Coordination;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::store::Store;
@@ -25,7 +26,6 @@ use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::tasks::{self, Task};
-use engine::{Coordination, coordination};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -36,18 +36,14 @@ use super::{Block, Dependencies, End, Handle, Host, Options, PauseError, Seat, p
 use crate::plane::{Plane, on};
 use crate::run::presence::{About as Presence, stay_present};
 use crate::runtime::{Applied, Runtime};
+use crate::testing::{self, Link, TTL, decision, options};
 use crate::values::Values;
 
-const TTL: Duration = Duration::from_secs(45);
 const SWEEP: Duration = Duration::from_secs(5);
 
-type Cut = Faulty<Counting<Memory>>;
+type Fleet = testing::Fleet<Hosts>;
 
-/// What all nodes share.
-struct Fleet {
-    env: Env,
-    memory: Memory,
-    runtime: Runtime,
+struct Hosts {
     work: Work,
 }
 
@@ -64,7 +60,7 @@ struct Work {
 
 struct Node {
     counted: Counting<Memory>,
-    store: Cut,
+    store: Link,
     plane: Plane,
     running: Running,
 }
@@ -78,15 +74,6 @@ struct Running {
     presence: Task<()>,
 }
 
-fn decision(posture: Posture) -> Decision {
-    let serves = Inputs { pointer: Pointer::Epoch(1), applied: Some(1), ..Inputs::default() };
-    Decision { posture, ..decide(&serves, Duration::ZERO) }
-}
-
-fn options(node: &str) -> coordination::Options {
-    coordination::Options { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL }
-}
-
 /// Gives every node a company with this many seats.
 fn apply(runtime: &Runtime, seats: usize) {
     runtime.publish(company(1, roles(seats)));
@@ -97,13 +84,7 @@ fn roles(seats: usize) -> BTreeMap<String, serde_json::Value> {
 }
 
 pub(super) fn company(epoch: u64, roles: BTreeMap<String, serde_json::Value>) -> Arc<Applied> {
-    Arc::new(Applied {
-        epoch,
-        revision: "cfg-1".to_owned(),
-        activated_at: Timestamp::UNIX_EPOCH,
-        company: Company::read(&json!({"name": "acme", "roles": roles})).unwrap(),
-        values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
-    })
+    testing::applied(epoch, &json!({"name": "acme", "roles": roles}))
 }
 
 /// Starts the seat host of a node.
@@ -170,16 +151,17 @@ impl Work {
 
 impl Fleet {
     fn new(seats: usize) -> Fleet {
-        let env = Env::seeded(1);
-        let fleet = Fleet { memory: Memory::new(env.clone()), env, runtime: Runtime::default(), work: Work::default() };
-        fleet.apply(seats);
-        fleet
+        Fleet::on(testing::fleet(1), seats)
+    }
+
+    fn on(fleet: testing::Fleet, seats: usize) -> Fleet {
+        apply(&fleet.runtime, seats);
+        fleet.with_part(Hosts { work: Work::default() })
     }
 
     /// A fleet whose store has ticks, counted from now.
     fn with_bursts(seats: usize) -> Fleet {
-        let fleet = Fleet::new(seats);
-        Fleet { memory: fleet.memory.clone().with_bursts(), ..fleet }
+        Fleet::on(testing::fleet_with_bursts(1), seats)
     }
 
     fn apply(&self, seats: usize) {
@@ -193,11 +175,9 @@ impl Fleet {
     /// Starts a node that follows a company of its own.
     async fn start_with(&self, name: &str, runtime: &Runtime) -> Node {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
-        let counted = Counting::new(self.memory.clone());
-        let store = Faulty::new(counted.clone(), env.clone(), |_| Fault::None);
-        let fleet: Coordination<Buckets<Cut>> = Coordination::open(env.clone(), &store, options(name)).await.unwrap();
+        let (counted, store, fleet) = self.join_apart(&env, name).await;
         let running = start(&env, &fleet, runtime, &self.work);
-        Node { counted, store, plane: Plane::Counted(fleet), running }
+        Node { counted, store, plane: Plane::Faulty(fleet), running }
     }
 
     fn shares(&self) -> BTreeMap<String, usize> {
@@ -205,11 +185,7 @@ impl Fleet {
     }
 
     async fn until(&self, what: &str, within: Duration, mut holds: impl FnMut() -> bool) {
-        let by = self.env.now() + within;
-        while !holds() {
-            assert!(self.env.now() < by, "not within {within:?}: {what}; {:?}", self.shares());
-            self.env.sleep(Duration::from_millis(20)).await;
-        }
+        self.within(within).until_or(async || holds(), || format!("{what}; {:?}", self.shares())).await;
     }
 
     async fn shared(&self, shares: &[(&str, usize)], within: Duration) {

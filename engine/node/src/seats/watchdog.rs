@@ -1,7 +1,7 @@
 //! Ends the process when its seat host stands still for longer than its leases last.
 //!
 //! Other nodes then hold its seats, and a late write could follow. The watchdog is an OS thread, because the runtime may be
-//! what stands still. Tests: in this file, and `engine/node/tests/run/frozen.rs`.
+//! what stands still. Tests: in this file, and `engine/node/tests/node/run/frozen.rs`.
 
 use std::io;
 use std::process;

@@ -1,6 +1,6 @@
 //! Bounds what one turn adds to its conversation. The node holds all of it, and the store has a record for each call.
 //!
-//! Uses [`crate::json`]. Tests: in this file, and `engine/node/tests/limits/provider.rs`.
+//! Uses [`crate::json`]. Tests: in this file, and `engine/node/tests/node/limits/provider.rs`.
 
 use coordproto::record::journal::Entry;
 

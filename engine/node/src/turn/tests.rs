@@ -7,7 +7,6 @@ mod fences;
 mod held;
 mod journal;
 mod outages;
-pub(crate) mod provider;
 mod providers;
 mod tools;
 
@@ -16,30 +15,25 @@ use std::time::Duration;
 
 use coordproto::company::Company;
 use coordproto::window::Windows;
-use engine::Coordination;
 use engine::slots::budgets::Counters;
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::memory::Memory;
+use engine::store::faulty::Fault;
 use futures_util::future::join_all;
+use kit::provider::{self, Provider, Reply};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use zeroize::Zeroizing;
 
-use self::provider::{Provider, Reply};
 use super::*;
 use crate::local::EventQuery;
 use crate::runtime::Applied;
+use crate::testing::{self};
 use crate::values::Values;
 
 /// How long something may take on a busy machine.
 const SOON: Duration = Duration::from_secs(30);
 
-/// The store that all nodes share.
-pub(super) struct Fleet {
-    pub(super) env: Env,
-    pub(super) store: Faulty<Memory>,
-    dir: TempDir,
-}
+pub(super) type Fleet = testing::Fleet<Agents>;
+
+pub(super) struct Agents;
 
 /// A node that runs turns.
 struct Node {
@@ -52,33 +46,17 @@ struct Node {
 
 impl Fleet {
     pub(super) fn new() -> Fleet {
-        Fleet::on(Memory::new)
+        testing::fleet(7).with_part(Agents)
     }
 
     fn with_bursts() -> Fleet {
-        Fleet::on(|env| Memory::new(env).with_bursts())
-    }
-
-    fn on(memory: fn(Env) -> Memory) -> Fleet {
-        let env = Env::seeded(7);
-        let store = Faulty::new(memory(env.clone()), env.clone(), |_| Fault::None);
-        Fleet { env, store, dir: tempfile::tempdir().unwrap() }
-    }
-
-    pub(super) async fn plane(&self, node: &str) -> Plane {
-        let options = engine::coordination::Options {
-            node: Some(node.to_owned()),
-            prefix: "t".to_owned(),
-            replicas: 1,
-            lease_ttl: Duration::from_secs(45),
-        };
-        Plane::Faulty(Coordination::open(self.env.clone(), &self.store, options).await.unwrap())
+        testing::fleet_with_bursts(7).with_part(Agents)
     }
 
     /// Starts a node that serves `company`.
     async fn node(&self, name: &str, company: &Value) -> Node {
         let (env, plane) = (self.env.clone(), self.plane(name).await);
-        let local = Local::open(&self.dir.path().join(name), env.clone()).await.unwrap();
+        let local = self.database(&env, name).await;
         let (runtime, servers) = (Runtime::default(), Servers::new(env.clone()));
         runtime.publish(applied(company, ["sk-one", "sk-two"]));
         let turns = Turns::new(Options {
@@ -92,11 +70,7 @@ impl Fleet {
     }
 
     async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let by = self.env.now() + SOON;
-        while !holds() {
-            assert!(self.env.now() < by, "not in time: {what}");
-            self.env.sleep(Duration::from_millis(10)).await;
-        }
+        self.within(SOON).every_ms(10).until(what, async || holds()).await;
     }
 }
 

@@ -6,11 +6,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use engine::env::Env;
+use kit::{Node, TOKEN, free_port};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-
-use crate::support::{Node, TOKEN, free_port};
 
 /// The variable that names another build of the node.
 const PROGRAM: &str = "CREWLET_BINARY";
@@ -151,14 +150,8 @@ impl Rig {
 
     /// Asks rarely, because each request costs the node CPU.
     async fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) {
-        let (env, by) = (&self.node.env, self.node.env.now() + WITHIN);
-        loop {
-            match self.node.get("/health").await {
-                Some((200, health)) if holds(&health) => return,
-                health => assert!(env.now() < by, "not in time: {what}; {health:?}"),
-            }
-            env.sleep(Duration::from_millis(250)).await;
-        }
+        let health = async || matches!(self.node.get("/health").await, Some((200, health)) if holds(&health));
+        self.node.wait(WITHIN).every_ms(250).until(what, health).await;
     }
 
     /// The processes of the node and its broker.
@@ -201,7 +194,14 @@ fn spawn(home: &Path, port: u16, zone: &str) -> Node {
     fs::write(&path, file.to_string()).unwrap();
     // Each thread has a heap of its own, so the peaks would depend on the number of cores.
     let threads = [("TOKIO_WORKER_THREADS", "2")];
-    Node::start_program(&program(), home, &[path.to_str().unwrap()], port, Some(TOKEN), &threads)
+    Node::start_program(
+        tokio::process::Command::new(program()),
+        home,
+        &[path.to_str().unwrap()],
+        port,
+        Some(TOKEN),
+        &threads,
+    )
 }
 
 /// A field of a process's `stat`, by its number in proc(5). `None` for a process that has ended.

@@ -1,7 +1,7 @@
 //! `crewlet events --follow`: prints the newest events, and then each new one.
 //!
 //! The stream opens before the list is read, so that no event falls between them. Uses `GET /events/stream`. Tests:
-//! `engine/node/tests/live/follow.rs`.
+//! `engine/node/tests/node/live/follow.rs`.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,7 +1,7 @@
 //! The guard of `crewlet lock`: the parent of the command. It kills the command when the lease ends, or `lock` does.
 //!
 //! It has a session of its own, so it runs while `lock` and the job are stopped. Uses [`super::tree`]. Tests:
-//! `engine/node/tests/lock_cli.rs`.
+//! `engine/node/tests/node/lock_cli.rs`.
 
 use std::io;
 use std::os::fd::{FromRawFd, RawFd};

@@ -1,7 +1,7 @@
 //! The command as `crewlet lock` sees it: started by a [guard](super::guard), and watched until it ends.
 //!
 //! In a terminal the command stays in the process group of `lock`, so input, keys and job control need no relay. Tests:
-//! `engine/node/tests/lock_cli.rs`.
+//! `engine/node/tests/node/lock_cli.rs`.
 
 use std::fs::File;
 use std::io;

@@ -1,6 +1,6 @@
 //! The messages between `crewlet lock` and its guard, as lines of JSON on a pair of sockets.
 //!
-//! Both are the same executable, so the form needs no version. Tests: `engine/node/tests/lock_cli.rs`.
+//! Both are the same executable, so the form needs no version. Tests: `engine/node/tests/node/lock_cli.rs`.
 
 use std::io;
 use std::time::Duration;

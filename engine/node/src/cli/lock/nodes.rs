@@ -1,6 +1,6 @@
 //! The requests of `crewlet lock` to the nodes' routes for leases. Each has one of three answers.
 //!
-//! Uses [`crate::cli::client`]. Tests: `engine/node/tests/together/lock.rs`.
+//! Uses [`crate::cli::client`]. Tests: `engine/node/tests/node/together/lock.rs`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

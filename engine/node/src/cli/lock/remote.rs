@@ -1,6 +1,6 @@
 //! A lease that `crewlet lock` holds through nodes. This process renews it, and counts its time from each request's send.
 //!
-//! Uses [`super::nodes`]. Tests: `engine/node/tests/together/lock.rs`.
+//! Uses [`super::nodes`]. Tests: `engine/node/tests/node/together/lock.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! The signals that `crewlet lock` passes on, each with its origin. Tests: `engine/node/tests/lock_cli.rs`.
+//! The signals that `crewlet lock` passes on, each with its origin. Tests: `engine/node/tests/node/lock_cli.rs`.
 
 use std::io;
 

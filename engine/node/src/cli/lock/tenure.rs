@@ -1,6 +1,6 @@
 //! A held lease as [the job](super::job) sees it, from the brokers or through nodes.
 //!
-//! Uses [`engine::Lease`] and [`super::remote`]. Tests: `engine/node/tests/lock_cli.rs`, `engine/node/tests/together/lock.rs`.
+//! Uses [`engine::Lease`] and [`super::remote`]. Tests: `engine/node/tests/node/lock_cli.rs`, `engine/node/tests/node/together/lock.rs`.
 
 use engine::env::Instant;
 

@@ -1,7 +1,7 @@
 //! The processes of a command: all descendants of this process, which adopts their orphans.
 //!
 //! Uses `/proc`. Without it, the command has a process group of its own, and only that group is reached. Tests: in this file,
-//! and `engine/node/tests/lock_cli.rs`.
+//! and `engine/node/tests/node/lock_cli.rs`.
 
 use std::collections::HashMap;
 use std::fs;

@@ -1,6 +1,6 @@
 //! Whether `crewlet lock` asks nodes or connects to the brokers: a flag beats a variable, and `CREWLET_URL` beats `CREWLET_API`.
 //!
-//! Uses [`crate::cli::nats`]. Tests: `engine/node/tests/together/lock.rs`.
+//! Uses [`crate::cli::nats`]. Tests: `engine/node/tests/node/together/lock.rs`.
 
 use std::path::PathBuf;
 

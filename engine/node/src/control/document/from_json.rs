@@ -1,7 +1,7 @@
 //! Builds the tree of a JSON text.
 //!
 //! `serde_json` parses. It tells neither places nor the spelling of a number, so a cursor follows it from token to token.
-//! Tests: `engine/node/tests/documents.rs`.
+//! Tests: `engine/node/tests/node/documents.rs`.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! Builds the tree of a TOML text.
 //!
-//! Uses the spanned tree of `toml`. Tests: `engine/node/tests/documents.rs`.
+//! Uses the spanned tree of `toml`. Tests: `engine/node/tests/node/documents.rs`.
 
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};

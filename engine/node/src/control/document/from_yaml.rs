@@ -1,6 +1,6 @@
 //! Builds the tree of a YAML text from the parser's events.
 //!
-//! Uses the parser below `serde-saphyr`, and `mend` for its errors. Tests: `engine/node/tests/documents.rs`.
+//! Uses the parser below `serde-saphyr`, and `mend` for its errors. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::collections::HashMap;
 

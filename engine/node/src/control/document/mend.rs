@@ -1,6 +1,6 @@
 //! Turns a parser's error into its reason and a mend.
 //!
-//! It looks at the line of the error, and quotes nothing of it, because a line can hold a secret. Tests: `engine/node/tests/documents.rs`.
+//! It looks at the line of the error, and quotes nothing of it, because a line can hold a secret. Tests: `engine/node/tests/node/documents.rs`.
 
 use serde_saphyr::granit_parser::ErrorKind as Yaml;
 

@@ -1,6 +1,6 @@
 //! The one way from the bytes of a file to its value, and from a problem of that value back to its line.
 //!
-//! Uses [`coordproto::input`] to decode, and the parts beside this file. Tests: `engine/node/tests/documents.rs`.
+//! Uses [`coordproto::input`] to decode, and the parts beside this file. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::collections::HashSet;
 

@@ -1,6 +1,6 @@
 //! Finds the line and the column of a problem.
 //!
-//! A problem stands at its key. One about a missing key stands at the nearest key above. Tests: `engine/node/tests/documents.rs`.
+//! A problem stands at its key. One about a missing key stands at the nearest key above. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::collections::HashMap;
 use std::fmt::{self, Write};

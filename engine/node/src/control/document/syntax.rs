@@ -1,6 +1,6 @@
 //! Tells the syntax of a text from its file's name, its media type or its first line.
 //!
-//! Tests: `engine/node/tests/documents.rs`.
+//! Tests: `engine/node/tests/node/documents.rs`.
 
 use std::path::Path;
 

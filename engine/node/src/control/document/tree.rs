@@ -1,7 +1,7 @@
 //! The tree of a text, before its scalars have types: what was written, and where.
 //!
 //! An alias shares its anchor's node, so the tree knows its expanded size and depth without expanding. All three syntaxes
-//! fill it through [`Builder`]. Tests: `engine/node/tests/documents.rs`.
+//! fill it through [`Builder`]. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::fmt::Write;
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Turns a tree into a value. The table of fields gives each scalar its type.
 //!
-//! A scalar that fits no type of its place keeps its own, and the document's rules refuse it. Tests: `engine/node/tests/documents.rs`.
+//! A scalar that fits no type of its place keeps its own, and the document's rules refuse it. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::collections::HashSet;
 use std::fmt::Write;

@@ -1,6 +1,6 @@
 //! The routes of `crewlet config export` and `crewlet config activate`.
 //!
-//! Uses [`crate::control::verbs`]. Tests: `engine/node/tests/together/texts.rs`.
+//! Uses [`crate::control::verbs`]. Tests: `engine/node/tests/node/together/texts.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query};

@@ -1,7 +1,7 @@
 //! What the layers around the routes add to every operation: tokens, refusals and headers.
 //!
 //! A route's annotation names only what its own code answers. Tests: `loadgen/tests/surface/described.rs`, and
-//! `engine/node/tests/access/scopes.rs` for the scopes.
+//! `engine/node/tests/node/access/scopes.rs` for the scopes.
 
 use axum::http::StatusCode;
 use serde_json::{Value, json};

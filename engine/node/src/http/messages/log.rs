@@ -1,6 +1,6 @@
 //! The conversation of a seat, what waits for it, and its dead letters.
 //!
-//! Uses [`crate::inbox`] and the seat's history. Tests: `engine/node/tests/run/answers.rs`.
+//! Uses [`crate::inbox`] and the seat's history. Tests: `engine/node/tests/node/run/answers.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};

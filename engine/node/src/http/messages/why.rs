@@ -1,6 +1,6 @@
 //! Why a delivery has not ended: what the store and the seat's holder say, as one reason.
 //!
-//! Uses [`crate::waits::holder`]. Tests: in this file, and `engine/node/tests/run/answers.rs`.
+//! Uses [`crate::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
 use coordproto::wait::SeatWork;
 use jiff::Timestamp;

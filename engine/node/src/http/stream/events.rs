@@ -1,6 +1,6 @@
 //! The messages of this node's event log for one client: events, cursors and gaps.
 //!
-//! Uses the cursors of [`crate::local`], and sends no request to the brokers. Tests: `engine/node/tests/live/events.rs`.
+//! Uses the cursors of [`crate::local`], and sends no request to the brokers. Tests: `engine/node/tests/node/live/events.rs`.
 
 use std::time::Duration;
 

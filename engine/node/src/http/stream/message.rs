@@ -1,6 +1,6 @@
 //! The messages of the stream, and their form as server-sent events.
 //!
-//! Uses the rows of [`crate::http::events`]. Tests: `engine/node/tests/live.rs`.
+//! Uses the rows of [`crate::http::events`]. Tests: `engine/node/tests/node/live.rs`.
 
 use axum::body::Bytes;
 use jiff::Timestamp;

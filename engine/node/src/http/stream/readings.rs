@@ -1,6 +1,6 @@
 //! What each view reads: the handler of its route, called once for all clients.
 //!
-//! Uses [`crate::views`] and the routes. Tests: `engine/node/tests/live/views.rs`.
+//! Uses [`crate::views`] and the routes. Tests: `engine/node/tests/node/live/views.rs`.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;

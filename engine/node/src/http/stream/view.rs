@@ -1,6 +1,6 @@
 //! The messages of one view for one client. A value that the client has already is left out.
 //!
-//! Uses [`crate::views`]. Tests: `engine/node/tests/live/views.rs`.
+//! Uses [`crate::views`]. Tests: `engine/node/tests/node/live/views.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

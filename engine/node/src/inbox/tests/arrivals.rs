@@ -139,9 +139,9 @@ async fn announced_delivery_that_another_holder_has_begun_is_no_first_attempt() 
 
 #[tokio::test(start_paused = true)]
 async fn removal_on_a_busy_node_waits_for_the_second_unless_the_holder_needs_it() {
-    let env = Env::seeded(3);
-    let store = Faulty::new(Memory::new(env.clone()).with_bursts(), env.clone(), |_| Fault::None);
-    let (plane, mut removals) = (node(&env, &store, "n1").await, finish::Removals::default());
+    let fleet = testing::fleet_with_bursts(3);
+    let env = fleet.env.clone();
+    let (plane, mut removals) = (fleet.plane("n1").await, finish::Removals::default());
     let waiting = async || on!(&plane, store => store.inbox().waiting("ada", 9).await).unwrap();
     for is_needed in [false, true] {
         join_all((0..9).map(|_| plane.bursts().next())).await;

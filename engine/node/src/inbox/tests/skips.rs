@@ -17,7 +17,7 @@ pub(crate) async fn skipped(local: &Local) -> Vec<serde_json::Value> {
 #[tokio::test(start_paused = true)]
 async fn repeated_message_leaves_an_event_while_it_waits_and_after_its_outcome() {
     let (fleet, dir, seat) = (Fleet::new().await, tempfile::tempdir().unwrap(), Seat::new("ada", 1, []));
-    let Fleet { env, plane, runtime, .. } = &fleet;
+    let (env, plane, runtime) = (&fleet.env, &fleet.plane, &fleet.runtime);
     let local = Local::open(&dir.path().join("n1"), env.clone()).await.unwrap();
     let skips = || Skips::new(env, plane, &local);
     let post = async |id| assert_eq!(intake::message(plane, &skips(), "ada", &delivery(id)).await, Ok(()));
@@ -43,7 +43,7 @@ async fn repeated_message_leaves_an_event_while_it_waits_and_after_its_outcome()
 #[tokio::test(start_paused = true)]
 async fn ask_without_a_channel_leaves_an_event() {
     let (fleet, dir, seat) = (Fleet::new().await, tempfile::tempdir().unwrap(), Seat::new("ada", 1, []));
-    let Fleet { env, plane, runtime, .. } = &fleet;
+    let (env, plane, runtime) = (&fleet.env, &fleet.plane, &fleet.runtime);
     let local = Local::open(&dir.path().join("n1"), env.clone()).await.unwrap();
     let (waits, skips) = (Waits::new(env.clone()), Some(Skips::new(env, plane, &local)));
     let id = "ask-0123456789abcdef-1";

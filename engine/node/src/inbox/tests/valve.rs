@@ -41,7 +41,7 @@ impl Capped {
     }
 
     fn inboxes(&self, max_concurrent: usize) -> Inboxes {
-        let Fleet { env, plane, runtime, .. } = &self.fleet;
+        let (env, plane, runtime) = (&self.fleet.env, &self.fleet.plane, &self.fleet.runtime);
         let (env, began, waits) = (env.clone(), self.began, self.waits.clone());
         let mut inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, None);
         Arc::get_mut(&mut inboxes.0).unwrap().clock = Box::new(move || Timestamp::UNIX_EPOCH + env.now().since(began));

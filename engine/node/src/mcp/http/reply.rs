@@ -1,6 +1,6 @@
 //! Reads the reply of an MCP server over HTTP, within the limits of [`crate::mcp::message`].
 //!
-//! Tests: `turn/tests/tools/http.rs`, and `engine/node/tests/limits/tools.rs`.
+//! Tests: `turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
 
 use futures_util::{StreamExt, stream};
 use reqwest::header::CONTENT_TYPE;

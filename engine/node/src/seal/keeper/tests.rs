@@ -9,26 +9,22 @@ use coordproto::record::secret::{Sealed, Secret};
 use coordproto::slot::{INBOX, Retention};
 use engine::slots::Settings;
 use engine::slots::buckets::Buckets;
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::memory::Memory;
+use engine::store::faulty::Fault;
 use engine::store::{Bucket, Expect, VALUE_BYTES_MAX, Write};
-use engine::{Acquire, Coordination, coordination};
+use engine::{Acquire, Coordination};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::seal::Key;
 use crate::seal::source::{Source, wrapping_key};
+use crate::testing::{self, Link, TTL};
 
-type Store = Buckets<Faulty<Memory>>;
+type Store = Buckets<Link>;
 
-const TTL: Duration = Duration::from_secs(45);
+type Fleet = testing::Fleet<Keepers>;
 
-struct Fleet {
-    env: Env,
-    store: Faulty<Memory>,
-    dir: tempfile::TempDir,
-}
+struct Keepers;
 
 struct Node {
     keeper: Keeper,
@@ -51,16 +47,12 @@ fn message(id: &str, text: &str) -> Delivery {
 
 impl Fleet {
     fn new() -> Fleet {
-        let env = Env::seeded(3);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        Fleet { env, store, dir: tempfile::tempdir().unwrap() }
+        testing::fleet(3).with_part(Keepers)
     }
 
     /// A process without keys, which announces `about`.
     async fn process(&self, name: &str, about: Value) -> (Coordination<Store>, Acquire<Store>) {
-        let options =
-            coordination::Options { node: Some(name.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL };
-        let store = Coordination::open(self.env.clone(), &self.store, options).await.unwrap();
+        let store = self.join(name).await;
         let presence = store.announce(about).await.unwrap();
         (store, presence)
     }

@@ -10,7 +10,7 @@ use crate::changes::Changes;
 use crate::control::stage::Part;
 use crate::inbox::{self, Agents, Found, Inboxes};
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/journal_server.py");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/run/journal_server.py");
 
 /// A node that holds the seat `ada`. Dropping it is the death of its process.
 pub(super) struct Holder {
@@ -78,11 +78,9 @@ impl Fleet {
 
     /// Waits until no turn is open, and the entries of the one with this call are gone.
     pub(super) async fn until_journal_is_gone(&self, call: &str) {
-        let (plane, by, turn) = (self.plane("reader").await, self.env.now() + SOON, call.split('-').next().unwrap());
-        while !on!(&plane, store => store.inbox().entries("ada", turn).await).unwrap().is_empty() {
-            assert!(self.env.now() < by, "the entries stay");
-            self.env.sleep(Duration::from_millis(10)).await;
-        }
+        let (plane, turn) = (self.plane("reader").await, call.split('-').next().unwrap());
+        let is_gone = async || on!(&plane, store => store.inbox().entries("ada", turn).await).unwrap().is_empty();
+        self.within(SOON).until("the entries are gone", is_gone).await;
         assert_eq!(on!(&plane, store => store.inbox().journal("ada").await).unwrap().record.turn, None);
     }
 }

@@ -15,7 +15,7 @@ use crate::turn::toolbox::{Called, Meta, Toolbox};
 const NO_PROVIDER: &str = "http://127.0.0.1:1";
 const KEYS: [&str; 2] = ["sk-one", "sk-two"];
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/mcp_server.py");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/run/mcp_server.py");
 
 /// The guard of the server's process group: a node starts its own program for that, which is this test here.
 #[test]

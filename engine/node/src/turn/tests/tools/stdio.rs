@@ -2,7 +2,7 @@
 
 use super::*;
 
-const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/run/mcp_tools.py");
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/run/mcp_tools.py");
 
 impl Bench {
     /// A server that notes its messages in a file of that name.

@@ -1,0 +1,126 @@
+//! `crewlet backup` and `crewlet restore`, with real nodes and brokers.
+#![cfg(target_os = "linux")]
+
+mod cold;
+mod files;
+mod floors;
+mod load;
+mod round_trip;
+mod unfinished;
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use coordproto::backup::frame;
+use engine::env::Env;
+use engine::{Acquire, Coordination};
+use kit::provider::{Provider, Reply};
+use kit::{Fleet, Node, ROUTED, text};
+use reqwest::Method;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+/// A node on an external NATS, and a library's handle to the same store.
+struct External {
+    store: Coordination,
+    files: Fleet,
+    node: Node,
+}
+
+impl External {
+    async fn start(dir: &Path) -> External {
+        let key = json!({"keys": [{"id": "k1", "material": base64_simd::STANDARD.encode_to_string([7; 32])}]});
+        External::with_secrets(dir, key).await
+    }
+
+    async fn with_secrets(dir: &Path, secrets: Value) -> External {
+        let store = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();
+        let mut files = Fleet::new(dir, 1);
+        files.files[0]["stream"] = json!({"type": "nats", "urls": [store.embedded_url().unwrap()]});
+        files.files[0]["secrets"] = secrets;
+        let node = files.start_all().await.remove(0);
+        External { store, files, node }
+    }
+}
+
+fn company(name: &str, provider: &str) -> String {
+    let providers = json!({"p": {"base_url": provider, "model": "m", "api_keys": ["${KEY}"]}});
+    json!({"name": name, "budget": {"day": 1_000_000}, "providers": providers, "roles": {"alpha": {}, "beta": {}}})
+        .to_string()
+}
+
+/// Runs a command that must succeed, again while its result is unknown.
+async fn must(node: &Node, args: &[&str], input: &str) -> String {
+    let by = node.env.now() + ROUTED;
+    loop {
+        match node.crewlet(args, input).await {
+            (0, told) => return told,
+            (exit, told) => assert!(exit == 4 && node.env.now() < by, "{args:?}: {exit}: {told}\n{}", node.read("log")),
+        }
+        node.env.sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// Runs a command that must end with this exit code, and say these words.
+async fn refused(node: &Node, args: &[&str], exit: i32, words: &str) {
+    let (found, told) = node.crewlet(args, "").await;
+    assert!(found == exit && told.contains(words), "{args:?}: {found}: {told}\n{}", node.read("log"));
+}
+
+/// Gives a fleet a secret and a company.
+async fn configure(node: &Node, name: &str, provider: &str) {
+    must(node, &["secrets", "set", "KEY"], "the key of the provider").await;
+    must(node, &["config", "apply", "-", "--wait"], &company(name, provider)).await;
+}
+
+/// Sends a request, and returns the status and the body.
+async fn send(node: &Node, method: Method, path: &str, body: Vec<u8>) -> (u16, String) {
+    let request = node.http.request(method, format!("{}{path}", node.url)).bearer_auth(&node.token).timeout(ROUTED);
+    let response = request.header("content-type", "application/json").body(body).send().await.unwrap();
+    (response.status().as_u16(), response.text().await.unwrap())
+}
+
+/// Waits until a reply has what `find` looks for.
+async fn until<T>(node: &Node, path: &str, find: impl Fn(&Value) -> Option<T>) -> T {
+    node.eventually(async || {
+        let reply = node.get(path).await;
+        let found = reply.as_ref().filter(|(status, _)| *status == 200).and_then(|(_, body)| find(body));
+        found.ok_or_else(|| format!("{path}: {reply:?}"))
+    })
+    .await
+}
+
+async fn epoch(node: &Node) -> u64 {
+    until(node, "/health", |health| health["applied_epoch"].as_u64()).await
+}
+
+/// Takes and releases a lease, and returns its fencing token.
+async fn token(store: &Coordination, name: &str) -> u64 {
+    let Acquire::Held(lease) = store.acquire(name, Duration::from_secs(10)).await.unwrap() else {
+        panic!("{name} is held")
+    };
+    let token = lease.token();
+    lease.release().await.unwrap();
+    token
+}
+
+/// The fencing token of a seat, once a node holds it.
+async fn seat_token(node: &Node, seat: &str) -> u64 {
+    let of_seat = |fleet: &Value| {
+        let row = fleet["seats"].as_array()?.iter().find(|row| row["name"] == seat)?;
+        row["token"].as_u64()
+    };
+    until(node, "/query/fleet", of_seat).await
+}
+
+/// The keys of a part of a backup, in their order.
+fn keys(backup: &Path, part: &str) -> Vec<String> {
+    let frames = frame::split(fs::read(backup.join(format!("{part}.records"))).unwrap().into()).unwrap();
+    frames.into_iter().map(|(key, _)| key).collect()
+}
+
+async fn stop(node: &mut Node) {
+    node.signal(Signal::INT);
+    assert_eq!(node.ended().await, Some(0), "{}", node.read("log"));
+}

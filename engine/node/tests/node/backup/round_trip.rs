@@ -1,0 +1,202 @@
+//! A backup comes back in a store of another shape.
+
+use super::*;
+
+/// A lone node with two revisions, a secret, spend, an outcome, a pause and waiting messages. Returns its backup's secrets.
+async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> (Value, [u64; 2]) {
+    let files = Fleet::new(&dir.join("lone"), 1);
+    let mut node = files.start_all().await.remove(0);
+    configure(&node, "First", &provider.url).await;
+    must(&node, &["config", "apply", "-", "--wait"], &company("Second", &provider.url)).await;
+    let message = async |seat: &str, id: &str, text: &str| {
+        let body = json!({"id": id, "text": text}).to_string().into_bytes();
+        assert_eq!(send(&node, Method::POST, &format!("/seats/{seat}/messages"), body).await.0, 202);
+    };
+    message("alpha", "old", "worked before").await;
+    must(&node, &["seats", "show", "alpha", "old", "--wait"], "").await;
+    must(&node, &["seats", "pause", "beta", "--why", "a test"], "").await;
+    // The order of the ids is not that of the messages.
+    for (id, text) in [("z", "waiting 1"), ("a", "waiting 2"), ("m", "waiting 3")] {
+        message("beta", id, text).await;
+    }
+    let told = must(&node, &["backup", text(backup)], "").await;
+    assert!(told.contains("node.db.key") && told.contains("takes back the spend and the work"), "{told}");
+    for file in fs::read_dir(backup).unwrap() {
+        let content = String::from_utf8_lossy(&fs::read(file.unwrap().path()).unwrap()).into_owned();
+        assert!(["the key of the provider", "waiting 1", "worked before"].iter().all(|plain| !content.contains(plain)));
+    }
+    must(&node, &["config", "reload", "--wait"], "").await;
+    let issued = [epoch(&node).await, seat_token(&node, "alpha").await];
+    let key: Value = toml::from_str(&node.read("node.db.key")).unwrap();
+    stop(&mut node).await;
+    (key["secrets"].clone(), issued)
+}
+
+async fn has_everything(node: &Node, provider: &Provider) {
+    let (spent, turns) = (until(node, "/budgets", |all| Some(all.clone())).await, provider.requests().len());
+    assert!(spent[0]["windows"].as_array().unwrap().iter().any(|window| window["spent"].as_u64() > Some(0)), "{spent}");
+    assert_eq!(until(node, "/config/revisions", |page| page["revisions"].as_array().map(Vec::len)).await, 2);
+    until(node, "/seats/alpha/messages/old", |message| (message["outcome"]["reply"] == "done").then_some(())).await;
+    until(node, "/query/fleet", |fleet| fleet["paused"][0].is_object().then_some(())).await;
+    must(node, &["seats", "resume", "beta"], "").await;
+    until(node, "/seats/beta/messages/m", |message| message["outcome"]["reply"].as_str().map(drop)).await;
+    let requests = provider.requests().split_off(turns);
+    let said: String = requests.iter().map(kit::provider::Request::last).collect();
+    let places = ["waiting 1", "waiting 2", "waiting 3"].map(|text| said.find(text).unwrap());
+    assert!(places.is_sorted() && !said.contains("worked before"), "{said}");
+    assert!(requests.iter().all(|request| request.key.contains("the key of the provider")));
+}
+
+/// One backup of a lone node is restored twice: into a cluster of three, and then into an external NATS.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch() {
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
+    let backup = dir.path().join("backup");
+    let (secrets, mut issued) = lone_node_is_lost(dir.path(), &backup, &provider).await;
+    let mut grows = async |node: &Node| {
+        let now = [epoch(node).await, seat_token(node, "alpha").await];
+        assert!(now.iter().zip(issued).all(|(now, before)| (before + 1..1 << 53).contains(now)), "{issued:?} {now:?}");
+        must(node, &["config", "reload", "--wait"], "").await;
+        issued = [epoch(node).await, seat_token(node, "alpha").await];
+    };
+
+    let mut files = Fleet::new(&dir.path().join("three"), 3);
+    files.files.iter_mut().for_each(|file| file["secrets"] = secrets.clone());
+    let nodes = files.start_all().await;
+    let told = must(&nodes[1], &["restore", text(&backup)], "").await;
+    assert!(told.contains("are taken back"), "{told}");
+    for node in &nodes {
+        node.serves(&epoch(&nodes[1]).await.into()).await;
+    }
+    has_everything(&nodes[1], &provider).await;
+    grows(&nodes[1]).await;
+    refused(&nodes[0], &["restore", text(&backup)], 3, "this backup was restored into it").await;
+    drop(nodes);
+
+    let external = External::with_secrets(&dir.path().join("external"), secrets).await;
+    must(&external.node, &["restore", text(&backup)], "").await;
+    epoch(&external.node).await;
+    has_everything(&external.node, &provider).await;
+    grows(&external.node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
+    configure(&source.node, "Acme", "http://127.0.0.1:1").await;
+    must(&source.node, &["backup", text(&backup)], "").await;
+    let before = epoch(&source.node).await;
+    refused(&source.node, &["restore", text(&backup)], 3, "the store has data: the bucket config").await;
+    assert_eq!(source.store.config().target().await.unwrap().unwrap().epoch, before);
+
+    let material = base64_simd::STANDARD.encode_to_string([8; 32]);
+    for (id, words) in [("k2", "lacks the key \"k1\""), ("k1", "material")] {
+        let secrets = json!({"keys": [{"id": id, "material": material}]});
+        let target = External::with_secrets(&dir.path().join(id), secrets).await;
+        refused(&target.node, &["restore", text(&backup)], 3, words).await;
+        assert_eq!(token(&target.store, "lock:a").await, 1, "no floor was set");
+        must(&target.node, &["secrets", "set", "OTHER"], "a value").await;
+        refused(&target.node, &["restore", text(&backup)], 3, "the bucket secrets has the record OTHER").await;
+    }
+}
+
+/// The backup has a closed channel, and its ask still in the inbox. That is how it finds an answer that was sent meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restore() {
+    use coordproto::record::channel::Channel;
+    use coordproto::record::delivery::Delivery;
+
+    const ASK: &str = "ask-00c0ffee00c0ffee-1";
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
+    let (External { store, node, .. }, backup) =
+        (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
+    configure(&node, "Acme", &provider.url).await;
+    must(&node, &["seats", "pause", "beta", "--why", "a test"], "").await;
+    let ask = Delivery { id: ASK.into(), from: "seat:alpha".into(), text: "How many?".into(), at: store.now() };
+    store.inbox().send("beta", &ask).await.unwrap();
+    let answered = Channel { messages: 2, closed_at: Some(ask.at), ..Channel::open(ASK, "alpha", "beta", ask.at) };
+    store.channels().put(&answered).await.unwrap();
+    must(&node, &["backup", text(&backup)], "").await;
+
+    let target = External::start(&dir.path().join("target")).await;
+    must(&target.node, &["restore", text(&backup)], "").await;
+    epoch(&target.node).await;
+    must(&target.node, &["seats", "resume", "beta"], "").await;
+    let path = "/seats/alpha/messages/answer-00c0ffee00c0ffee-1";
+    until(&target.node, path, |message| message["outcome"]["reply"].as_str().map(drop)).await;
+    let answer = format!("[The answer to {ASK}:]\ndone");
+    assert_eq!(provider.requests().iter().filter(|request| request.last().ends_with(&answer)).count(), 1);
+}
+
+/// A clock that is behind the tokens of the backup, and a live node that does not know the marker.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_with_a_slow_clock_or_beside_release_0_1_0_is_refused() {
+    use coordproto::backup::Manifest;
+    use coordproto::key::Key;
+    use engine::store::{Bucket, Expect, Write};
+
+    let dir = tempfile::tempdir().unwrap();
+    let (External { store, node, .. }, backup) = (External::start(dir.path()).await, dir.path().join("backup"));
+    let mut manifest: Manifest =
+        serde_json::from_str(&must(&node, &["backup", text(&backup), "--output", "json"], "").await).unwrap();
+    manifest.highest = (store.now() + Duration::from_secs(3600)).as_microsecond().unsigned_abs();
+    manifest.ended_at = store.now() + Duration::from_secs(7200);
+    manifest.checksum = manifest.digest();
+    let (status, told) = send(&node, Method::PUT, "/restore/7", serde_json::to_vec(&manifest).unwrap()).await;
+    assert!(status == 409 && told.contains("Set the clock"), "{told}");
+
+    let presence = json!({"resource": "node:old", "owner": "old:1", "epoch": 1, "ttl_ms": 15_000, "protocol": 3});
+    let (_, leases) = store.buckets().iter().find(|(slot, _)| slot.name == "leases").unwrap();
+    let (key, write) = (Key::parse("node.old").unwrap(), Write::Value(presence.to_string().into()));
+    let _stored = leases.put(&key, write, Expect::Any).await.unwrap();
+    refused(&node, &["restore", text(&backup)], 3, "a store that is partly restored: old").await;
+}
+
+/// The backup of a cluster without `secrets.keys` is restored into five members with another secret. Two of them then fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
+    let (three, backup) = (Fleet::new(&dir.path().join("three"), 3), dir.path().join("backup"));
+    let nodes = three.start_all().await;
+    configure(&nodes[0], "Acme", &provider.url).await;
+    must(&nodes[2], &["backup", text(&backup)], "").await;
+    drop(nodes);
+
+    let mut five = Fleet::new(&dir.path().join("five"), 5);
+    five.files.iter_mut().for_each(|file| file["stream"]["cluster"]["secret"] = "the secret of another fleet".into());
+    five.files[0]["secrets"] = json!({"previous_cluster_secret": three.files[0]["stream"]["cluster"]["secret"]});
+    let mut nodes = five.start_all().await;
+    refused(&nodes[1], &["restore", text(&backup)], 3, "previous_cluster_secret").await;
+    // This member must later catch up over the lifted sequences.
+    stop(&mut nodes[4]).await;
+    must(&nodes[0], &["restore", text(&backup)], "").await;
+    nodes[4] = five.start(4, &[]);
+    let restored = epoch(&nodes[0]).await;
+    nodes[4].serves(&restored.into()).await;
+    stop(&mut nodes[0]).await;
+    stop(&mut nodes[1]).await;
+    must(&nodes[4], &["seats", "send", "alpha", "hello", "--wait"], "").await;
+    assert!(seat_token(&nodes[4], "alpha").await > 1 << 48);
+}
+
+/// A lone node with a secret starts again without its key file.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_its_check_warn_of_a_missing_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let (files, [whole, lacking]) =
+        (Fleet::new(&dir.path().join("lone"), 1), ["whole", "lacking"].map(|name| dir.path().join(name)));
+    let mut node = files.start_all().await.remove(0);
+    must(&node, &["secrets", "set", "KEY"], "a value").await;
+    let key = until(&node, "/secrets", |all| all["secrets"][0]["key_id"].as_str().map(str::to_owned)).await;
+    assert!(!must(&node, &["backup", text(&whole)], "").await.contains("warning"));
+    stop(&mut node).await;
+
+    fs::remove_file(files.home(0).join("node.db.key")).unwrap();
+    let node = files.start(0, &[]);
+    node.until("it names the key", ROUTED, |health| health["faults"].to_string().contains("key_missing")).await;
+    for args in [&["backup", text(&lacking)][..], &["backup", "--verify", text(&lacking)]] {
+        let told = must(&node, args, "").await;
+        assert!(told.contains("warning") && told.contains(&key) && !told.contains("seals nothing"), "{told}");
+    }
+}

@@ -1,0 +1,84 @@
+//! A JetStream domain behind a leaf node, and two fleets in one account.
+
+use bytes::Bytes;
+use coordproto::api::Put;
+use coordproto::api::requests::{Storage, StreamConfig};
+use engine::jetstream::{BatchGet, Values, Write};
+use kit::run;
+use serde_json::json;
+
+use super::{Hub, JETSTREAM, Server, client_of, connect, serving};
+use crate::CREWLET;
+
+/// The node reaches only a leaf node, which has a JetStream of its own. The fleet's records belong into the hub.
+#[tokio::test]
+async fn node_behind_a_leaf_keeps_its_records_in_the_domain() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Hub::start(dir.path()).await;
+    let leaf = hub.leaf("leaf").await;
+    let unsure = client_of(dir.path(), &leaf.url, json!({"domain": "hub"})).start(0, &[]).fails_with(1).await;
+    assert!(unsure.contains("stream.replicas"), "the node does not guess that the hub is one server: {unsure}");
+    let node = serving(&client_of(dir.path(), &leaf.url, json!({"domain": "hub", "replicas": 1})), &[]).await;
+    let (exit, told) = node.crewlet(&["fleet"], "").await;
+    assert!(exit == 0 && told.contains("n1"), "{told}");
+    let args = ["lock", "job", "--url", &leaf.url, "--domain", "hub", "--replicas", "1", "--", "true"];
+    assert_eq!(run(CREWLET, &args, &[], "").await, (0, String::new()));
+    for (domain, has_records) in [(Some("hub"), true), (None, false)] {
+        let link = connect(domain, std::slice::from_ref(&leaf.url)).await;
+        let info = link.info("KV_crewlet_config", None, link.deadline()).await.unwrap();
+        assert_eq!(info.map(|info| info.messages > 0), has_records.then_some(true), "{domain:?}");
+    }
+}
+
+/// Each kind of request crosses the leaf node. The scans are larger than one window of flow control and one pull.
+#[tokio::test]
+async fn writes_reads_direct_gets_and_consumers_cross_the_leaf() {
+    const RECORDS: u64 = 48;
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Hub::start(dir.path()).await;
+    let leaf = hub.leaf("leaf").await;
+    let link = connect(Some("hub"), std::slice::from_ref(&leaf.url)).await;
+    let (config, by) = (StreamConfig::bucket("b", std::time::Duration::ZERO, Storage::File, 1), link.deadline());
+    link.create_stream(&config, by).await.unwrap();
+    // The hub announces the new stream's subjects to the leaf node before this reply.
+    link.info("KV_b", None, by).await.unwrap().unwrap();
+    let (value, subject) = (Bytes::from(vec![7; 256 << 10]), |n: u64| format!("$KV.b.k{n}"));
+    for n in 1..=RECORDS {
+        let put = link.put(&subject(n), Write::at(0), value.clone(), by).await.unwrap();
+        assert_eq!(put, Put::Stored { revision: n, duplicate: false });
+    }
+    assert!(matches!(link.put(&subject(1), Write::at(0), Bytes::new(), by).await.unwrap(), Put::Refused(_)));
+    assert_eq!(link.last("KV_b", &subject(2), 0, by).await.unwrap().unwrap().value, value);
+    let BatchGet::Snapshot(got) = link.last_many("KV_b", &[subject(3), subject(4)], by).await.unwrap() else {
+        panic!()
+    };
+    assert_eq!(got.records.iter().map(|record| &*record.subject).collect::<Vec<_>>(), [subject(3), subject(4)]);
+
+    let mut scan = link.pass("KV_b", "$KV.b.>", Values::With, by).await.unwrap();
+    for n in 1..=RECORDS {
+        assert_eq!(&*scan.next(by).await.unwrap().record.subject, subject(n));
+    }
+    scan.end(by).await.unwrap();
+    let mut pulled = Vec::new();
+    let scan = link.drain("KV_b", ">", by, |record| pulled.push(record.subject.to_string())).await.unwrap();
+    scan.end(by).await.unwrap();
+    assert_eq!(pulled, (1..=RECORDS).map(subject).collect::<Vec<_>>());
+    assert_eq!(link.purge("KV_b", &subject(1), None, by).await.unwrap(), 1);
+}
+
+/// Two nodes with one id and different prefixes share an account.
+#[tokio::test]
+async fn fleets_with_different_prefixes_share_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), "nats", JETSTREAM).await;
+    let _blue = serving(&client_of(&dir.path().join("blue"), &server.url, json!({"prefix": "blue"})), &[]).await;
+    let green = client_of(&dir.path().join("green"), &server.url, json!({"prefix": "green"})).start(0, &[]);
+    green.logged("node_started", 1).await;
+    assert_eq!(green.get("/config").await.unwrap().0, 404, "it has no company");
+    let args = ["lock", "job", "--url", &server.url, "--prefix", "blue", "--", "true"];
+    assert_eq!(run(CREWLET, &args, &[], "").await, (0, String::new()));
+    let link = connect(None, std::slice::from_ref(&server.url)).await;
+    for (stream, exists) in [("KV_blue_leases", true), ("KV_green_leases", true), ("KV_crewlet_leases", false)] {
+        assert_eq!(link.info(stream, None, link.deadline()).await.unwrap().is_some(), exists, "{stream}");
+    }
+}

@@ -1,0 +1,84 @@
+//! What real nodes say and do when a disk, a broker, a link or a node fails.
+#![cfg(target_os = "linux")]
+
+mod damage;
+mod database;
+mod disk;
+mod links;
+pub(crate) mod means;
+mod members;
+mod overload;
+mod sound;
+
+use std::path::Path;
+use std::time::Duration;
+
+use kit::{Fleet, Node, ROUTED};
+use means::{brokers, limit_files, until_told};
+use rustix::process::{Pid, Signal};
+use serde_json::{Value, json};
+
+/// The files of a fleet whose leases are short, so that the nodes look often.
+fn fleet(dir: &Path, members: usize, lease_ttl: u64) -> Fleet {
+    let mut fleet = Fleet::new(dir, members);
+    for file in &mut fleet.files {
+        file["coordination"] = json!({"lease_ttl_seconds": lease_ttl});
+    }
+    fleet
+}
+
+async fn fleet_says(node: &Node, text: &str) -> String {
+    until_told(node, &["fleet"], "", |exit, told| exit == 0 && told.contains(text)).await
+}
+
+/// Activates a company with the seat `ada`.
+async fn activate(node: &Node) {
+    let provider = json!({"base_url": "http://127.0.0.1:1", "model": "m", "api_keys": ["k"]});
+    let company = json!({"name": "Acme", "providers": {"main": provider}, "roles": {"ada": {}}});
+    until_told(node, &["config", "apply", "-", "--force"], &company.to_string(), |exit, _| exit == 0).await;
+}
+
+async fn pause(node: &Node) {
+    until_told(node, &["seats", "pause", "ada", "--why", "on purpose"], "", |exit, _| exit == 0).await;
+}
+
+/// The first fault of a kind in an answer of `/health`.
+fn fault<'a>(health: &'a Value, kind: &str) -> Option<&'a Value> {
+    health["faults"].as_array().unwrap().iter().find(|fault| fault["kind"] == kind)
+}
+
+/// Waits until `/health` names a fault of this kind, and returns the fault.
+async fn named(node: &Node, kind: &str) -> Value {
+    let health = node.until(kind, ROUTED, |health| fault(health, kind).is_some()).await;
+    assert_ne!(health["status"], "ok");
+    fault(&health, kind).unwrap().clone()
+}
+
+async fn well(node: &Node) {
+    node.until("it has no fault", ROUTED, |health| health["status"] == "ok" && health["faults"] == json!([])).await;
+}
+
+async fn metric(node: &Node, name: &str) -> String {
+    sample(node, name).await.unwrap()
+}
+
+async fn sample(node: &Node, name: &str) -> Option<String> {
+    let page = node.http.get(format!("{}/metrics", node.url)).send().await.unwrap().text().await.unwrap();
+    page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).map(str::to_owned)
+}
+
+/// Ends a node with this signal, and waits until its broker has ended too.
+async fn end(node: &mut Node, signal: Signal) {
+    let broker = brokers(node).pop();
+    node.signal(signal);
+    node.ended().await;
+    let runs = |pid: Pid| {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
+        stat.is_ok_and(|stat| !stat.contains(") Z "))
+    };
+    let by = node.env.now() + ROUTED;
+    while broker.is_some_and(runs) {
+        assert!(node.env.now() < by, "the broker does not end");
+        node.env.sleep(Duration::from_millis(20)).await;
+    }
+}

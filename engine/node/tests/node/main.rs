@@ -1,0 +1,29 @@
+//! The program `crewlet`, as real processes. These tests mostly wait, so they share one program and overlap.
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
+
+mod access;
+mod backup;
+mod broker_cli;
+mod documents;
+mod external;
+mod faults;
+mod gauges;
+mod limits;
+mod live;
+mod lock_cli;
+mod members;
+mod metrics;
+mod node_file;
+mod process;
+mod prometheus;
+mod run;
+mod saved;
+mod sealed;
+#[allow(dead_code, reason = "only the node verifies signatures")]
+#[path = "../../src/inbox/signature.rs"]
+mod signature;
+mod stored;
+mod terminal;
+mod together;
+
+const CREWLET: &str = env!("CARGO_BIN_EXE_crewlet");

@@ -1,0 +1,83 @@
+//! The members of a cluster: where they listen, and how a fleet grows, replaces one, and rotates its secret.
+#![cfg(target_os = "linux")]
+
+mod addresses;
+mod changes;
+mod growth;
+
+use std::time::Duration;
+
+use engine::env::Env;
+use kit::{Fleet, Node, ROUTED, free_port};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+/// Repeats a command until it succeeds, and returns its output.
+async fn succeeds(node: &Node, args: &[&str], input: &str) -> String {
+    node.eventually(async || match node.crewlet(args, input).await {
+        (0, told) => Ok(told),
+        (exit, told) => Err(format!("{args:?}: {exit}: {told}")),
+    })
+    .await
+}
+
+async fn joined(node: &Node) {
+    node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+}
+
+async fn stop(node: &mut Node, signal: Signal) {
+    node.signal(signal);
+    node.ended().await;
+}
+
+/// Stops a node in order, and starts it with its current file.
+async fn restart(fleet: &Fleet, nodes: &mut [Node], index: usize) {
+    stop(&mut nodes[index], Signal::INT).await;
+    nodes[index] = fleet.start(index, &[]);
+    joined(&nodes[index]).await;
+}
+
+/// A client of the node's own broker.
+async fn client(node: &Node) -> engine::Coordination {
+    let file = node.read("broker/server/nats.conf");
+    let password = file.split("user: \"crewlet\", password: \"").nth(1).unwrap().split('"').next().unwrap();
+    let url = format!("nats://crewlet:{password}@127.0.0.1:{}", node.read("broker/port").trim());
+    node.eventually(async || engine::connect(&url).await.map_err(|error| error.to_string())).await
+}
+
+/// Waits until every bucket has `count` current replicas, all on these members.
+async fn replicated(node: &Node, count: usize, members: &[&str]) {
+    let client = client(node).await;
+    node.eventually(async || {
+        let buckets = client.replicas().await.map_err(|error| error.to_string())?;
+        assert_eq!(buckets.len(), 24);
+        let short = buckets.iter().find(|(_, replicas)| {
+            replicas.len() != count
+                || !replicas.iter().all(|replica| replica.current && members.contains(&&*replica.name))
+        });
+        short.map_or(Ok(()), |bucket| Err(format!("{bucket:?}")))
+    })
+    .await;
+}
+
+/// Waits until every bucket has a leader, and a write through this node succeeds.
+async fn works(node: &Node) {
+    let client = client(node).await;
+    node.eventually(async || client.replicas().await.map_err(|error| error.to_string())).await;
+    succeeds(node, &["secrets", "set", "WRITTEN"], "a value").await;
+}
+
+/// The details of a node's faults `members_differ`.
+fn differences(health: &Value) -> String {
+    let faults = health["faults"].as_array().unwrap().iter().filter(|fault| fault["kind"] == "members_differ");
+    faults.map(|fault| fault["detail"].as_str().unwrap()).collect::<Vec<_>>().join("\n")
+}
+
+/// Changes a key of `stream.cluster` in every file. `Null` removes it.
+fn set(fleet: &mut Fleet, key: &str, value: &Value) {
+    for file in &mut fleet.files {
+        let cluster = file["stream"]["cluster"].as_object_mut().unwrap();
+        cluster.insert(key.to_owned(), value.clone());
+        cluster.retain(|_, value| !value.is_null());
+    }
+}

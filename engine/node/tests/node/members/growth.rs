@@ -1,0 +1,206 @@
+//! A node that ran alone becomes one of three.
+
+use std::path::Path;
+
+use kit::provider::{Provider, Reply};
+
+use super::*;
+
+/// A fleet whose n1 ran alone, and has stopped.
+struct Lone {
+    fleet: Fleet,
+    provider: Provider,
+    budgets: Value,
+    token: u64,
+}
+
+async fn next_token(node: &Node) -> u64 {
+    let client = client(node).await;
+    let lease = node.eventually(async || {
+        client.wait_for("worker:job", Duration::from_secs(10)).await.map_err(|error| error.to_string())
+    });
+    lease.await.token()
+}
+
+async fn budgets(node: &Node) -> Value {
+    node.eventually(async || match node.get("/budgets").await {
+        Some((200, budgets)) => Ok(budgets),
+        other => Err(format!("{other:?}")),
+    })
+    .await
+}
+
+impl Lone {
+    /// n1 gets a secret, a finished turn with its spend, a pause, a waiting message and a fencing token.
+    async fn new(dir: &Path) -> Lone {
+        let mut fleet = Fleet::new(dir, 3);
+        let cluster = fleet.files[0]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
+        let provider = Provider::start(|_| Reply::Says("noted".to_owned())).await;
+        let mut node = fleet.start(0, &[]);
+        joined(&node).await;
+        let company = json!({
+            "name": "Acme",
+            "providers": {"p": {"base_url": provider.url, "model": "m", "api_keys": ["${LLM_KEY}"]}},
+            "roles": {"ada": {}},
+        });
+        succeeds(&node, &["secrets", "set", "LLM_KEY"], "the provider's key").await;
+        succeeds(&node, &["config", "apply", "-", "--wait"], &company.to_string()).await;
+        let unspent = budgets(&node).await;
+        succeeds(&node, &["seats", "send", "ada", "worked alone", "--wait"], "").await;
+        succeeds(&node, &["seats", "pause", "ada", "--why", "we grow"], "").await;
+        succeeds(&node, &["seats", "send", "ada", "waits for the cluster"], "").await;
+        let (budgets, token) = (budgets(&node).await, next_token(&node).await);
+        assert_ne!(budgets, unspent);
+        stop(&mut node, Signal::INT).await;
+        fleet.files[0]["stream"]["cluster"] = cluster;
+        Lone { fleet, provider, budgets, token }
+    }
+
+    /// Finds everything through this node, and works the waiting message.
+    async fn is_all_in(&self, node: &Node) {
+        assert_eq!(budgets(node).await, self.budgets);
+        assert!(next_token(node).await > self.token);
+        assert!(succeeds(node, &["explain", "seat", "ada"], "").await.contains("we grow"));
+        assert_eq!(self.provider.requests().len(), 1);
+        let revealed = node.get("/secrets?reveal=true").await.unwrap().1;
+        assert_eq!(revealed["secrets"][0]["value"], "the provider's key", "{revealed}");
+        succeeds(node, &["seats", "resume", "ada"], "").await;
+        let turn = node.eventually(async || self.provider.requests().into_iter().nth(1).ok_or_else(String::new)).await;
+        assert!(turn.last().contains("waits for the cluster") && turn.body.to_string().contains("worked alone"));
+    }
+}
+
+/// The lone node's file gets `[stream.cluster]`. The two new nodes start before it, and it stops after the growth.
+#[tokio::test(flavor = "multi_thread")]
+async fn lone_node_brings_everything_into_its_new_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let lone = Lone::new(dir.path()).await;
+    let new = [1, 2].map(|index| lone.fleet.start(index, &[]));
+    let waits = |health: &Value| health["waiting_for"].as_str().is_some_and(|what| what.ends_with("answer from n1"));
+    new[0].until("it waits for n1", ROUTED, waits).await;
+    let mut n1 = lone.fleet.start(0, &[]);
+    for node in new.iter().chain([&n1]) {
+        joined(node).await;
+    }
+    replicated(&n1, 3, &["n1", "n2", "n3"]).await;
+    assert!(n1.home.join("broker/alone/server/data").exists() && !n1.home.join("broker/growing").exists());
+    stop(&mut n1, Signal::INT).await;
+    lone.is_all_in(&new[1]).await;
+}
+
+/// The lone node starts first. It is killed during its export, while it waits for the others, and during its import.
+#[tokio::test(flavor = "multi_thread")]
+async fn growth_continues_after_a_kill_at_each_step() {
+    let dir = tempfile::tempdir().unwrap();
+    let lone = Lone::new(dir.path()).await;
+    let mut new = Vec::new();
+    // A step may be over before a probe sees it. Each list has the later ones too.
+    for steps in [&["the export", "no answer from"][..], &["no answer from"], &["the import", "serves"]] {
+        let mut n1 = lone.fleet.start(0, &[]);
+        if steps.contains(&"the import") {
+            new.extend([1, 2].map(|index| lone.fleet.start(index, &[])));
+        }
+        let reached =
+            |health: &Value| steps.iter().any(|step| health["waiting_for"].as_str().unwrap_or("serves").contains(step));
+        n1.until(steps[0], ROUTED, reached).await;
+        stop(&mut n1, Signal::KILL).await;
+    }
+    let n1 = lone.fleet.start(0, &[]);
+    for node in new.iter().chain([&n1]) {
+        joined(node).await;
+    }
+    lone.is_all_in(&new[0]).await;
+}
+
+/// The lone node takes the place of a member in a cluster that has a company.
+#[tokio::test(flavor = "multi_thread")]
+async fn growth_into_a_cluster_with_data_is_refused_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut lone = Lone::new(dir.path()).await;
+    let file = lone.fleet.files[0].clone();
+    lone.fleet.files[0]["stream"]["store_dir"] = json!("other");
+    lone.fleet.files[0]["store"]["path"] = json!("other.db");
+    let mut nodes = lone.fleet.start_all().await;
+    succeeds(&nodes[1], &["config", "apply", "-"], "name: Other").await;
+    stop(&mut nodes[0], Signal::INT).await;
+
+    lone.fleet.files[0] = file;
+    let mut n1 = lone.fleet.start(0, &[]);
+    assert_eq!(n1.ended().await, Some(3), "{}", n1.read("log"));
+    let aside = n1.home.join("broker/alone");
+    assert!(n1.read("log").contains(&format!("set stream.store_dir to {}", aside.display())), "{}", n1.read("log"));
+    assert!(succeeds(&nodes[1], &["config", "show"], "").await.contains("Other"));
+
+    // The helpers of this file look for the broker in its usual place.
+    std::fs::rename(n1.home.join("broker"), n1.home.join("refused")).unwrap();
+    std::os::unix::fs::symlink("refused/alone", n1.home.join("broker")).unwrap();
+    lone.fleet.files[0]["stream"] = json!({"store_dir": "refused/alone"});
+    let n1 = lone.fleet.start(0, &[]);
+    joined(&n1).await;
+    lone.is_all_in(&n1).await;
+}
+
+/// Starts a node that ends with status 3, and finds the advice in its log.
+async fn is_refused(fleet: &Fleet, index: usize, advice: &str) {
+    let mut node = fleet.start(index, &[]);
+    assert_eq!(node.ended().await, Some(3), "{}", node.read("log"));
+    assert!(node.read("log").contains(advice), "{}", node.read("log"));
+}
+
+/// Starts a node that exports its records, and then waits for members that do not run.
+async fn waits_with_its_export(fleet: &Fleet, index: usize) -> Node {
+    let node = fleet.start(index, &[]);
+    let waits = |health: &Value| health["waiting_for"].as_str().is_some_and(|what| what.contains("no answer from"));
+    node.until("it waits for the others", ROUTED, waits).await;
+    node
+}
+
+/// n2 was tried alone too, before both files got `[stream.cluster]`.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_lone_nodes_are_told_to_choose_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut lone = Lone::new(dir.path()).await;
+    let cluster = lone.fleet.files[1]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
+    let mut n2 = lone.fleet.start(1, &[]);
+    joined(&n2).await;
+    stop(&mut n2, Signal::INT).await;
+    lone.fleet.files[1]["stream"]["cluster"] = cluster;
+
+    let mut both = [waits_with_its_export(&lone.fleet, 0).await, lone.fleet.start(1, &[])];
+    let is_told = |node: &Node| node.read("log").contains("also ran alone");
+    let told = both[1].eventually(async || both.iter().position(is_told).ok_or_else(String::new)).await;
+    assert_eq!(both[told].ended().await, Some(3));
+    if both[1 - told].child.try_wait().unwrap().is_none() {
+        stop(&mut both[1 - told], Signal::INT).await;
+    }
+
+    std::fs::remove_dir_all(n2.home.join("broker/growing")).unwrap();
+    let nodes = lone.fleet.start_all().await;
+    lone.is_all_in(&nodes[1]).await;
+}
+
+/// The cluster's name has a typing error. The operator corrects it, runs the node alone on `alone/` for a while, and then goes
+/// back to the first directory, whose export is now outdated.
+#[tokio::test(flavor = "multi_thread")]
+async fn unfinished_growth_names_the_directory_with_the_latest_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut lone = Lone::new(dir.path()).await;
+    let corrected = lone.fleet.files[0].clone();
+    lone.fleet.files[0]["stream"]["cluster"]["name"] = json!("flet");
+    let mistyped = lone.fleet.files[0].clone();
+    let mut n1 = waits_with_its_export(&lone.fleet, 0).await;
+    stop(&mut n1, Signal::INT).await;
+    let aside = n1.home.join("broker/alone");
+
+    lone.fleet.files[0] = corrected;
+    is_refused(&lone.fleet, 0, &format!("set stream.store_dir to {}, which has the records", aside.display())).await;
+
+    lone.fleet.files[0]["stream"] = json!({"store_dir": aside});
+    let mut n1 = lone.fleet.start(0, &[]);
+    joined(&n1).await;
+    assert_eq!(budgets(&n1).await, lone.budgets);
+    stop(&mut n1, Signal::INT).await;
+
+    lone.fleet.files[0] = mistyped;
+    is_refused(&lone.fleet, 0, "since the export. To bring its records").await;
+}

@@ -1,0 +1,101 @@
+//! A node under a service manager, and as process 1 of a container.
+
+use std::process::Stdio;
+
+use rustix::process::{Pid, kill_process};
+use tokio::net::UnixDatagram;
+use tokio::process::Command;
+
+use super::*;
+
+/// The socket on which a service manager listens.
+struct Manager {
+    socket: UnixDatagram,
+    path: String,
+}
+
+impl Manager {
+    fn listen(dir: &Path) -> Manager {
+        let path = dir.join("notify");
+        Manager { socket: UnixDatagram::bind(&path).unwrap(), path: path.display().to_string() }
+    }
+
+    fn start(&self, fleet: &Fleet) -> Node {
+        fleet.start(0, &[("NOTIFY_SOCKET", self.path.as_str()), ("WATCHDOG_USEC", "400000")])
+    }
+
+    /// Waits for these messages, in this order.
+    async fn hears(&self, messages: &[&str]) {
+        let (env, mut buffer) = (Env::system(), vec![0; 4096]);
+        let by = env.now() + ROUTED;
+        for message in messages {
+            loop {
+                let length = env.within(by, self.socket.recv(&mut buffer)).await.expect(message).unwrap();
+                if String::from_utf8_lossy(&buffer[..length]).contains(message) {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+const PULSE: &str = "WATCHDOG=1";
+
+#[tokio::test]
+async fn manager_hears_the_watchdog_while_the_node_waits_for_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = Manager::listen(dir.path());
+    let _node = manager.start(&Fleet::new(dir.path(), 3));
+    manager.hears(&["EXTEND_TIMEOUT_USEC=", "STATUS=waits for the fleet's broker", PULSE, PULSE, PULSE]).await;
+}
+
+#[tokio::test]
+async fn manager_hears_the_watchdog_while_the_node_serves_and_drains() {
+    let dir = tempfile::tempdir().unwrap();
+    let manager = Manager::listen(dir.path());
+    let node = manager.start(&Fleet::in_memory(dir.path()));
+    manager.hears(&["READY=1", PULSE, PULSE, PULSE]).await;
+    node.signal(Signal::TERM);
+    manager.hears(&["STOPPING=1", PULSE, PULSE, PULSE]).await;
+}
+
+/// The children of a process, those that have ended too.
+fn children(parent: u32) -> Vec<u32> {
+    let child = |entry: fs::DirEntry| {
+        let status = fs::read_to_string(entry.path().join("status")).ok()?;
+        status.contains(&format!("\nPPid:\t{parent}\n")).then(|| entry.file_name().to_str()?.parse().ok())?
+    };
+    fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
+}
+
+/// `crewlet run` is process 1 of a namespace. An MCP server leaves orphans, and ends with status 7.
+#[tokio::test]
+#[ignore = "needs the right to create namespaces"]
+async fn process_one_reaps_orphans_and_leaves_the_node_its_exit_statuses() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = Fleet::new(dir.path(), 1);
+    // This start writes the node file. The namespace then takes the place of the process.
+    let mut node = fleet.start(0, &[]);
+    node.child.kill().await.unwrap();
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", env!("CARGO_BIN_EXE_crewlet"), "run"]);
+    unshare.arg(node.home.join("node.yaml")).env_remove("RUST_LOG").stdout(Stdio::null());
+    node.child = unshare.stderr(fs::File::create(node.home.join("log")).unwrap()).kill_on_drop(true).spawn().unwrap();
+    node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+    let [init] = children(node.child.id().unwrap())[..] else { panic!("unshare has one child") };
+
+    let (mut document, end) = (company(1), dir.path().join("end"));
+    let script = "for n in 1 2 3; do (until [ -e \"$0\" ]; do sleep 0.05; done &); done; \
+                  until [ -e \"$0\" ]; do sleep 0.05; done; exit 7";
+    let script = format!("[ ! -e \"$0\" ] || exit 7; {script}");
+    document["mcp_servers"] = json!({"orphans": {"command": "sh", "args": ["-c", script, end]}});
+    apply(&node, &document).await;
+    until("process 1 has the node and three orphans", async || children(init).len() >= 4).await;
+    fs::write(&end, "").unwrap();
+    until("the orphans are reaped", async || children(init).len() == 1).await;
+    until("the node has the server's status", async || node.read("log").contains("exit status: 7")).await;
+
+    kill_process(Pid::from_raw(init.cast_signed()).unwrap(), Signal::TERM).unwrap();
+    assert_eq!(node.ended().await, Some(0));
+    assert!(node.read("log").contains("node_stopped"), "{}", node.read("log"));
+}

@@ -1,0 +1,124 @@
+//! Real nodes whose secrets, tokens and certificates were saved on Windows.
+
+use engine::broker::{ClusterSettings, NodeBroker, NodeSettings, Secret};
+use engine::env::Env;
+use kit::provider::{Provider, Reply};
+use kit::{Authority, Fleet, Node, ROUTED, SOON, TOKEN, until};
+use serde_json::json;
+
+use super::*;
+
+const SECRET: &str = "a secret of the fleet";
+
+async fn joined(node: &Node) {
+    node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+}
+
+/// A signing secret in each encoding, by file and by HTTP, and one in a variable that ends in CR. The token's file has a byte
+/// order mark, and the variables of the command line end in CR.
+#[tokio::test]
+async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
+    let (files, provider) = (Files::new(), Provider::start(|_| Reply::Says("done".to_owned())).await);
+    let mut fleet = Fleet::new(files.0.path(), 1);
+    let token = files.write("token", Saved::Notepad.bytes(&format!("{TOKEN}\n")));
+    fleet.files[0]["stream"] = json!({"type": "memory"});
+    fleet.files[0]["logging"] = json!({"level": "verbose"});
+    fleet.files[0]["api"]["auth"]["tokens"] = json!([{"id": "ada", "token_file": token}]);
+    let node = fleet.start(0, &[("VARIABLE", "signing\r")]);
+    joined(&node).await;
+    let (api, as_saved) = (format!("{}\r", node.url), fs::read_to_string(&token).unwrap());
+    let variables = [("CREWLET_API", &*api), ("CREWLET_API_TOKEN", &*as_saved)];
+
+    let mut names = vec!["VARIABLE".to_owned()];
+    for (index, way) in WAYS.into_iter().enumerate() {
+        let (by_file, by_http) = (format!("FILE{index}"), format!("HTTP{index}"));
+        let file = files.write("secret", way.bytes("signing\n"));
+        let (exit, output) = run(CREWLET, &["secrets", "set", &by_file, "--file", text(&file)], &variables, "").await;
+        assert_eq!(exit, 0, "{output}");
+        // As a script sends it with `$(cat token)`.
+        let put = node.http.put(format!("{}/secrets/{by_http}", node.url)).bearer_auth(as_saved.trim_end());
+        assert_eq!(put.body(way.bytes("signing\n")).send().await.unwrap().status(), 204);
+        names.extend([by_file, by_http]);
+    }
+    let integration = |name: &String| (name.clone(), json!({"seat": "ada", "signing_secret": format!("${{{name}}}")}));
+    let document = json!({
+        "name": "Acme",
+        "providers": {"p": {"base_url": provider.url, "model": "m", "api_keys": ["k"]}},
+        "roles": {"ada": {}},
+        "integrations": names.iter().map(integration).collect::<serde_json::Map<_, _>>(),
+    });
+    let (exit, output) = run(CREWLET, &["config", "apply", "-", "--wait"], &variables, &document.to_string()).await;
+    assert_eq!(exit, 0, "{output}");
+    for name in &names {
+        let body = format!("order of {name};");
+        let post = node.http.post(format!("{}/webhooks/{name}", node.url));
+        let post = post.header("X-Signature", crate::signature::sign("signing", &body)).body(body);
+        assert_eq!(post.send().await.unwrap().status(), 202);
+    }
+    let is_heard =
+        |name| provider.requests().iter().any(|request| request.last().contains(&format!("order of {name};")));
+    let has_all = || names.iter().all(is_heard);
+    until(has_all, || node.read("log")).await;
+    let log = node.read("log");
+    assert!(
+        log.contains("setting_warning") && log.contains("http_listening"),
+        "the log is on, and names its level: {log}"
+    );
+}
+
+/// Each member has the secret and its route certificates in another encoding.
+#[tokio::test]
+#[ignore = "slow: starts a cluster"]
+async fn cluster_forms_from_files_saved_on_windows() {
+    let files = Files::new();
+    let (mut fleet, authority) = (Fleet::new(files.0.path(), 3), Authority::new(files.0.path(), "ca"));
+    for (index, way) in [Saved::Crlf, Saved::Notepad, Saved::PowerShell].into_iter().enumerate() {
+        let (certificate, key) = authority.issue(&format!("n{index}"));
+        let ca = files.write(&format!("ca{index}"), fs::read(&authority.file).unwrap());
+        let secret = files.write(&format!("secret{index}"), format!("{SECRET}\n"));
+        [&certificate, &key, &ca, &secret].into_iter().for_each(|file| way.again(file));
+        let cluster = fleet.files[index]["stream"]["cluster"].as_object_mut().unwrap();
+        cluster.remove("secret");
+        cluster.insert("secret_file".to_owned(), json!(secret));
+        cluster.insert("tls".to_owned(), json!({"certificate": certificate, "key": key, "ca": ca}));
+    }
+    let nodes = fleet.start_all().await;
+    let named = nodes.iter().map(|node| node.read("log").contains("the TLS files are read only at the start"));
+    assert_eq!(named.collect::<Vec<_>>(), [false, true, true]);
+}
+
+/// Release 0.1.0 derives the password of the routes from a variable with its final LF. Two brokers here do the same.
+#[tokio::test]
+#[ignore = "slow: starts a cluster"]
+async fn upgraded_member_joins_members_that_keep_the_line_end() {
+    let (env, files, exact) = (Env::system(), Files::new(), format!("{SECRET}\n"));
+    let mut fleet = Fleet::new(files.0.path(), 3);
+    let peers: std::collections::BTreeMap<String, String> =
+        serde_json::from_value(fleet.files[0]["stream"]["cluster"]["peers"].clone()).unwrap();
+    let released = ["n1", "n3"].map(async |name| {
+        let (listen, secret) = (peers[name].parse().unwrap(), Secret::new(&*exact));
+        let cluster = ClusterSettings { name: "fleet".to_owned(), listen, peers: peers.clone(), secret, tls: None };
+        let settings = NodeSettings { cluster: Some(cluster), ..NodeSettings::new(name) };
+        env.within(env.now() + SOON, Box::pin(NodeBroker::start(settings, env.clone()))).await.unwrap().unwrap()
+    });
+    let _released = futures_util::future::join_all(released).await;
+    fleet.files[1]["stream"]["cluster"]["secret"] = "${SECRET}".into();
+    joined(&fleet.start(1, &[("SECRET", &exact)])).await;
+}
+
+/// The certificate and the key of the API in UTF-16, and its authority for the command line too.
+#[tokio::test]
+async fn api_certificate_saved_on_windows_serves() {
+    let files = Files::new();
+    let (mut fleet, authority) = (Fleet::new(files.0.path(), 1), Authority::new(files.0.path(), "ca"));
+    let (certificate, key) = authority.issue("api");
+    [&certificate, &key, &authority.file].into_iter().for_each(|file| Saved::PowerShell.again(file));
+    fleet.files[0]["stream"] = json!({"type": "memory"});
+    fleet.files[0]["api"]["tls"] = json!({"certificate": certificate, "key": key});
+    let node = fleet.start(0, &[]);
+    until(|| node.read("out").contains("serves https://"), || node.read("log")).await;
+    let (api, ca) = (node.url.replace("http:", "https:"), format!("{}\r", text(&authority.file)));
+    let variables = [("CREWLET_API", &*api), ("CREWLET_API_CA", &*ca), ("CREWLET_API_TOKEN", TOKEN)];
+    let (exit, output) = run(CREWLET, &["secrets", "list"], &variables, "").await;
+    assert!(exit == 0 && output.starts_with("NAME"), "{output}");
+}

@@ -1,0 +1,257 @@
+//! The records of format 1. The sample of format 2 has the same ones.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::api::requests::Storage;
+use coordproto::record::budget::Scope;
+use coordproto::record::channel::Channel;
+use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::cooldown::Credential;
+use coordproto::record::custody::CustodyRecord;
+use coordproto::record::follow::Thread;
+use coordproto::record::integration::Integration;
+use coordproto::record::lease::EpochRecord;
+use coordproto::record::ledger::LedgerRecord;
+use coordproto::record::mailbox::Mailbox;
+use coordproto::record::objects::CollectionRecord;
+use coordproto::record::position::{Admission, Backup, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
+use coordproto::record::rebase::RebaseRecord;
+use coordproto::record::sandbox_run::SandboxRun;
+use coordproto::record::seat_pause::SeatPause;
+use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::status::{ApplyStatus, StatusRecord};
+use coordproto::tally::Usage;
+use coordproto::window::{Windows, Zone};
+use engine::env::Env;
+use engine::jetstream::{Jetstream, Options};
+use engine::lease::{Config, Leases};
+use engine::slots::budgets::Caps;
+use engine::slots::config::{Activation, Payload};
+use engine::slots::deliveries::Delivery;
+use engine::slots::fires::Fire;
+use engine::slots::follows::Following;
+use engine::slots::objects::BootRefused;
+use engine::slots::rate::Permit;
+use engine::slots::table::{Change, Create};
+use engine::store::nats::Nats;
+use engine::{Acquire, Coordination, Refusal};
+use serde_json::json;
+
+use super::sample::{AT, HOUR, LATER, Sample, records};
+
+/// Checks every record, and returns the open fleet.
+pub(crate) async fn read(sample: &Sample) -> Coordination {
+    // Opening a fleet writes the protocol key again, so this check comes first.
+    protocol(sample).await;
+    let fleet = engine::connect_to(sample.access()).node("n1").await.unwrap();
+    leases(sample, &fleet).await;
+    configuration(sample, &fleet).await;
+    limits(sample, &fleet).await;
+    work(sample, &fleet).await;
+    tables(sample, &fleet).await;
+    positions(sample, &fleet).await;
+    fleet
+}
+
+pub(crate) fn origin() -> Origin {
+    Origin { author: "ops".into(), author_kind: "operator".into(), source: "api".into(), created_at: AT }
+}
+
+fn windows() -> Windows {
+    Windows::at(AT, &Zone::parse("zone", "Europe/Berlin").unwrap()).unwrap()
+}
+
+pub(crate) fn spent(usage: &Usage) -> [u64; 3] {
+    [usage.day.spent, usage.week.spent, usage.month.spent]
+}
+
+/// A process of a later protocol finds the stored leases through the protocol key.
+async fn protocol(sample: &Sample) {
+    let (access, env) = (sample.access(), Env::system());
+    let options = access.connect_options().await.unwrap();
+    let link = Box::pin(Jetstream::connect(env.clone(), access.urls(), options, Options::named("later"))).await;
+    let config = Config { protocol: 4, ..Config::default() };
+    let leases = Leases::open(env, &Nats::new(link.unwrap(), Storage::File), &config).await.unwrap();
+    let older = leases.older_protocol().await.unwrap();
+    sample.check("epochs", &["protocol.3"], older.map(|older| older.protocol), Some(3));
+}
+
+async fn leases(sample: &Sample, fleet: &Coordination) {
+    assert_eq!(fleet.lease_ttl(), HOUR, "the stored age is in force");
+    for (bucket, name, token, preferred, meta) in [
+        ("leases", "seat:ada", 3, Some("n1".to_owned()), None),
+        ("leases", "node:n1", 1, None, Some(json!({"zone": "a"}))),
+        ("duties", "worker:report", 2, None, None),
+    ] {
+        let (key, lease) = (name.replace(':', "."), fleet.holder(name).await.unwrap().unwrap());
+        let found = (lease.owner, lease.epoch, lease.protocol, lease.preferred, lease.meta, json!(lease.acquired_at));
+        let since = sample.json(bucket, &key)["acquired_at"].as_str().unwrap().into();
+        sample.check(bucket, &[&key], found, ("n1:1".to_owned(), token, 3, preferred, meta, since));
+    }
+    sample.check("leases", &["seat.bob"], fleet.holder("seat:bob").await.unwrap(), None);
+    sample.check("duties", &["worker.backup"], fleet.holder("worker:backup").await.unwrap(), None);
+    let seats: Vec<String> = fleet.list("seat").await.unwrap().iter().map(|seat| seat.resource.to_string()).collect();
+    // The listing skips the key of the barrier.
+    sample.check("leases", &["="], seats, vec!["seat:ada".into()]);
+
+    let mut hinted = fleet.hinted("seat").await.unwrap();
+    hinted.sort();
+    assert_eq!(hinted, ["seat:ada", "seat:bob"]);
+    counters(sample, &[("seat.ada", 3), ("seat.bob", 2), ("node.n1", 1), ("worker.report", 2), ("worker.backup", 3)]);
+}
+
+/// Decodes the stored fencing counters. Only a successful claim returns one, and some of these leases are held.
+pub(crate) fn counters(sample: &Sample, tokens: &[(&str, u64)]) {
+    for (key, token) in tokens {
+        let stored = sample.payload("epochs", key);
+        let counter = EpochRecord::decode(&stored).unwrap();
+        sample.check("epochs", &[key], (counter.resource.replace(':', "."), counter.epoch), (key.to_string(), *token));
+    }
+}
+
+async fn configuration(sample: &Sample, fleet: &Coordination) {
+    let target = fleet.config().target().await.unwrap().unwrap();
+    let found = (&*target.revision, target.epoch, target.origin, target.activated_at);
+    sample.check("config", &["pointer"], found, ("r2", 4, origin(), LATER));
+    let body = fleet.config().payload("r2").await.unwrap();
+    sample.check("config", &[sample.key("config", "body.r2.")], body, Payload::Body("second".into()));
+
+    let nodes = fleet.status().fleet().await.unwrap().nodes;
+    for (node, status, error) in
+        [("n1", ApplyStatus::Ok, ""), ("n2", ApplyStatus::Error, "no key"), ("n3", ApplyStatus::Degraded, "no tool")]
+    {
+        let found = nodes.iter().find(|found| found.node == node).map(|found| found.report.clone());
+        let report = StatusRecord { epoch: 4, revision: "r2".into(), status, error: error.into() };
+        sample.check("status", &[node], found, Some(report));
+    }
+
+    let secret =
+        Secret { name: "KEPT".into(), sealed: Sealed::new(&b"\x00\xffsealed"[..]).unwrap(), by: "ops".into(), at: AT };
+    sample.check("secrets", &["KEPT"], records(fleet.secrets().list().await.unwrap()), vec![secret]);
+}
+
+async fn limits(sample: &Sample, fleet: &Coordination) {
+    // Two of three permits are taken.
+    let allow = async || fleet.rate().allow("mail", 3, HOUR, AT).await.unwrap();
+    let permits = [allow().await, allow().await];
+    sample.check("rate", &[sample.key("rate", "mail")], permits, [Permit::Allowed, Permit::Refused]);
+
+    let cooling = fleet.cooldowns().active(AT).await.unwrap();
+    let found: Vec<_> = cooling.into_iter().map(|cooling| (cooling.credential, cooling.until)).collect();
+    let expected = vec![(Credential::new("main", b"test key").unwrap(), LATER)];
+    sample.check("cooldowns", &[sample.key("cooldowns", "main")], found, expected);
+
+    let usage = fleet.budgets().usage(&windows()).await.unwrap();
+    for (key, scope, tokens, refused_at) in [
+        ("org", Scope::Org, [380, 400, 407], None),
+        ("seat=3Aada", Scope::Seat("ada".into()), [30, 50, 57], None),
+        ("seat=3Abob", Scope::Seat("bob".into()), [150, 150, 150], Some(AT)),
+    ] {
+        let found =
+            usage.iter().find(|(found, _)| *found == scope).map(|(_, usage)| (spent(usage), usage.day.refused_at));
+        sample.check("budgets", &[key], found, Some((tokens, refused_at)));
+    }
+}
+
+/// The records that keep work from running twice.
+async fn work(sample: &Sample, fleet: &Coordination) {
+    let worked = fleet.ledger().worked("a|da", &["mail 1.ü", "mail 2"]).await.unwrap();
+    let expected = [("mail 1.ü".to_owned(), LedgerRecord { detail: "answered".into(), at: AT })].into();
+    sample.check("ledger", &[sample.key("ledger", "a")], worked.records(), &expected);
+
+    let claims = fleet.deliveries();
+    let claim =
+        async |id| claims.claim(&claims.attempt("shop", id).unwrap(), Duration::from_secs(60), AT).await.unwrap();
+    sample.check("claims", &["shop=7Cd1"], claim("d1").await, Delivery::Seen { until: LATER });
+    sample.check("claims", &["shop=7Cd2"], claim("d2").await, Delivery::First);
+
+    let fire = fleet.fires().claim_fire("ada/morning", LATER).await.unwrap();
+    sample.check("fires", &[sample.key("fires", "ada")], fire, Fire::Taken);
+
+    let rebase = RebaseRecord { seed: "seed1".into(), at: AT };
+    sample.check("rebases", &["seed1"], records(fleet.rebases().list().await.unwrap()), vec![rebase]);
+
+    let custody = CustodyRecord { batch: "b1".into(), node: "n1".into() };
+    sample.check("custody", &["b1"], records(fleet.custody().list().await.unwrap()), vec![custody]);
+
+    for (thread, expected) in [("t1", Following::Yes), ("t2", Following::No)] {
+        let found =
+            fleet.follows().following(&Thread { backend: "chat", handle: "ada", channel: "sales", thread }).await;
+        sample.check("follows", &[&format!("chat.ada.sales.{thread}")], found.unwrap(), expected);
+    }
+}
+
+async fn tables(sample: &Sample, fleet: &Coordination) {
+    let open = Channel { messages: 1, ..Channel::open("c1", "ada", "bob", AT) };
+    let closed = Channel { closed_at: Some(LATER), ..Channel::open("c2", "bob", "ada", AT) };
+    sample.check("channels", &["c1", "c2"], records(fleet.channels().list().await.unwrap()), vec![open, closed]);
+
+    let run = SandboxRun { turn: "t1".into(), content: Bytes::from_static(b"\xffbox") };
+    sample.check("sandbox_runs", &["t1"], records(fleet.sandbox_runs().list().await.unwrap()), vec![run]);
+
+    let shop = Integration { surface: "shop".into(), content: "registered".into() };
+    sample.check("integrations", &["shop"], records(fleet.integrations().list().await.unwrap()), vec![shop]);
+
+    let eve = Mailbox { absent_since: Some(AT), retiring_since: Some(LATER), ..Mailbox::new("eve") };
+    let found = records(fleet.mailboxes().list().await.unwrap());
+    sample.check("mailboxes", &["ada", "eve"], found, vec![Mailbox::new("ada"), eve]);
+
+    let differs = BootRefused::Differs { recorded: "s3".into(), own: "disk".into() };
+    sample.check("objects", &["backend"], fleet.objects().agree_backend("disk").await, Err(differs));
+    let collection = CollectionRecord { node: "n1".into(), at: AT, found: json!({"orphans": 2}) };
+    sample.check("objects", &["collection"], fleet.objects().collection().await.unwrap(), Some(collection));
+}
+
+fn pause(seat: &str) -> SeatPause {
+    SeatPause { handle: seat.into(), by: "ops".into(), why: "audit".into(), at: AT, turn_stopped: true }
+}
+
+async fn positions(sample: &Sample, fleet: &Coordination) {
+    let found = records(fleet.pauses().list().await.unwrap());
+    sample.check("positions", &["seat_pause.ada", "seat_pause.bob"], found, vec![pause("ada")]);
+
+    let (all, at, log) = (fleet.positions(), AT, |at: u64| [("log".to_owned(), at)].into());
+    let node = NodePosition { node: "n1".into(), domain: "log".into(), applied: 40, at };
+    sample.check("positions", &["node.n1.log"], records(all.nodes.list().await.unwrap()), vec![node]);
+    let hold = Hold { id: "h1".into(), by: "ops".into(), pins: log(30), at };
+    sample.check("positions", &["hold.h1"], records(all.holds.list().await.unwrap()), vec![hold]);
+    let backup = Backup { owner: "n1".into(), backup: "b1".into(), covers: log(20), at };
+    sample.check("positions", &["backup.n1"], records(all.backups.list().await.unwrap()), vec![backup]);
+    let floor =
+        Floor { domain: "log".into(), floor: 10, trim_to: 5, terms: log(10), blocked_by: Some("h1".into()), at };
+    sample.check("positions", &["floor.log"], records(all.floors.list().await.unwrap()), vec![floor]);
+    let state = json!({"step": 2});
+    let operation = Maintenance { log: "log".into(), operation: "op1".into(), by: "ops".into(), at, state };
+    sample.check("positions", &["maintenance.log"], records(all.maintenance.list().await.unwrap()), vec![operation]);
+    let admission = Admission { node: "n1".into(), incarnation: "i1".into(), at };
+    sample.check("positions", &["admitted.n1"], records(all.admitted.list().await.unwrap()), vec![admission]);
+    let ack = MaintenanceAck { operation: "op1".into(), node: "n1".into(), at };
+    sample.check("positions", &["maintenance-ack.op1.n1"], records(all.acks.list().await.unwrap()), vec![ack]);
+}
+
+/// New writes build on the stored records.
+pub(crate) async fn continue_work(fleet: &Coordination) {
+    for (name, token) in [("seat:bob", 3), ("worker:backup", 4)] {
+        let Acquire::Held(lease) = fleet.acquire(name, HOUR).await.unwrap() else { panic!("{name} was released") };
+        assert_eq!(lease.token(), token, "{name}");
+    }
+    let Acquire::Refused(refusal) = fleet.acquire("seat:ada", HOUR).await.unwrap() else { panic!("ada is held") };
+    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(3) });
+
+    let proposal = Proposal { expect: Some("r2".into()), ..Proposal::new("r3", origin()) };
+    let activation = fleet.config().activate(&proposal, "third".into(), AT).await.unwrap();
+    let Activation::Activated(target) = activation else { panic!("{activation:?}") };
+    assert!(target.epoch > 4 && target.activated_at > LATER, "{target:?}");
+
+    let _charge = fleet.budgets().charge("ada", 5, &windows(), &Caps::default(), AT).await.unwrap();
+    let used = fleet.budgets().used("ada", &windows()).await.unwrap();
+    assert_eq!((spent(&used.org), spent(&used.seat)), ([385, 405, 412], [35, 55, 62]));
+
+    assert!(!fleet.ledger().record("a|da", "mail 1.ü", "again", LATER).await.unwrap(), "the trigger stays worked");
+
+    // A stored revision is still a valid condition, and a removal marker leaves its key free.
+    assert!(matches!(fleet.pauses().resume("ada", 1).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(fleet.pauses().create(&pause("bob")).await.unwrap(), Create::Created(_)));
+    assert_eq!(records(fleet.pauses().list().await.unwrap()), [pause("bob")]);
+}

@@ -1,0 +1,119 @@
+//! The records that format 2 adds.
+
+use coordproto::record::brake::{AtWork, Brake, Ended};
+use coordproto::record::budget::BudgetRecord;
+use coordproto::record::change::{Change, Journal, Kind};
+use coordproto::record::delivery::{DeadLetter, Delivery, FailedTurns, Hook, Waiting};
+use coordproto::record::history::{Exchange, History};
+use coordproto::record::kept::{EarlierActivation, Keep, Trial, TrialRecord};
+use coordproto::record::position::Eviction;
+use coordproto::record::secret::Sealed;
+use crewlet::control::document::Content;
+use crewlet::seal::Keyring;
+use engine::Coordination;
+use serde_json::json;
+
+use super::format_1::origin;
+use super::sample::{AT, LATER, Sample, records};
+
+pub(crate) async fn read(sample: &Sample, fleet: &Coordination) {
+    revisions(sample, fleet).await;
+    inbox(sample, fleet).await;
+    changes(sample, fleet).await;
+
+    let exchanges = vec![Exchange { at: AT, asked: "Open?".into(), replied: "Yes.".into() }];
+    let history = History { handle: "ada".into(), token: 3, exchanges };
+    sample.check("histories", &["ada"], records(fleet.histories().list().await.unwrap()), vec![history]);
+
+    let eviction = Eviction { node: "n9".into(), by: "ops".into(), reason: "lost".into(), at: AT };
+    let found = records(fleet.positions().evictions.list().await.unwrap());
+    sample.check("positions", &["evicted.n9"], found, vec![eviction]);
+
+    // Format 2 keeps a marker after a deletion.
+    sample.check("secrets", &["UNSET"], fleet.secrets().get("UNSET").await.unwrap(), None);
+    sample.check("sandbox_runs", &["t2"], fleet.sandbox_runs().get("t2").await.unwrap(), None);
+
+    // The company's record names the process that counted, and the last batch of the other process.
+    let batches = BudgetRecord::decode(&sample.payload("budgets", "org")).unwrap().batches;
+    let last: Vec<_> = batches.last.iter().map(|last| (last.number, last.over, last.before)).collect();
+    assert_eq!((batches.counter, last), (5_301_622_872_407_697, vec![(100, 124, 406)]));
+}
+
+async fn revisions(sample: &Sample, fleet: &Coordination) {
+    let config = fleet.config();
+    // A node without keys wrote both documents: one as text, and one compressed.
+    for (key, keep, words) in [("kept.proven", Keep::Proven, 1), ("kept.before.r2", Keep::Before("r2"), 1000)] {
+        let kept = config.kept(keep).await.unwrap().unwrap();
+        let content = Content::open(&Keyring::default(), &kept.body).unwrap();
+        let was = EarlierActivation { revision: "r1".into(), epoch: 2, activated_at: AT, origin: origin() };
+        let expected = (was, "no keys", json!({"name": "Acme ".repeat(words)}));
+        sample.check("config", &[key], (kept.was, &*content.summary, content.document().unwrap()), expected);
+    }
+    let trial = |revision: &str, state| {
+        Some(TrialRecord { revision: revision.into(), state, content: Sealed::new("digest").unwrap() })
+    };
+    let running = async |revision| config.trial(revision).await.unwrap().map(|trial| trial.record);
+    sample.check("config", &["trial.r2"], running("r2").await, trial("r2", Trial::Armed(600)));
+    sample.check("config", &["trial.r1"], running("r1").await, None);
+    sample.check("config", &["undone"], config.undone().await.unwrap(), trial("r0", Trial::Undone));
+}
+
+fn delivery(id: &str) -> Delivery {
+    Delivery { id: id.into(), from: "operator:ops".into(), text: format!("text of {id}"), at: AT }
+}
+
+fn waiting(id: &str) -> Waiting {
+    Waiting { seat: "ada".into(), delivery: delivery(id) }
+}
+
+async fn inbox(sample: &Sample, fleet: &Coordination) {
+    let inbox = fleet.inbox();
+    let found = records(inbox.waiting("ada", 10).await.unwrap());
+    sample.check("inbox", &["wait.ada.m2", "wait.ada.m1"], found, vec![waiting("m2"), waiting("m1")]);
+
+    let dead =
+        DeadLetter { seat: "ada".into(), delivery: delivery("m3"), error: "status 500".into(), given_up_at: LATER };
+    sample.check("inbox", &["dead.ada.m3"], records(inbox.dead_letters().await.unwrap()), vec![dead]);
+
+    let failed = FailedTurns { seat: "ada".into(), first: "m2".into(), turns: [7, 8].into() };
+    sample.check("inbox", &["failed.ada"], inbox.failed_turns("ada").await.unwrap().record, failed);
+
+    let (sender_id, signature) = (Some("d1".into()), Some("sha256=00".into()));
+    let hook = Hook { integration: "shop".into(), id: "h1".into(), sender_id, signature, body: "order".into(), at: AT };
+    sample.check("inbox", &["hook.shop.h1"], records(inbox.hooks(0, 10).await.unwrap()), vec![hook]);
+}
+
+async fn changes(sample: &Sample, fleet: &Coordination) {
+    let kinds = [
+        Kind::NodeJoined,
+        Kind::NodeDrains,
+        Kind::NodeLeft,
+        Kind::NodeLost,
+        Kind::ConfigActivated,
+        Kind::PostureChanged,
+        Kind::SeatsTaken,
+        Kind::SeatsGivenUp,
+        Kind::SeatPaused,
+        Kind::SeatResumed,
+        Kind::SeatBraked,
+        Kind::SeatRetried,
+    ];
+    let changes = kinds.map(|kind| Change { at: AT, kind, names: vec!["ada".into()], more: 2, why: "a reason".into() });
+    let journal = Journal { node: "n1".into(), changes: changes.into() };
+    sample.check("changes", &["journal.n1"], records(fleet.changes().list().await.unwrap()), vec![journal]);
+
+    let crashes = fleet.brakes().crashes().await.unwrap();
+    let at_work = AtWork { process: "n1:1".into(), seats: ["ada".to_owned()].into(), at: AT };
+    sample.check("changes", &["work.n1=3A1"], records(crashes.at_work), vec![at_work]);
+    let brake = Brake { seat: "bob".into(), ended: vec![Ended { process: "n2:1".into(), at: AT }], until: Some(LATER) };
+    sample.check("changes", &["brake.bob"], records(crashes.brakes), vec![brake]);
+}
+
+/// New deliveries queue behind the stored ones.
+pub(crate) async fn continue_work(fleet: &Coordination) {
+    let inbox = fleet.inbox();
+    assert!(!inbox.send("ada", &delivery("m1")).await.unwrap(), "a repeated id is a duplicate");
+    assert!(inbox.replay("ada", "m3").await.unwrap());
+    assert!(inbox.send("ada", &delivery("m0")).await.unwrap());
+    assert_eq!(records(inbox.waiting("ada", 10).await.unwrap()), ["m2", "m1", "m3", "m0"].map(waiting));
+}

@@ -1,0 +1,243 @@
+//! Reads what a lone node of format 3 stored: its sealed buckets, its database with its keys, and its backup.
+
+use std::fs;
+use std::path::Path;
+
+use coordproto::backup::last::LastBackup;
+use coordproto::record::charge::ChargeRecord;
+use coordproto::record::config::schedules::ScheduleStarts;
+use coordproto::record::journal::Entry;
+use coordproto::record::kept::Keep;
+use coordproto::window::{Windows, Zone};
+use crewlet::control::document::Content;
+use crewlet::local::{EventQuery, Local};
+use crewlet::seal::Keyring;
+use engine::env::Env;
+use engine::slots::config::Payload;
+use engine::slots::deliveries::Delivery;
+use engine::{Acquire, Coordination};
+use jiff::Timestamp;
+use kit::provider::{Provider, Reply};
+use kit::{Node, SOON, text};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::format_1::{counters, spent};
+use super::node::rows_by_table;
+use super::running::{column, get, start};
+use super::sample::{HOUR, Sample, path, records};
+
+const BUCKETS: &str = "format-3/node-buckets.jsonl";
+const FILES: [&str; 4] = ["node.toml", "node.db", "node.db.key", "node.db.keys"];
+
+/// A directory with copies of these files.
+fn home_with(files: &[&str]) -> TempDir {
+    let home = tempfile::tempdir().unwrap();
+    for file in files {
+        fs::copy(path("format-3").join(file), home.path().join(file)).unwrap();
+    }
+    home
+}
+
+fn node_file() -> String {
+    fs::read_to_string(path("format-3/node.toml")).unwrap()
+}
+
+fn keyring(home: &Path) -> Keyring {
+    crewlet::config::load(Some(&home.join("node.toml")), &|_| None).unwrap().keyring
+}
+
+#[tokio::test]
+async fn format_3_buckets_read_back() {
+    let (sample, home) = (Sample::restore_for(BUCKETS, HOUR).await, home_with(&FILES));
+    let (fleet, keyring) = (engine::connect_to(sample.access()).await.unwrap(), keyring(home.path()));
+    keyring.unseal(&fleet).await.unwrap();
+    assert_eq!(sample.buckets(), 24);
+    leases(&sample, &fleet).await;
+    let at = configuration(&sample, &fleet, &keyring).await;
+    conversations(&sample, &fleet).await;
+    accounts(&sample, &fleet, at).await;
+    sample.skip_barriers();
+    sample.assert_all_read();
+}
+
+/// The node released its leases when it stopped. That of the HTTP client lasts.
+async fn leases(sample: &Sample, fleet: &Coordination) {
+    let seats = ["seat.ada", "seat.bob", "seat.cyd", "seat.dee", "node.n1"].map(|key| ("leases", key.to_owned()));
+    let duties = ["ingress", "maintenance", "scheduler", "gauges", "integrations"]
+        .map(|duty| ("duties", format!("worker.{duty}")));
+    for (bucket, key) in seats.iter().chain(&duties) {
+        let name = key.replace('.', ":");
+        sample.check(bucket, &[key], fleet.holder(&name).await.unwrap(), None);
+        let Acquire::Held(lease) = fleet.acquire(&name, HOUR).await.unwrap() else { panic!("{name} is free") };
+        sample.check("epochs", &[key, "protocol.4"], lease.token(), 2);
+    }
+    let held = fleet.holder("lock:report").await.unwrap().unwrap();
+    sample.check("duties", &["lock.report"], (&held.owner[..4], held.epoch), ("job:", 1));
+    counters(sample, &[("lock.report", 1)]);
+}
+
+/// Returns the time of the activation.
+async fn configuration(sample: &Sample, fleet: &Coordination, keyring: &Keyring) -> Timestamp {
+    let config = fleet.config();
+    let name = |body: &[u8]| Content::open(keyring, body).unwrap().document().unwrap()["name"].take();
+    let target = config.target().await.unwrap().unwrap();
+    sample.check("config", &["pointer"], (target.epoch, &*target.origin.author), (2, "ops"));
+    let Payload::Body(body) = config.payload(&target.revision).await.unwrap() else { panic!("it is current") };
+    sample.check("config", &[sample.key("config", "body.")], name(&body), json!("Sealed"));
+    sample.check(
+        "config",
+        &["kept.proven"],
+        name(&config.kept(Keep::Proven).await.unwrap().unwrap().body),
+        json!("Sealed"),
+    );
+    let starts = ScheduleStarts::decode(&sample.payload("config", "schedules"));
+    sample.check_whole("config", "schedules", starts.unwrap());
+    for (name, value) in [("LLM_KEY", "test-llm-key"), ("SHOP_SECRET", "test-shop-secret")] {
+        let stored = fleet.secrets().get(name).await.unwrap().unwrap().record;
+        let opened = keyring.open(&format!("secret:{name}"), stored.sealed.bytes()).unwrap();
+        sample.check("secrets", &[name], &opened[..], value.as_bytes());
+    }
+    sample.check("status", &["n1"], fleet.status().fleet().await.unwrap().nodes[0].report.epoch, 2);
+    sample.check_whole("objects", "keys", fleet.keys().get(()).await.unwrap().unwrap().record);
+    let backup: LastBackup = serde_json::from_slice(&sample.payload("objects", "backup")).unwrap();
+    sample.check_whole("objects", "backup", backup);
+    let registration = fleet.integrations().registrations().get("shop").await.unwrap().unwrap().record;
+    sample.check_whole("integrations", "registration.shop", registration);
+    sample.check_whole("changes", "journal.n1", fleet.changes().get("n1").await.unwrap().unwrap().record);
+    sample.check_whole("changes", "work.", &fleet.brakes().crashes().await.unwrap().at_work[0].record);
+    target.activated_at
+}
+
+async fn conversations(sample: &Sample, fleet: &Coordination) {
+    let (inbox, history) = (fleet.inbox(), fleet.histories().get("ada").await.unwrap().unwrap().record);
+    let said = history.exchanges.iter().map(|said| (said.asked.lines().last().unwrap(), &*said.replied)).collect();
+    sample.check("histories", &["ada"], said, vec![("first message", "noted"), ("order 1", "noted")]);
+    for key in ["ada=7Cmsg-", "ada=7Chook-"].map(|prefix| sample.key("ledger", prefix)) {
+        let outcome = fleet.ledger().outcome("ada", &key["ada=7C".len()..]).await.unwrap().unwrap();
+        sample.check("ledger", &[key], outcome.reply.as_deref(), Some("noted"));
+    }
+    for (seat, text) in [("ada", "order 2"), ("bob", "How many?"), ("cyd", "ask bob")] {
+        let waiting = records(inbox.waiting(seat, 10).await.unwrap());
+        let found = waiting.iter().map(|one| one.delivery.text.lines().last().unwrap()).collect();
+        sample.check("inbox", &[sample.key("inbox", &format!("wait.{seat}."))], found, vec![text]);
+        sample.check_whole(
+            "positions",
+            &format!("seat_pause.{seat}"),
+            fleet.pauses().get(seat).await.unwrap().unwrap().record,
+        );
+    }
+    for seat in ["ada", "cyd", "dee"] {
+        sample.check_whole("inbox", &format!("failed.{seat}"), inbox.failed_turns(seat).await.unwrap().record);
+    }
+    let dead = records(inbox.dead_letters().await.unwrap());
+    sample.check("inbox", &[sample.key("inbox", "dead.dee.")], &*dead[0].delivery.text, "refused message");
+
+    let head = inbox.journal("cyd").await.unwrap().record;
+    sample.check_whole("inbox", "journal.cyd", &head);
+    let turn = head.turn.unwrap().id;
+    let (entries, ask) = (inbox.entries("cyd", &turn).await.unwrap(), format!("ask-{turn}-1"));
+    let [Entry::Round(round), Entry::Called { text, .. }] = &entries[..] else { panic!("{entries:?}") };
+    sample.check("inbox", &[&format!("entry.cyd.{turn}.0")], &*round.answer.calls[0].name, "ask_seat");
+    sample.check("inbox", &[&format!("entry.cyd.{turn}.1")], text.contains(&ask), true);
+    sample.check_whole("channels", &ask, fleet.channels().get(&ask).await.unwrap().unwrap().record);
+    sample.check_whole("channels", "chain.", fleet.channels().chains().get(&turn).await.unwrap().unwrap().record);
+}
+
+/// The budgets, the charge of an HTTP client, and the claims of webhooks.
+async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp) {
+    let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
+    for (seat, tokens) in [("ada", 1214), ("cyd", 7)] {
+        let used = fleet.budgets().used(seat, &windows).await.unwrap();
+        sample.check(
+            "budgets",
+            &["org", &format!("seat=3A{seat}")],
+            [spent(&used.org), spent(&used.seat)],
+            [[1221; 3], [tokens; 3]],
+        );
+    }
+    let repeat = ChargeRecord::begun("a repeat".to_owned(), Some("ada".to_owned()), 1200);
+    sample.check_whole("ledger", "charge.", fleet.ledger().note_charge("invoice-42", &repeat).await.unwrap());
+    for key in ["shop=7Cd2", sample.key("claims", "shop=7Cbody")] {
+        let attempt = fleet.deliveries().attempt("shop", &key["shop=7C".len()..].replace("=20", " ")).unwrap();
+        let until = serde_json::from_value(sample.json("claims", key)["until"].take()).unwrap();
+        sample.check(
+            "claims",
+            &[key],
+            fleet.deliveries().claim(&attempt, HOUR / 2, at).await.unwrap(),
+            Delivery::Seen { until },
+        );
+    }
+}
+
+/// It uses the library, because a running node deletes events after 90 days.
+#[tokio::test]
+async fn format_3_database_reads_back_with_its_key_file() {
+    let home = home_with(&FILES);
+    let (file, keyring) = (home.path().join("node.db"), keyring(home.path()));
+    let mut stored = rows_by_table(&file);
+    // The openings only bound the cursors of the event stream.
+    stored.retain(|table, rows| *rows > 0 && table != "openings");
+    assert_eq!(json!(stored), json!({"revisions": 1, "claims": 2, "events": 5, "bootstrap_secrets": 1}));
+    let local = Local::open(&file, Env::system()).await.unwrap();
+    let active = local.active().await.unwrap().unwrap();
+    assert_eq!((active.epoch, local.applied().await.unwrap().as_ref()), (Some(2), Some(&active)));
+    let revision = local.revision(&active.revision).await.unwrap().unwrap();
+    assert_eq!(Content::open(&keyring, &revision.body).unwrap().summary, "Sealed");
+    let secret = local.secrets().await.unwrap().remove(0);
+    assert_eq!(&keyring.open("secret:OFFLINE", &secret.sealed).unwrap()[..], b"test-offline-value");
+    let mut tokens = Vec::new();
+    for row in local.events(&EventQuery { limit: 100, ..EventQuery::default() }).await.unwrap() {
+        tokens.push(local.event(&row.id).await.unwrap().unwrap().payload["tokens"].take());
+    }
+    assert_eq!(json!(tokens), json!([7, 0, 7, 7, null]));
+}
+
+/// The waiting webhook gets its history, the open turn goes on from its journal, and the ask gets its answer.
+async fn continues(node: &Node, provider: &Provider) {
+    node.until("it holds the seats", SOON, |health| health["seats"] == 4).await;
+    assert_eq!(column(&get(node, "/config/revisions").await["revisions"], "summary"), json!(["Sealed"]));
+    for seat in ["ada", "cyd", "bob"] {
+        let (exit, told) = node.crewlet(&["seats", "resume", seat], "").await;
+        assert_eq!(exit, 0, "{told}");
+    }
+    for texts in [&["first message", "order 1", "order 2"][..], &["ask bob", "tool_call_id"], &["ask bob", "eleven"]] {
+        let has_all = |messages: String| texts.iter().all(|text| messages.contains(text));
+        let is_sent = async || provider.requests().iter().any(|request| has_all(request.body["messages"].to_string()));
+        node.wait(SOON).until(&format!("a request has {texts:?}"), is_sent).await;
+    }
+    assert!(provider.keys().iter().all(|key| key == "test-llm-key"));
+    assert!(
+        !provider.requests().iter().any(|request| request.last().ends_with("ask bob")),
+        "the first round ran again"
+    );
+}
+
+async fn provider() -> Provider {
+    Provider::start(|request| {
+        Reply::Says(if request.last().contains("How many?") { "eleven" } else { "yes" }.to_owned())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn format_3_node_starts_and_continues_its_work() {
+    let (sample, home, provider) = (Sample::restore(BUCKETS).await, home_with(&FILES), provider().await);
+    // The sample is in an external broker, so the node file lists the key.
+    let external = node_file().replace("store_dir = \"broker\"", "type = 'nats'\nurls = ['${NATS_URL}']");
+    let file = fs::read_to_string(home.path().join("node.db.key")).unwrap() + &external;
+    let node =
+        start(home.path(), &file, &[("NATS_URL", &sample.access().exposed()), ("PROVIDER_URL", &provider.url)]).await;
+    continues(&node, &provider).await;
+    assert_eq!(column(&get(&node, "/secrets").await["secrets"], "name"), json!(["LLM_KEY", "OFFLINE", "SHOP_SECRET"]));
+}
+
+#[tokio::test]
+async fn format_3_backup_restores_and_work_continues() {
+    let (home, provider) = (home_with(&["node.db.key"]), provider().await);
+    let node = start(home.path(), &node_file(), &[("PROVIDER_URL", &provider.url)]).await;
+    let (exit, told) = node.crewlet(&["restore", text(&path("format-3/backup"))], "").await;
+    assert_eq!(exit, 0, "{told}");
+    continues(&node, &provider).await;
+    assert!(get(&node, "/dead-letters").await.to_string().contains("refused message"));
+}

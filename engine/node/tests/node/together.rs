@@ -1,0 +1,15 @@
+//! What the nodes of a fleet do together: channels, the valve, integrations, custody, and leases for HTTP clients.
+#![cfg(target_os = "linux")]
+
+mod channels;
+mod custody;
+mod examples;
+mod http_leases;
+mod integrations;
+mod lock;
+mod race;
+mod relay;
+mod roles;
+mod tenures;
+mod texts;
+mod valve;

@@ -1,0 +1,11 @@
+//! The engine from outside: its brokers, its requests, its metrics and its examples.
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
+
+mod broker;
+mod broker_access;
+mod broker_binary;
+mod broker_node;
+mod direct;
+mod examples;
+mod jetstream;
+mod metrics;

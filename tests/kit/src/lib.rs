@@ -1,0 +1,16 @@
+//! What the tests of all packages share. It depends on `engine` alone, so the node's unit tests can use it too.
+#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
+#![expect(missing_docs, reason = "only this repository's tests use the package")]
+
+mod command;
+mod fleet;
+mod node;
+mod pki;
+pub mod provider;
+mod wait;
+
+pub use self::command::{run, text};
+pub use self::fleet::{Fleet, ROUTED, TOKEN};
+pub use self::node::{Node, free_port};
+pub use self::pki::Authority;
+pub use self::wait::{SOON, Wait, until, until_gone};

@@ -42,6 +42,7 @@ pub(crate) use self::cursor::{Cursor, Gap, Page};
 pub(crate) use self::custody::{Batch, OUTBOX_MAX, newest};
 pub(crate) use self::fetched::{Completeness, SharedPage};
 use self::file::Check;
+pub(crate) use self::file::is_of_first_release;
 use self::owner::{Access, Message, Owner};
 use self::recent::Recent;
 pub(crate) use self::records::{LOCAL_TYPES, TRIGGER_SKIPPED};

@@ -130,28 +130,33 @@ fn node_file_of_the_cluster_guide_is_read() {
 
 #[test]
 fn default_store_dir_is_the_one_that_has_the_nodes_records() {
-    let (local, own) = ("coordination.type = 'local'\n", "store.path = 'a.db'\n");
-    let (both, shared) = (format!("{local}{own}"), "data/crewlet/broker");
-    let unsealed = format!("{both}secrets.keep_old_format = true\n");
+    let (local, moved) = ("coordination.type = 'local'\n", "store.path = 'node.db'\n");
+    let (both, own, shared) = (format!("{local}{moved}"), "node.db.broker", "data/crewlet/broker");
     for (toml, existing, want) in [
-        (&*both, &[][..], "a.db.broker"),
-        (&both, &["a.db", shared], "a.db.broker"),
-        (&both, &["a.db", "a.db.keys", shared], shared),
-        (&both, &["a.db", "a.db.keys", "a.db.broker", shared], "a.db.broker"),
-        (&unsealed, &["a.db", shared], shared),
-        (&unsealed, &[shared], "a.db.broker"),
-        (own, &["a.db.broker", shared], "a.db.broker"),
-        (own, &[], shared),
+        (&*both, &[shared][..], own),
+        (&both, &["format-2/node.db", shared], own),
+        (&both, &["format-3/node.db", shared], shared),
+        (&both, &["format-3/node.db.key", shared], shared),
+        (&both, &["format-3/node.db"], own),
+        (&both, &["format-3/node.db", own, shared], own),
+        (moved, &[own, shared], own),
+        (moved, &[], shared),
         (local, &[], shared),
     ] {
         let files = Files::new();
         let path = |name: &str| files.dir.path().join(name);
-        fs::create_dir_all(path("data/crewlet")).unwrap();
-        existing.iter().for_each(|name| files.write(name, r#"{"format": 3, "keys": {}}"#));
+        for name in existing {
+            let sample = Path::new("../../tests/released/data").join(name);
+            if sample.is_file() {
+                fs::copy(&sample, files.dir.path().join(sample.file_name().unwrap())).unwrap();
+            } else {
+                fs::create_dir_all(path(name)).unwrap();
+            }
+        }
         files.write("node.toml", toml);
         let variables = |name: &str| (name == "XDG_DATA_HOME").then(|| path("data").display().to_string());
         let settings = config::load(Some(&path("node.toml")), &variables).unwrap();
         let Broker::Embedded(broker) = settings.broker else { panic!("{toml}: no broker") };
-        assert_eq!(broker.directory, Some(path(want)), "{toml} with {existing:?}");
+        assert_eq!((broker.directory, path(own).exists()), (Some(path(want)), want == own), "{toml} with {existing:?}");
     }
 }

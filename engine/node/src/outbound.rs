@@ -12,25 +12,25 @@ const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ff
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    with_proxy(reqwest::Client::builder().no_proxy(), ["HTTPS_PROXY", "https_proxy"], Proxy::https)
+    let setting = "HTTPS_PROXY or ALL_PROXY";
+    let url =
+        first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]).inspect(|url| _ = check_scheme(setting, url));
+    with_proxy(reqwest::Client::builder().no_proxy(), setting, url.map(Proxy::https))
 }
 
-/// As [`client`], and it follows `HTTP_PROXY` too.
+/// As [`client`], and it follows `HTTP_PROXY` too. Plain requests bypass a proxy that cannot work.
 pub(crate) fn provider_client() -> ClientBuilder {
-    with_proxy(client(), ["HTTP_PROXY", "http_proxy"], Proxy::http)
+    let setting = "HTTP_PROXY or ALL_PROXY";
+    let url = first(&["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"]).filter(|url| check_scheme(setting, url));
+    with_proxy(client(), setting, url.map(Proxy::http))
 }
 
-fn with_proxy(
-    direct: ClientBuilder,
-    [name, lower]: [&str; 2],
-    proxy: fn(String) -> reqwest::Result<Proxy>,
-) -> ClientBuilder {
-    let setting = format!("{name} or ALL_PROXY");
-    match first(&[name, lower, "ALL_PROXY", "all_proxy"]).inspect(|url| warn_of_scheme(&setting, url)).map(proxy) {
+fn with_proxy(direct: ClientBuilder, setting: &str, proxy: Option<reqwest::Result<Proxy>>) -> ClientBuilder {
+    match proxy {
         None => direct,
         Some(Ok(proxy)) => {
-            let others = first(&["NO_PROXY", "no_proxy"]).map(|hosts| format!(",{hosts}")).unwrap_or_default();
-            direct.proxy(proxy.no_proxy(NoProxy::from_string(&format!("{THIS_MACHINE}{others}"))))
+            let hosts = bypassed(first(&["NO_PROXY", "no_proxy"]).as_deref());
+            direct.proxy(proxy.no_proxy(NoProxy::from_string(&hosts)))
         }
         // The error's text can quote the proxy's password.
         Some(Err(_)) => {
@@ -38,6 +38,13 @@ fn with_proxy(
             direct
         }
     }
+}
+
+/// The hosts that need no proxy. The client library applies `*` only to names, so this adds all addresses.
+fn bypassed(no_proxy: Option<&str>) -> String {
+    let others = no_proxy.into_iter().flat_map(|hosts| hosts.split(','));
+    let others = others.map(|host| if host.trim() == "*" { "*,0.0.0.0/0,::/0" } else { host });
+    [THIS_MACHINE].into_iter().chain(others).collect::<Vec<_>>().join(",")
 }
 
 /// The first of these variables that has a value.
@@ -51,10 +58,22 @@ fn first(names: &[&str]) -> Option<String> {
     })
 }
 
-/// The client library takes any scheme, and then skips the proxy or fails each request.
-fn warn_of_scheme(setting: &str, url: &str) {
-    if url.split_once("://").is_some_and(|(scheme, _)| !["http", "https"].contains(&&*scheme.to_ascii_lowercase())) {
-        let note = "only a proxy with http:// or https:// works";
-        tracing::warn!(setting, note, "setting_warning");
+/// Whether the proxy's scheme works. The client library takes any scheme, and then skips the proxy or fails each request.
+fn check_scheme(setting: &str, url: &str) -> bool {
+    let works =
+        url.split_once("://").is_none_or(|(scheme, _)| ["http", "https"].contains(&&*scheme.to_ascii_lowercase()));
+    if !works {
+        tracing::warn!(setting, note = "only a proxy with http:// or https:// works", "setting_warning");
+    }
+    works
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn star_in_no_proxy_covers_addresses_too() {
+        assert_eq!(bypassed(Some("*.a, *")), format!("{THIS_MACHINE},*.a,*,0.0.0.0/0,::/0"));
     }
 }

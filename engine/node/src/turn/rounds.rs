@@ -18,6 +18,7 @@ use jiff::{SignedDuration, Timestamp};
 use super::budget::{Budget, Unanswered};
 use super::client::{NoAnswer, Provider, estimate};
 use super::conversation::{Conversation, ask, instructions};
+use super::refusals::may_be_tool_limit;
 use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
 use super::{Journal, Pace, Shared, Spent, Stop, waits};
@@ -54,7 +55,7 @@ pub(super) async fn run(
     }
     let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
     let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
-    let (mut size, mut tries_fewer_tools) = (Size::default(), false);
+    let (mut size, mut refusal_of_all_tools) = (Size::default(), None);
     let outcome = loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
@@ -65,22 +66,23 @@ pub(super) async fn run(
                 let messages = conversation.messages(journal.entries(), provider.name());
                 let request = provider.request(&messages, &tools.offered, is_last);
                 drop(messages);
-                let has_fewer_tools = std::mem::take(&mut tries_fewer_tools);
+                let earlier = refusal_of_all_tools.take();
                 let answer = match answer(shared, &budget, &provider, &request, spent).await {
-                    Ok(answer) if has_fewer_tools => {
-                        shared.tool_limits.add(handle, applied.epoch);
-                        tools.warn_of_limit(handle);
+                    Ok(answer) => {
+                        if let Some(refusal) = &earlier {
+                            shared.tool_limits.add(handle, applied.epoch, refusal);
+                            tools.warn_of_limit(handle);
+                        }
                         answer
                     }
-                    Ok(answer) => answer,
-                    // Providers name this limit in many ways, so the next request finds out.
-                    Err(NoAnswer { owner: Owner::Request | Owner::Configuration, tokens: 0, .. })
-                        if tools.shorten() =>
-                    {
-                        tries_fewer_tools = true;
+                    Err(none) if may_be_tool_limit(&none) && tools.shorten() => {
+                        refusal_of_all_tools = Some(none);
                         continue;
                     }
                     Err(none) if is_free_refusal(&none) && conversation.shorten(journal.entries()) => {
+                        if earlier.is_some() {
+                            tools.restore();
+                        }
                         tracing::warn!(seat = handle, why = none.why, "conversation_shortened");
                         continue;
                     }

@@ -24,6 +24,8 @@ pub(super) struct Toolbox {
     named: BTreeMap<String, (Target, bool)>,
     /// The tools, as a request lists them.
     pub(super) offered: Vec<Value>,
+    /// What [`Toolbox::shorten`] has taken from `offered`.
+    withheld: Vec<Value>,
     /// The tools above [`OFFERED_MAX`], as `SERVER/TOOL`.
     above_limit: Vec<String>,
     /// The servers that the seat should have, and that do not run.
@@ -85,15 +87,22 @@ impl Toolbox {
         if servers.is_news(seat, unknown.clone()) && !unknown.is_empty() {
             tracing::warn!(seat, tools = unknown.join(", "), "chosen_tools_unknown");
         }
-        Toolbox { servers: servers.clone(), named, offered, above_limit, missing }
+        Toolbox { servers: servers.clone(), named, offered, withheld: Vec::new(), above_limit, missing }
     }
 
     /// Offers only the first [`OFFERED_MAX`] tools, and returns whether there were more. The others stay callable: an earlier
     /// round may have offered them.
     pub(super) fn shorten(&mut self) -> bool {
         let had_more = self.offered.len() > OFFERED_MAX;
-        self.offered.truncate(OFFERED_MAX);
+        if had_more {
+            self.withheld = self.offered.split_off(OFFERED_MAX);
+        }
         had_more
+    }
+
+    /// Offers all tools again.
+    pub(super) fn restore(&mut self) {
+        self.offered.append(&mut self.withheld);
     }
 
     /// Names the tools that [`Toolbox::shorten`] leaves out.

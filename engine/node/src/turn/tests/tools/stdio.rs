@@ -81,13 +81,21 @@ async fn offer_has_accepted_names_and_schemas() {
 
 #[tokio::test]
 async fn provider_gets_all_tools_unless_it_refuses_so_many() {
-    for (most, param, want) in
-        [(130, None, &[130, 130][..]), (128, Some("tools"), &[130, 128, 128]), (128, None, &[130, 128, 128])]
-    {
-        let refusal = json!({"error": {"message": "array too long", "param": param}}).to_string();
-        let provider = Provider::start(move |request| match offered(request).len() > most {
-            true => Reply::Raw(400, Vec::new(), refusal.clone()),
-            false => Reply::Says("yes".to_owned()),
+    let (too_many, too_long) = ("Invalid 'tools': array too long", "The maximum context length is 8192 tokens");
+    // The provider refuses more than `most` tools, or more than `messages` messages.
+    for (most, messages, status, words, want) in [
+        (130, 9, 400, too_many, &[130, 130][..]),
+        (128, 9, 400, too_many, &[130, 128, 128]),
+        (128, 9, 400, "bad request", &[130, 128, 128]),
+        (128, 9, 500, too_many, &[130, 128, 128]),
+        (128, 9, 400, too_long, &[130, 128, 130, 128]),
+        (130, 2, 400, too_long, &[130, 130, 128, 130]),
+    ] {
+        let provider = Provider::start(move |request| {
+            match offered(request).len() > most || request.body["messages"][messages].is_object() {
+                true => Reply::Fails(status, words.to_owned()),
+                false => Reply::Says("yes".to_owned()),
+            }
         })
         .await;
         let (bench, mut company) = (Bench::new(), company(&provider.url));

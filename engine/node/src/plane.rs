@@ -23,7 +23,7 @@ pub enum Plane {
     Memory(Coordination<Buckets<Memory>>),
     /// In this process, with faults that a test chooses.
     #[cfg(test)]
-    Faulty(crate::testing::Joined),
+    Faulty(Coordination<Buckets<engine::store::faulty::Faulty<engine::store::counting::Counting<Memory>>>>),
 }
 
 impl From<Coordination> for Plane {

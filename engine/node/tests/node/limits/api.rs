@@ -246,7 +246,7 @@ async fn connections_above_the_limit_wait_until_idle_ones_are_closed() {
 #[ignore = "slow: it runs more turns than a page has events"]
 async fn long_lists_end_at_their_limit_with_a_warning() {
     let rig = Rig::start().await;
-    let [events, waiting] = limits("a page of events; the lists of `crewlet seats log`");
+    let [events, waiting] = limits("a page of events or scheduled runs; the lists of `crewlet seats log`");
     for _ in 0..events.most + 5 {
         rig.turn(json!({})).await;
     }

@@ -123,6 +123,7 @@ async fn role_gets_the_servers_and_tools_that_it_chooses() {
     assert_eq!((&names(&tools)[..2], tools.offered.len()), (&["many__t129", "wiki__parts"][..], 11));
     assert!(tools.missing.is_empty() && tools.prepare("many__t000", "").is_err());
     assert!(!bench.servers.is_news("ada", vec!["many/gone".to_owned()]), "the turn has warned about it");
+    assert!(bench.servers.is_news("bob", vec!["many/gone".to_owned()]));
     assert!(Toolbox::of(&bench.servers, &applied, "bob").await.offered.is_empty());
 }
 

@@ -1,6 +1,7 @@
 //! A backup comes back in a store of another shape.
 
 use super::*;
+use crate::faults::means::until_told;
 
 /// A lone node with two revisions, a secret, spend, an outcome, a pause and waiting messages. Returns its backup's secrets.
 async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> (Value, [u64; 2]) {
@@ -168,12 +169,16 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     five.files[0]["secrets"] = json!({"previous_cluster_secret": three.files[0]["stream"]["cluster"]["secret"]});
     let mut nodes = five.start_all().await;
     refused(&nodes[1], &["restore", text(&backup)], 3, "previous_cluster_secret").await;
+    // A new cluster of five first adds two replicas to each bucket. No member may stop before they are current.
+    let is_sound = |exit, told: &str| exit == 0 && told.contains("2 more of 5 members may fail.");
+    until_told(&nodes[0], &["fleet"], "", is_sound).await;
     // This member must later catch up over the lifted sequences.
     stop(&mut nodes[4]).await;
     must(&nodes[0], &["restore", text(&backup)], "").await;
     nodes[4] = five.start(4, &[]);
     let restored = epoch(&nodes[0]).await;
     nodes[4].serves(&restored.into()).await;
+    until_told(&nodes[4], &["fleet"], "", is_sound).await;
     stop(&mut nodes[0]).await;
     stop(&mut nodes[1]).await;
     must(&nodes[4], &["seats", "send", "alpha", "hello", "--wait"], "").await;

@@ -69,6 +69,8 @@ pub enum Kind {
     IntegrationFailing,
     /// The brokers answer, but too slowly.
     Overloaded = 18,
+    /// The clock of a member or of this node differs from the others.
+    ClockOffset = 19,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -96,6 +98,7 @@ impl Kind {
         Kind::EventsDropped,
         Kind::IntegrationFailing,
         Kind::Overloaded,
+        Kind::ClockOffset,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -119,6 +122,7 @@ impl Kind {
             Kind::RoleMissing => "role_missing",
             Kind::IntegrationFailing => "integration_failing",
             Kind::Overloaded => "overloaded",
+            Kind::ClockOffset => "clock_offset",
             Kind::Other => "other",
         }
     }

@@ -28,6 +28,9 @@ pub fn oldest_beside(protocol: u32) -> u32 {
     if protocol == THREE_WRITES_PROTOCOL + 1 { THREE_WRITES_PROTOCOL } else { protocol }
 }
 
+/// The least TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up to 9 s.
+pub const SOUND_TTL_MIN: Duration = Duration::from_secs(20);
+
 /// The class of the keys that record the protocols in use. No resource may use it.
 pub const PROTOCOL_CLASS: &str = "protocol";
 

@@ -9,6 +9,7 @@
 //! - [`slot`]: the table of buckets and their retentions.
 //! - [`record`]: the record families and their codecs.
 //! - [`lease`]: whether a lease is held, by which owner, and the next step of a claim.
+//! - [`clock`]: which clock of a fleet is wrong, and which time a node decides by.
 //! - [`listing`]: what proves that a listing is complete.
 //! - [`window`]: the calendar windows of a token budget, on a company's clock.
 //! - [`tally`]: counts a charge in a budget record, and admits or refuses it.
@@ -36,6 +37,7 @@ pub mod attempt;
 pub mod backup;
 pub mod batch;
 pub mod chat;
+pub mod clock;
 pub mod cluster;
 pub mod company;
 pub mod events;

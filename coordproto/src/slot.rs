@@ -262,7 +262,7 @@ table! {
         age: Age::Fixed(days(7)),
         because: "it is longer than any redelivery and any catch-up of the scheduler",
         removed_by: RemovedBy::Age,
-        on_unknown: OnUnknown::Open("the work runs, perhaps a second time"),
+        on_unknown: OnUnknown::Open("the work runs, perhaps a second time; a node first waits 20 s, and calls no tool"),
     }
     CLAIMS: "Which deliveries were seen" {
         name: "claims",

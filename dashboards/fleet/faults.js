@@ -42,6 +42,10 @@ export const FAULTS = {
     level: "warn", title: () => "The brokers are overloaded",
     advice: "The nodes keep their seats, and refuse some new messages. Send less, or give the brokers more CPU or faster disks. Restart nothing.",
   },
+  clock_offset: {
+    level: "warn", title: (_, hosts) => `${subject("node", hosts, "has", "have")} a wrong clock`,
+    advice: "Set the host's clock, and check its time service. The node needs no restart.",
+  },
   write_refused: {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",

@@ -127,11 +127,20 @@ groups:
           description: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus, does not reach the store, or keeps restarting."
           runbook: docs/operating/runbook.md#crewletnodelost
 
+      - alert: CrewletClockOffset
+        expr: group by (job) (crewlet_faults{kind="clock_offset"} > 0)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A clock is wrong.
+          description: A host of {{ $labels.job }} is more than 500 ms from the members' time.
+          runbook: docs/operating/runbook.md#crewletclockoffset
+
       - alert: CrewletFault
         # The first line has every kind without an alert of its own. A lost node explains those of the second.
         expr: |
           group by (job, kind) (
-            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent"} > 0
+            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent|clock_offset"} > 0
             unless (
               crewlet_faults{kind=~"member_unreachable|route_missing|replica_behind|members_differ"}
               and on (job) instance:crewlet_lost:group

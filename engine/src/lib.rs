@@ -38,6 +38,8 @@
 //! - [`lease`]: single claims and renewals, for a program with its own heartbeat.
 //! - [`store`]: the storage interface below all records, over NATS or in memory.
 //! - [`jetstream`]: the client for one connection: requests, deadlines, and checks of replies.
+//! - [`election`]: lets calls wait for a new leader, and confirms reads by a quorum.
+//! - [`clocks`]: the offsets between this machine's clock and those of the brokers.
 //! - [`metrics`]: what the engine counts, also as text for Prometheus.
 //! - [`mod@broadcast`]: messages to every process that listens now.
 //! - [`bursts`]: gathers the requests that no caller waits for.
@@ -49,7 +51,9 @@
 pub mod broadcast;
 pub mod broker;
 pub mod bursts;
+pub mod clocks;
 pub mod coordination;
+pub mod election;
 pub mod env;
 pub mod hangup;
 pub mod input;

@@ -49,6 +49,16 @@ impl Origin {
     pub fn new(created: Timestamp, leader_since: Option<Timestamp>, resets: u64) -> Origin {
         Origin { created, leader_since, resets }
     }
+
+    /// Since when the leader leads, on its own clock. A stream with one replica has no such time.
+    pub fn leader_since(&self) -> Option<Timestamp> {
+        self.leader_since
+    }
+
+    /// Whether a stored sequence means the same under both origins, whichever member leads.
+    pub fn has_stream_of(&self, other: &Origin) -> bool {
+        (self.created, self.resets) == (other.created, other.resets)
+    }
 }
 
 /// The records of one replica after a sequence.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::prepare::{Written, below_home};
 use crate::company::problem::{At, Problem};
 use crate::company::shape::is_note;
+use crate::lease::SOUND_TTL_MIN;
 
 /// What is doubtful in one text.
 pub(super) fn of_text(&Written { key, text, is_path }: &Written<'_>) -> Option<&'static str> {
@@ -40,6 +41,11 @@ pub(super) fn between_keys(file: &Value) -> Vec<Problem> {
             warn(&["stream.store_dir", "stream.replicas"], "no effect with stream.type memory, which keeps nothing");
         }
         _ => {}
+    }
+    let may_elect = at("stream.cluster").is_some() || at("stream.type").is_some_and(|kind| kind == "nats");
+    let (ttl, least) = ("coordination.lease_ttl_seconds", SOUND_TTL_MIN.as_secs());
+    if may_elect && at(ttl).and_then(Value::as_u64).is_some_and(|seconds| seconds < least) {
+        warn(&[ttl], &format!("below {least}, an election among the brokers can end the leases of healthy nodes"));
     }
     let host = at("api.host").and_then(Value::as_str).unwrap_or_default();
     if at("api.port").and_then(Value::as_u64) == Some(0) {

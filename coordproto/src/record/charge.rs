@@ -130,6 +130,11 @@ impl ChargeRecord {
     }
 }
 
+/// Whether a key of the ledger is that of a charge.
+pub fn is_key(key: &str) -> bool {
+    key.starts_with("charge.")
+}
+
 /// The key of a charge. It has two segments, and a trigger's key has one.
 ///
 /// # Errors

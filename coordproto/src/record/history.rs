@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::delivery::Delivery;
 use super::keyed::{Keyed, key_of};
 use super::status::cut;
 use crate::answer::BadArgument;
@@ -73,6 +74,65 @@ impl Keyed for History {
 
     fn key_of(handle: &str) -> Result<Key, BadArgument> {
         key_of(&[("handle", handle)])
+    }
+}
+
+/// A history that names the turn of its last exchange. A turn that runs again after a crash replaces that exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Remembered {
+    /// The history. A reader of [`History`] ignores the rest.
+    #[serde(flatten)]
+    pub history: History,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_turn: Option<String>,
+}
+
+impl Remembered {
+    /// The history of a seat without a turn.
+    pub fn new(handle: &str) -> Remembered {
+        Remembered { history: History::new(handle), last_turn: None }
+    }
+
+    /// Names a turn by its first delivery, which every attempt has.
+    pub fn turn_of(deliveries: &[Delivery]) -> Option<String> {
+        let Delivery { id, text, at, .. } = deliveries.first()?;
+        Some(super::fingerprint([&**id, &at.to_string(), &cut(text, TEXT_BYTES_MAX)]))
+    }
+
+    /// The exchanges before a turn.
+    pub fn before(&self, turn: Option<&str>) -> &[Exchange] {
+        match self.history.exchanges.split_last() {
+            Some((_, before)) if turn.is_some() && self.last_turn.as_deref() == turn => before,
+            Some(_) | None => &self.history.exchanges,
+        }
+    }
+
+    /// Adds the exchange of a turn. Returns `false` if it has this very answer already.
+    pub fn add(&mut self, turn: Option<&str>, exchange: Exchange) -> bool {
+        let is_same =
+            |last: &Exchange| last.at == exchange.at && last.replied == cut(&exchange.replied, TEXT_BYTES_MAX);
+        if self.history.exchanges.last().is_some_and(is_same) {
+            return false;
+        }
+        self.history.exchanges.truncate(self.before(turn).len());
+        self.history.push(exchange);
+        self.last_turn = turn.map(str::to_owned);
+        true
+    }
+}
+
+impl Keyed for Remembered {
+    const SLOT: &'static Slot = History::SLOT;
+    const IS_SEALED: bool = History::IS_SEALED;
+    type Name<'a> = &'a str;
+
+    fn name(&self) -> &str {
+        self.history.name()
+    }
+
+    fn key_of(handle: &str) -> Result<Key, BadArgument> {
+        History::key_of(handle)
     }
 }
 

@@ -9,6 +9,7 @@ mod tests;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::delivery::Delivery;
 use super::keyed::{Keyed, key_of};
 use super::outcome::{CallResult, End, Outcome, REPLY_BYTES_MAX, ToolCall};
 use super::status::cut;
@@ -17,11 +18,14 @@ use crate::chat::{Answer, Call, Finish};
 use crate::key::{Class, Filter, Key};
 use crate::slot::{INBOX, Slot};
 
+/// The name of the tool that asks another seat.
+pub const ASK_TOOL: &str = "ask_seat";
+
 /// A turn that has a journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Turn {
-    /// Its id. The ids of its calls begin with it.
+    /// Its id. It names its entries and its asks.
     pub id: String,
     /// The ids of the deliveries that it works, in their order.
     pub deliveries: Vec<String>,
@@ -29,12 +33,52 @@ pub struct Turn {
     pub begun: Option<u64>,
     /// How often a new holder found a call without a result.
     pub interrupted: u64,
+    /// The position of the last such call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interrupted_at: Option<u64>,
+    /// The position of a call that was interrupted twice in a row, with the same tool and arguments.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspect: Option<u64>,
+    /// What the ids of its calls begin with, in place of `id`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub calls: Option<String>,
 }
 
 impl Turn {
     /// A turn before its first call. `number` is random.
     pub fn new(number: u64, deliveries: Vec<String>) -> Turn {
-        Turn { id: format!("{number:016x}"), deliveries, begun: None, interrupted: 0 }
+        let id = format!("{number:016x}");
+        Turn { id, deliveries, begun: None, interrupted: 0, interrupted_at: None, suspect: None, calls: None }
+    }
+
+    /// As [`Turn::new`]. The ids of its calls follow from the seat, and the ids and texts of the deliveries.
+    pub fn of(number: u64, seat: &str, deliveries: &[Delivery]) -> Turn {
+        let parts = deliveries.iter().flat_map(|delivery| [&*delivery.id, &*delivery.text]);
+        let calls = Some(super::fingerprint([seat].into_iter().chain(parts)));
+        Turn { calls, ..Turn::new(number, deliveries.iter().map(|delivery| delivery.id.clone()).collect()) }
+    }
+
+    /// Notes that a new holder goes on after these entries.
+    pub fn take_over(&mut self, entries: &[Entry]) {
+        let position = entries.len() as u64;
+        if let Next::Call(call) = next(entries)
+            && self.has_begun(entries.len())
+        {
+            self.interrupted += 1;
+            if is_call_at(entries, self.interrupted_at.replace(position), call) {
+                self.suspect = Some(position);
+            }
+        }
+    }
+
+    /// Whether a call repeats the one that was interrupted twice.
+    pub fn suspects(&self, entries: &[Entry], call: &Call) -> bool {
+        is_call_at(entries, self.suspect, call)
+    }
+
+    /// Forgets the interruptions, because an operator replays the turn.
+    pub fn forget_interruptions(&mut self) {
+        (self.interrupted, self.interrupted_at, self.suspect) = (0, None, None);
     }
 
     /// Whether the call at a position began.
@@ -44,8 +88,18 @@ impl Turn {
 
     /// The id of the call at a position. It is the same in every attempt.
     pub fn call_id(&self, position: usize) -> String {
+        format!("{}-{position}", self.calls.as_ref().unwrap_or(&self.id))
+    }
+
+    /// The id of the ask at a position. Its channel and its chain have the turn's id too.
+    pub fn ask_id(&self, position: usize) -> String {
         format!("{}-{position}", self.id)
     }
+}
+
+fn is_call_at(entries: &[Entry], position: Option<u64>, call: &Call) -> bool {
+    let step = position.and_then(|position| entries.get(..usize::try_from(position).ok()?)).map(next);
+    matches!(step, Some(Next::Call(other)) if (&other.name, &other.arguments) == (&call.name, &call.arguments))
 }
 
 /// The head of a seat's journal. It stays after the turn, so that it fences earlier holders.
@@ -216,7 +270,8 @@ pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) 
                 _ if turn.has_begun(position) => CallResult::Unknown,
                 _ => break,
             };
-            outcome.add_call(ToolCall::new(turn.call_id(position), &call.name, result));
+            let id = if call.name == ASK_TOOL { turn.ask_id(position) } else { turn.call_id(position) };
+            outcome.add_call(ToolCall::new(id, &call.name, result));
         }
     }
     (outcome.tokens, outcome.rounds) = (Some(tokens), Some(count));

@@ -45,6 +45,7 @@ use std::io::{self, Write};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::answer::BadArgument;
 
@@ -108,6 +109,12 @@ pub fn check_depth(what: &'static str, value: &Value) -> Result<(), BadArgument>
         return Ok(());
     }
     Err(BadArgument::new(what, "a JSON value", format!("it is nested at most {DEPTH_MAX} levels deep")))
+}
+
+/// Sixteen hexadecimal digits that follow from these texts and their bounds.
+fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
+    let add = |digest: Sha256, part: &str| digest.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
+    parts.into_iter().fold(Sha256::new(), add).finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

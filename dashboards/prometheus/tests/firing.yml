@@ -318,6 +318,26 @@ tests:
         exp_samples:
           - { labels: '{alertname="CrewletNodeLost",job="crewlet",instance="n3"}', value: 1 }
 
+  - name: a clock is wrong
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_faults{job="crewlet",instance="n2",kind="clock_offset"}', values: 1x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletClockOffset",job="crewlet"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletClockOffset
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet }
+            exp_annotations:
+              summary: A clock is wrong.
+              description: "A host of crewlet is more than 500 ms from the members' time."
+              runbook: docs/operating/runbook.md#crewletclockoffset
+
   - name: two members have no link
     interval: 1m
     input_series: [

@@ -117,7 +117,7 @@ impl Shared {
             if !brake.ended.is_empty() {
                 self.suspects.lock().insert(seat.to_owned(), revision);
             }
-            let now = self.env.wall();
+            let now = self.plane.time(&self.env);
             let Some(until) = brake.until.filter(|_| brake.holds(now)) else { return };
             if revision != found.revision {
                 let ended: Vec<&str> = brake.ended.iter().map(|ended| &*ended.process).collect();
@@ -178,7 +178,7 @@ impl Shared {
                 brake.add(Ended { process: process.clone(), at: *at });
             }
             // Jitter starts the braked seats at different times, so the next crash identifies the guilty seat.
-            let until = |wait: Duration| self.env.wall().saturating_add(wait + self.env.jitter(wait / 4));
+            let until = |wait: Duration| self.plane.time(&self.env).saturating_add(wait + self.env.jitter(wait / 4));
             brake.until = brake.wait().and_then(|wait| until(wait).ok());
         } else if !reaches_limit {
             return Ok(Some(found.clone()));

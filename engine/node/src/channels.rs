@@ -15,6 +15,7 @@ use coordproto::answer::{BadArgument, Error};
 use coordproto::record::chain::{FROM_SEAT, MessageId};
 use coordproto::record::channel::Channel;
 use coordproto::record::delivery::Delivery;
+use engine::election::confirm_absence;
 
 pub(crate) use self::answer::settle;
 pub(crate) use self::ask::Asker;
@@ -60,5 +61,6 @@ pub(crate) async fn refusal(plane: &Plane, seat: &str, delivery: &Delivery) -> R
 }
 
 async fn channel(plane: &Plane, id: &str) -> Result<Option<Channel>, Error> {
-    Ok(on!(plane, store => store.channels().get(id).await)?.map(|row| row.record))
+    let read = || async { on!(plane, store => store.channels().get(id).await) };
+    Ok(confirm_absence(read).await?.map(|row| row.record))
 }

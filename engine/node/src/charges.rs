@@ -11,25 +11,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Landing, Unknown};
+use coordproto::clock::TOLERATED;
 use coordproto::record::budget::Scope;
 use coordproto::record::charge::{ChargeRecord, Progress, Receipt, Spent};
 use coordproto::tally::Ceilings;
-use coordproto::window::Windows;
+use coordproto::window::{Period, Windows};
 use engine::env::Env;
 use engine::slots::budgets::{self, Caps, Gate};
-use engine::tasks;
+use engine::{election, tasks};
 use tokio::sync::oneshot;
 
 use crate::plane::{Plane, on};
-use crate::retry::Retry;
+use crate::retry::{Retry, SETTLE_WITHIN};
 use crate::runtime::{Applied, Runtime};
 
 /// How long a repeat waits for an attempt that is under way, and how often it looks.
 const RESULT_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// How often an attempt tries again to store its end. That takes up to two minutes.
-const STORE_TRIES: u32 = 8;
 
 /// Why a budget was neither read nor charged.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -40,6 +38,8 @@ pub(crate) enum BudgetError {
     NoSuchSeat(String),
     #[error("an earlier charge with this id has another seat or another number of tokens")]
     IdReused,
+    #[error("this node's clock is in another day than those of the members. Charge through another node")]
+    WrongClock,
     #[error(transparent)]
     BadArgument(#[from] BadArgument),
     /// This request has counted nothing, and never will.
@@ -96,7 +96,8 @@ impl Charges {
     /// What the company has spent, and one of its seats.
     pub(crate) async fn spent(&self, seat: Option<&str>) -> Result<Spent, BudgetError> {
         let applied = self.applied()?;
-        let (org, windows) = (&applied.company.budget, Windows::at(self.env.wall(), &applied.company.time_zone)?);
+        let (org, windows) =
+            (&applied.company.budget, Windows::at(self.plane.time(&self.env), &applied.company.time_zone)?);
         let Some(seat) = seat else {
             let usage = on!(&self.plane, store => store.budgets().used_org(&windows).await)?;
             return Ok(Spent::new((&usage, org), None));
@@ -109,11 +110,22 @@ impl Charges {
     /// Counts tokens on the company, and on a seat. With an id it goes on to its end when the caller drops the future.
     pub(crate) async fn charge(&self, seat: Option<String>, tokens: u64, id: Option<String>) -> Charged {
         let applied = self.applied()?;
+        let day = |now| Windows::at(now, &applied.company.time_zone).map(|windows| windows[Period::Day].label);
+        let (own, fleet) = (self.env.wall(), self.plane.time(&self.env));
+        if own.duration_since(fleet).unsigned_abs() > TOLERATED && day(own) != day(fleet) {
+            return Err(BudgetError::WrongClock);
+        }
         let Some(id) = id else { return Box::pin(self.count(&applied, seat.as_deref(), tokens)).await };
         let record = ChargeRecord::begun(format!("{:016x}", self.env.random()), seat, tokens);
         let (charges, (reply, replied)) = (self.clone(), oneshot::channel());
-        tasks::detach(async move { Box::pin(charges.once(&applied, &id, record, reply)).await });
-        replied.await.unwrap_or_else(|_| Err(BudgetError::InDoubt("the node is stopping".to_owned())))
+        let once = async move { Box::pin(charges.once(&applied, &id, record, reply)).await };
+        tasks::detach(election::wait(&self.env, once));
+        let why = match self.env.within(self.env.now() + election::OVER_WITHIN, replied).await {
+            Ok(Ok(charged)) => return charged,
+            Ok(Err(_)) => "the node is stopping",
+            Err(_) => "the store has not answered yet. The node goes on, and a repeat gets the result",
+        };
+        Err(BudgetError::InDoubt(why.to_owned()))
     }
 
     fn applied(&self) -> Result<Arc<Applied>, BudgetError> {
@@ -121,7 +133,7 @@ impl Charges {
     }
 
     async fn count(&self, applied: &Applied, seat: Option<&str>, tokens: u64) -> Charged {
-        let (org, now) = (applied.company.budget, self.env.wall());
+        let (org, now) = (applied.company.budget, self.plane.time(&self.env));
         let windows = Windows::at(now, &applied.company.time_zone)?;
         let (gate, spent) = if let Some(seat) = seat {
             let caps = Caps { org, seat: ceilings(applied, seat)? };
@@ -159,14 +171,15 @@ impl Charges {
                 return;
             }
         }
-        let charged = self.count(applied, record.seat.as_deref(), record.tokens).await;
+        let count = self.count(applied, record.seat.as_deref(), record.tokens);
+        let charged = election::wait_until(Some(self.env.now() + SETTLE_WITHIN), count).await;
         record.progress = match &charged {
             Ok(receipt) => Progress::Counted(receipt.clone()),
             Err(BudgetError::InDoubt(_)) => Progress::InDoubt,
             Err(_) => Progress::Void,
         };
         // The record comes first, so that a repeat after the reply finds the result.
-        let is_stored = self.store(id, &record).await;
+        let is_stored = election::wait_until(None, self.store(id, &record)).await;
         drop(reply.send(charged));
         if !is_stored {
             self.keep_storing(id, &record).await;
@@ -193,8 +206,8 @@ impl Charges {
     }
 
     async fn keep_storing(&self, id: &str, record: &ChargeRecord) {
-        let mut retry = Retry::default();
-        for _ in 0..STORE_TRIES {
+        let (mut retry, until) = (Retry::default(), self.env.now() + SETTLE_WITHIN);
+        while self.env.now() < until {
             retry.wait(&self.env).await;
             if self.store(id, record).await {
                 return;

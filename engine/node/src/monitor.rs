@@ -4,7 +4,9 @@
 //! [`engine::broker`] and [`crate::plane`]. Tests: `engine/node/tests/node/faults.rs`, and in `findings`, `nodes` and `roles`.
 
 mod broker;
+mod clocks;
 mod findings;
+mod leaders;
 pub(crate) mod links;
 pub(crate) mod nodes;
 mod pulse;
@@ -16,7 +18,9 @@ use std::future::pending;
 use std::time::Duration;
 
 use coordproto::fault::Kind;
-use engine::broker::{BrokerError, Damage, Joining, NodeBroker, NodeSettings, ServerState, System, Troubles};
+use engine::broker::{
+    BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, ServerState, System, Troubles,
+};
 use engine::env::Env;
 use engine::tasks::{self, Task};
 use tokio::sync::watch;
@@ -50,6 +54,7 @@ pub(crate) struct Options {
 #[derive(Clone)]
 struct Own {
     system: System,
+    membership: Membership,
     state: watch::Receiver<ServerState>,
     troubles: watch::Receiver<Troubles>,
 }
@@ -99,14 +104,23 @@ impl Monitor {
     ) -> Result<NodeBroker, BrokerError> {
         self.parts.send_modify(|parts| parts.own = None);
         loop {
-            match Box::pin(NodeBroker::start_joining(settings.clone(), joining.clone(), self.env.clone())).await {
+            let start = async {
+                clocks::until_confirmed(&self.env, &self.faults, settings, joining).await?;
+                NodeBroker::start_joining(settings.clone(), joining.clone(), self.env.clone()).await
+            };
+            match Box::pin(start).await {
                 Err(BrokerError::Damaged(damage)) => {
                     name_damage(&self.faults, Some(&damage));
                     damage.wait(&self.env).await;
                 }
                 Err(error) => return Err(error),
                 Ok(server) => {
-                    let own = Own { system: server.system(), state: server.state(), troubles: server.troubles() };
+                    let own = Own {
+                        system: server.system(),
+                        membership: server.membership(),
+                        state: server.state(),
+                        troubles: server.troubles(),
+                    };
                     self.parts.send_modify(|parts| parts.own = Some(own));
                     return Ok(server);
                 }
@@ -134,15 +148,17 @@ impl Options {
 async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
     let env = &options.env;
     let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
-    let mut pulse = Pulse::default();
+    let (mut pulse, mut clocks, mut leaders) = (Pulse::default(), clocks::Watch::default(), leaders::Watch::default());
     env.sleep(SUSPECT_EVERY).await;
     loop {
         let Parts { own, joined } = parts.borrow().clone();
-        let (mut of_broker, mut of_store) = (Round::default(), Round::default());
+        let [mut of_broker, mut of_store, mut of_clocks]: [Round; 3] = Default::default();
         let plane = joined.as_ref().map(|joined| &joined.plane);
-        let broker = async {
-            if let Some(own) = &own {
-                broker::look(options, own, plane, &pulse, &mut of_broker).await;
+        let broker = async { broker::look(options, own.as_ref()?, plane, &pulse, &mut of_broker).await };
+        let time = async {
+            match plane {
+                Some(plane) => clocks.look(options, own.as_ref(), plane, &mut of_clocks).await,
+                None => of_clocks.unknown([Kind::ClockOffset]),
             }
         };
         let fleet = async {
@@ -150,8 +166,13 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
                 store.look(options, joined, &pulse, &mut of_store).await;
             }
         };
-        tokio::join!(Box::pin(broker), Box::pin(fleet));
-        let mut round = of_broker.and(of_store);
+        let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
+        let mut round = of_broker.and(of_store).and(of_clocks);
+        if let (Some(own), Some(plane), Some(view)) = (&own, plane, &view) {
+            let is_sound = round.is_empty() && options.faults.all().is_empty();
+            Box::pin(leaders.look(options, own, view, &plane.offsets(env), is_sound)).await;
+            Box::pin(clocks.save_budgets(env, plane)).await;
+        }
         // A broker that is down or cannot write explains why the store does not answer.
         if round.has(&Kind::BrokerDown) || own.is_some_and(|own| own.troubles.borrow().write_error.is_some()) {
             round.excuse(&Kind::NoQuorum);

@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use coordproto::clock::Offsets;
 use coordproto::presence::Presence;
 use engine::broadcast::Broadcast;
 use engine::bursts::Bursts;
+use engine::env::Env;
 use engine::lease::LeaseView;
 use engine::slots::buckets::Buckets;
 use engine::store::memory::Memory;
-use engine::{Coordination, Error};
+use engine::{Coordination, Error, Unknown, election};
+use jiff::Timestamp;
 use serde_json::Value;
 
 /// The coordination store of a node. Cheap to clone.
@@ -65,6 +68,22 @@ impl Plane {
     /// Whether the brokers answer this node, but have been slow for some seconds.
     pub(crate) fn is_overloaded(&self) -> bool {
         on!(self, store => store.is_overloaded())
+    }
+
+    /// This node's clock beside those of the members. It sends no request.
+    pub(crate) fn offsets(&self, env: &Env) -> Offsets {
+        on!(self, store => store.clocks().offsets(env))
+    }
+
+    /// The time for every decision that other nodes share. It is this node's, unless the members contradict that.
+    pub(crate) fn time(&self, env: &Env) -> Timestamp {
+        self.offsets(env).fleet_time()
+    }
+
+    /// The epoch of the fleet's company, confirmed by a quorum.
+    pub(crate) async fn confirmed_epoch(&self) -> Result<Option<u64>, Unknown> {
+        let target = election::by_quorum(async { on!(self, store => store.config().target().await) });
+        Ok(Box::pin(target).await?.map(|target| target.epoch))
     }
 
     /// The ids of the nodes whose presence is current.

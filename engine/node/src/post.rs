@@ -5,6 +5,7 @@
 use coordproto::answer::Error;
 use coordproto::record::delivery::{Announcement, Delivery};
 use coordproto::record::outcome::Outcome;
+use engine::election;
 
 use crate::plane::{Plane, on};
 
@@ -30,21 +31,31 @@ pub(crate) async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Resu
     Ok(is_new)
 }
 
-/// Finds a delivery, wherever it is.
+/// Finds a delivery, wherever it is. A quorum confirms its absence.
 pub(crate) async fn find(plane: &Plane, seat: &str, id: &str) -> Result<Found, Error> {
-    // Every move stores the new record before it removes the old one. So a second pass finds what moved during the first.
-    for _pass in 0..2 {
-        if let Some(outcome) = on!(plane, store => store.ledger().outcome(seat, id).await)? {
-            return Ok(Found::Ended(Box::new(outcome)));
-        }
-        if let Some(letter) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
-            return Ok(Found::Waiting(letter.row.record.delivery));
-        }
-        if let Some(letter) = on!(plane, store => store.inbox().dead_letter(seat, id).await)? {
-            return Ok(Found::Ended(Box::new(letter.into_outcome())));
-        }
+    let ended = || async { Ok::<_, Error>(on!(plane, store => store.ledger().outcome(seat, id).await)?.map(Box::new)) };
+    if let Some(outcome) = ended().await? {
+        return Ok(Found::Ended(outcome));
     }
-    Ok(Found::Absent)
+    if let Some(found) = in_inbox(plane, seat, id).await? {
+        return Ok(found);
+    }
+    // Every move stores the new record before it removes the old one. So this order finds what has moved meanwhile.
+    let again = async {
+        match in_inbox(plane, seat, id).await? {
+            Some(found) => Ok(found),
+            None => Ok(ended().await?.map_or(Found::Absent, Found::Ended)),
+        }
+    };
+    Box::pin(election::by_quorum(again)).await
+}
+
+async fn in_inbox(plane: &Plane, seat: &str, id: &str) -> Result<Option<Found>, Error> {
+    if let Some(letter) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
+        return Ok(Some(Found::Waiting(letter.row.record.delivery)));
+    }
+    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    Ok(dead.map(|letter| Found::Ended(Box::new(letter.into_outcome()))))
 }
 
 /// Wakes those who read a queue.

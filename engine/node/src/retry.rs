@@ -7,6 +7,9 @@ use engine::env::Env;
 /// The first wait before something is tried again, and the longest.
 const RETRY_AFTER: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 
+/// How long a node goes on with a charge that has no result: as long as the ledger keeps its id.
+pub(crate) const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
+
 /// The waits between attempts: they double, with jitter.
 #[derive(Default)]
 pub(crate) struct Retry(u32);

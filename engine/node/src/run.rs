@@ -7,6 +7,7 @@
 //! Uses every other part. Tests: `engine/node/tests/node/run.rs` and in this file.
 
 mod custody;
+mod earlier;
 mod gauges;
 mod grow;
 mod integrations;
@@ -277,8 +278,13 @@ async fn work(
     let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };
     api.serve_backups(Some(site.clone()));
     wait_for(api, "the end of any restore");
+    let may_claim = async {
+        gate::wait(&site, &store, api.faults()).await;
+        wait_for(api, "the leases of its earlier process");
+        earlier::release(env, &plane, &store).await;
+    };
     tokio::select! {
-        () = Box::pin(gate::wait(&site, &store, api.faults())) => {}
+        () = Box::pin(may_claim) => {}
         _ = &mut stop => {
             api.drain();
             api.disconnect();

@@ -36,6 +36,7 @@ pub(super) struct Block {
     pub(super) path: PathBuf,
     pub(super) stream: String,
     pub(super) size: u64,
+    pub(super) modified: std::time::SystemTime,
     /// Whether the server appends to it.
     pub(super) is_last: bool,
     index: u32,
@@ -84,7 +85,14 @@ pub(super) fn list(home: &Path) -> io::Result<Vec<Block>> {
                 let path = directory.join(format!("{index}.blk"));
                 if let Some(about) = if_present(fs::metadata(home.join(&path)))? {
                     let is_last = indexes.last() == Some(&index);
-                    blocks.push(Block { path, stream: stream.clone(), size: about.len(), is_last, index });
+                    blocks.push(Block {
+                        path,
+                        stream: stream.clone(),
+                        size: about.len(),
+                        modified: about.modified()?,
+                        is_last,
+                        index,
+                    });
                 }
             }
         }

@@ -127,6 +127,25 @@ impl Membership {
         reply.map(drop).map_err(|unknown| Unknown::in_flight("elect", "members", unknown.cause))
     }
 
+    /// Asks the leader of a stream to step down for another member. That takes milliseconds, and no election timer.
+    ///
+    /// # Errors
+    /// Unknown, also if that member has no current replica.
+    pub async fn hand_over(&self, stream: &str, member: &str) -> Result<(), Unknown> {
+        #[derive(Serialize)]
+        struct Request<'a> {
+            placement: Placement<'a>,
+        }
+        #[derive(Serialize)]
+        struct Placement<'a> {
+            preferred: &'a str,
+        }
+        let request = Request { placement: Placement { preferred: member } };
+        let subject = format!("$JS.API.STREAM.LEADER.STEPDOWN.{stream}");
+        let reply = self.ask::<IgnoredAny>(&self.user, &subject, &request, ASK_WITHIN).await;
+        reply.map(drop).map_err(|unknown| Unknown::in_flight("hand over", stream, unknown.cause))
+    }
+
     /// Removes a member from the meta group. The brokers then move its replicas to other members.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::sync::watch;
 
 use super::access::Access;
@@ -53,6 +54,16 @@ impl NodeSettings {
     pub fn new(name: impl Into<String>) -> NodeSettings {
         let (sync, lookup) = (SyncInterval::Always, Lookup::system());
         NodeSettings { name: name.into(), directory: None, port: 0, sync, lookup, cluster: None }
+    }
+
+    /// When a server last wrote to this store, by this machine's clock. `None` for an empty store. It blocks.
+    ///
+    /// # Errors
+    /// A store that cannot be read.
+    pub fn last_written(&self) -> Result<Option<Timestamp>, BrokerError> {
+        let Some(home) = self.directory.as_ref().map(|directory| directory.join("server")) else { return Ok(None) };
+        let blocks = blocks::list(&home).map_err(super::directory::failed("read the store in", &home))?;
+        Ok(blocks.iter().map(|block| block.modified).max().map(|time| time.try_into().unwrap_or(Timestamp::MAX)))
     }
 }
 
@@ -120,7 +131,7 @@ impl NodeBroker {
             super::pem::for_server(tls, &home)?;
         }
         let is_new = !home.join("data").exists();
-        let Joining { previous_secret, brings_data } = joining;
+        let Joining { previous_secret, brings_data, without_store } = joining;
         let file = ServerFile {
             home: home.clone(),
             name: name.clone(),
@@ -128,6 +139,7 @@ impl NodeBroker {
             sync,
             passwords,
             previous_secret: previous_secret.filter(|_| cluster.is_some()),
+            without_store,
             cluster,
         };
         let (config, jetstream, passwords) = (file.path(), file.has_jetstream(), &file.passwords);

@@ -288,7 +288,7 @@ async fn mesh(members: &[Member], clients: &[Client], env: &Env) -> Result<(), S
 }
 
 /// Connects to this member only. Otherwise the client could switch to another one.
-pub(super) async fn connect(access: &Access) -> Result<Client, String> {
+async fn connect(access: &Access) -> Result<Client, String> {
     let options = access.connect_options().await.map_err(|error| error.to_string())?;
     options.ignore_discovered_servers().connect(access.urls()).await.map_err(|error| error.to_string())
 }

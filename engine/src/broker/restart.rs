@@ -144,6 +144,7 @@ impl Supervisor {
                 Alarm::Damage(file) => End::Damage([(file, "the broker found a broken record".to_owned())].into()),
             },
             Some(exit) = exit => End::Exit(exit),
+            Some(why) = self.system.distrusted() => End::Damage([("data".into(), why)].into()),
             found = patrol::run(&self.server, &self.system, notes), if self.knows_format => End::Damage(found),
             never = healed => never,
         }

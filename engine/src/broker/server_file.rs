@@ -34,6 +34,8 @@ pub struct Joining {
     pub previous_secret: Option<Secret>,
     /// Whether the other members must wait for this node's records, see [`Membership::brings_data`].
     pub brings_data: bool,
+    /// Whether a member only connects to the others, and leaves its records unopened.
+    pub without_store: bool,
 }
 
 /// What a server's file is made of.
@@ -46,6 +48,7 @@ pub(super) struct ServerFile {
     pub(super) passwords: Passwords,
     pub(super) cluster: Option<ClusterSettings>,
     pub(super) previous_secret: Option<Secret>,
+    pub(super) without_store: bool,
 }
 
 /// The part of the file that changes.
@@ -65,7 +68,7 @@ impl ServerFile {
 
     /// Whether the server stores streams.
     pub(super) fn has_jetstream(&self) -> bool {
-        self.cluster.as_ref().is_none_or(|cluster| cluster.peers.contains_key(&self.name))
+        self.cluster.as_ref().is_none_or(|cluster| cluster.peers.contains_key(&self.name) && !self.without_store)
     }
 
     /// Writes the file for the first start of the server.

@@ -6,17 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_nats::connection::State;
 use async_nats::{Client, RequestErrorKind};
 use coordproto::answer::{Cause, Unknown};
 use coordproto::cluster::View;
 use futures_util::future::join_all;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::sync::watch;
 
 use super::access::Access;
 use super::member::Member;
-use super::ready::connect;
+use crate::clocks::Reading;
 use crate::env::Env;
 
 /// How long a server may take to reply.
@@ -32,11 +35,24 @@ struct Shared {
     client: Mutex<Option<Client>>,
     /// The ids of the servers with a route, by name. A server has a new id after each start.
     ids: Mutex<BTreeMap<String, String>>,
+    /// Tells the supervisor why the node distrusts the store.
+    distrust: watch::Sender<Option<String>>,
 }
 
 #[derive(Deserialize)]
 struct Reply<T> {
     data: T,
+}
+
+#[derive(Deserialize)]
+struct Stamped {
+    server: Stamp,
+}
+
+#[derive(Deserialize)]
+struct Stamp {
+    name: String,
+    time: Timestamp,
 }
 
 #[derive(Deserialize)]
@@ -53,7 +69,13 @@ struct Route {
 impl System {
     pub(super) fn new(server: &Member) -> System {
         let (access, env) = (server.system.clone(), server.env.clone());
-        System(Arc::new(Shared { access, env, client: Mutex::default(), ids: Mutex::default() }))
+        System(Arc::new(Shared {
+            access,
+            env,
+            client: Mutex::default(),
+            ids: Mutex::default(),
+            distrust: watch::Sender::default(),
+        }))
     }
 
     /// What the server knows about its streams and their leaders.
@@ -92,6 +114,39 @@ impl System {
         Ok(self.routes(Some(&id)).await?.into_keys().collect())
     }
 
+    /// The clocks of those of these servers that reply, the own one included.
+    ///
+    /// # Errors
+    /// Unknown, if the node's own server does not reply.
+    pub async fn clocks(&self, names: &BTreeSet<String>) -> Result<Vec<(String, Reading)>, Unknown> {
+        let (env, ids) = (&self.0.env, self.routes(None).await?);
+        let read = |id: Option<String>| async move {
+            let asked = env.now();
+            let Stamped { server } = self.request(id.as_deref(), "HEALTHZ", r#"{"js-enabled-only":true}"#).await?;
+            Ok::<_, Unknown>((server.name, Reading::new(server.time, asked, env)))
+        };
+        let asked: Vec<_> = ids
+            .into_iter()
+            .filter(|(name, _)| names.contains(name))
+            .map(|(_, id)| Some(id))
+            .chain([None])
+            .map(read)
+            .collect();
+        Ok(join_all(asked).await.into_iter().flatten().filter(|(name, _)| names.contains(name)).collect())
+    }
+
+    /// Stops the server, and treats its store as damaged for this reason. See [`Damage`](super::Damage).
+    pub fn distrust_store(&self, why: String) {
+        self.0.distrust.send_replace(Some(why));
+    }
+
+    /// Waits for the next [`System::distrust_store`].
+    pub(super) async fn distrusted(&self) -> Option<String> {
+        let mut reports = self.0.distrust.subscribe();
+        reports.changed().await.ok()?;
+        reports.borrow().clone()
+    }
+
     /// Whether the server with this id replies in time. A server without an id has no route.
     async fn replies(&self, id: Option<&str>) -> bool {
         id.is_some() && self.request::<IgnoredAny>(id, "IDZ", "").await.is_ok()
@@ -120,10 +175,14 @@ impl System {
     ) -> Result<T, Unknown> {
         let Shared { access, env, client: kept, .. } = &*self.0;
         let exchange = async {
-            let known = kept.lock().clone();
+            let known = kept.lock().clone().filter(|client| client.connection_state() == State::Connected);
             let client = match known {
                 Some(client) => client,
-                None => connect(access).await.map_err(|_| Cause::Disconnected)?,
+                None => {
+                    // A dropped client would go on reconnecting, also to a later server with other passwords.
+                    let options = access.connect_options().await.map_err(|_| Cause::Disconnected)?.max_reconnects(1);
+                    options.ignore_discovered_servers().connect(access.urls()).await.map_err(|_| Cause::Disconnected)?
+                }
             };
             *kept.lock() = Some(client.clone());
             let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);

@@ -267,7 +267,7 @@ impl<S: Store> Shared<S> {
             let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
         }
         let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
-        let (renewals, cost) = Meter::measure(self.leases.renew_all(&handles)).await;
+        let (renewals, cost) = Meter::measure(self.leases.renew_all_through_election(&handles)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra = cost.requests.saturating_sub(handles.len() as u64);
         // Retries stay one burst, which the brokers store with one sync.

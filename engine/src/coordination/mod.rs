@@ -8,6 +8,7 @@ pub mod keeper;
 mod metrics;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,9 +26,11 @@ use serde_json::Value;
 
 pub use self::connect::{Connect, connect, connect_to, embedded};
 use self::keeper::{Keeper, Lease};
+pub use self::watch::Watch;
 use crate::broadcast::Broadcast;
 use crate::broker::{AccessError, BrokerError, Cluster};
 use crate::bursts::Bursts;
+use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
 use crate::jetstream::{ConnectError, Jetstream};
 use crate::lease::{Claim, Config, Family, LeaseView, Leases, Refusal};
@@ -147,6 +150,7 @@ struct Inner<S: Store> {
     owner: String,
     broadcast: Broadcast,
     bursts: Bursts,
+    clocks: Clocks,
     leases: Leases<S>,
     keeper: Keeper<S>,
     named: Mutex<Option<Named>>,
@@ -285,6 +289,7 @@ impl<S: Store> Coordination<Buckets<S>> {
             owner,
             broadcast,
             bursts: store.bursts(),
+            clocks: store.connection().map(Jetstream::clocks).cloned().unwrap_or_default(),
             leases,
             keeper,
             named: Mutex::default(),
@@ -487,6 +492,26 @@ impl<S: Store> Coordination<S> {
         self.0.store.connection().is_some_and(Jetstream::is_overloaded)
     }
 
+    /// The clocks of the members that have answered this connection.
+    pub fn clocks(&self) -> &Clocks {
+        &self.0.clocks
+    }
+
+    /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a holder.
+    pub fn seats_may_expire_early(&self) -> bool {
+        self.0.leases.may_expire_early()
+    }
+
+    /// Releases the leases of a class that another [owner](Coordination::owner) holds, and returns their number.
+    ///
+    /// The caller must know that this process has ended. One that still runs would work beside the next holder.
+    ///
+    /// # Errors
+    /// An invalid class, or unknown: call it again.
+    pub async fn release_ended(&self, class: &str, owner: &str) -> Result<usize, Error> {
+        Ok(Box::pin(self.0.leases.release_ended(&Class::parse(class)?, owner)).await?)
+    }
+
     /// Watches the leases of a class. See [`Watch::changed`].
     ///
     /// # Errors
@@ -561,34 +586,3 @@ const SHOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// The longest pause between two requests for a lease that another node holds.
 const ACQUIRE_AGAIN: Duration = Duration::from_millis(500);
-
-/// How often a watch lists its class.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
-
-/// Watches the leases of a class. Brokers do not announce an expiry, so a watch lists the class once a second.
-pub struct Watch<S: Store = Buckets<Nats>> {
-    coordination: Coordination<S>,
-    class: Class,
-    /// The holders in the last result.
-    seen: Option<Vec<(Resource, u64)>>,
-    at: Instant,
-}
-
-impl<S: Store> Watch<S> {
-    /// Waits until the holders change, and returns all of them. The first call returns at once.
-    ///
-    /// # Errors
-    /// Unknown. The next call lists again.
-    pub async fn changed(&mut self) -> Result<Vec<LeaseView>, Unknown> {
-        loop {
-            self.coordination.0.env.sleep_until(self.at).await;
-            self.at = self.coordination.0.env.now() + WATCH_EVERY;
-            let listed = self.coordination.0.leases.list(&self.class, &ReadConsistency::Leader).await?;
-            let holders: Vec<(Resource, u64)> = listed.iter().map(|view| (view.resource.clone(), view.epoch)).collect();
-            if self.seen.as_ref() != Some(&holders) {
-                self.seen = Some(holders);
-                return Ok(listed);
-            }
-        }
-    }
-}

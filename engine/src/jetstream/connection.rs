@@ -24,6 +24,7 @@ use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
 use super::traffic::{Tally, Traffic};
 use crate::bursts::Bursts;
+use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
@@ -106,6 +107,7 @@ struct Inner {
     /// `$JS.<domain>.API.`, if the streams are in a domain.
     domain_api: Option<Box<str>>,
     bursts: Bursts,
+    clocks: Clocks,
     desk: Arc<ReplyRouter>,
     flow: Flow,
     resend_limit: Mutex<ResendLimit>,
@@ -191,6 +193,7 @@ impl Jetstream {
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
             flow: Flow::new(env.clone()),
+            clocks: Clocks::default(),
             env,
             client,
             desk,
@@ -265,6 +268,10 @@ impl Jetstream {
     /// Gathers the requests of this connection that no caller waits for.
     pub fn bursts(&self) -> &Bursts {
         &self.0.bursts
+    }
+
+    pub(crate) fn clocks(&self) -> &Clocks {
+        &self.0.clocks
     }
 
     pub(crate) fn client(&self) -> &Client {

@@ -5,11 +5,12 @@
 use async_nats::Message;
 use coordproto::answer::Unknown;
 use coordproto::api::requests::{self, Verb};
-use coordproto::api::{Info, Stored, verdict};
+use coordproto::api::{Info, Leadership, Stored, verdict};
 
 use super::connection::Jetstream;
 use super::counters::Kind;
 use super::request::{Call, status};
+use crate::clocks::Reading;
 use crate::env::Instant;
 
 impl Jetstream {
@@ -60,9 +61,11 @@ impl Jetstream {
             by,
         };
         // Compare the reply only with what was known before the request.
-        let mark = self.mark(stream);
+        let (mark, asked) = (self.mark(stream), self.env().now());
         let found = self.exchange(call, |message| verdict::info(status(message), &message.payload, mark)).await?;
         if let Some(info) = &found {
+            let member = if let Leadership::Led(leader) = &info.leadership { leader } else { "broker" };
+            self.clocks().note(member, Reading::new(info.ts, asked, self.env()));
             if mark.is_replaced_by(info.created) {
                 self.went_back(stream, mark.seq(), info.last_seq);
             }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer::{BadArgument, Error, Landing, Unknown};
+use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::lease::{LeaseRequest, Step, THREE_WRITES_PROTOCOL, ends_by_age, step};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
@@ -229,6 +229,14 @@ impl<B: Bucket> Attempt<'_, B> {
                 if now.since(since) < OWN_CLAIM_TIMEOUT {
                     return Ok(Round::Again(None));
                 }
+            }
+            Step::Win
+                if resource.class() == "seat"
+                    && found.is_none_or(|f| f.value.is_none())
+                    && inner.may_expire_early() =>
+            {
+                let cause = Cause::Garbage("the leader's clock has jumped ahead, so the seat may still be held".into());
+                return Err(Unknown::settled("claim", resource.name(), cause).into());
             }
             Step::Win => {}
         }

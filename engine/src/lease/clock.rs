@@ -1,17 +1,16 @@
-//! The latest time that the broker's clock can show, from its last reading. It saves a request.
+//! The latest time that the broker's clock can show, from its last reading, and the steps of that clock.
 //!
 //! Uses [`crate::env`]. Tests: in this file.
 
 use std::time::Duration;
 
-use jiff::Timestamp;
+use coordproto::clock::MARGIN;
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
 use super::held::Sent;
+use crate::clocks::{DRIFT, Reading};
 use crate::env::Env;
-
-/// The broker's clock may gain one second on this machine's in this number of seconds. NTP slews half as fast.
-const DRIFT: u32 = 1000;
 
 /// How far the clocks of two members may differ. The reading may come from another member than a record's time.
 const SKEW: Duration = Duration::from_millis(250);
@@ -32,6 +31,24 @@ impl BrokerClock {
         let by_wall = Duration::try_from(asked.wall.duration_until(env.wall())).unwrap_or_default();
         let passed = env.now().since(asked.at).max(by_wall);
         clock.checked_add(passed + passed / DRIFT + SKEW).is_ok_and(|latest| latest < deadline)
+    }
+}
+
+/// Finds the steps of a leader's clock against the monotonic one. It keeps the most precise reading since the last step.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Steps(Option<Reading>);
+
+impl Steps {
+    /// Returns how far the clock has jumped ahead before this reading. Zero within the margin.
+    pub(super) fn see(&mut self, reading: Reading) -> SignedDuration {
+        let known = self.0.get_or_insert(reading);
+        let now = reading.received.max(known.received);
+        let (seen, expected) = (reading.at(now), known.at(now));
+        let has_stepped = !seen.is_within(MARGIN, expected);
+        if has_stepped || seen.width() <= expected.width() {
+            *known = reading;
+        }
+        if has_stepped { seen.ahead_of(expected) } else { SignedDuration::ZERO }
     }
 }
 

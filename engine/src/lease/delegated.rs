@@ -160,8 +160,7 @@ impl<B: Bucket> Inner<B> {
                 (found, is_current) = (self.by_quorum(resource).await?, true);
                 continue;
             };
-            let (is_live, lasts) =
-                (self.is_before(record.deadline(written, Expiry::ByDeadline)).await?, lasts(record.ttl()));
+            let (is_live, lasts) = (self.may_be_live(&record, revision, written).await?, lasts(record.ttl()));
             let next = if is_live && act == Act::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
@@ -183,15 +182,20 @@ impl<B: Bucket> Inner<B> {
         Err(contended("write", resource).into())
     }
 
-    /// Whether the broker's clock is before `deadline`. It asks only if its last reading leaves a doubt.
-    async fn is_before(&self, deadline: jiff::Timestamp) -> Result<bool, Unknown> {
-        if self.clock.is_before(deadline, &self.env) {
+    /// Whether a record may still be live. It asks only if the last reading of the broker's clock leaves a doubt.
+    async fn may_be_live(
+        &self,
+        record: &LeaseRecord,
+        revision: u64,
+        written: jiff::Timestamp,
+    ) -> Result<bool, Unknown> {
+        if self.clock.is_before(record.deadline(written, Expiry::ByDeadline), &self.env) {
             return Ok(true);
         }
         let asked = Sent::now(&self.env);
-        let clock = self.duties.clock().await?;
+        let clock = self.duties_clock().await?;
         self.clock.read(clock, asked);
-        Ok(clock < deadline)
+        Ok(!self.deadlines.has_ended((revision, written), record.ttl(), clock))
     }
 
     /// The record's version after a barrier. A deposed leader cannot supply it.

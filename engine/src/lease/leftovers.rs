@@ -21,7 +21,7 @@ use crate::tasks;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// How many records are released at once, and how many may wait. Further ones end by their TTL.
-const AT_ONCE: usize = 64;
+pub(super) const AT_ONCE: usize = 64;
 const WAITING_MAX: usize = 50_000;
 
 /// How often a release is tried while the store takes other writes.
@@ -95,7 +95,7 @@ impl<B: Bucket> Inner<B> {
         (tries + 1 < TRIES).then_some((leftover, tries + 1))
     }
 
-    async fn release_leftover(&self, leftover: &mut Leftover) -> Result<(), Error> {
+    pub(super) async fn release_leftover(&self, leftover: &mut Leftover) -> Result<(), Error> {
         match leftover {
             Leftover::Tenure(lease) => self.write_released(lease, false).await.map(drop),
             Leftover::Claim(resource, written) => {

@@ -8,10 +8,13 @@
 //!
 //! Requests of each operation: `docs/reference/costs.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
+mod ages;
 mod claim;
 mod clock;
 mod counter;
+mod deadlines;
 mod delegated;
+mod ended;
 mod guess;
 mod held;
 mod leftovers;
@@ -37,6 +40,7 @@ use futures_util::future::{try_join, try_join3};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::clocks::Reading;
 use crate::env::{Env, Instant};
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
@@ -91,6 +95,8 @@ struct Inner<B> {
     leftovers: leftovers::Leftovers,
     counters: Box<operation::Counters>,
     clock: clock::BrokerClock,
+    ages: ages::Ages,
+    deadlines: deadlines::Deadlines,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
 }
@@ -153,6 +159,8 @@ impl<S: Store> Leases<S> {
             leftovers,
             counters,
             clock,
+            ages: ages::Ages::default(),
+            deadlines: deadlines::Deadlines::default(),
             raised,
         };
         inner.declare_protocol().await?;
@@ -162,6 +170,10 @@ impl<S: Store> Leases<S> {
     /// The TTL of seats and presence: the age in force of their bucket, which may differ from this node's setting.
     pub fn lease_ttl(&self) -> Duration {
         self.inner.lease_ttl
+    }
+
+    pub(crate) fn may_expire_early(&self) -> bool {
+        self.inner.may_expire_early()
     }
 
     /// The live lease on a resource, or `None`. A claim under way does not count.
@@ -211,6 +223,9 @@ impl<S: Store> Leases<S> {
             let index = bucket.index(&class.filter(), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
             self.inner.clock.read(index.clock, asked);
+            if ends_by_age(class.as_str()) {
+                self.inner.follow_ages(Reading::new(index.clock, asked.at, &self.inner.env), index.last_seq, None);
+            }
             let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
             Ok(resources.map(|resource| resource.name().to_owned()).collect())
         })
@@ -339,7 +354,7 @@ impl<B: Bucket> Inner<B> {
             let version = bucket.get(resource.key()).await?;
             self.judge(resource, version, None).await
         } else {
-            let (version, clock) = try_join(bucket.get(resource.key()), bucket.clock()).await?;
+            let (version, clock) = try_join(bucket.get(resource.key()), self.duties_clock()).await?;
             self.judge(resource, version, Some(clock)).await
         }
     }
@@ -359,11 +374,17 @@ impl<B: Bucket> Inner<B> {
         let expiry = self.expiry(resource);
         let now = match clock {
             Some(now) => now,
+            None if record.owner.is_some() && expiry == Expiry::ByDeadline => self.duties_clock().await?,
             None if record.owner.is_some() && record.needs_clock(expiry) => self.bucket(resource).clock().await?,
             // It is released, or the bucket's age ends it, so no clock changes the result.
             None => written,
         };
-        let live = record.is_live(written, expiry, now);
+        let live = match expiry {
+            Expiry::ByDeadline => {
+                record.owner.is_some() && !self.deadlines.has_ended((revision, written), record.ttl(), now)
+            }
+            Expiry::ByAge(_) => record.is_live(written, expiry, now),
+        };
         let value = record.owner.is_none().then_some(value);
         Ok(Some(Found { revision, written, record: Some(record), value, live }))
     }
@@ -376,6 +397,10 @@ impl<B: Bucket> Inner<B> {
         // A listing by a quorum begins before this call.
         if *certified == ReadConsistency::Leader {
             self.clock.read(listing.clock, asked);
+            if ends_by_age(class.as_str()) {
+                let written = listing.entries.iter().map(|(_, version)| version.written).max();
+                self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
+            }
         }
         let mut live = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
@@ -384,7 +409,24 @@ impl<B: Bucket> Inner<B> {
             let found = self.judged(&resource, Some(version), Some(listing.clock)).await?;
             live.extend(self.listed(resource, found));
         }
+        if !ends_by_age(class.as_str()) {
+            Box::pin(self.drop_ended(&mut live, listing.clock))
+                .await
+                .map_err(|unknown| unknown.during("list", class.as_str()))?;
+        }
         Ok(live)
+    }
+
+    /// Reads the leader's state if a listed lease may have ended at `clock`, and drops those for which it proves that.
+    async fn drop_ended(&self, listed: &mut Vec<Listed>, clock: Timestamp) -> Result<(), Unknown> {
+        let ttl = |found: &Found| found.record.as_ref().map_or(Duration::ZERO, LeaseRecord::ttl);
+        if listed.iter().any(|Listed { found, .. }| found.written.duration_until(clock).unsigned_abs() >= ttl(found)) {
+            self.duties_clock().await?;
+            listed.retain(|Listed { found, .. }| {
+                !self.deadlines.has_ended((found.revision, found.written), ttl(found), clock)
+            });
+        }
+        Ok(())
     }
 
     /// An unreadable record makes a listing unknown, so the error names it for the operator.

@@ -5,6 +5,8 @@
 //!
 //! Tests: `tests/src/cases/lease_renew.rs`, `engine/node/src/seats/tests/scale.rs`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::listing::Version;
@@ -23,6 +25,9 @@ use crate::store::{Bucket, Expect, Put, Store, Write};
 
 /// The most renewals under way, twice what a connection sends at once. A waiting one takes several kilobytes.
 const AT_ONCE: usize = 2048;
+
+/// How long a burst has no reply before a barrier looks for a new leader.
+const SILENT_FOR: Duration = Duration::from_secs(1);
 
 /// The definite answer to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +121,39 @@ impl<S: Store> Leases<S> {
         self.inner.raise_counters();
         self.inner.retire_three_writes();
         answers
+    }
+
+    /// As [`Leases::renew_all`]. If a dead leader has swallowed the burst, it is sent again as soon as a new one answers.
+    pub(crate) async fn renew_all_through_election(&self, leases: &[Lease]) -> Vec<Renewal> {
+        let sent = self.inner.env.now();
+        tokio::select! {
+            biased;
+            renewals = self.renew_all(leases) => renewals,
+            () = self.until_overtaken(leases, sent), if leases.len() <= AT_ONCE => Box::pin(self.renew_all(leases)).await,
+        }
+    }
+
+    /// Waits until a later write is stored, and none of its bucket's renewals. A busy leader answers in order, so it never gets a copy.
+    async fn until_overtaken(&self, leases: &[Lease], sent: Instant) {
+        let inner = &self.inner;
+        let is_silent = |bucket: &&S::Bucket| {
+            let own = leases
+                .iter()
+                .filter(|lease| !lease.is_over() && inner.bucket(lease.resource()).name() == bucket.name());
+            own.map(Lease::confirmed).max().is_some_and(|confirmed| confirmed < sent)
+        };
+        loop {
+            inner.env.sleep(SILENT_FOR).await;
+            let Some(bucket) = [&inner.leases, &inner.duties].into_iter().find(is_silent) else { continue };
+            match Box::pin(Priority::Renewal.run(bucket.barrier(bucket.deadline()))).await {
+                // The replies that came before the barrier's may still wait for this task.
+                Ok(_) => inner.env.sleep(SILENT_FOR / 10).await,
+                Err(_unanswered) => continue,
+            }
+            if is_silent(&bucket) {
+                return;
+            }
+        }
     }
 
     /// Begins each renewal when an earlier one has ended. Those that are left at the deadline are not sent.

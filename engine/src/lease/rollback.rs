@@ -50,6 +50,18 @@ pub(super) struct Written {
     pub(super) stands: u64,
 }
 
+impl Written {
+    /// The writes of the tenure whose record has the revision `stands`.
+    pub(super) fn of(record: LeaseRecord, stands: u64) -> Written {
+        Written {
+            owner: record.owner.clone(),
+            claim: record.claim.clone(),
+            release: record.released().encode(),
+            stands,
+        }
+    }
+}
+
 impl<'a, B: Bucket> Pending<'a, B> {
     pub(super) fn new(inner: &'a Arc<Inner<B>>, terms: &'a LeaseRequest, record: LeaseRecord) -> Pending<'a, B> {
         Pending { inner, terms, record, armed: None }

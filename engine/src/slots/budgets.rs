@@ -6,6 +6,7 @@
 //! - If the seat's write fails, the company's record stays. [`ChargeError::SeatUncounted`] has the missing tokens.
 //! - A charge is never counted twice. After a lost reply, the next read tells whether the write was stored; see
 //!   [`coordproto::attempt`].
+//! - A charge waits 12 s for its result, or as long as [`election::wait_until`] says.
 //! - Charges that wait for the same record share one write.
 //! - When the result is unknown, the round stops as in an outage: [`FailsClosed::fails_closed`].
 //!
@@ -13,6 +14,7 @@
 
 mod company;
 mod counter;
+mod restamp;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,6 +31,7 @@ use futures_util::future::try_join;
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
+use crate::election;
 use crate::metrics::answers::{Answer, Failure};
 use crate::slots::Settings;
 use crate::slots::budgets::counter::{Caller, Counter, record};
@@ -475,7 +478,7 @@ where
     F: Future<Output = T> + Send + 'static,
 {
     let waits = Arc::new(());
-    let work = work(Arc::downgrade(&waits));
+    let work = election::wait_until(election::until(), work(Arc::downgrade(&waits)));
     let (answer, heard) = oneshot::channel();
     // The tokens are spent, so the writes must finish without the caller.
     tasks::detach(async move {

@@ -6,9 +6,17 @@
 //!
 //! Uses [`table`](super::table). Tests: `tests/src/cases/histories.rs`.
 
-use coordproto::record::history::History;
+use coordproto::record::history::{History, Remembered};
 
 use super::table::Table;
+use crate::store::Store;
 
 /// The recorded histories.
 pub type Histories<S> = Table<S, History>;
+
+impl<S: Store> Histories<S> {
+    /// The same records, with the turn of each one's last exchange.
+    pub fn remembered(&self) -> Table<S, Remembered> {
+        Table::on(self.bucket.clone())
+    }
+}

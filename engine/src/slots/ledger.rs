@@ -4,7 +4,8 @@
 //! deletes the record.
 //!
 //! When the result is unknown, the node does the work. Work done twice is limited and visible. Work that waits for the store
-//! is neither. A stale leader that misses a new record has the same effect.
+//! is neither. A stale leader that misses a new record has the same effect. Work that must not repeat asks
+//! [`Ledger::worked_by_quorum`] first.
 //!
 //! A sealed outcome begins with its end and its time in plain text, so a missing key never makes a trigger run twice.
 //!
@@ -27,6 +28,7 @@ use jiff::Timestamp;
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::create::create;
+use crate::store::listing::written_once;
 use crate::store::outcome::{Change, Create, Row};
 use crate::store::replace::replace;
 use crate::store::{Bucket, OpenError, Store, Write, operation, sealing};
@@ -89,6 +91,30 @@ impl<S: Store> Ledger<S> {
             });
             let worked: Result<Vec<_>, Unknown> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await;
             Ok(Worked(worked?.into_iter().flatten().collect()))
+        })
+        .no_if(|worked| worked.0.is_empty())
+        .await
+    }
+
+    /// As [`Ledger::worked`], confirmed by a quorum: a deposed leader cannot answer it. It takes two requests for all keys.
+    ///
+    /// # Errors
+    /// As [`Ledger::worked`]. Unknown also without a quorum.
+    pub async fn worked_by_quorum(&self, scope: &str, keys: &[&str]) -> Result<Worked, Error> {
+        operation::read(&self.bucket, async {
+            let named = keys.iter().map(|name| Ok((ledger::key(scope, name)?, *name)));
+            let named: BTreeMap<Key, &str> = named.collect::<Result<_, BadArgument>>()?;
+            let (keys, mut worked) = (Vec::from_iter(named.keys().map(Key::as_str)), Worked::default());
+            let found = Box::pin(written_once(&self.bucket, &keys)).await;
+            for (key, version) in found.map_err(|unknown| unknown.during("worked", scope))? {
+                let (Some(name), Some(value)) = (named.get(&key), version.value) else { continue };
+                let record = LedgerRecord::decode(sealing::split(&value).0);
+                worked.0.insert(
+                    (*name).to_owned(),
+                    record.map_err(|cause| Unknown::settled("worked", key.as_str(), cause))?,
+                );
+            }
+            Ok(worked)
         })
         .no_if(|worked| worked.0.is_empty())
         .await

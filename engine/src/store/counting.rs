@@ -180,6 +180,11 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.purge(key, through).await
     }
 
+    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+        self.counters.purge.fetch_add(1, Ordering::Relaxed);
+        self.below.purge_all(filter, through).await
+    }
+
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
         self.below.index(filter, by).await.inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))

@@ -403,6 +403,12 @@ impl<B: Bucket> Bucket for Faulty<B> {
             .map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
     }
 
+    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+        let (about, purge) = (filter.as_str(), self.below.purge_all(filter, through));
+        let purged = self.ask(self.fault(Verb::Purge, about), "purge", about, purge).await;
+        purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
+    }
+
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
         let fault = self.fault(Verb::Index, filter.as_str());
         let mut index = self.ask(fault, "index", filter.as_str(), self.below.index(filter, by)).await?;

@@ -338,6 +338,14 @@ pub(super) async fn since<B: Bucket>(
     Ok(within_deadline(bucket, filter, by, held).await?.0)
 }
 
+/// The versions under `keys` after a new barrier, in two requests. A replica that has the barrier lacks only overwritten records.
+pub(crate) async fn written_once<B: Bucket>(bucket: &B, keys: &[&str]) -> Result<Vec<(Key, Version)>, Unknown> {
+    let barrier = bucket.barrier(bucket.deadline()).await?;
+    let found = copies(bucket, keys, Proof::Barrier(&barrier), bucket.deadline()).await?;
+    found.iter().for_each(|(key, version)| bucket.notes().saw(key, version.revision, bucket.env().now()));
+    Ok(found)
+}
+
 /// The versions under `keys`, late enough for `proof`. All other keys are proved absent up to the returned sequence, which is
 /// that of the earliest index that omitted one.
 async fn resolve_missing<B: Bucket>(

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
+use crate::election;
 use crate::env::{Env, Instant};
 
 /// The default deadline of a request, as in the real store.
@@ -43,18 +44,26 @@ pub struct Memory {
     bursts: Bursts,
 }
 
-/// The store's own clock. It starts at the wall clock and runs with the monotonic one, so it never steps.
+/// The store's own clock. It starts at the wall clock and runs with the monotonic one, until a test sets it.
 #[derive(Clone)]
 struct Clock {
     env: Env,
     began: Instant,
     began_wall: Timestamp,
+    leader: Arc<Mutex<Leader>>,
+}
+
+/// The simulated leader of every bucket.
+#[derive(Default)]
+struct Leader {
+    ahead: SignedDuration,
+    since: Option<Timestamp>,
 }
 
 impl Clock {
     fn now(&self) -> Timestamp {
         let gone = SignedDuration::try_from(self.env.now().since(self.began)).unwrap_or(SignedDuration::MAX);
-        self.began_wall.saturating_add(gone).unwrap_or(Timestamp::MAX)
+        self.began_wall.saturating_add(gone.saturating_add(self.leader.lock().ahead)).unwrap_or(Timestamp::MAX)
     }
 }
 
@@ -103,8 +112,20 @@ impl State {
 impl Memory {
     /// An empty store.
     pub fn new(env: Env) -> Memory {
-        let clock = Clock { began: env.now(), began_wall: env.wall(), env };
+        let clock = Clock { began: env.now(), began_wall: env.wall(), leader: Arc::default(), env };
         Memory { buckets: Arc::default(), clock, broadcast: Broadcast::memory(), bursts: Bursts::none() }
+    }
+
+    /// Sets the store's clock this far ahead of the true time. It simulates a step of the leader's clock.
+    pub fn set_clock(&self, ahead: SignedDuration) {
+        self.clock.leader.lock().ahead = ahead;
+    }
+
+    /// Simulates the election of a leader whose clock is this far ahead of the true time.
+    pub fn elect(&self, ahead: SignedDuration) {
+        self.set_clock(ahead);
+        let now = self.clock.now();
+        self.clock.leader.lock().since = Some(now);
     }
 
     /// The same store with bursts, as a connection to brokers has them.
@@ -195,7 +216,7 @@ impl Bucket for MemoryBucket {
     }
 
     fn deadline(&self) -> Instant {
-        self.clock.env.now() + REQUEST_WITHIN
+        election::deadline(self.clock.env.now() + REQUEST_WITHIN)
     }
 
     async fn last(&self, key: &Key, _at_least: u64, _by: Instant) -> Result<Option<Last>, Unknown> {
@@ -320,7 +341,8 @@ impl Bucket for MemoryBucket {
             let first_seq = state.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
             let size =
                 |(key, version): (&Key, &Version)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
-            Head::new(stream, first_seq, state.records.iter().map(size).sum::<usize>() as u64, Origin::default())
+            let origin = Origin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
+            Head::new(stream, first_seq, state.records.iter().map(size).sum::<usize>() as u64, origin)
         })))
     }
 

@@ -39,11 +39,13 @@ use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
 use coordproto::slot::Slot;
+use futures_util::future::Either;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
 
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
+use crate::election;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
 pub use crate::jetstream::{Asked, Values};
@@ -358,8 +360,12 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::read`], for a key that is usually absent. That case costs less, and the other one a second request.
     fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
         async move {
-            if self.notes().revision(key) == 0 && self.revision(key, by).await? == 0 {
-                return Ok(None);
+            if self.notes().revision(key) == 0 && !election::needs_quorum() {
+                match self.revision(key, by).await {
+                    Ok(0) => return Ok(None),
+                    Err(unknown) if !election::goes_on(self.env(), &unknown) => return Err(unknown),
+                    Ok(_) | Err(_) => {}
+                }
             }
             self.read(key, by).await
         }
@@ -367,7 +373,11 @@ pub trait Bucket: Clone + Send + Sync + 'static {
 
     /// As [`Bucket::read`], with the data that a change needs, see [`modify::Begin::Found`].
     fn find(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Last>, Unknown>> + Send {
-        settle::look(self, key, 0, by)
+        if election::needs_quorum() && self.replicas() > 1 {
+            Either::Left(Box::pin(settle::look_by_quorum(self, key, by)))
+        } else {
+            Either::Right(settle::look(self, key, 0, by))
+        }
     }
 
     /// Writes a key under a condition.

@@ -30,6 +30,7 @@ use super::{
 };
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
+use crate::election;
 use crate::env::{Env, Instant};
 use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
 use crate::tasks;
@@ -367,7 +368,7 @@ impl Bucket for NatsBucket {
     }
 
     fn deadline(&self) -> Instant {
-        self.jetstream.deadline()
+        election::deadline(self.jetstream.deadline())
     }
 
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {

@@ -15,6 +15,7 @@ use coordproto::key::{Filter, Key};
 
 use super::notes::UnderWay;
 use super::{Bucket, Condition, Expect, Last, Put, Sent, Write};
+use crate::election;
 use crate::env::{Env, Instant};
 
 /// How many lost replies a followed write survives before its deadline.
@@ -22,6 +23,9 @@ const LOST_MAX: u32 = 16;
 
 /// How long a copy of a followed write waits for its reply.
 const COPY_WITHIN: Duration = Duration::from_millis(500);
+
+/// The same for a write that only waits for a new leader. An election takes longer, and a busy leader gets fewer copies.
+const ELECTION_COPY_WITHIN: Duration = Duration::from_secs(2);
 
 /// How many leaders may report a record gone that another member has.
 const LEADERS_ASKED: u32 = 3;
@@ -90,7 +94,13 @@ impl<B: Bucket> Conditional<'_, B> {
         loop {
             let condition = Condition { over, attempt: self.label(&under_way) };
             // The other copies of a followed write are soon sent, so none has to wait for a leader that has ended.
-            let reply_by = if follow { by.min(env.now() + COPY_WITHIN) } else { by };
+            let is_patient = election::until().is_some_and(|until| env.now() + ELECTION_COPY_WITHIN < until);
+            let reply_by = match (follow, is_patient) {
+                (true, _) => by.min(env.now() + COPY_WITHIN),
+                (false, true) => by.min(env.now() + ELECTION_COPY_WITHIN),
+                (false, false) => by,
+            };
+            let goes_on = |unknown: &Unknown| follow || election::goes_on(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
                 Ok(Sent::Stored(revision)) => {
                     bucket.notes().saw(key, revision, env.now());
@@ -107,11 +117,15 @@ impl<B: Bucket> Conditional<'_, B> {
                 Ok(Sent::Refused(Refusal::Doubtful)) => {
                     (doubt, copies) = (doubt.or(Some(Cause::Refused)), copies + 1);
                 }
-                Err(Error::Unknown(unknown)) if follow && unknown.landing == Landing::InFlight && lost < LOST_MAX => {
+                Err(Error::Unknown(unknown))
+                    if goes_on(&unknown) && unknown.landing == Landing::InFlight && (lost < LOST_MAX || is_patient) =>
+                {
                     (doubt, lost, copies) = (doubt.or(Some(unknown.cause)), lost + 1, copies + 1);
                 }
                 // No leader or no connection yet: this copy reached no member.
-                Err(Error::Unknown(unknown)) if follow && unknown.landing == Landing::Settled && env.now() < by => {
+                Err(Error::Unknown(unknown))
+                    if goes_on(&unknown) && unknown.landing == Landing::Settled && env.now() < by =>
+                {
                     back_off(env, waits, others).await;
                     waits += 1;
                     continue;
@@ -263,6 +277,10 @@ pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Insta
         if last.is_err() && went_back {
             continue;
         }
+        if last.as_ref().is_err_and(|unknown| election::goes_on(env, unknown) && env.now() < by) {
+            back_off(env, waits, 0).await;
+            continue;
+        }
         match last? {
             Some(last) if last.version.revision >= reached => {
                 notes.saw(key, last.version.revision, env.now());
@@ -299,6 +317,17 @@ pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Insta
         back_off(env, waits, 0).await;
     }
     unreachable!("it waits until there is an answer")
+}
+
+/// As [`look`], after a write that a quorum has acknowledged.
+pub(super) async fn look_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
+    let barrier = bucket.barrier(by).await?;
+    let held = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+    match held.into_iter().find(|(found, _)| found == key) {
+        // Only the leader's reply names the writer.
+        Some((_, version)) => look(bucket, key, version.revision, by).await,
+        None => Ok(None),
+    }
 }
 
 /// Waits before the next step of a contended write: 1 ms, doubling to 256 ms, with jitter. More `others` spread the wait

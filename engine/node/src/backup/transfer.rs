@@ -1,14 +1,17 @@
 //! Moves a backup between a directory and a node, one page at a time.
 //!
-//! Uses `files`. Tests: `engine/node/tests/node/backup.rs`.
+//! Uses `files`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Bytes;
 use coordproto::backup::{Cursor, FORMAT, Keys, Manifest, Page, Restored, frame, parts};
+use coordproto::record::charge;
+use coordproto::slot::LEDGER;
 use engine::env::Env;
 use engine::tasks::blocking;
+use jiff::Timestamp;
 
 use super::files::{self, Reader, Writer};
 use super::{Error, Site};
@@ -62,36 +65,82 @@ impl Steps for Site {
 pub(crate) async fn take<N: Steps>(node: &N, dir: &Path) -> Result<Manifest, N::Error> {
     let owned = dir.to_owned();
     blocking(move || files::prepare(&owned)).await?;
-    let (mut manifest, mut ids, mut began_at) = (Manifest::default(), BTreeSet::new(), None);
+    let mut copy = Copying { node, dir, manifest: Manifest::default(), ids: BTreeSet::new(), began_at: None };
+    let mut copied = Vec::new();
     for part in parts() {
-        let (mut writer, mut next) = (None, Some(Cursor::default()));
-        while let Some(cursor) = next {
-            let (page, frames) = node.page(part, cursor).await?;
-            let records = frame::split(frames.clone()).map_err(Error::Invalid)?.len() as u64;
+        copied.push((part, copy.pages(part, None).await?));
+    }
+    for (part, mut copied) in copied {
+        if part == LEDGER.name {
+            // A charge writes its id before its tokens. So this finds the id of every charge that the copied budgets have.
+            copied = copy.pages(part, Some(copied)).await?;
+        }
+        copy.manifest.parts.push(blocking(move || copied.writer.close()).await?);
+    }
+    let Copying { mut manifest, ids, .. } = copy;
+    (manifest.format, manifest.keys) = (FORMAT, node.keys(&ids).await?);
+    manifest.checksum = manifest.digest();
+    let dir = dir.to_owned();
+    Ok(blocking(move || files::complete(&dir, &manifest).map(|()| manifest)).await?)
+}
+
+/// A backup under way.
+struct Copying<'a, N> {
+    node: &'a N,
+    dir: &'a Path,
+    manifest: Manifest,
+    ids: BTreeSet<String>,
+    began_at: Option<Timestamp>,
+}
+
+/// The open file of a part, the cursor of its last page, and the charges on that page.
+struct Copied {
+    writer: Writer,
+    last: Cursor,
+    charges: BTreeSet<frame::Frame>,
+}
+
+impl<N: Steps> Copying<'_, N> {
+    /// Copies a part. After an `earlier` copy, it adds only the records of newer charges.
+    async fn pages(&mut self, part: &'static str, earlier: Option<Copied>) -> Result<Copied, N::Error> {
+        let (mut open, mut cursor, known) = match earlier {
+            Some(Copied { writer, last, charges }) => (Some(writer), last, Some(charges)),
+            None => (None, Cursor::default(), None),
+        };
+        loop {
+            let (page, mut frames) = self.node.page(part, cursor.clone()).await?;
+            let all = frame::split(frames.clone()).map_err(Error::Invalid)?;
+            let mut records = all.len() as u64;
             if records != page.records {
                 return Err(
                     Error::Invalid(format!("a page of {part} has {records} of {} records", page.records)).into()
                 );
             }
-            (manifest.began_at, manifest.ended_at) = (*began_at.get_or_insert(page.at), page.at);
-            manifest.highest = manifest.highest.max(page.highest);
-            ids.extend(page.key_ids);
-            next = page.next;
+            let charges: Vec<_> = all.into_iter().filter(|(key, _)| charge::is_key(key)).collect();
+            if let Some(known) = &known {
+                let (newer, mut bytes) =
+                    (Vec::from_iter(charges.iter().filter(|one| !known.contains(one))), Vec::new());
+                for (key, value) in &newer {
+                    frame::put(&mut bytes, key, value.as_deref()).map_err(Error::Invalid)?;
+                }
+                (frames, records) = (bytes.into(), newer.len() as u64);
+            }
+            (self.manifest.began_at, self.manifest.ended_at) = (*self.began_at.get_or_insert(page.at), page.at);
+            self.manifest.highest = self.manifest.highest.max(page.highest);
+            self.ids.extend(page.key_ids);
             // The file begins with the first page, so that a node that refuses leaves the directory empty.
-            let (dir, open) = (dir.to_owned(), writer.take());
+            let dir = self.dir.to_owned();
             let append = move || {
                 let mut writer = open.map_or_else(|| Writer::create(&dir, part), Ok)?;
                 writer.append(&frames, records).map(|()| writer)
             };
-            writer = Some(blocking(append).await?);
+            let writer = blocking(append).await?;
+            let Some(next) = page.next else {
+                return Ok(Copied { writer, last: cursor, charges: charges.into_iter().collect() });
+            };
+            (open, cursor) = (Some(writer), next);
         }
-        let writer = writer.expect("a part has a first page");
-        manifest.parts.push(blocking(move || writer.close()).await?);
     }
-    (manifest.format, manifest.keys) = (FORMAT, node.keys(&ids).await?);
-    manifest.checksum = manifest.digest();
-    let dir = dir.to_owned();
-    Ok(blocking(move || files::complete(&dir, &manifest).map(|()| manifest)).await?)
 }
 
 /// Verifies a backup, and restores it.
@@ -114,4 +163,64 @@ pub(crate) async fn restore<N: Steps>(node: &N, env: &Env, dir: &Path) -> Result
     }
     let restored = node.finish(run).await?;
     Ok((manifest, restored))
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::record::charge::ChargeRecord;
+
+    use super::*;
+    use crate::testing::{self, Joined};
+
+    /// A node on which a charge and a turn end just before the budgets are copied.
+    struct Busy(Site, Joined);
+
+    async fn charge(store: &Joined, id: &str) {
+        store.ledger().note_charge(id, &ChargeRecord::begun("attempt".to_owned(), None, 1)).await.unwrap();
+    }
+
+    impl Steps for Busy {
+        type Error = Error;
+
+        async fn page(&self, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
+            if part == "budgets" {
+                charge(&self.1, "late").await;
+                self.1.ledger().record("ada", "a", "done", self.1.now()).await.unwrap();
+            }
+            self.0.page(part, cursor).await
+        }
+
+        async fn keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
+            self.0.keys(ids).await
+        }
+
+        async fn begin(&self, run: u64, manifest: &Manifest) -> Result<(), Error> {
+            self.0.begin(run, manifest).await
+        }
+
+        async fn fill(&self, run: u64, part: &str, offset: u64, frames: Bytes) -> Result<(), Error> {
+            self.0.fill(run, part, offset, frames).await
+        }
+
+        async fn finish(&self, run: u64) -> Result<Restored, Error> {
+            self.0.finish(run).await
+        }
+    }
+
+    #[tokio::test]
+    async fn backup_has_the_id_of_a_charge_between_the_copies_of_ledger_and_budgets() {
+        let fleet = testing::fleet(1);
+        let site = Site {
+            env: fleet.env.clone(),
+            plane: fleet.plane("n1").await,
+            local: None,
+            keyring: crate::seal::Keyring::default(),
+        };
+        let node = Busy(site, fleet.join("n2").await);
+        charge(&node.1, "early").await;
+        take(&node, fleet.dir.path()).await.unwrap();
+        files::verify(fleet.dir.path()).unwrap();
+        let frames = frame::split(std::fs::read(fleet.dir.path().join("ledger.records")).unwrap().into()).unwrap();
+        assert_eq!(Vec::from_iter(frames.iter().map(|(key, _)| key)), ["charge.early", "charge.late"]);
+    }
 }

@@ -8,6 +8,7 @@ use coordproto::record::chain::{Chain, FROM_SEAT, MessageId};
 use coordproto::record::channel::Channel;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
+use engine::election::confirm_absence;
 use engine::env::Env;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::channels::Passage;
@@ -62,7 +63,8 @@ pub(crate) async fn settle(
 
 /// The chain of a message. Without a record it is empty: the channel alone allows an answer.
 pub(super) async fn chain(env: &Env, plane: &Plane, message: &MessageId) -> Result<Chain, Error> {
-    let row = on!(plane, store => store.channels().chains().get(&message.chain).await)?;
+    let row =
+        confirm_absence(|| async { on!(plane, store => store.channels().chains().get(&message.chain).await) }).await?;
     Ok(row.map_or_else(|| Chain::new(&message.chain, env.wall()), |row| row.record))
 }
 

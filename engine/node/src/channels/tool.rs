@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The tool's name. Every name of an MCP tool has `__`, begins with `_`, or is longer.
-pub(crate) const NAME: &str = "ask_seat";
+pub(crate) const NAME: &str = coordproto::record::journal::ASK_TOOL;
 
 /// The longest message of an ask.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 10;

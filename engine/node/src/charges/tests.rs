@@ -104,12 +104,14 @@ async fn id_is_remembered_for_seven_days_also_of_a_refusal() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn charge_whose_record_is_in_doubt_counts_nothing_and_frees_its_id() {
+async fn charge_whose_record_stays_in_doubt_counts_nothing_and_frees_its_id() {
     for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(SECOND)] {
         let f = Fleet::new().await;
-        f.befall([fault]);
+        f.store.choose(move |call| if call.about == "charge.c1" { fault } else { Fault::None });
         assert!(matches!(f.repeat(0).await, Err(BudgetError::InDoubt(_))), "{fault:?}");
-        f.env.sleep(5 * SECOND).await;
+        f.env.sleep(600 * SECOND).await;
+        f.befall([]);
+        f.env.sleep(30 * SECOND).await;
         assert_eq!(f.spent().await, (0, 0), "the record comes first");
         assert_eq!((refuser(f.repeat(1).await), refuser(f.repeat(0).await)), (None, None));
         assert_eq!(f.spent().await, (7, 7));
@@ -123,7 +125,7 @@ async fn charge_that_provably_wrote_nothing_is_made_by_its_repeat() {
         f.nodes[0].charge(Some("bob".into()), 1, Some("c1".into())).await,
         Err(BudgetError::NoSuchSeat(_))
     ));
-    f.on_counters(&[Verb::Read], "", Fault::DropRequest);
+    f.on_counters(&[Verb::Put], "", Fault::TooLarge);
     assert!(matches!(f.repeat(0).await, Err(BudgetError::Unanswered(_))));
     f.befall([]);
     assert_eq!(refuser(f.repeat(1).await), None);
@@ -131,14 +133,20 @@ async fn charge_that_provably_wrote_nothing_is_made_by_its_repeat() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn charge_in_doubt_is_never_made_again() {
-    for (about, counted) in [("", (0, 0)), ("ada", (7, 0))] {
+async fn charge_in_doubt_is_settled_by_its_node_after_a_long_outage() {
+    for (about, fault) in
+        ["", "ada"].into_iter().flat_map(|about| [(about, Fault::DropRequest), (about, Fault::DropReply)])
+    {
         let f = Fleet::new().await;
-        f.on_counters(&[Verb::Put], about, Fault::DropRequest);
-        assert!(matches!(f.repeat(0).await, Err(BudgetError::InDoubt(_))), "{about}");
+        // The next write then needs no read.
+        assert_eq!(refuser(f.nodes[0].charge(Some("ada".into()), 1, None).await), None);
+        f.on_counters(&[Verb::Put, Verb::Read], about, fault);
+        for node in 0..2 {
+            assert!(matches!(f.repeat(node).await, Err(BudgetError::InDoubt(_))), "{about}");
+            f.env.sleep(300 * SECOND).await;
+        }
         f.befall([]);
-        assert!(matches!(f.repeat(1).await, Err(BudgetError::InDoubt(_))), "{about}");
-        assert_eq!(f.spent().await, counted);
+        assert_eq!((refuser(f.repeat(1).await), f.spent().await), (None, (8, 8)), "{about} {fault:?}");
     }
 }
 

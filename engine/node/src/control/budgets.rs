@@ -48,7 +48,7 @@ impl Control {
         let deps = &self.0.deps;
         let Some(applied) = deps.runtime.current() else { return Ok(None) };
         let company = &applied.company;
-        let windows = Windows::at(deps.env.wall(), &company.time_zone)?;
+        let windows = Windows::at(deps.plane.time(&deps.env), &company.time_zone)?;
         let used = on!(&deps.plane, store => store.budgets().usage(&windows).await)?;
         let mut used: BTreeMap<Scope, Usage> = used.into_iter().collect();
         let ceilings = company.roles.iter().map(|(handle, role)| (Scope::Seat(handle.as_str().into()), role.budget));

@@ -102,9 +102,9 @@ impl Shared {
 
     /// Deletes what is older than [`KEPT_FOR`], at the start and then daily.
     pub(super) async fn sweep_events(&self) {
-        let Dependencies { env, local, .. } = &self.deps;
+        let Dependencies { env, local, plane, .. } = &self.deps;
         loop {
-            match local.sweep(env.wall() - KEPT_FOR).await {
+            match local.sweep(plane.time(env) - KEPT_FOR).await {
                 Ok(deleted) => tracing::debug!(deleted, "events_swept"),
                 Err(error) => tracing::warn!(%error, "events_not_swept"),
             }

@@ -72,7 +72,7 @@ pub(super) async fn budget(options: &Options, readings: &Readings) {
 
 async fn spend(options: &Options) -> Reading {
     let Some(applied) = options.runtime.current() else { return Ok(Vec::new()) };
-    let windows = Windows::at(options.env.wall(), &applied.company.time_zone)?;
+    let windows = Windows::at(options.plane.time(&options.env), &applied.company.time_zone)?;
     let used = on!(&options.plane, store => store.budgets().used_org(&windows).await)?;
     Ok(Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), used[period].spent as f64)).to_vec())
 }

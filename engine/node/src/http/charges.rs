@@ -57,6 +57,7 @@ impl From<BudgetError> for Failure {
     fn from(error: BudgetError) -> Failure {
         match error {
             BudgetError::Unconfigured => Failure::undecided("unconfigured", error, false),
+            BudgetError::WrongClock => Failure::undecided("wrong_clock", error, false),
             BudgetError::NoSuchSeat(seat) => Failure::Request(ApiError::no_such_seat(&seat)),
             BudgetError::IdReused => Failure::Request(
                 ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")

@@ -2,15 +2,13 @@
 //!
 //! Uses [`crate::leases`] and [`crate::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
-use axum::extract::{DefaultBodyLimit, FromRequestParts};
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::middleware::{from_fn_with_state, map_response_with_state};
 use engine::env::Env;
-use tower_http::limit::RequestBodyLimitLayer;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{Api, ApiError, Places, charges, draining, leases, limits, take_place};
+use super::{Api, ApiError, charges, draining, leases};
 use crate::charges::Charges;
 use crate::leases::{Leases, WAITERS_MAX};
 use crate::plane::Plane;
@@ -29,13 +27,7 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
         .routes(routes!(leases::list))
         .routes(routes!(charges::spent))
         .routes(routes!(charges::charge));
-    let limited = |class: OpenApiRouter<Api>, most: usize| {
-        class
-            .layer(DefaultBodyLimit::disable())
-            .layer(RequestBodyLimitLayer::new(BODY_BYTES_MAX))
-            .layer(map_response_with_state(BODY_BYTES_MAX, limits::name_body))
-            .layer(from_fn_with_state(Places::new(api, most), take_place))
-    };
+    let limited = |class, most| api.limited(class, BODY_BYTES_MAX, most);
     // An acquire keeps its place while it waits. Full queues must leave places for the acquires of free leases.
     limited(acquires, WAITERS_MAX + CLIENTS_MAX)
         .merge(limited(holders, CLIENTS_MAX))

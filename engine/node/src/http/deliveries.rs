@@ -81,8 +81,7 @@ fn not_accepted(refusal: Refusal) -> Response {
 /// Refuses to say no while a newer company may say yes.
 fn check_current(control: &Control, applied: &Applied) -> Result<(), ApiError> {
     if control.target().is_some_and(|target| target.epoch > applied.epoch) {
-        let why = "this node has not applied the newest company yet";
-        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "company_outdated").detail(why));
+        return Err(ApiError::company_outdated());
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(27);
 const PATHS: [&str; 3] = ["/leases", "/budgets/spent", "/budgets/charge"];
 
 /// The refusals that a node gives before a route has begun.
-const BEFORE_ANY_WRITE: [&str; 4] = ["starting", "draining", "busy", "restore_unfinished"];
+const BEFORE_ANY_WRITE: [&str; 5] = ["company_outdated", "starting", "draining", "busy", "restore_unfinished"];
 
 /// Neither yes nor no.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]

@@ -69,6 +69,11 @@ impl ApiError {
         ApiError::new(StatusCode::NOT_FOUND, "no_such_seat").detail(format!("the company has no seat {handle:?}"))
     }
 
+    pub(super) fn company_outdated() -> ApiError {
+        let why = "this node has not applied the newest company yet";
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "company_outdated").detail(why)
+    }
+
     /// Adds a text for people.
     #[must_use]
     pub fn detail(self, detail: impl Into<Box<str>>) -> ApiError {

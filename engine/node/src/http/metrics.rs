@@ -51,6 +51,8 @@ impl Api {
             page.set(&node::FAULTS, &[kind.name()], faults.iter().filter(|fault| fault.kind == *kind).count() as f64);
         }
         if let Some(control) = self.control().filter(|_| !is_starting) {
+            let offset = control.deps().plane.offsets(&self.0.env).largest();
+            page.set_known(&node::CLOCK_OFFSET, &[], offset.map(|offset| offset.as_secs_f64()));
             let is_connected = self.broker_fault().is_none() && faults.iter().all(|fault| fault.kind != Kind::NoQuorum);
             node::of_decision(&control.decision(), is_connected, |row, labels, value| {
                 page.set_known(row, labels, value)

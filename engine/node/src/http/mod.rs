@@ -34,6 +34,7 @@ pub(crate) mod secrets;
 pub mod server;
 pub(crate) mod stream;
 pub(crate) mod tls;
+mod trust;
 mod unread;
 
 use std::sync::Arc;
@@ -126,6 +127,7 @@ struct Inner {
     /// The members of its cluster. `None` on a node without one.
     members: Mutex<Option<Members>>,
     faults: Faults,
+    confirmed: trust::Confirmed,
     /// What backups are taken from. `None` while the node has no store.
     site: Mutex<Option<Site>>,
     /// What serves leases and charges. `None` while the node has no store.
@@ -152,6 +154,7 @@ impl Api {
         let started_at = env.wall();
         Api(Arc::new(Inner {
             faults: Faults::new(env.clone()),
+            confirmed: trust::Confirmed::default(),
             env,
             node,
             tokens,
@@ -261,6 +264,15 @@ impl Api {
         self.0.draining.load(Ordering::Acquire)
     }
 
+    /// Gives a class of routes its largest body, and its own places.
+    fn limited(&self, class: OpenApiRouter<Api>, body_bytes: usize, places: usize) -> OpenApiRouter<Api> {
+        class
+            .layer(DefaultBodyLimit::disable())
+            .layer(RequestBodyLimitLayer::new(body_bytes))
+            .layer(map_response_with_state(body_bytes, limits::name_body))
+            .layer(from_fn_with_state(Places::new(self, places), take_place))
+    }
+
     /// The routes.
     pub fn router(&self) -> Router {
         let probes = OpenApiRouter::new()
@@ -304,7 +316,6 @@ impl Api {
             .routes(routes!(secrets::put, secrets::delete))
             .routes(routes!(secrets::rekey))
             .routes(routes!(secrets::forget_key))
-            .routes(routes!(deliveries::message))
             .routes(routes!(dead_letters::dead_letters))
             .routes(routes!(deliveries::replay))
             .routes(routes!(messages::log::log))
@@ -314,17 +325,13 @@ impl Api {
             .routes(routes!(backup::record))
             .routes(routes!(backup::begin))
             .routes(routes!(backup::fill))
-            .routes(routes!(backup::finish))
-            .layer(DefaultBodyLimit::disable())
-            .layer(RequestBodyLimitLayer::new(TEXT_BYTES_MAX))
-            .layer(map_response_with_state(TEXT_BYTES_MAX, limits::name_body))
-            .layer(from_fn_with_state(Places::new(self, OPERATORS_MAX), take_place));
-        let webhooks = OpenApiRouter::new()
-            .routes(routes!(deliveries::webhook))
-            .layer(DefaultBodyLimit::disable())
-            .layer(RequestBodyLimitLayer::new(deliveries::HOOK_BYTES_MAX))
-            .layer(map_response_with_state(deliveries::HOOK_BYTES_MAX, limits::name_body))
-            .layer(from_fn_with_state(Places::new(self, WEBHOOKS_MAX), take_place));
+            .routes(routes!(backup::finish));
+        let operators = self.limited(operators, TEXT_BYTES_MAX, OPERATORS_MAX);
+        // Messages that wait for a leader must not lock an operator out.
+        let messages = OpenApiRouter::new().routes(routes!(deliveries::message));
+        let operators = operators.merge(self.limited(messages, TEXT_BYTES_MAX, OPERATORS_MAX));
+        let webhooks = OpenApiRouter::new().routes(routes!(deliveries::webhook));
+        let webhooks = self.limited(webhooks, deliveries::HOOK_BYTES_MAX, WEBHOOKS_MAX);
         let waiters = OpenApiRouter::new()
             .routes(routes!(messages::show))
             .layer(from_fn_with_state(Places::new(self, WAITERS_MAX), take_place));
@@ -340,6 +347,7 @@ impl Api {
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
             .route("/openapi.json", description::route(description, self.0.anonymous_read))
+            .layer(from_fn_with_state(self.clone(), trust::guard))
             .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn(doubt::name_doubt))
             .layer(from_fn_with_state(self.clone(), auth::identify))

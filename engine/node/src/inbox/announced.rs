@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use engine::safe_default::OrSafeDefault;
 use engine::slots::inbox::Front;
 use engine::slots::ledger::Worked;
 use engine::slots::pauses::Dispatch;
@@ -52,8 +51,9 @@ pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard
     // A delivery without its announcement may be later than those answers.
     let is_only = matches!(&*front.letters, [letter] if Some(&letter.row.record.delivery.id) == only.as_ref());
     let (worked, is_unpaused) = match beside.filter(|_| is_only && shared.env.now().since(asked) < ANSWERED_WITHIN) {
-        Some((worked, pause)) => (Some(worked.or_safe_default()?), matches!(pause, Ok(Dispatch::Deliver))),
-        None => (None, false),
+        Some((Ok(worked), pause)) => (Some(worked), matches!(pause, Ok(Dispatch::Deliver))),
+        // The holder asks again, and waits for a leader.
+        Some((Err(_), _)) | None => (None, false),
     };
     Ok(Some(Read { front, is_first: true, worked, is_unpaused }))
 }

@@ -22,8 +22,9 @@ pub(super) const FAILURES_MAX: usize = 25;
 /// The same, when the last one was charged and had no answer.
 pub(super) const CHARGED_FAILURES_MAX: usize = 5;
 
-/// How many processes may die during the tool calls of one turn. A third one would be the quorum of five.
-const DEATHS_MAX: usize = 2;
+/// How many processes may die during the tool calls of one turn, and during the same call of a turn with one delivery.
+const DEATHS_MAX: usize = 3;
+const DEATHS_IN_ONE_CALL_MAX: usize = 2;
 
 /// The wait after the first charged failure. It grows fourfold, so that the attempts outlast a short outage.
 const CHARGED_WAIT: Duration = Duration::from_secs(2);
@@ -71,11 +72,13 @@ impl Attempts {
     pub(super) fn verdict(&self, first: &str, turn: Option<&Turn>) -> Option<String> {
         let failures = self.failures(first);
         let failure = self.last.as_ref().filter(|last| last.first == first).and_then(|last| last.failure.as_ref());
+        let is_proved = turn.is_some_and(|turn| turn.suspect.is_some() && turn.deliveries.len() == 1);
+        let deaths = if is_proved { DEATHS_IN_ONE_CALL_MAX } else { DEATHS_MAX };
         match failure {
             Some((error, most)) => (failures >= *most).then(|| error.clone()),
             // A drain takes its count back, so only a death leaves both a failure and a call without a result.
-            None if failures >= DEATHS_MAX && turn.is_some_and(|turn| turn.interrupted >= DEATHS_MAX as u64) => {
-                Some(format!("{DEATHS_MAX} nodes ended during the tool calls of this turn"))
+            None if failures >= deaths && turn.is_some_and(|turn| turn.interrupted >= deaths as u64) => {
+                Some(format!("{deaths} nodes ended during the tool calls of this turn"))
             }
             None => (failures >= FAILURES_MAX).then(|| "the node ended during the turn".to_owned()),
         }

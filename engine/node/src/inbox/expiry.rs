@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::record::outcome::End;
+use engine::election;
 use engine::env::Env;
 use engine::slots::inbox::Overdue;
 
@@ -37,7 +38,7 @@ async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error
     let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
     let Some(dead) = dead.filter(|dead| dead.row.revision == overdue.revision) else { return Ok(()) };
     // The outcome `dropped` would keep a replay, or a new delivery with this id, from its turn.
-    if on!(plane, store => store.inbox().delivery(seat, id).await)?.is_some() {
+    if on!(plane, store => election::by_quorum(store.inbox().delivery(seat, id)).await)?.is_some() {
         return Ok(());
     }
     let (turn, error) = (dead.turn.clone(), dead.row.record.error.clone());

@@ -3,6 +3,7 @@
 use coordproto::answer::Error;
 use coordproto::record::journal::{self, Turn};
 use coordproto::record::outcome::{End, Outcome};
+use engine::election;
 use engine::env::Env;
 
 use crate::channels;
@@ -11,8 +12,12 @@ use crate::post::{Found, announce, find, subject};
 
 /// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
 pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
-    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?;
-    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    let read = || async {
+        let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?;
+        let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+        Ok::<_, Error>((waiting.is_some() || dead.is_some()).then_some((waiting, dead)))
+    };
+    let (waiting, dead) = election::confirm_absence(read).await?.unwrap_or_default();
     let (parked, is_dead) = match (&waiting, &dead) {
         (None, None) => return Ok(false),
         (_, Some(dead)) => (dead.turn.clone(), true),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::posture::gate::Work;
 use coordproto::record::delivery::{Delivery, Hook, Posted};
+use engine::election;
 use engine::slots::table::Row;
 use futures_util::future::{join_all, try_join_all};
 
@@ -106,7 +107,7 @@ async fn pass(control: &Control, after: u64) -> Result<Option<u64>, Error> {
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
 async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
     let Dependencies { env, plane, local, .. } = control.deps();
-    let now = env.wall();
+    let now = plane.time(env);
     let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
     for row in rows {
         match check(applied, row) {
@@ -130,7 +131,7 @@ async fn handle(control: &Control, applied: &Applied, rows: &[Row<Posted>]) -> R
             Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
         }
     }
-    let judged = retries::judge(plane, &verified, now).await;
+    let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
         let reason = match valid(hook, is_first)? {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::Error;
+use coordproto::clock::FAR;
 use coordproto::posture::gate::Work;
 use coordproto::record::chain::MessageId;
 use coordproto::record::mailbox::Mailbox;
@@ -40,11 +41,13 @@ const SEAT_GONE: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// Deletes what is left over while no other node does. It never ends.
 pub async fn run(control: &Control) {
     let ticks = || async {
-        let mut due = control.deps().env.now();
-        loop {
+        let Dependencies { env, plane, .. } = control.deps();
+        let mut due = env.now();
+        // Ages compare the clocks of this node and of the leaders.
+        while !plane.offsets(env).exceed(FAR) {
             tick(control).await;
             expire_if_due(control, &mut due).await;
-            control.deps().env.sleep(TICK).await;
+            env.sleep(TICK).await;
         }
     };
     DUTY.take(control, ticks).await;

@@ -35,6 +35,7 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
+use engine::election;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
@@ -60,10 +61,9 @@ use crate::waits::Waits;
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
 
-/// Whether the fleet has no newer company than this one.
+/// Whether the fleet has no newer company than this one. A quorum confirms that, because its callers delete.
 async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, Unknown> {
-    let target = on!(plane, store => store.config().target().await)?;
-    Ok(target.is_some_and(|target| target.epoch == applied.epoch))
+    Ok(plane.confirmed_epoch().await? == Some(applied.epoch))
 }
 
 /// The inboxes of the seats that this node holds. Clones share them.
@@ -104,8 +104,8 @@ impl Inboxes {
     ) -> Inboxes {
         let permits = Semaphore::new(max_concurrent);
         let (seats, first_look, listeners) = (Mutex::default(), FirstLook::default(), Listeners::default());
-        let wall = env.clone();
-        let clock = Box::new(move || wall.wall());
+        let (wall, fleet) = (env.clone(), plane.clone());
+        let clock = Box::new(move || fleet.time(&wall));
         Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look, listeners, skips, clock }))
     }
 
@@ -212,7 +212,7 @@ pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool
 /// # Errors
 /// As [`send`].
 pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
-    let is_there = on!(plane, store => store.inbox().replay(seat, id).await)?;
+    let is_there = on!(plane, store => election::by_quorum(store.inbox().replay(seat, id)).await)?;
     announce(plane, &subject(seat), None).await;
     Ok(is_there)
 }

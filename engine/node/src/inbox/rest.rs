@@ -123,7 +123,7 @@ impl<'a> Rest<'a> {
         };
         let ends = async {
             loop {
-                let left = env.wall().duration_until(refusal.window.end);
+                let left = plane.time(env).duration_until(refusal.window.end);
                 match Duration::try_from(left) {
                     Ok(left) if !left.is_zero() => env.sleep(left.min(CLOCK_CHECK)).await,
                     Ok(_) | Err(_) => break,

@@ -15,7 +15,7 @@ use coordproto::posture::gate::Work;
 use coordproto::record::config::schedules::ScheduleStarts;
 use coordproto::record::delivery::Delivery;
 use engine::slots::fires::Fire;
-use engine::tasks;
+use engine::{election, tasks};
 use jiff::tz::TimeZoneDatabase;
 use jiff::{SignedDuration, Timestamp};
 
@@ -53,7 +53,7 @@ async fn follow(control: &Control) {
             starts.read(&deps.plane, &applied).await;
             known.take_if(|table| !Arc::ptr_eq(&table.applied, &applied));
             let table = known.get_or_insert_with(|| Timetable::of(applied));
-            for due in table.due(starts.known.as_ref(), deps.env.wall()) {
+            for due in table.due(starts.known.as_ref(), deps.plane.time(&deps.env)) {
                 let fire = format!("{}/{}@{}", due.seat, due.schedule, due.at);
                 if handled.contains(&fire) || send(control, &due, &fire).await {
                     seen.insert(fire);
@@ -135,8 +135,9 @@ impl Timetable {
 
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.
 async fn send(control: &Control, due: &Due<'_>, fire: &str) -> bool {
-    let (deps, now) = (control.deps().clone(), control.deps().env.wall());
-    match on!(&deps.plane, store => store.fires().claim_fire(fire, now).await) {
+    let (deps, now) = (control.deps().clone(), control.deps().plane.time(&control.deps().env));
+    let claim = async { on!(&deps.plane, store => store.fires().claim_fire(fire, now).await) };
+    match election::wait(&deps.env, claim).await {
         Ok(Fire::Claimed) => {}
         Ok(Fire::Taken) => return true,
         // If the claim was stored, the message is missing. That is better than work that is done twice.

@@ -7,6 +7,7 @@ use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::journal::{Head, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
+use engine::election;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
@@ -280,7 +281,10 @@ impl<'a> Worker<'a> {
         let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
         let worked = match worked {
             Some(worked) => worked,
-            None => on!(plane, store => store.ledger().worked(seat, &ids).await).or_safe_default()?,
+            None => {
+                let worked = async { on!(plane, store => store.ledger().worked(seat, &ids).await) };
+                election::wait(&self.shared.env, worked).await.or_safe_default()?
+            }
         };
         let (worked, open): (Vec<_>, Vec<_>) =
             letters.into_iter().partition(|letter| worked.contains(&letter.row.record.delivery.id));
@@ -302,8 +306,11 @@ impl<'a> Worker<'a> {
     /// The deliveries of a journal that still wait.
     async fn letters_of(&mut self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
         let (plane, seat) = (&self.shared.plane, self.seat.handle());
-        let read =
-            turn.deliveries.iter().map(|id| async move { on!(plane, store => store.inbox().delivery(seat, id).await) });
+        let read = turn.deliveries.iter().map(|id| {
+            election::confirm_absence(
+                move || async move { on!(plane, store => store.inbox().delivery(seat, id).await) },
+            )
+        });
         let letters = try_join_all(read).await?.into_iter().flatten().collect();
         self.without_worked(letters, None).await
     }
@@ -313,7 +320,8 @@ impl<'a> Worker<'a> {
         for id in &turn.deliveries {
             on!(&self.shared.plane, store => store.inbox().replay(self.seat.handle(), id).await)?;
         }
-        (self.attempts, turn.interrupted) = (Attempts::default(), 0);
+        self.attempts = Attempts::default();
+        turn.forget_interruptions();
         journal.resume(turn).await?;
         Ok(Next::Read)
     }

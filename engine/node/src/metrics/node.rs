@@ -13,6 +13,7 @@ pub(super) const ALL: &[&Metric] = &[
     &READY,
     &DRAINING,
     &FAULTS,
+    &CLOCK_OFFSET,
     &LOG_LINES_DROPPED,
     &EVENTS_DROPPED,
     &POSTURE,
@@ -71,6 +72,11 @@ pub(crate) const DRAINING: Metric =
 pub(crate) const FAULTS: Metric = Metric::gauge("crewlet_faults", "Faults that this node knows of, by their kind.")
     .labels(&[Label::new("kind", || fault::Kind::ALL.iter().map(fault::Kind::name).collect())])
     .note("`/health` has the subject and the cause of each.");
+
+pub(crate) const CLOCK_OFFSET: Metric =
+    Metric::gauge("crewlet_clock_offset_seconds", "The largest offset between this node's clock and a member's.")
+        .absent("while the node starts, and without a broker")
+        .note("It is positive if the node is ahead. The time of a request does not count.");
 
 pub(crate) const LOG_LINES_DROPPED: Metric =
     Metric::counter("crewlet_log_lines_dropped_total", "Lines that standard error did not take.");

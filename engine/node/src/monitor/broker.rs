@@ -13,7 +13,14 @@ use super::pulse::Pulse;
 use super::{Options, Own, links};
 use crate::plane::Plane;
 
-pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, pulse: &Pulse, round: &mut Round) {
+/// Returns what a member knows of its streams.
+pub(super) async fn look(
+    options: &Options,
+    own: &Own,
+    plane: Option<&Plane>,
+    pulse: &Pulse,
+    round: &mut Round,
+) -> Option<View> {
     let state = own.state.borrow().clone();
     let replies = match state {
         ServerState::Restarting { why, .. } => Err(format!("the node's broker does not run: {why}")),
@@ -30,7 +37,8 @@ pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, pu
         Ok(replies) => replies,
         Err(why) => {
             round.found(Kind::BrokerDown, "", BRIEFLY, why);
-            return round.unknown([Kind::MemberUnreachable, Kind::RouteMissing, Kind::ReplicaBehind]);
+            round.unknown([Kind::MemberUnreachable, Kind::RouteMissing, Kind::ReplicaBehind]);
+            return None;
         }
     };
     for member in options.others() {
@@ -40,13 +48,14 @@ pub(super) async fn look(options: &Options, own: &Own, plane: Option<&Plane>, pu
     if view.as_ref().is_none_or(|view| view.disabled || view.meta.is_some()) {
         look_at_links(options, &reached, plane, round).await;
     }
-    match view {
-        Some(view) if !view.disabled => look_at_groups(&options.node, &view, &reached, round),
+    match &view {
+        Some(view) if !view.disabled => look_at_groups(&options.node, view, &reached, round),
         Some(_) if own.troubles.borrow().write_error.is_none() => {
             round.found(Kind::BrokerDown, "", BRIEFLY, "the node's broker has turned JetStream off. Restart the node");
         }
         Some(_) | None => {}
     }
+    view
 }
 
 async fn look_at_links(options: &Options, reached: &BTreeMap<String, bool>, plane: Option<&Plane>, round: &mut Round) {

@@ -18,7 +18,7 @@ pub(super) const AN_ELECTION: Duration = Duration::from_secs(15);
 pub(super) const A_CATCH_UP: Duration = Duration::from_secs(30);
 
 /// The kinds that the rounds raise and clear.
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 9] = [
     Kind::BrokerDown,
     Kind::NoQuorum,
     Kind::MemberUnreachable,
@@ -27,6 +27,7 @@ const KINDS: [Kind; 8] = [
     Kind::NodeSilent,
     Kind::Database,
     Kind::Overloaded,
+    Kind::ClockOffset,
 ];
 
 struct Finding {
@@ -52,6 +53,10 @@ impl Round {
 
     pub(super) fn unknown(&mut self, kinds: impl IntoIterator<Item = Kind>) {
         self.unknown.extend(kinds);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.findings.is_empty() && self.unknown.is_empty()
     }
 
     pub(super) fn has(&self, kind: &Kind) -> bool {

@@ -163,6 +163,10 @@ impl<S: Store> Host<S> {
         if self.is_listing_due() {
             self.list_seats();
         }
+        // The replies that free seats also show the clock. The nodes that claim may not have seen it yet.
+        if self.fleet.seats_may_expire_early() {
+            return;
+        }
         // A wrong map costs refused claims. That is better than no claims during a slow listing.
         if self.placer.listing.as_ref().is_none_or(|listing| self.deps.env.now().since(listing.began) >= PAUSE.0) {
             waiting.iter().for_each(|node| self.offer(node));

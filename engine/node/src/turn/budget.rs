@@ -1,23 +1,24 @@
 //! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: in this file, and `turn/tests`.
 
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coordproto::answer::Error;
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::company::Company;
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::wait::Reason;
 use coordproto::window::{Period, Windows};
 use engine::env::{Env, Instant};
 use engine::slots::budgets::{Caps, FailsClosed, Round};
-use engine::tasks;
+use engine::{election, tasks};
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
 use super::{Stop, waits};
 use crate::plane::{Plane, on};
+use crate::retry::SETTLE_WITHIN;
 
 /// A charge that takes longer is a sign of an outage.
 const SLOW: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ pub(super) struct Budget<'a> {
 impl Budget<'_> {
     /// The current windows of the budgets, and the time.
     fn windows(&self) -> Result<(Windows, Timestamp), Stop> {
-        let now = self.env.wall();
+        let now = self.plane.time(self.env);
         Ok((Windows::at(now, &self.company.time_zone).map_err(|error| waits(Reason::Budget, error))?, now))
     }
 
@@ -83,14 +84,21 @@ impl Budget<'_> {
     /// Counts the tokens of a round. Stops the turn if they were above a ceiling.
     pub(super) async fn charge(&self, tokens: u64) -> Result<(), Stop> {
         let (windows, now) = self.windows()?;
-        let mut charge = pin!(async {
-            on!(self.plane, store => store.budgets().charge(self.seat, tokens, &windows, &self.caps, now).await)
-        });
+        let (plane, seat, caps) = (self.plane.clone(), self.seat.to_owned(), self.caps);
+        let charge =
+            async move { on!(&plane, store => store.budgets().charge(&seat, tokens, &windows, &caps, now).await) };
+        let mut charge = Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge));
         let charge = match self.env.within(self.env.now() + SLOW, &mut charge).await {
             Ok(charge) => charge,
             Err(_) => {
                 self.doubts.note(self.seat, false, self.env.now());
-                charge.await
+                // The tokens are spent, so the charge goes on without its turn.
+                let (result, counted) = oneshot::channel();
+                tasks::detach(async move { drop(result.send(charge.await)) });
+                match self.env.within(self.env.now() + election::OVER_WITHIN, counted).await {
+                    Ok(Ok(charge)) => charge,
+                    Ok(Err(_)) | Err(_) => Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()),
+                }
             }
         };
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
@@ -124,9 +132,9 @@ impl Drop for Unanswered<'_> {
         }
         tracing::warn!(seat, tokens, "provider_answer_lost");
         let plane = self.budget.plane.clone();
-        let windows = Windows::at(self.budget.env.wall(), &self.budget.company.time_zone);
+        let windows = Windows::at(plane.time(self.budget.env), &self.budget.company.time_zone);
         // The tokens are spent, also if the turn has ended.
-        tasks::detach(async move {
+        tasks::detach(election::wait_until(Some(self.budget.env.now() + SETTLE_WITHIN), async move {
             let charged = match windows {
                 Ok(windows) => {
                     let charged = on!(&plane, store => store.budgets().post_charge(&seat, tokens, &windows).await);
@@ -137,7 +145,7 @@ impl Drop for Unanswered<'_> {
             if let Err(error) = charged {
                 tracing::warn!(seat, tokens, error, "lost_answer_not_charged");
             }
-        });
+        }));
     }
 }
 

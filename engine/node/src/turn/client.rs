@@ -95,7 +95,7 @@ impl Client {
             let (status, headers, body) =
                 self.send(provider, key, request).await.inspect_err(|none| count(none.owner))?;
             let header = |name: &str| headers.get(name)?.to_str().ok();
-            let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.env.wall()) {
+            let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
                 Ok(read) => {
                     if read.is_miscounted {
                         tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
@@ -124,7 +124,7 @@ impl Client {
                     tries[index] = TRIES_MAX;
                     let words = provider.shown(&last_words);
                     self.with_seen(key, |seen| seen.words = Some(words.clone()));
-                    let until = self.env.wall() + failure.wait.unwrap_or(FLOOR).max(FLOOR);
+                    let until = self.cooling.now() + failure.wait.unwrap_or(FLOOR).max(FLOOR);
                     self.cooling.report(&key.credential, until, &words).await;
                 }
             }

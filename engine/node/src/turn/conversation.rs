@@ -2,7 +2,7 @@
 
 use coordproto::company::{Company, Role};
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::History;
+use coordproto::record::history::Exchange;
 use coordproto::record::journal::{self, Entry};
 use coordproto::record::status::cut;
 use serde_json::{Value, json};
@@ -16,14 +16,14 @@ const NO_REPLY: &str = "(no reply)";
 /// What a turn tells its provider.
 pub(super) struct Conversation<'a> {
     instructions: String,
-    past: &'a History,
+    past: &'a [Exchange],
     deliveries: &'a [Delivery],
     /// Whether it lacks the history, and has only the beginning of each result.
     is_short: bool,
 }
 
 impl<'a> Conversation<'a> {
-    pub(super) fn new(instructions: String, past: &'a History, deliveries: &'a [Delivery]) -> Conversation<'a> {
+    pub(super) fn new(instructions: String, past: &'a [Exchange], deliveries: &'a [Delivery]) -> Conversation<'a> {
         Conversation { instructions, past, deliveries, is_short: false }
     }
 
@@ -31,7 +31,7 @@ impl<'a> Conversation<'a> {
     pub(super) fn shorten(&mut self, entries: &[Entry]) -> bool {
         let is_long = |entry: &Entry| matches!(entry, Entry::Called { text, .. } if text.len() > SHORT_RESULT_BYTES);
         let was_short = std::mem::replace(&mut self.is_short, true);
-        !was_short && (!self.past.exchanges.is_empty() || entries.iter().any(is_long))
+        !was_short && (!self.past.is_empty() || entries.iter().any(is_long))
     }
 
     /// The smallest request of the seat. A provider that refuses it refuses every delivery.
@@ -42,7 +42,7 @@ impl<'a> Conversation<'a> {
     /// The messages for the provider of this name.
     pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
         let mut messages = vec![message("system", self.instructions.clone())];
-        for past in self.past.exchanges.iter().filter(|_| !self.is_short) {
+        for past in self.past.iter().filter(|_| !self.is_short) {
             let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
             messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
         }

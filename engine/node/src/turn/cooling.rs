@@ -31,9 +31,14 @@ impl Cooling {
         Cooling { env, plane, known: Arc::default() }
     }
 
+    /// The time in which all nodes state their cooldowns.
+    pub(super) fn now(&self) -> Timestamp {
+        self.plane.time(&self.env)
+    }
+
     /// Whether the provider refuses the credential now.
     pub(super) fn has(&self, credential: &Credential) -> bool {
-        self.known.lock().get(credential).is_some_and(|until| *until > self.env.wall())
+        self.known.lock().get(credential).is_some_and(|until| *until > self.now())
     }
 
     /// Takes note of a refusal, and tells the other nodes.
@@ -51,7 +56,7 @@ impl Cooling {
         // Nodes that start together must not keep reading together.
         let mut wait = self.env.jitter(PULL_EVERY);
         loop {
-            let now = self.env.wall();
+            let now = self.now();
             self.known.lock().retain(|_, until| *until > now);
             for cooling in on!(&self.plane, store => store.cooldowns().active(now).await).or_safe_default() {
                 if self.extend(&cooling.credential, cooling.until) {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::history::{Exchange, History};
+use coordproto::record::history::{Exchange, History, Remembered};
 use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
@@ -19,8 +19,8 @@ const KEPT_BYTES_MAX: usize = 16 << 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads the history of a seat. A seat without a turn has an empty one.
-pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<History>, Error> {
-    let row = on!(plane, store => store.histories().get(seat.handle()).await)?;
+pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Error> {
+    let row = on!(plane, store => store.histories().remembered().get(seat.handle()).await)?;
     Ok(row.unwrap_or_else(|| empty(seat)))
 }
 
@@ -30,16 +30,16 @@ pub(super) struct Histories(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    by_seat: HashMap<String, (Instant, Row<History>)>,
+    by_seat: HashMap<String, (Instant, Row<Remembered>)>,
     bytes: usize,
 }
 
 impl Histories {
     /// The history of a seat for a turn. Only [`Histories::append`] keeps it again.
-    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<History>, Error> {
+    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Error> {
         let kept = self.0.lock().remove(seat.handle());
         match kept {
-            Some((at, row)) if row.record.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
+            Some((at, row)) if row.record.history.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
             Some(_) | None => read(plane, seat).await,
         }
     }
@@ -50,19 +50,22 @@ impl Histories {
         env: &Env,
         plane: &Plane,
         seat: &Seat,
-        mut read: Row<History>,
-        exchange: Exchange,
+        mut read: Row<Remembered>,
+        (turn, exchange): (Option<&str>, &Exchange),
     ) -> Result<bool, Error> {
         loop {
-            let mut next = History { token: seat.token(), ..read.record };
-            next.push(exchange.clone());
-            read = match on!(plane, store => store.histories().upsert(&next, read.revision).await)? {
+            let mut next = read.record;
+            if !next.add(turn, exchange.clone()) {
+                return Ok(true);
+            }
+            next.history.token = seat.token();
+            read = match on!(plane, store => store.histories().remembered().upsert(&next, read.revision).await)? {
                 Change::Applied(revision) => {
                     self.0.lock().keep(env.now(), Row { record: next, revision });
                     return Ok(true);
                 }
-                Change::Conflict(newer) if newer.record.token > seat.token() => return Ok(false),
-                // The last write of an earlier holder.
+                Change::Conflict(newer) if newer.record.history.token > seat.token() => return Ok(false),
+                // The last write of an earlier holder, or this one after a lost reply.
                 Change::Conflict(earlier) => earlier,
                 Change::Absent => empty(seat),
             };
@@ -71,17 +74,17 @@ impl Histories {
 }
 
 impl Kept {
-    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<History>)> {
-        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record))
+    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<Remembered>)> {
+        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record.history))
     }
 
-    fn keep(&mut self, now: Instant, row: Row<History>) {
-        self.remove(&row.record.handle);
+    fn keep(&mut self, now: Instant, row: Row<Remembered>) {
+        self.remove(&row.record.history.handle);
         if self.bytes >= KEPT_BYTES_MAX {
             *self = Kept::default();
         }
-        self.bytes += bytes(&row.record);
-        self.by_seat.insert(row.record.handle.clone(), (now, row));
+        self.bytes += bytes(&row.record.history);
+        self.by_seat.insert(row.record.history.handle.clone(), (now, row));
     }
 }
 
@@ -90,8 +93,8 @@ fn bytes(history: &History) -> usize {
     size_of::<History>() + history.exchanges.iter().map(exchange).sum::<usize>()
 }
 
-fn empty(seat: &Seat) -> Row<History> {
-    Row { record: History::new(seat.handle()), revision: 0 }
+fn empty(seat: &Seat) -> Row<Remembered> {
+    Row { record: Remembered::new(seat.handle()), revision: 0 }
 }
 
 #[cfg(test)]
@@ -107,29 +110,31 @@ mod tests {
         let plane = fleet.plane("n1").await;
         let seat = |token| Seat::new("ada", token, []);
         let said =
-            |asked: &str| Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: "yes".to_owned() };
+            |asked: &str| Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: asked.to_owned() };
         let asked = async || {
             let row = read(&plane, &seat(1)).await.unwrap();
-            row.record.exchanges.into_iter().map(|exchange| exchange.asked).collect::<Vec<_>>()
+            row.record.history.exchanges.into_iter().map(|exchange| exchange.asked).collect::<Vec<_>>()
         };
         // Three holders have read the same empty history.
         let [first, second, third] = [(); 3].map(|()| empty(&seat(1)));
-        assert!(histories.append(&fleet.env, &plane, &seat(1), first, said("one")).await.unwrap());
-        assert!(histories.append(&fleet.env, &plane, &seat(2), second, said("two")).await.unwrap());
-        assert!(!histories.append(&fleet.env, &plane, &seat(1), third, said("late")).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(1), first, (None, &said("one"))).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(2), second, (None, &said("two"))).await.unwrap());
+        assert!(!histories.append(&fleet.env, &plane, &seat(1), third, (None, &said("late"))).await.unwrap());
         assert_eq!(asked().await, ["one", "two"]);
         // The seat comes back after another node's turn.
         let elsewhere = read(&plane, &seat(3)).await.unwrap();
-        assert!(Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, said("three")).await.unwrap());
-        assert_eq!(histories.take(&fleet.env, &plane, &seat(4)).await.unwrap().record.exchanges.len(), 3);
+        assert!(
+            Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, (None, &said("three"))).await.unwrap()
+        );
+        assert_eq!(histories.take(&fleet.env, &plane, &seat(4)).await.unwrap().record.history.exchanges.len(), 3);
     }
 
     #[tokio::test]
     async fn kept_histories_stay_near_their_limit() {
         let (mut kept, now) = (Kept::default(), Env::seeded(1).now());
         for seat in 0..40 {
-            let mut record = History::new(seat.to_string());
-            record.exchanges.push(Exchange {
+            let mut record = Remembered::new(&seat.to_string());
+            record.history.exchanges.push(Exchange {
                 at: Timestamp::UNIX_EPOCH,
                 asked: "a".repeat(1 << 20),
                 replied: String::new(),

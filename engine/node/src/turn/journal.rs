@@ -3,14 +3,14 @@
 //! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `inbox/tests/journal.rs`.
 
 use coordproto::answer::Error;
-use coordproto::record::delivery::Waiting;
-use coordproto::record::journal::{self, Entry, Head, Next, Turn};
+use coordproto::record::delivery::{Delivery, Waiting};
+use coordproto::record::journal::{self, Entry, Head, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::slots::inbox::Letter;
 use engine::slots::table::Row;
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use jiff::Timestamp;
 
 use super::Stop;
@@ -94,13 +94,13 @@ impl<'a> Journal<'a> {
         if is_own && self.turn() == Some(&turn) {
             return Ok(());
         }
-        let is_in_call = matches!(journal::next(&self.entries), Next::Call(_)) && turn.has_begun(self.entries.len());
-        turn.interrupted += u64::from(is_in_call);
+        turn.take_over(&self.entries);
         self.write(Some(turn), None).await
     }
 
     /// Opens the journal before a turn's first call.
-    pub(super) async fn open(&mut self, deliveries: Vec<String>) -> Result<(), Stop> {
+    pub(super) async fn open(&mut self, deliveries: &[Delivery]) -> Result<(), Stop> {
+        let turn = Turn::of(self.env.random(), self.seat.handle(), deliveries);
         let was_read = self.is_read();
         if !was_read {
             self.read().await?;
@@ -110,8 +110,18 @@ impl<'a> Journal<'a> {
             }
             self.close(0).await?;
         }
-        for (dead, waiting) in self.places(&deliveries).await? {
+        let (seat, ids) = (self.seat.handle(), Vec::from_iter(turn.deliveries.iter().map(String::as_str)));
+        // The read before the turn may have failed open, or a deposed leader may have answered it.
+        let worked = || async { on!(self.plane, store => store.ledger().worked_by_quorum(seat, &ids).await) };
+        let (worked, places) = self.until_answered(|| try_join(worked(), self.places(&turn.deliveries))).await?;
+        for (id, (dead, waiting)) in ids.iter().zip(places) {
+            // A drop does not stop a running turn.
+            let is_repeat = worked
+                .records()
+                .get(*id)
+                .is_some_and(|record| waiting.is_some() || record.detail != End::Dropped.name());
             match waiting {
+                _ if is_repeat => return Err(Stop::Overtaken),
                 // An earlier holder has worked the inbox since this one read it.
                 None if !was_read => return Err(Stop::Overtaken),
                 Some(replayed) if replayed.turn.is_some() => return Err(Stop::Overtaken),
@@ -124,7 +134,7 @@ impl<'a> Journal<'a> {
                 None | Some(_) => {}
             }
         }
-        self.write(Some(Turn::new(self.env.random(), deliveries)), None).await
+        self.write(Some(turn), None).await
     }
 
     /// Marks the next call as begun. The call may start once this returns.
@@ -170,7 +180,9 @@ impl<'a> Journal<'a> {
         }
         // The head goes first: a new holder that took the journal needs the entries.
         self.write(None, Some(id.clone())).await?;
-        let remove = || async { on!(self.plane, store => store.inbox().remove_entries(self.seat.handle(), &id).await) };
+        let (seat, closed) = (self.seat.handle(), self.head.as_ref().map_or(0, |head| head.revision));
+        let remove =
+            || async { on!(self.plane, store => store.inbox().remove_entries_before(seat, &id, closed).await) };
         Ok(self.until_answered(remove).await?)
     }
 
@@ -208,7 +220,10 @@ impl<'a> Journal<'a> {
     }
 
     /// Repeats a write until the store has answered, so that no paid answer and no result is lost. The fence cuts it off.
-    async fn until_answered<T, F: Future<Output = Result<T, Error>>>(&self, write: impl Fn() -> F) -> Result<T, Error> {
+    pub(super) async fn until_answered<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        write: impl Fn() -> F,
+    ) -> Result<T, Error> {
         let mut retry = Retry::default();
         loop {
             match write().await {

@@ -5,7 +5,7 @@
 
 use coordproto::chat::{Answer, Call, Owner};
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::{Exchange, History, TEXT_BYTES_MAX};
+use coordproto::record::history::{Exchange, Remembered, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
 use coordproto::record::status::cut;
@@ -53,7 +53,9 @@ pub(super) async fn run(
     if !matches!(journal::next(journal.entries()), Next::End(..)) {
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
-    let mut conversation = Conversation::new(instructions(company, handle, role), &past.record, deliveries);
+    let turn = Remembered::turn_of(deliveries);
+    let mut conversation =
+        Conversation::new(instructions(company, handle, role), past.record.before(turn.as_deref()), deliveries);
     let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
     let (mut size, mut refusal_of_all_tools) = (Size::default(), None);
     let outcome = loop {
@@ -113,7 +115,7 @@ pub(super) async fn run(
                 round.at = env.wall();
                 if has_calls && journal.turn().is_none() {
                     pace.until_marked().await;
-                    journal.open(deliveries.iter().map(|delivery| delivery.id.clone()).collect()).await?;
+                    Box::pin(journal.open(deliveries)).await?;
                 }
                 journal.add(Entry::Round(round)).await?;
                 // A last answer counts even if its charge failed: a repetition would only cost more.
@@ -142,7 +144,11 @@ pub(super) async fn run(
         }
     };
     pace.until_step().await;
-    remember(shared, seat, past, heard(deliveries, journal.entries()), &outcome).await?;
+    // A filtered text would have every later request filtered.
+    if outcome.end != End::Filtered {
+        let (asked, replied) = (heard(deliveries, journal.entries()), outcome.reply.clone().unwrap_or_default());
+        remember(shared, seat, journal, &past, (turn.as_deref(), &Exchange { at: outcome.at, asked, replied })).await?;
+    }
     Ok(outcome)
 }
 
@@ -227,8 +233,12 @@ async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call
     let (turn, position) = (journal.turn().ok_or(Stop::Overtaken)?, journal.entries().len());
     let (id, has_begun) = (turn.call_id(position), turn.has_begun(position));
     let prepared = tools.prepare(&call.name, &call.arguments);
-    let called = if has_begun && !matches!(&prepared, Ok(prepared) if prepared.is_repeatable) {
+    // One delivery would become a dead letter instead. Of several, the sound ones need their reply.
+    let is_barred = turn.deliveries.len() > 1 && turn.suspects(journal.entries(), call);
+    let called = if has_begun && (is_barred || !matches!(&prepared, Ok(prepared) if prepared.is_repeatable)) {
         Called::Unknown("the turn was interrupted during the call".to_owned())
+    } else if is_barred {
+        Called::Error("This call was interrupted twice, and is not made again. Go on without it.".to_owned())
     } else {
         journal.begin_call().await?;
         is_held(seat)?;
@@ -249,7 +259,7 @@ async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call
 /// Makes the journal's next call, which is an ask. Its repetition has no second effect, so its result is never unknown.
 async fn ask_seat(seat: &Seat, asker: &Asker<'_>, journal: &mut Journal<'_>, call: &Call) -> Result<Entry, Stop> {
     let turn = journal.turn().ok_or(Stop::Overtaken)?;
-    let (id, turn) = (turn.call_id(journal.entries().len()), turn.id.clone());
+    let (id, turn) = (turn.ask_id(journal.entries().len()), turn.id.clone());
     journal.begin_call().await?;
     is_held(seat)?;
     Ok(match asker.ask(&turn, &id, &call.arguments).await? {
@@ -271,29 +281,19 @@ fn heard(deliveries: &[Delivery], entries: &[Entry]) -> String {
     format!("{}{asks}", cut(&ask(deliveries, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
 }
 
-/// Adds the turn to the seat's history.
+/// Adds the turn to the seat's history. The outcome waits for that, so the agent knows every turn that has ended.
 async fn remember(
     shared: &Shared,
     seat: &Seat,
-    past: Row<History>,
-    asked: String,
-    outcome: &Outcome,
+    journal: &Journal<'_>,
+    past: &Row<Remembered>,
+    said: (Option<&str>, &Exchange),
 ) -> Result<(), Stop> {
-    // A filtered text would have every later request filtered.
-    if outcome.end == End::Filtered {
-        return Ok(());
-    }
-    let exchange = Exchange { at: outcome.at, asked, replied: outcome.reply.clone().unwrap_or_default() };
-    // An earlier attempt may have added this turn, shortened as a history does it.
-    let mut alone = History::default();
-    alone.push(exchange);
-    let Some(exchange) = alone.exchanges.pop().filter(|new| past.record.exchanges.last() != Some(new)) else {
-        return Ok(());
-    };
-    match shared.histories.append(&shared.options.env, &shared.options.plane, seat, past, exchange).await {
+    let append = || shared.histories.append(&shared.options.env, &shared.options.plane, seat, past.clone(), said);
+    match journal.until_answered(append).await {
         Ok(true) => {}
         Ok(false) => return Err(Stop::Fenced),
-        // The work is done, and a repetition would cost more than the missing lines.
+        // The broker takes no record of this size, so a repetition would fail too.
         Err(error) => tracing::warn!(seat = seat.handle(), %error, "seat_history_not_written"),
     }
     Ok(())

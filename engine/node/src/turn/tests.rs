@@ -2,6 +2,7 @@
 
 mod asks;
 mod costs;
+mod elections;
 mod ends;
 mod fences;
 mod held;

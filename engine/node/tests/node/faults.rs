@@ -1,9 +1,11 @@
 //! What real nodes say and do when a disk, a broker, a link or a node fails.
 #![cfg(target_os = "linux")]
 
+mod clocks;
 mod damage;
 mod database;
 mod disk;
+mod elections;
 mod links;
 pub(crate) mod means;
 mod members;

@@ -39,9 +39,7 @@ async fn restart(fleet: &Fleet, nodes: &mut [Node], index: usize) {
 
 /// A client of the node's own broker.
 async fn client(node: &Node) -> engine::Coordination {
-    let file = node.read("broker/server/nats.conf");
-    let password = file.split("user: \"crewlet\", password: \"").nth(1).unwrap().split('"').next().unwrap();
-    let url = format!("nats://crewlet:{password}@127.0.0.1:{}", node.read("broker/port").trim());
+    let url = crate::faults::means::broker_url(node);
     node.eventually(async || engine::connect(&url).await.map_err(|error| error.to_string())).await
 }
 

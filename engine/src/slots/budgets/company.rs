@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::counter::{CHARGE_WITHIN, record, unwritten};
+use crate::election;
 use crate::env::Instant;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Asked, Bucket, Last, Write};
@@ -93,6 +94,8 @@ struct Waiting {
     /// The process that should have counted it.
     silent: Option<Silent>,
     answer: Answer,
+    /// Until when its charges wait for a leader.
+    until: Option<Instant>,
 }
 
 enum Answer {
@@ -133,7 +136,7 @@ impl<B: Bucket> Company<B> {
     /// Unknown for all of them.
     pub(super) async fn count(self: &Arc<Self>, items: Vec<Item>) -> Result<Vec<Charged>, Unknown> {
         let env = self.bucket.env();
-        let until = env.now() + CHARGE_WITHIN;
+        let until = election::deadline(env.now() + CHARGE_WITHIN);
         let (mut batch, mut to) = {
             let mut state = self.state.lock();
             state.number += 1;
@@ -214,7 +217,8 @@ impl<B: Bucket> Company<B> {
         silent: Option<Silent>,
     ) -> Result<Reply, Unknown> {
         let (answer, answered) = oneshot::channel();
-        if self.submit(Waiting { batch, shared, silent, answer: Answer::Here(answer) }) && self.write_waiting().await {
+        let waiting = Waiting { batch, shared, silent, answer: Answer::Here(answer), until: election::until() };
+        if self.submit(waiting) && self.write_waiting().await {
             self.write_on();
         }
         // The task ended without a reply: the process shuts down.
@@ -262,7 +266,7 @@ impl<B: Bucket> Company<B> {
                 match serde_json::from_slice::<Batch>(&asked.payload) {
                     Ok(batch) => {
                         let (batch, answer) = (Arc::new(batch), Answer::There(asked));
-                        if company.submit(Waiting { batch, shared: true, silent: None, answer }) {
+                        if company.submit(Waiting { batch, shared: true, silent: None, answer, until: None }) {
                             company.write_on();
                         }
                     }
@@ -306,7 +310,8 @@ impl<B: Bucket> Company<B> {
         let batches: Vec<(Arc<Batch>, bool)> =
             set.iter().map(|waiting| (waiting.batch.clone(), waiting.shared)).collect();
         let silent = set.iter_mut().find_map(|waiting| waiting.silent.take());
-        let mut writing = pin!(self.write(&batches, silent));
+        let until = set.iter().filter_map(|waiting| waiting.until).max();
+        let mut writing = pin!(election::wait_until(until, self.write(&batches, silent)));
         let written = loop {
             match env.within(env.now() + BUSY_AFTER, &mut writing).await {
                 Ok(written) => break written,
@@ -373,7 +378,8 @@ impl<B: Bucket> Company<B> {
             let avoided = state.avoided.filter(|(_, until)| now < *until).map(|(avoided, _)| avoided);
             (last.map_or(Begin::Reading, |(last, _)| Begin::Found(Some(last))), avoided)
         };
-        let (until, mut decisions, mut elsewhere, mut beside) = (now + CHARGE_WITHIN, 0, None, None);
+        let (until, mut decisions, mut elsewhere, mut beside) =
+            (election::deadline(now + CHARGE_WITHIN), 0, None, None);
         let (mut replies, left) = loop {
             let counted = change(&self.bucket, &self.key, begin, Some(until), |stands| {
                 decisions += 1;

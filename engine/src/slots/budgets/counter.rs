@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::company::Company;
+use crate::election;
+use crate::env::Instant;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, Write};
 use crate::tasks;
@@ -45,6 +47,8 @@ struct Waiting {
     /// If this caller is gone, the charge is dropped. With `None` it always counts.
     caller: Option<Caller>,
     told: Told,
+    /// Until when its caller waits for a leader.
+    until: Option<Instant>,
 }
 
 impl Waiting {
@@ -90,7 +94,7 @@ impl<B: Bucket> Counter<B> {
         caller: Option<Caller>,
     ) -> Result<Charged, Unknown> {
         let (told, answer) = oneshot::channel();
-        let waiting = Waiting { item, caller, told };
+        let waiting = Waiting { item, caller, told, until: election::until() };
         let begins = match self.queues.lock().entry(key.clone()) {
             Entry::Occupied(mut queue) => {
                 queue.get_mut().push_back(waiting);
@@ -103,12 +107,12 @@ impl<B: Bucket> Counter<B> {
         };
         if begins {
             // The task outlives this caller, because other callers join it. The number of attempts limits it.
-            tasks::detach(Work { counter: self.clone(), key: key.clone(), over: false }.run());
+            tasks::detach(Work { counter: self.clone(), key: key.clone(), until: None, over: false }.run());
         }
         let unknown = |cause| Err(Unknown::in_flight("charge", key.as_str(), cause));
         // The write of earlier charges may take a deadline of its own. No caller waits for both.
         let env = self.bucket.env();
-        match env.within(env.now() + CHARGE_WITHIN + GRACE, answer).await {
+        match env.within(election::deadline(env.now() + CHARGE_WITHIN) + GRACE, answer).await {
             Ok(Ok(answer)) => answer,
             // The task ended without a reply: the process shuts down.
             Ok(Err(_)) => unknown(Cause::Disconnected),
@@ -138,7 +142,7 @@ impl<B: Bucket> Counter<B> {
             Some(last) if !items.iter().any(Item::is_refusal) => Begin::Found(Some(last)),
             _ => Begin::Reading,
         };
-        let until = self.bucket.env().now() + CHARGE_WITHIN;
+        let until = election::deadline(self.bucket.env().now() + CHARGE_WITHIN);
         let counted = change(&self.bucket, key, begin, Some(until), |stands| {
             let record = record(stands.and_then(|version| version.value.as_ref()))?;
             let (written, answers) = charge_all(record.as_ref(), items.iter().map(Item::charge));
@@ -167,6 +171,8 @@ impl<B: Bucket> Counter<B> {
 struct Work<B: Bucket> {
     counter: Arc<Counter<B>>,
     key: Key,
+    /// The longest wait of the charges in the current write.
+    until: Option<Instant>,
     over: bool,
 }
 
@@ -178,7 +184,7 @@ impl<B: Bucket> Work<B> {
         }
         while let Some((items, callers)) = self.take() {
             // A caller may be gone.
-            match self.counter.write(&self.key, items).await {
+            match election::wait_until(self.until, self.counter.write(&self.key, items)).await {
                 Ok(answers) => callers.into_iter().zip(answers).for_each(|(told, answer)| drop(told.send(Ok(answer)))),
                 Err(unknown) => callers.into_iter().for_each(|told| drop(told.send(Err(unknown.clone())))),
             }
@@ -192,6 +198,7 @@ impl<B: Bucket> Work<B> {
         let set: (Vec<Item>, Vec<Told>) = queues.get_mut(&self.key).map_or_else(Default::default, |queue| {
             queue.retain(Waiting::is_wanted);
             let most = queue.len().min(self.counter.most);
+            self.until = queue.range(..most).filter_map(|waiting| waiting.until).max();
             queue.drain(..most).map(|waiting| (waiting.item, waiting.told)).unzip()
         });
         if set.0.is_empty() {

@@ -109,7 +109,7 @@ async fn first_attempt_asks_the_provider_beside_its_marks_and_calls_a_tool_after
         let id = format!("call after {mark}");
         fleet.send(&[&id]).await;
         let outcome = fleet.outcome(&id).await;
-        fleet.until_journal_is_gone(&outcome.calls[0].id).await;
+        fleet.until_journal_is_gone().await;
         assert_eq!((outcome.end, *is_early.lock()), (End::Done, false), "{mark}");
     }
     fleet.store.choose(|call| if call.about.starts_with("failed.") { Fault::DropRequest } else { Fault::None });

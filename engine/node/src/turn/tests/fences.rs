@@ -35,7 +35,7 @@ fn called(result: CallResult) -> Entry {
 }
 
 async fn open(journal: &mut Journal<'_>) -> Result<(), Stop> {
-    journal.open(vec!["a".to_owned()]).await
+    journal.open(&[Delivery { id: "a".into(), ..delivery("a") }]).await
 }
 
 async fn resume(journal: &mut Journal<'_>) {

@@ -1,7 +1,9 @@
 //! A held seat as a node works it: inbox, journal, provider, and a real MCP server that notes its calls.
 
+use coordproto::record::journal::entries_of;
 use coordproto::record::outcome::CallResult;
 use coordproto::wait::Wait;
+use engine::store::Bucket;
 
 use super::*;
 use crate::activity::Activity;
@@ -76,12 +78,17 @@ impl Fleet {
         }
     }
 
-    /// Waits until no turn is open, and the entries of the one with this call are gone.
-    pub(super) async fn until_journal_is_gone(&self, call: &str) {
-        let (plane, turn) = (self.plane("reader").await, call.split('-').next().unwrap());
-        let is_gone = async || on!(&plane, store => store.inbox().entries("ada", turn).await).unwrap().is_empty();
-        self.within(SOON).until("the entries are gone", is_gone).await;
-        assert_eq!(on!(&plane, store => store.inbox().journal("ada").await).unwrap().record.turn, None);
+    /// How many entries of journals the inbox has.
+    pub(super) async fn entries(&self) -> usize {
+        let store = self.join("reader").await;
+        let (_, inbox) = store.buckets().iter().find(|(slot, _)| slot.name == "inbox").unwrap();
+        inbox.index(&entries_of("ada", None).unwrap(), inbox.deadline()).await.unwrap().len()
+    }
+
+    /// Waits until no turn is open, and all entries are gone.
+    pub(super) async fn until_journal_is_gone(&self) {
+        self.within(SOON).until("the entries are gone", async || self.entries().await == 0).await;
+        assert_eq!(self.join("reader").await.inbox().journal("ada").await.unwrap().record.turn, None);
     }
 }
 

@@ -11,7 +11,7 @@ use super::*;
 use crate::{inbox, seats};
 
 /// A model that calls one tool, and then repeats its result.
-async fn calling(tool: &'static str, arguments: Value) -> Provider {
+pub(super) async fn calling(tool: &'static str, arguments: Value) -> Provider {
     Provider::start(move |request| match has_result(request) {
         true => Reply::Says(request.last().to_owned()),
         false => Reply::Calls(tool, arguments.clone()),
@@ -55,7 +55,7 @@ async fn turn_after_an_outage_goes_on_at_the_next_holder_and_pays_each_round_onc
     assert_eq!(outcome.tokens.unwrap() + later.tokens.unwrap(), provider.tokens());
     assert_eq!(next.node.used("ada").await.seat.month.spent, provider.tokens());
     assert_eq!(next.node.events().await[1]["deliveries"], json!(["a", "b"]));
-    fleet.until_journal_is_gone(&outcome.calls[0].id).await;
+    fleet.until_journal_is_gone().await;
 }
 
 #[tokio::test]
@@ -77,7 +77,7 @@ async fn refusal_in_round_two_is_a_dead_letter_whose_replay_goes_on() {
     let outcome = fleet.outcome("b").await;
     assert_eq!((outcome.end, fleet.calls().len(), provider.requests().len()), (End::Done, 1, 4));
     assert_eq!(fleet.outcome("a").await, outcome, "its tool ran for both");
-    fleet.until_journal_is_gone(&outcome.calls[0].id).await;
+    fleet.until_journal_is_gone().await;
 }
 
 #[tokio::test]
@@ -85,14 +85,14 @@ async fn drop_of_the_last_dead_letter_removes_its_journal_and_keeps_its_calls() 
     let (fleet, (provider, _)) = (Fleet::new(), failing_after_a_call(400).await);
     fleet.send(&["a", "b"]).await;
     let holder = fleet.holder(1, &fleet.with_mail(&provider.url)).await;
-    let call = fleet.outcome("a").await.calls.remove(0).id;
-    let (plane, turn) = (&holder.node.plane, call.split('-').next().unwrap());
+    fleet.outcome("a").await;
+    let plane = &holder.node.plane;
     assert_eq!(inbox::discard(&fleet.env, plane, "ada", "b", "grace").await, Ok(true));
-    assert_eq!(on!(plane, store => store.inbox().entries("ada", turn).await).unwrap().len(), 2);
+    assert_eq!(fleet.entries().await, 2);
     assert_eq!(inbox::discard(&fleet.env, plane, "ada", "a", "grace").await, Ok(true));
     let dropped = fleet.outcome("a").await;
     assert_eq!((dropped.end, results(&dropped)), (End::Dropped, vec![("mail__send", CallResult::Ok)]));
-    assert_eq!(on!(plane, store => store.inbox().entries("ada", turn).await), Ok(vec![]));
+    assert_eq!(fleet.entries().await, 0);
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn last_answer_in_the_journal_is_neither_asked_nor_remembered_twice() {
     fleet.store.choose(|_| Fault::None);
     let next = fleet.holder(2, &company).await;
     assert_eq!(fleet.outcome("a").await.reply.as_deref(), Some("sent"));
-    let past = history::read(&next.node.plane, &next.seat).await.unwrap().record.exchanges;
+    let past = history::read(&next.node.plane, &next.seat).await.unwrap().record.history.exchanges;
     assert_eq!((fleet.calls().len(), provider.requests().len(), past.len()), (1, 2, 1));
 }
 

@@ -105,6 +105,9 @@ async fn unknown_charge_stops_the_round_as_an_outage() {
         "{ended:?}"
     );
     assert_eq!(provider.requests().len(), 1, "no later round");
+    fleet.store.choose(|_| Fault::None);
+    let is_counted = async || node.used("ada").await.seat.month.spent == provider.tokens();
+    fleet.within(SOON).until("the charge goes on without its turn", is_counted).await;
 }
 
 #[tokio::test(start_paused = true)]

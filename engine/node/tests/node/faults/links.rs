@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::*;
 
-/// Passes routes on to the broker at `port`. While `is_cut`, it drops what the broker `blocked` sends and receives.
+/// Passes routes on to the broker at `port`. While `is_cut`, it drops the routes of brokers whose names begin with `blocked`.
 fn firewall(listener: TcpListener, port: u16, blocked: &'static str, is_cut: watch::Receiver<bool>) -> Task<()> {
     tasks::spawn(async move {
         let mut routes = FuturesUnordered::new();
@@ -36,7 +36,7 @@ async fn pass(mut from: TcpStream, port: u16, blocked: &str, mut is_cut: watch::
             let count = from_read.read(&mut bytes).await?;
             seen += &String::from_utf8_lossy(&bytes[..count]);
             let name = seen.split_once("\"server_name\":\"").and_then(|(_, rest)| rest.split_once('"'));
-            let is_blocked = name.map(|(name, _)| name == blocked);
+            let is_blocked = name.map(|(name, _)| name.starts_with(blocked));
             if count == 0 || is_blocked == Some(true) && *is_cut.borrow() {
                 return Ok(false);
             }
@@ -59,17 +59,28 @@ async fn pass(mut from: TcpStream, port: u16, blocked: &str, mut is_cut: watch::
     Ok(())
 }
 
-/// A firewall between n2 and n3 drops their packets. Both still reach n1, and list their dead route.
-#[tokio::test(flavor = "multi_thread")]
-async fn missing_link_shows_in_the_fleet_and_keeps_the_third_member_from_stopping() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), engine::env::Env::system());
-    let (mut fleet, cut, mut firewalls) = (fleet(dir.path(), 3, 45), watch::Sender::new(false), Vec::new());
-    for (index, name, blocked) in [(1, "n2", "n3"), (2, "n3", "n2")] {
-        let address = fleet.files[0]["stream"]["cluster"]["peers"][name].as_str().unwrap();
-        let (listener, port) = (TcpListener::bind(address).await.unwrap(), kit::free_port(&env));
+/// Puts a firewall before each of these members.
+pub(super) async fn firewalls(
+    fleet: &mut Fleet,
+    blocks: &[(usize, &'static str)],
+    cut: &watch::Sender<bool>,
+) -> Vec<Task<()>> {
+    let mut firewalls = Vec::new();
+    for &(index, blocked) in blocks {
+        let address = fleet.files[0]["stream"]["cluster"]["peers"][format!("n{}", index + 1)].as_str().unwrap();
+        let (listener, port) = (TcpListener::bind(address).await.unwrap(), kit::free_port(&engine::env::Env::system()));
         fleet.files[index]["stream"]["cluster"]["port"] = json!(port);
         firewalls.push(firewall(listener, port, blocked, cut.subscribe()));
     }
+    firewalls
+}
+
+/// A firewall between n2 and n3 drops their packets. Both still reach n1, and list their dead route.
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_link_shows_in_the_fleet_and_keeps_the_third_member_from_stopping() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut fleet, cut) = (fleet(dir.path(), 3, 45), watch::Sender::new(false));
+    let _firewalls = firewalls(&mut fleet, &[(1, "n3"), (2, "n2")], &cut).await;
     let nodes = fleet.start_all().await;
     activate(&nodes[0]).await;
     let may_stop = async || until_told(&nodes[0], &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;

@@ -25,3 +25,10 @@ pub(crate) fn limit_files(pid: Pid, bytes: Option<u64>) {
     let own = getrlimit(Resource::Fsize);
     prlimit(Some(pid), Resource::Fsize, Rlimit { current: bytes.or(own.current), ..own }).unwrap();
 }
+
+/// The address of the node's own broker, with its password.
+pub(crate) fn broker_url(node: &Node) -> String {
+    let file = node.read("broker/server/nats.conf");
+    let password = file.split("user: \"crewlet\", password: \"").nth(1).unwrap().split('"').next().unwrap();
+    format!("nats://crewlet:{password}@127.0.0.1:{}", node.read("broker/port").trim())
+}

@@ -75,6 +75,11 @@ async fn setting_without_effect_is_named() {
         ("logging.level = 'verbose'", secret, "logging.level: \"verbose\" is ignored; the levels are"),
         ("stream = {type = 'memory', store_dir = 'a'}", secret, "stream.store_dir: no effect with stream.type memory"),
         ("stream = {type = 'nats', urls = ['nats://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
+        (
+            &format!("coordination.lease_ttl_seconds = 19\n{cluster}"),
+            secret,
+            "coordination.lease_ttl_seconds: below 20",
+        ),
         ("node.roles = []", secret, "node.roles: an empty list"),
         ("node.roles = ['seats', 'ingress', 'workers']", secret, "node.roles: without data"),
         ("api.auth.tokens = []", secret, "api.auth.tokens: an empty list"),

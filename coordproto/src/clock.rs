@@ -1,0 +1,154 @@
+//! Compares a node's clock with those of the members, and decides which one is wrong.
+//!
+//! See decision 58. Tests: in this file.
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+/// How far two clocks may differ without a fault. A holder stops this long before its lease ends.
+pub const MARGIN: Duration = Duration::from_millis(500);
+/// Beyond this offset, a member leads no bucket, and a node does not rely on its own clock.
+pub const TOLERATED: Duration = Duration::from_secs(5);
+/// Beyond this offset, a clock expires records that the fleet needs.
+pub const FAR: Duration = Duration::from_secs(2 * 3600);
+
+/// The times that a clock may show at one instant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Span {
+    earliest: Timestamp,
+    latest: Timestamp,
+}
+
+impl Span {
+    /// A clock between two times.
+    pub fn new(earliest: Timestamp, latest: Timestamp) -> Span {
+        Span { earliest, latest }
+    }
+
+    /// A clock whose time is known.
+    pub fn at(time: Timestamp) -> Span {
+        Span::new(time, time)
+    }
+
+    /// How far it is certainly ahead of another clock. Negative if it is behind.
+    pub fn ahead_of(self, other: Span) -> SignedDuration {
+        let (least, most) = (self.earliest.duration_since(other.latest), self.latest.duration_since(other.earliest));
+        SignedDuration::ZERO.max(least).min(most)
+    }
+
+    /// Whether the two clocks may be at most this far apart.
+    pub fn is_within(self, most: Duration, other: Span) -> bool {
+        self.ahead_of(other).unsigned_abs() <= most
+    }
+
+    /// How uncertain the time is.
+    pub fn width(self) -> SignedDuration {
+        self.latest.duration_since(self.earliest)
+    }
+}
+
+/// A node's clock and those of the members, at one instant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offsets {
+    own: Timestamp,
+    /// The earliest first.
+    members: Vec<(Span, String)>,
+}
+
+impl Offsets {
+    /// The node's own time, and the clock of each member that it has heard.
+    pub fn new(own: Timestamp, members: impl IntoIterator<Item = (Span, String)>) -> Offsets {
+        let mut members = Vec::from_iter(members);
+        members.sort_unstable();
+        Offsets { own, members }
+    }
+
+    /// The members' median. Of two it is the earlier one, because only a clock that is ahead destroys records.
+    fn median(&self) -> Span {
+        self.members.get(self.members.len().saturating_sub(1) / 2).map_or_else(|| Span::at(self.own), |(span, _)| *span)
+    }
+
+    /// Whether two members agree on the median, so that one wrong host cannot explain it.
+    pub fn is_confirmed(&self) -> bool {
+        self.members().filter(|(_, ahead)| ahead.unsigned_abs() <= TOLERATED).count() >= 2
+    }
+
+    /// How far each member is ahead of the median.
+    pub fn members(&self) -> impl Iterator<Item = (&str, SignedDuration)> {
+        self.members.iter().map(|(span, name)| (name.as_str(), span.ahead_of(self.median())))
+    }
+
+    /// The largest offset between the node and a member. It is positive if the node is ahead.
+    pub fn largest(&self) -> Option<SignedDuration> {
+        self.members.iter().map(|(span, _)| Span::at(self.own).ahead_of(*span)).max_by_key(|ahead| ahead.abs())
+    }
+
+    /// Whether some member's clock differs from the node's by more than this.
+    pub fn exceed(&self, most: Duration) -> bool {
+        self.largest().is_some_and(|ahead| ahead.unsigned_abs() > most)
+    }
+
+    /// The clocks to correct, with their offsets from the median. `None` names the node's own.
+    pub fn wrong(&self) -> Vec<(Option<&str>, SignedDuration)> {
+        let own = (None, Span::at(self.own).ahead_of(self.median()));
+        let all = || self.members().map(|(name, ahead)| (Some(name), ahead)).chain([own]);
+        let wrong: Vec<_> = all().filter(|(_, ahead)| ahead.unsigned_abs() > MARGIN).collect();
+        if wrong.is_empty() && self.exceed(MARGIN) {
+            // Two clocks are near the median, on either side of it.
+            return all().max_by_key(|(_, ahead)| ahead.abs()).into_iter().collect();
+        }
+        wrong
+    }
+
+    /// The time to decide by: the node's own, unless the members contradict it. A single member can only set it back.
+    pub fn fleet_time(&self) -> Timestamp {
+        let ahead = Span::at(self.own).ahead_of(self.median());
+        let is_wrong = ahead.unsigned_abs() > TOLERATED && (ahead.is_positive() || self.is_confirmed());
+        if is_wrong { self.own - ahead } else { self.own }
+    }
+
+    /// Whether the node's clock is further than [`FAR`] from [`Offsets::fleet_time`].
+    pub fn is_far_off(&self) -> bool {
+        self.own.duration_since(self.fleet_time()).unsigned_abs() > FAR
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(ms: i64) -> Timestamp {
+        Timestamp::from_millisecond(ms).unwrap()
+    }
+
+    #[test]
+    fn one_wrong_host_is_named_and_never_sets_the_time_ahead() {
+        const DAY: i64 = 86_400_000;
+        for (own, members, wrong, time) in [
+            (0, &[0, 100, -100][..], "", 0),
+            (0, &[], "", 0),
+            (0, &[0, 20_000, 0], "1", 0),
+            (DAY, &[0, 0, 0], "own", 0),
+            (DAY, &[DAY, 0, 0], "0 own", 0),
+            (-DAY, &[-DAY, 0, 0], "0 own", 0),
+            (DAY, &[DAY, 0], "0 own", 0),
+            (0, &[DAY], "own", 0),
+            (DAY, &[0], "own", 0),
+            (2000, &[0, 0, 0], "own", 2000),
+            (300, &[300, 0, -400], "2", 300),
+        ] {
+            let spans = members.iter().enumerate().map(|(name, ms)| (Span::at(at(*ms)), name.to_string()));
+            let offsets = Offsets::new(at(own), spans);
+            let named: Vec<_> = offsets.wrong().into_iter().map(|(name, _)| name.unwrap_or("own")).collect();
+            assert_eq!((&*named.join(" "), offsets.fleet_time()), (wrong, at(time)), "{own} {members:?}");
+            assert_eq!(offsets.is_far_off(), own.abs() == DAY);
+        }
+    }
+
+    #[test]
+    fn slow_reply_shows_only_the_certain_part_of_an_offset() {
+        let slow = Span::new(at(1000), at(9000));
+        assert_eq!([0, 5000, 9500].map(|ms| slow.ahead_of(Span::at(at(ms))).as_millis()), [1000, 0, -500]);
+    }
+}

@@ -1,0 +1,75 @@
+//! Guards the leases that end by their bucket's age against a leader with another clock.
+//!
+//! A clock that jumps ahead deletes live records, so a missing one proves nothing for a TTL. One that jumps back keeps dead
+//! records, so this process purges them after a TTL. See decision 58. Tests: `engine/tests/engine/clocks.rs`.
+
+use coordproto::clock::{MARGIN, Span};
+use coordproto::key::Filter;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+use super::Inner;
+use super::clock::Steps;
+use crate::clocks::{DRIFT, Reading};
+use crate::env::Instant;
+use crate::store::Bucket;
+use crate::tasks;
+
+/// What the readings of the bucket `leases` have shown.
+#[derive(Default)]
+pub(super) struct Ages(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    steps: Steps,
+    last_seq: u64,
+    restarts: u64,
+    /// Until when a holder may still work although its record is gone.
+    early_until: Option<Instant>,
+    /// The records up to this sequence have ended at this instant, and the broker may keep them.
+    overdue: Option<(u64, Instant)>,
+}
+
+impl<B: Bucket> Inner<B> {
+    /// Whether a seat without a live record may still have a holder.
+    pub(super) fn may_expire_early(&self) -> bool {
+        self.ages.0.lock().early_until.is_some_and(|until| self.env.now() < until)
+    }
+
+    /// Takes the leader's clock and last sequence from an index or a listing, and the latest time of the listed records.
+    pub(super) fn follow_ages(&self, reading: Reading, last_seq: u64, written: Option<Timestamp>) {
+        let (state, now, restarts) = (&mut *self.ages.0.lock(), reading.received, self.leases.notes().restarts());
+        if std::mem::replace(&mut state.restarts, restarts) != restarts {
+            (state.overdue, state.last_seq) = (None, 0);
+        }
+        let (mut steps, ended) = (state.steps, now + self.lease_ttl + self.lease_ttl / DRIFT);
+        let step = steps.see(reading);
+        if step.is_negative() && last_seq <= state.last_seq {
+            // The reply may be stale. A new leader soon has a later sequence.
+            return;
+        }
+        (state.steps, state.last_seq) = (steps, last_seq.max(state.last_seq));
+        // A machine that slept beside its only broker has merely missed the time.
+        let has_slept = || self.leases.replicas() == 1 && reading.at(now).is_within(MARGIN, Span::at(self.env.wall()));
+        if step.is_positive() && !has_slept() {
+            tracing::warn!(ahead_s = step.as_secs_f64(), "broker_clock_jumped");
+            state.early_until = Some(ended);
+        }
+        let is_future = |written| {
+            let ahead = Span::at(written).ahead_of(reading.at(now));
+            ahead.is_positive() && ahead.unsigned_abs() > MARGIN
+        };
+        if let Some((through, _)) = state.overdue.take_if(|(through, at)| *at <= now && *through <= last_seq) {
+            let leases = self.leases.clone();
+            tasks::detach(async move {
+                match leases.purge_all(&Filter::every(), through).await {
+                    Ok(()) => tracing::info!(through, "overdue_leases_purged"),
+                    // The next listing finds the records again.
+                    Err(unknown) => tracing::debug!(%unknown, "lapsed_lease_not_released"),
+                }
+            });
+        } else if step.is_negative() || written.is_some_and(is_future) {
+            state.overdue.get_or_insert((last_seq, ended));
+        }
+    }
+}

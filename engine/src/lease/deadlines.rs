@@ -1,0 +1,97 @@
+//! Decides whether a lease with its own deadline has ended, although another member's clock may have stamped its record.
+//!
+//! The leader's clock counts only from its election or its last step. The monotonic clock counts from the first reading that
+//! included the record. See decision 58. Tests: `engine/tests/engine/clocks.rs`.
+
+use std::time::Duration;
+
+use coordproto::answer::Unknown;
+use coordproto::clock::MARGIN;
+use coordproto::listing::Origin;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+use super::Inner;
+use super::clock::Steps;
+use crate::clocks::{DRIFT, Reading};
+use crate::env::Instant;
+use crate::store::Bucket;
+
+/// At this number, the marks are thinned out to gaps of a sixteenth of their age.
+const MARKS_MAX: usize = 512;
+
+/// What the readings of the bucket `duties` prove.
+#[derive(Default)]
+pub(super) struct Deadlines(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    origin: Origin,
+    steps: Steps,
+    /// Since when the leader's clock has stamped all records, without a step.
+    steady_since: Option<Timestamp>,
+    /// The last reading, and the latest time that it proves.
+    last: Option<(Reading, Timestamp)>,
+    /// Rising sequences, each with an instant at which the bucket had reached it.
+    marks: Vec<(u64, Instant)>,
+}
+
+impl Deadlines {
+    fn read(&self, origin: Origin, last_seq: u64, reading: Reading, wall: Timestamp) {
+        let state = &mut *self.0.lock();
+        if !origin.has_stream_of(&state.origin) {
+            state.marks.clear();
+        }
+        match state.marks.last() {
+            Some((known, _)) if last_seq < *known => return,
+            Some((known, _)) if last_seq == *known => {}
+            Some(_) | None => state.mark(last_seq, reading.received),
+        }
+        if origin.leader_since() != state.origin.leader_since() {
+            (state.steps, state.steady_since) = (Steps::default(), origin.leader_since());
+        }
+        if state.steps.see(reading).is_positive() {
+            state.steady_since = Some(reading.clock);
+        }
+        // A new process has seen no step, so in a cluster its own clock must agree.
+        let own = origin.leader_since().map(|_| wall.checked_add(MARGIN).unwrap_or(Timestamp::MAX));
+        (state.origin, state.last) = (origin, Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock)))));
+    }
+
+    /// Whether a record had certainly outlived its TTL when the leader's clock showed `clock`.
+    pub(super) fn has_ended(&self, (revision, written): (u64, Timestamp), ttl: Duration, clock: Timestamp) -> bool {
+        let state = self.0.lock();
+        let mark = state.marks.get(state.marks.partition_point(|(seq, _)| *seq < revision));
+        let (Some((_, stored_by)), Some((last, proved))) = (mark, state.last) else { return false };
+        let between =
+            |from: Timestamp, to: Timestamp| Duration::try_from(from.duration_until(to)).unwrap_or(Duration::ZERO);
+        let began = state.steady_since.map_or(written, |since| since.max(written));
+        between(began, clock.min(proved)) >= ttl
+            || last.asked.since(*stored_by) >= ttl + ttl / DRIFT + between(clock, last.clock)
+    }
+}
+
+impl State {
+    fn mark(&mut self, seq: u64, now: Instant) {
+        if self.marks.len() >= MARKS_MAX {
+            self.marks.dedup_by(|(_, at), (_, before)| at.since(*before) < (now.since(*at) + MARGIN) / 16);
+        }
+        self.marks.push((seq, now));
+    }
+}
+
+impl<B: Bucket> Inner<B> {
+    /// Reads the clock of the leader of `duties`, in one request.
+    pub(super) async fn duties_clock(&self) -> Result<Timestamp, Unknown> {
+        let (asked, by) = (self.env.now(), self.duties.deadline());
+        let (stream, origin) = match self.duties.head(by).await? {
+            Some(head) => (head.stream, head.origin),
+            None => {
+                let stream = self.duties.standing(by).await?;
+                (stream, Origin::new(Timestamp::UNIX_EPOCH, None, self.duties.notes().restarts()))
+            }
+        };
+        self.deadlines.read(origin, stream.last_seq, Reading::new(stream.clock, asked, &self.env), self.env.wall());
+        Ok(stream.clock)
+    }
+}

@@ -1,0 +1,30 @@
+//! Releases the leases of a process that has ended, before their TTL does.
+//!
+//! Uses [`rollback`](super::rollback). Tests: `engine/tests/engine/elections.rs`.
+
+use coordproto::answer::Error;
+use coordproto::key::Class;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+
+use super::leftovers::{AT_ONCE, Leftover};
+use super::rollback::Written;
+use super::{Leases, Listed};
+use crate::store::listing::LIST_WITHIN;
+use crate::store::{ReadConsistency, Store};
+
+impl<S: Store> Leases<S> {
+    /// Releases the records of a class that `owner` has written, claims under way included. Returns their number.
+    pub(crate) async fn release_ended(&self, class: &Class, owner: &str) -> Result<usize, Error> {
+        let inner = &self.inner;
+        let listed = inner.list(class, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await?;
+        let own = listed.into_iter().filter_map(|Listed { resource, found, .. }| {
+            let record = found.record.filter(|record| record.owner.as_deref() == Some(owner))?;
+            Some(Leftover::Claim(resource, Written::of(record, found.revision)))
+        });
+        let own = Vec::from_iter(own);
+        let count = own.len();
+        let release = |mut leftover| async move { inner.release_leftover(&mut leftover).await };
+        stream::iter(own).map(Ok).try_for_each_concurrent(AT_ONCE, release).await?;
+        Ok(count)
+    }
+}

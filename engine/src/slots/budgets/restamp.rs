@@ -1,0 +1,40 @@
+//! Saves the counters that a leader far behind has written. Every replica would expire them early, with all earlier spend.
+//!
+//! Tests: `engine/tests/engine/clocks.rs`.
+
+use coordproto::answer::Error;
+use coordproto::clock::FAR;
+use coordproto::key::Filter;
+use coordproto::listing::Version;
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use jiff::Timestamp;
+
+use super::Budgets;
+use crate::store::listing::{LIST_WITHIN, paced};
+use crate::store::{Bucket, Expect, Store, Write};
+
+const WRITES_AT_ONCE: usize = 64;
+
+impl<S: Store> Budgets<S> {
+    /// Writes each counter again, unchanged, whose time is within [`FAR`] of `wrong_time`.
+    ///
+    /// Returns `false`, and writes nothing, while the leader has that time.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn restamp(&self, wrong_time: Timestamp) -> Result<bool, Error> {
+        let bucket = &self.counter.bucket;
+        let is_wrong = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
+        let listing = paced::list(bucket, &Filter::every(), bucket.env().now() + LIST_WITHIN).await?;
+        if is_wrong(listing.clock) {
+            return Ok(false);
+        }
+        let write = |(key, version): (_, Version)| async move {
+            let Some(value) = version.value.filter(|_| is_wrong(version.written)) else { return Ok(()) };
+            // After a conflict, a newer charge has the right time.
+            bucket.put(&key, Write::Value(value), Expect::At(version.revision)).await.map(drop)
+        };
+        stream::iter(listing.entries).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, write).await?;
+        Ok(true)
+    }
+}

@@ -43,7 +43,7 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed; defaults to all.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, failover; defaults to all but the last.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
@@ -76,4 +76,5 @@ pub(crate) enum Work {
     ListResting,
     ListFirst,
     ListChanged,
+    Failover,
 }

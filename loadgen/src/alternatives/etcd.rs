@@ -78,6 +78,22 @@ impl Cluster {
         Ok(status.await.map_err(unavailable)?.version().to_owned())
     }
 
+    /// The number of the member that leads.
+    pub(super) async fn leader(&self) -> Result<usize, Failed> {
+        for member in 0..self.members.len() {
+            let status = self.client(member).await.map_err(failed)?.status().await.map_err(failed)?;
+            if status.header().is_some_and(|header| header.member_id() == status.leader()) {
+                return Ok(member);
+            }
+        }
+        Err("etcd has no leader".to_owned())
+    }
+
+    /// Kills a member, and waits until it has ended.
+    pub(super) async fn kill(&mut self, member: usize) -> Result<(), Failed> {
+        self.members[member].kill().await.map_err(failed)
+    }
+
     /// The members' names and process ids.
     pub(super) fn processes(&self) -> impl Iterator<Item = (String, Option<u32>)> {
         self.members.iter().enumerate().map(|(n, member)| (format!("etcd{n}"), member.id()))

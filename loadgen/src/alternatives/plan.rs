@@ -14,7 +14,7 @@ const HELD: &str = "held/engine held/kv held/etcd held/etcd_node";
 const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 9] = [
+const TURNS: [(Work, &str); 10] = [
     (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
@@ -24,10 +24,11 @@ const TURNS: [(Work, &str); 9] = [
     (Work::ListResting, "list_resting/engine list_resting/etcd"),
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
+    (Work::Failover, "failover/engine failover/etcd_node"),
 ];
 
-/// The operations on plain records. All others need claimed seats.
-const OF_RECORDS: [Work; 3] = [Work::ListResting, Work::ListFirst, Work::ListChanged];
+/// The operations that need no claimed seats.
+const WITHOUT_SEATS: [Work; 4] = [Work::Failover, Work::ListResting, Work::ListFirst, Work::ListChanged];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -47,8 +48,8 @@ pub(super) fn is_of_records(turn: &str) -> bool {
 impl PeersArgs {
     /// The turns of a round: a list for each operation, with the designs that do it.
     pub(super) fn round(&self) -> Vec<Vec<&'static str>> {
-        let does = |work: Work| self.work.is_empty() || self.work.contains(&work);
-        let has_seats = TURNS.iter().any(|(work, _)| does(*work) && !OF_RECORDS.contains(work));
+        let does = |work: Work| self.work.contains(&work) || self.work.is_empty() && work != Work::Failover;
+        let has_seats = TURNS.iter().any(|(work, _)| does(*work) && !WITHOUT_SEATS.contains(work));
         let mut round = Vec::new();
         for (work, turns) in TURNS {
             match work {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordproto::fault::Fault;
+use coordproto::record::history::Exchange;
 use crewlet::control::BudgetView;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -16,6 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::company::account::{Records, answers, handle, seat_number};
+use crate::company::load::true_time;
 
 /// How long a node may take for more than a probe. It gives up a request by itself before that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
@@ -65,14 +67,9 @@ pub(super) struct DeadLetter {
 
 /// The reply of `/seats/{handle}/log`.
 #[derive(Deserialize)]
-struct SeatLog {
-    exchanges: Vec<Exchange>,
+pub(super) struct SeatLog {
+    pub(super) exchanges: Vec<Exchange>,
     waiting: Vec<Waiting>,
-}
-
-#[derive(Deserialize)]
-struct Exchange {
-    replied: String,
 }
 
 #[derive(Deserialize)]
@@ -112,6 +109,11 @@ impl Api {
 
     pub(super) async fn post(&self, place: usize, path: &str, body: &Value) -> Result<Value, String> {
         reply(self.request(Method::POST, place, path).json(body).timeout(ANSWER_WITHIN)).await
+    }
+
+    /// As [`Api::post`], for a client that soon gives up and tries another node.
+    pub(super) async fn ask(&self, place: usize, path: &str, body: &Value) -> Result<Value, String> {
+        reply(self.request(Method::POST, place, path).json(body)).await
     }
 
     pub(super) async fn health(&self, place: usize) -> Result<Health, String> {
@@ -186,16 +188,19 @@ impl Api {
     /// Succeeds if no message from before `since` waits.
     pub(super) async fn caught_up(&self, since: Timestamp) -> Result<(), String> {
         for (seat, log) in self.logs().await?.iter().enumerate() {
-            if let Some(Waiting { id, waiting, .. }) = log.waiting.iter().find(|it| it.at < since) {
+            if let Some(Waiting { id, waiting, .. }) = log.waiting.iter().find(|it| true_time(it.at, since) < since) {
                 return Err(format!("{id} of {} waits: {waiting}", handle(seat)));
             }
         }
         Ok(())
     }
 
-    async fn logs(&self) -> Result<Vec<SeatLog>, String> {
-        let log = |seat| async move { self.get(seat, &format!("/seats/{}/log?limit=1", handle(seat))).await };
-        stream::iter(0..self.seats).map(log).buffered(READS).try_collect().await
+    pub(super) async fn logs(&self) -> Result<Vec<SeatLog>, String> {
+        stream::iter(0..self.seats).map(|seat| self.log(seat, seat)).buffered(READS).try_collect().await
+    }
+
+    pub(super) async fn log(&self, place: usize, seat: usize) -> Result<SeatLog, String> {
+        self.get(place, &format!("/seats/{}/log?limit=1", handle(seat))).await
     }
 
     /// The budgets and the histories of a fleet at rest. The budgets are left out if their month has ended.

@@ -189,6 +189,7 @@ impl Sighting {
             (Kind::Kill | Kind::Freeze, Named::BrokerDown) | (Kind::Disk, Named::Disk) => nodes.iter().any(is_involved),
             (Kind::Partial, Named::RouteMissing) => nodes.iter().all(is_involved),
             (Kind::Quorum, Named::NoQuorum) => true,
+            (Kind::Clock, Named::ClockOffset) => nodes.iter().any(is_subject),
             _ => false,
         }
     }

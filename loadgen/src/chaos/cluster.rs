@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
+use super::faketime;
 use super::relay::{Links, Relay};
 use super::schedule::Way;
 use crate::company::load::secret;
@@ -180,6 +181,24 @@ impl Cluster {
         let member = &mut self.members.lock()[place];
         member.has_disk_fault = has_fault;
         member.find_broker().map_or(Ok(()), |_| member.limit_files(has_fault.then_some(0)))
+    }
+
+    /// Starts every later process with libfaketime, at the true time.
+    pub(super) fn fake_clocks(&self, library: &Path) -> io::Result<()> {
+        for (place, member) in self.members.lock().iter_mut().enumerate() {
+            member.node.variables = faketime::variables(library, &self.clock_file(place));
+            self.set_clock(place, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Sets a node's clock this many years from the true time.
+    pub(super) fn set_clock(&self, place: usize, years: i64) -> io::Result<()> {
+        faketime::set(&self.clock_file(place), years)
+    }
+
+    fn clock_file(&self, place: usize) -> PathBuf {
+        self.dir.join(format!("clock-{place}"))
     }
 
     /// Gives a stopped node an empty disk. The old data stays beside it.

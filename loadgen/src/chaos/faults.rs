@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use engine::env::Instant;
-use futures_util::future::try_join_all;
+use futures_util::future::{join, try_join_all};
 use rustix::process::Signal;
 
 use super::plant::Plant;
@@ -42,6 +42,11 @@ fn detail(Fault { kind, way, .. }: &Fault) -> &'static str {
         (Kind::Backup, _) => "backed up",
         (Kind::Restore, _) => "emptied and restored",
         (Kind::Activate, _) => "given a new company",
+        (Kind::Leader, Way::Node) => "killed as the leader of ",
+        (Kind::Leader, Way::Host) => "frozen as the leader of ",
+        (Kind::Leader, _) => "cut off as the leader of ",
+        (Kind::Clock, Way::Ahead) => "set a year ahead",
+        (Kind::Clock, _) => "set a year back",
         (Kind::Upgrade, _) => "upgraded",
     }
 }
@@ -70,6 +75,9 @@ impl Trial<'_> {
     async fn fault(&self, episode: usize, fault: &Fault) -> Result<(), Failure> {
         let (run, Fault { kind, members, .. }) = (&self.chaos.run, fault);
         run.env.sleep(fault.after).await;
+        if *kind == Kind::Leader {
+            Box::pin(self.make_leader(members[0], fault.buckets)).await;
+        }
         if matches!(kind, Kind::Kill | Kind::Freeze | Kind::Quorum | Kind::Restart) && !fault.processes().is_empty() {
             let processes: Vec<String> = members.iter().map(|place| self.cluster.process(*place)).collect();
             self.chaos.load.aim(kind.name(), &processes, AIM_WITHIN).await?;
@@ -80,7 +88,7 @@ impl Trial<'_> {
             episode,
             kind: *kind,
             nodes: nodes.clone(),
-            detail: detail(fault).to_owned(),
+            detail: detail(fault).to_owned() + &fault.buckets.join(" and "),
             start_ns: nanos(start.since(origin)),
             end_ns: None,
             named_ns: None,
@@ -92,7 +100,12 @@ impl Trial<'_> {
             timeline.push(entry);
             timeline.len() - 1
         };
-        Box::pin(self.cause(fault)).await?;
+        let repeats = async {
+            if *kind == Kind::Leader {
+                self.repeat_last_messages(members[0] + 1).await;
+            }
+        };
+        join(Box::pin(self.cause(fault)), Box::pin(repeats)).await.0?;
         let seen = self.chaos.seen.lock();
         let named = seen.sightings.iter().find(|sighting| sighting.at >= start && sighting.names(*kind, &nodes));
         let entry = &mut self.chaos.timeline.lock()[place];
@@ -108,9 +121,9 @@ impl Trial<'_> {
         let Fault { kind, way, ref members, length, .. } = *fault;
         match (kind, way) {
             (Kind::Kill, Way::Broker) => self.hit(members[0], way, Signal::KILL).await?,
-            (Kind::Freeze, _) => self.freeze(members[0], way, length).await?,
+            (Kind::Freeze, _) | (Kind::Leader, Way::Host) => self.freeze(members[0], way, length).await?,
             (_, Way::Silent | Way::Closed) => self.cut(fault).await,
-            (Kind::Kill | Kind::Quorum | Kind::Restart | Kind::Partition | Kind::Partial, _) => {
+            (Kind::Kill | Kind::Quorum | Kind::Restart | Kind::Partition | Kind::Partial | Kind::Leader, _) => {
                 self.end(members, if way == Way::Drained { Signal::INT } else { Signal::KILL }).await?;
                 env.sleep(length).await;
                 members.iter().for_each(|place| cluster.start(*place));
@@ -119,6 +132,11 @@ impl Trial<'_> {
                 cluster.set_disk_fault(members[0], true)?;
                 env.sleep(length).await;
                 cluster.set_disk_fault(members[0], false)?;
+            }
+            (Kind::Clock, _) => {
+                cluster.set_clock(members[0], if way == Way::Ahead { 1 } else { -1 })?;
+                env.sleep(length).await;
+                cluster.set_clock(members[0], 0)?;
             }
             (Kind::Replace, _) => self.replace(members[0]).await?,
             (Kind::Backup, _) => drop(self.back_up().await?),

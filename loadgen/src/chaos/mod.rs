@@ -5,10 +5,14 @@
 
 mod api;
 mod checks;
+mod clients;
 mod cluster;
+mod faketime;
 mod faults;
+mod leaders;
 pub(crate) mod logs;
 mod plant;
+mod receipts;
 mod relay;
 mod schedule;
 mod steps;
@@ -56,7 +60,7 @@ Examples:
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ChaosArgs {
-    /// The kinds of faults to draw, separated by commas; defaults to all.
+    /// The kinds of faults to draw, separated by commas; defaults to all. The kind clock needs libfaketime.
     #[arg(long, value_name = "KIND[,KIND]", value_enum, value_delimiter = ',')]
     faults: Vec<Kind>,
     /// The crewlet of the last release. The fleet starts on it, and the first fault is a rolling upgrade.
@@ -118,7 +122,7 @@ impl Chaos {
         for check in checks.iter().filter(|check| check.wrong > 0) {
             tracing::error!(check = check.name, detail = check.detail, first = check.cases.first(), "company_wrong");
             match check.name {
-                "holder" => found.double_holders += check.wrong,
+                "holder" | "leases" => found.double_holders += check.wrong,
                 "tokens" => found.epochs_reused += check.wrong,
                 _ => found.company_wrong += check.wrong,
             }
@@ -174,7 +178,10 @@ impl Scenario for Chaos {
 
     fn new(mut args: ChaosArgs, run: Arc<Run>) -> Chaos {
         // The order and repetitions on the command line change no schedule.
-        let is_chosen = |kind: &Kind| args.faults.is_empty() || args.faults.contains(kind);
+        let is_chosen = |kind: &Kind| {
+            args.faults.contains(kind)
+                || args.faults.is_empty() && (*kind != Kind::Clock || faketime::library().is_some())
+        };
         args.faults = Kind::value_variants().iter().copied().filter(is_chosen).collect();
         args.faults.extend(args.previous.is_some().then_some(Kind::Upgrade));
         Chaos {

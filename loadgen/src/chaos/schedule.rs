@@ -23,10 +23,15 @@ const PROCEDURE: Duration = Duration::from_secs(25);
 const LONG: (Duration, Duration) = (Duration::from_secs(63), Duration::from_secs(70));
 /// A short fault lasts between these times: shorter and longer than an election and a lease.
 const SHORT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(25));
+/// A fault of a leader outlasts its election.
+const ELECTION: Duration = Duration::from_secs(10);
 /// One long fault is due in this time.
 const LONG_EVERY: Duration = Duration::from_secs(200);
 /// A fault may begin this long after the first one of its episode has ended, and so hit the recovery.
 const LATE: Duration = Duration::from_secs(4);
+
+/// The buckets that lose their leader together. The first fault hits those whose loss the other buckets can hide.
+const LED: [&[&str]; 4] = [&["ledger", "histories"], &["leases", "duties"], &["budgets"], &["inbox"]];
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -43,6 +48,8 @@ pub(super) enum Kind {
     Backup,
     Restore,
     Activate,
+    Leader,
+    Clock,
     // `--previous` chooses it.
     #[value(skip)]
     Upgrade,
@@ -62,13 +69,18 @@ impl Kind {
             Kind::Backup => "backup",
             Kind::Restore => "restore",
             Kind::Activate => "activate",
+            Kind::Leader => "leader",
+            Kind::Clock => "clock",
             Kind::Upgrade => "upgrade",
         }
     }
 
     /// Whether it lasts until the run ends it, so that the probes can name it.
     pub(super) fn lasts(self) -> bool {
-        matches!(self, Kind::Kill | Kind::Freeze | Kind::Partition | Kind::Partial | Kind::Quorum | Kind::Disk)
+        matches!(
+            self,
+            Kind::Kill | Kind::Freeze | Kind::Partition | Kind::Partial | Kind::Quorum | Kind::Disk | Kind::Clock
+        )
     }
 
     /// Whether it only sends requests to the fleet.
@@ -111,6 +123,10 @@ pub(super) enum Way {
     Drained,
     /// Requests to the API.
     Api,
+    /// The node's wall clock is a year ahead.
+    Ahead,
+    /// It is a year behind.
+    Behind,
 }
 
 /// A planned fault.
@@ -120,6 +136,9 @@ pub(super) struct Fault {
     pub(super) way: Way,
     /// The members by their place. A new member takes the place of the one that it replaces.
     pub(super) members: Vec<usize>,
+    /// The buckets that its member leads, and no others. Only a fault of the kind `leader` has some.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    pub(super) buckets: &'static [&'static str],
     /// From the start of its episode.
     #[serde(serialize_with = "duration::serialize")]
     pub(super) after: Duration,
@@ -130,7 +149,11 @@ pub(super) struct Fault {
 impl Fault {
     /// The members whose processes it hits.
     pub(super) fn processes(&self) -> &[usize] {
-        if matches!(self.way, Way::Silent | Way::Closed | Way::Api) { &[] } else { &self.members }
+        if matches!(self.way, Way::Silent | Way::Closed | Way::Api | Way::Ahead | Way::Behind) {
+            &[]
+        } else {
+            &self.members
+        }
     }
 }
 
@@ -219,6 +242,7 @@ impl Draw {
 
     /// A fault that hits no process which `others` hit. `None` if too few members are left.
     fn fault(&mut self, kind: Kind, is_long: bool, others: &[Fault]) -> Option<Fault> {
+        let is_first = !self.drawn.contains_key(&kind);
         let (ways, count): (&[Way], usize) = match kind {
             // A node starts its broker again at once.
             Kind::Kill if is_long => (&[Way::Node], 1),
@@ -228,6 +252,9 @@ impl Draw {
             Kind::Partial => (&[Way::Silent, Way::Closed], 2),
             Kind::Quorum => (&[Way::Node, Way::Silent], self.members / 2 + 1),
             Kind::Disk => (&[Way::Broker], 1),
+            Kind::Leader => (&[Way::Node, Way::Host, Way::Silent], 1),
+            Kind::Clock if is_first => (&[Way::Ahead], 1),
+            Kind::Clock => (&[Way::Ahead, Way::Behind], 1),
             Kind::Restart => (&[Way::Node, Way::Drained], self.members),
             Kind::Replace => (&[Way::Node], 1),
             Kind::Restore | Kind::Upgrade => (&[Way::Drained], self.members),
@@ -238,11 +265,12 @@ impl Draw {
             _ if is_long => self.between(LONG),
             (Kind::Kill, Way::Broker) | (_, Way::Api) => Duration::ZERO,
             (Kind::Restart, _) => SHORT.0,
+            (Kind::Leader, _) => ELECTION,
             _ if kind.is_procedure() => PROCEDURE,
             _ => self.between((SHORT.0, SHORT.1.min(self.duration / 4))),
         };
-        let is_link = matches!(way, Way::Silent | Way::Closed);
-        let is_free = |member: &usize| is_link || others.iter().all(|other| !other.processes().contains(member));
+        let spares_process = matches!(way, Way::Silent | Way::Closed | Way::Ahead | Way::Behind);
+        let is_free = |member: &usize| spares_process || others.iter().all(|other| !other.processes().contains(member));
         let (mut free, mut members) = ((0..self.members).filter(is_free).collect::<Vec<_>>(), Vec::new());
         for _ in 0..count {
             let member = self.any(&free)?;
@@ -250,6 +278,11 @@ impl Draw {
             members.push(member);
         }
         *self.drawn.entry(kind).or_default() += 1;
-        Some(Fault { kind, way, members, after: Duration::ZERO, length })
+        let buckets = match kind {
+            Kind::Leader if is_first => LED[0],
+            Kind::Leader => self.any(&LED)?,
+            _ => &[],
+        };
+        Some(Fault { kind, way, members, buckets, after: Duration::ZERO, length })
     }
 }

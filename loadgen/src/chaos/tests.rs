@@ -1,4 +1,5 @@
 mod checks;
+mod receipts;
 mod relay;
 mod schedule;
 

@@ -21,9 +21,12 @@ use super::Chaos;
 use super::api::Api;
 use super::checks::Sighting;
 use super::cluster::{Cluster, TEND_EVERY};
+use super::faketime;
+use super::receipts::Receipts;
+use super::schedule::Kind;
 use crate::company::account::{Records, seat_number};
 use crate::company::calls::Calls;
-use crate::company::load::tool_server;
+use crate::company::load::{Clock, tool_server};
 use crate::company::node::{self, Node};
 use crate::duration;
 use crate::provider::Provider;
@@ -76,6 +79,7 @@ pub(super) struct Trial<'a> {
     /// How many steps succeeded, and how often the fleet was whole.
     pub(super) steps: AtomicU64,
     pub(super) wholes: AtomicU64,
+    pub(super) receipts: parking_lot::Mutex<Receipts>,
     began: Timestamp,
 }
 
@@ -85,6 +89,10 @@ impl<'a> Trial<'a> {
         let (calls, program) = (dir.join("calls"), args.previous.as_deref().or(args.crewlet.as_deref()));
         *load.calls.lock() = Calls::create(&calls)?;
         let cluster = Cluster::new(run.clone(), dir, (args.lease_ttl, &load.token), program)?;
+        if args.faults.contains(&Kind::Clock) {
+            let missing = || Unavailable::Client("--faults clock needs libfaketime: install that package".to_owned());
+            cluster.fake_clocks(&faketime::library().ok_or_else(missing)?)?;
+        }
         Ok(Trial {
             chaos,
             dir,
@@ -99,6 +107,7 @@ impl<'a> Trial<'a> {
             sending: RwLock::default(),
             steps: 0.into(),
             wholes: 0.into(),
+            receipts: parking_lot::Mutex::default(),
             began: run.env.wall(),
         })
     }
@@ -184,12 +193,17 @@ impl<'a> Trial<'a> {
         };
         let sends = async {
             let due = |number| first + self.chaos.args.rate.offset(number);
-            load.open_loop("send", due, |_, due| self.send(due, twin.as_ref())).await;
+            let messages = load.open_loop("send", due, |_, due| self.send(due, twin.as_ref()));
+            tokio::join!(messages, Box::pin(self.clients(&load)));
             Ok(())
         };
         tokio::try_join!(Box::pin(faults), Box::pin(sends))?;
         run.enter(DRAIN);
         self.whole("at the end").await?;
+        self.settle_charges().await;
+        for (seat, log) in self.until("the last histories", async |_| self.api.logs().await).await?.iter().enumerate() {
+            self.receipts.lock().read(seat, &log.exchanges, Clock::of(run));
+        }
         let month = |at: Timestamp| at.strftime("%Y-%m").to_string();
         let is_same_month = || month(self.began) == month(run.env.wall());
         let Some(outcomes) = Box::pin(self.chaos.load.outcomes(&self.api.http, &self.api.urls)).await else {

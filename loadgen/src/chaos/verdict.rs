@@ -5,6 +5,8 @@
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
+use coordproto::record::outcome::End;
+
 use super::checks::{Evidence, probes, require_evidence};
 use super::cluster::WATCHDOG;
 use super::logs::Logs;
@@ -30,10 +32,15 @@ impl Trial<'_> {
         }));
         let evidence = Evidence { account: &account, calls: calls.runs(), logs: &logs, seen: &seen, clock };
         let mut checks = vec![evidence.holder(), evidence.tokens(), evidence.company(), probes(&chaos.timeline.lock())];
+        let receipts = self.receipts.lock();
+        checks.push(receipts.leases());
         checks.extend(self.progress(failure));
         match stored {
             Some(Stored { mut records, outcomes }) => {
                 records.ended.extend(outcomes.iter().map(|(number, outcome)| (*number, clock.instant(outcome.at))));
+                let done = outcomes.iter().filter(|(_, outcome)| outcome.end == End::Done);
+                let done = done.map(|(number, _)| (*number, account.deliveries[*number].seat, records.ended[number]));
+                checks.extend([receipts.histories(done), receipts.charges(records.spent.as_mut())]);
                 checks.extend(account.judge(&records));
                 checks.extend(calls.judge(&account, &outcomes));
             }
@@ -45,6 +52,9 @@ impl Trial<'_> {
         // Whether a fault meets a tool call is chance.
         checks.iter_mut().filter(|check| check.name == "hit").for_each(|check| check.wrong = 0);
         checks.iter_mut().filter(|check| is_complete && self.has_cause(check.name)).for_each(require_evidence);
+        if super::faketime::library().is_none() {
+            checks.push(Check::of("clock", 0, Vec::new(), "libfaketime is not installed".to_owned()));
+        }
         if chaos.args.previous.is_none() {
             checks.push(Check::of("upgrade", 0, Vec::new(), "no --previous program was given".to_owned()));
         }

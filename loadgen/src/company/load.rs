@@ -11,7 +11,7 @@ use std::time::Duration;
 use coordproto::record::outcome::Outcome as Ended;
 use engine::env::{Env, Instant};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use reqwest::Client;
 use serde_json::{Map, Value, json};
@@ -35,6 +35,9 @@ const AIM_EVERY: Duration = Duration::from_millis(10);
 /// How many outcomes are read at once.
 const READS: usize = 32;
 
+/// The offset of a clock that a run has set. Every time from another process is read without it.
+pub(crate) const YEAR_DAYS: i64 = 365;
+
 pub(crate) struct Load {
     run: Arc<Run>,
     seats: usize,
@@ -56,6 +59,12 @@ pub(crate) fn tool_server(calls: &Path, is_own: bool) -> io::Result<Value> {
     Ok(json!({"command": program.to_string_lossy(), "args": ["tool", calls.to_string_lossy(), "${PROVIDER_KEY}"]}))
 }
 
+/// A time without the offset of a clock that the run has set. `near` is any true time of the run.
+pub(crate) fn true_time(at: Timestamp, near: Timestamp) -> Timestamp {
+    let year = SignedDuration::from_hours(YEAR_DAYS * 24);
+    at - year * at.duration_since(near).div_duration_f64(year).round() as i32
+}
+
 /// Converts the times of other processes on this machine to the run's clock, and back.
 #[derive(Clone, Copy)]
 pub(crate) struct Clock {
@@ -74,7 +83,7 @@ impl Clock {
     }
 
     pub(crate) fn instant(&self, at: Timestamp) -> Instant {
-        self.origin + Duration::try_from(at.duration_since(self.wall)).unwrap_or_default()
+        self.origin + Duration::try_from(true_time(at, self.wall).duration_since(self.wall)).unwrap_or_default()
     }
 
     pub(crate) fn wall(&self, at: Instant) -> Timestamp {

@@ -104,6 +104,8 @@ pub(crate) struct Node {
     pub(crate) program: Option<PathBuf>,
     /// The directory with its file and its log.
     pub(crate) home: PathBuf,
+    /// Further variables of its processes.
+    pub(crate) variables: Vec<(&'static str, std::ffi::OsString)>,
     /// The URLs of the run's brokers, with the password. `None` for a node with its own broker.
     brokers: Option<String>,
     port: Port,
@@ -124,7 +126,17 @@ impl Node {
     pub(crate) fn without_file(dir: &Path, name: String) -> io::Result<Node> {
         let (port, home) = (Port::reserve()?, dir.join(&name));
         let url = format!("http://127.0.0.1:{}", port.number);
-        Ok(Node { name, url, program: None, home, brokers: None, port, processes: 0, child: None })
+        Ok(Node {
+            name,
+            url,
+            program: None,
+            home,
+            variables: Vec::new(),
+            brokers: None,
+            port,
+            processes: 0,
+            child: None,
+        })
     }
 
     /// Gives the API's address to a new node with its own directory.
@@ -162,7 +174,7 @@ impl Node {
         if let Some(brokers) = &self.brokers {
             command.arg("--company").arg(self.home.with_file_name("company.json")).env("BROKERS", brokers);
         }
-        command.stdout(Stdio::null()).stderr(log);
+        command.envs(self.variables.iter().cloned()).stdout(Stdio::null()).stderr(log);
         sampler.set_node(&self.name, self.child.insert(command.spawn()?).id());
         Ok(())
     }

@@ -61,6 +61,18 @@ fn chaos_with_a_kill_and_an_activation_has_evidence_and_a_recovery_time() {
     }
 }
 
+#[test]
+fn chaos_with_a_dead_leader_and_a_wrong_clock_keeps_histories_leases_and_charges() {
+    let ended = chaos("--faults leader,clock --duration 15s --seed 1").end();
+    let report = right(&ended);
+    for name in ["history", "leases", "charges", "calls"] {
+        assert!(check(&report, name)["evidence"].as_u64().unwrap() > 0, "{name}");
+    }
+    for part in ["as the leader of ledger and histories", "set a year ahead"] {
+        assert!(ended.stdout.contains(part), "{}", ended.stdout);
+    }
+}
+
 /// A node with a store of its own works every message too, a message is dropped, and activations change no model.
 #[test]
 fn chaos_finds_a_second_holder_a_lost_message_and_a_replaced_company() {

@@ -1,0 +1,70 @@
+//! Makes one member the leader of chosen buckets and of nothing else, so that a fault leaves the rest of a turn working.
+//!
+//! It logs in with the passwords in a broker's own file. Tests: `loadgen/tests/scenarios/chaos.rs`.
+
+use std::time::Duration;
+
+use async_nats::{Client, ConnectOptions};
+use coordproto::slot::SLOTS;
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use super::trial::Trial;
+
+/// How long the leaders may take to move. Another fault of the episode may prevent it.
+const MOVE_WITHIN: Duration = Duration::from_secs(5);
+const ASK_WITHIN: Duration = Duration::from_millis(500);
+/// The time for the requests that a move has swallowed. They would hold their turns back during the fault.
+const CALM: Duration = Duration::from_secs(6);
+
+type Failed = Box<dyn std::error::Error + Send + Sync>;
+
+impl Trial<'_> {
+    pub(super) async fn make_leader(&self, place: usize, buckets: &[&str]) {
+        let env = &self.chaos.run.env;
+        let by = env.now() + MOVE_WITHIN;
+        while let Err(error) = self.move_leaders(place, buckets).await {
+            if env.now() >= by {
+                return tracing::warn!(%error, "leaders_not_moved");
+            }
+            env.sleep(ASK_WITHIN / 2).await;
+        }
+        env.sleep(CALM).await;
+    }
+
+    /// Asks each leader in a wrong place to step down. Succeeds if there was none.
+    async fn move_leaders(&self, place: usize, buckets: &[&str]) -> Result<(), Failed> {
+        let [chosen, other] = [place, (place + 1) % self.api.urls.len()].map(|place| self.cluster.name(place));
+        let file = std::fs::read_to_string(self.dir.join(&other).join("data/broker/server/nats.conf"))?;
+        let (user, system) = (Box::pin(connect(&file, "crewlet")).await?, Box::pin(connect(&file, "system")).await?);
+        let to = |member: &str| json!({"placement": {"preferred": member}});
+        let meta = ask(&system, "$SYS.REQ.SERVER.PING.JSZ", &json!({"leader_only": true})).await?;
+        if meta["server"]["name"] == *chosen {
+            ask(&system, "$JS.API.META.LEADER.STEPDOWN", &to(&other)).await?;
+            return Err("the cluster's leader moves".into());
+        }
+        let moved = SLOTS.map(async |slot| {
+            let (stream, is_chosen) = (format!("KV_crewlet_{}", slot.name), buckets.contains(&slot.name));
+            let info = ask(&user, &format!("$JS.API.STREAM.INFO.{stream}"), &json!({})).await?;
+            let is_right = (info["cluster"]["leader"].as_str().ok_or("no leader")? == chosen) == is_chosen;
+            if !is_right {
+                let next = to(if is_chosen { &chosen } else { &other });
+                ask(&user, &format!("$JS.API.STREAM.LEADER.STEPDOWN.{stream}"), &next).await?;
+            }
+            Ok::<_, Failed>(!is_right)
+        });
+        if try_join_all(moved).await?.contains(&true) { Err("the leaders move".into()) } else { Ok(()) }
+    }
+}
+
+async fn connect(file: &str, user: &str) -> Result<Client, Failed> {
+    let quoted =
+        |after: &str| file.split_once(after).and_then(|(_, rest)| rest.split('"').nth(1)).ok_or("another format");
+    let (address, password) = (quoted("listen:")?, quoted(&format!("user: \"{user}\", password:"))?);
+    let options = ConnectOptions::with_user_and_password(user.to_owned(), password.to_owned());
+    Ok(options.connection_timeout(ASK_WITHIN).request_timeout(Some(ASK_WITHIN)).connect(address).await?)
+}
+
+async fn ask(client: &Client, subject: &str, body: &Value) -> Result<Value, Failed> {
+    Ok(serde_json::from_slice(&client.request(subject.to_owned(), body.to_string().into()).await?.payload)?)
+}

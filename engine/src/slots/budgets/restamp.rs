@@ -11,7 +11,7 @@ use jiff::Timestamp;
 
 use super::Budgets;
 use crate::store::listing::{LIST_WITHIN, paced};
-use crate::store::{Bucket, Expect, Store, Write};
+use crate::store::{Bucket, Expect, Store, Write, operation};
 
 const WRITES_AT_ONCE: usize = 64;
 
@@ -24,17 +24,20 @@ impl<S: Store> Budgets<S> {
     /// Unknown: call it again.
     pub async fn restamp(&self, wrong_time: Timestamp) -> Result<bool, Error> {
         let bucket = &self.counter.bucket;
-        let is_wrong = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
-        let listing = paced::list(bucket, &Filter::every(), bucket.env().now() + LIST_WITHIN).await?;
-        if is_wrong(listing.clock) {
-            return Ok(false);
-        }
-        let write = |(key, version): (_, Version)| async move {
-            let Some(value) = version.value.filter(|_| is_wrong(version.written)) else { return Ok(()) };
-            // After a conflict, a newer charge has the right time.
-            bucket.put(&key, Write::Value(value), Expect::At(version.revision)).await.map(drop)
-        };
-        stream::iter(listing.entries).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, write).await?;
-        Ok(true)
+        operation::list(bucket, async {
+            let is_wrong = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
+            let listing = paced::list(bucket, &Filter::every(), bucket.env().now() + LIST_WITHIN).await?;
+            if is_wrong(listing.clock) {
+                return Ok(false);
+            }
+            let write = |(key, version): (_, Version)| async move {
+                let Some(value) = version.value.filter(|_| is_wrong(version.written)) else { return Ok(()) };
+                // After a conflict, a newer charge has the right time.
+                bucket.put(&key, Write::Value(value), Expect::At(version.revision)).await.map(drop)
+            };
+            stream::iter(listing.entries).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, write).await?;
+            Ok(true)
+        })
+        .await
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Each request goes through the node's own server. [`coordproto::members`] decides. Tests: `engine/node/tests/node/members.rs`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
@@ -191,8 +190,8 @@ impl Membership {
         }
     }
 
-    /// The servers to which the node's own server has a route.
-    pub(super) async fn routes(&self) -> Result<BTreeSet<String>, Unknown> {
+    /// The other end of each route connection of the node's own server.
+    pub(super) async fn routes(&self) -> Result<Vec<String>, Unknown> {
         #[derive(Deserialize)]
         struct Routez {
             routes: Option<Vec<Route>>,

@@ -230,6 +230,7 @@ impl NodeBroker {
     /// # Errors
     /// If the system refuses a signal. The server is gone anyway.
     pub async fn stop(self) -> Result<(), BrokerError> {
+        self.system.disconnect();
         self.server.slot.close();
         self.server.terminate().await?;
         let home = self.server.directory.clone();

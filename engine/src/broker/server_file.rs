@@ -23,6 +23,9 @@ use crate::env::Env;
 /// How long one password gets to make a route.
 const DIAL_FOR: Duration = Duration::from_secs(2);
 
+/// The connections of a whole link: nats-server's pool of three, and one for the system account.
+const CONNECTIONS: usize = 4;
+
 /// How long a new member without any route waits to be dialled.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
 
@@ -113,7 +116,7 @@ impl ServerFile {
     ) {
         // A member waits to be dialled by those after it. Their files may not list a new member yet.
         let mut dial_all_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
-        let mut wanted = applied.clone();
+        let (mut wanted, mut before) = (applied.clone(), Vec::new());
         while self.previous_secret.is_some() || dial_all_at.is_some() || applied.brings_data || wanted != applied {
             let _elapsed = env.within(env.now() + DIAL_FOR, brings_data.changed()).await;
             wanted.brings_data = *brings_data.borrow_and_update();
@@ -124,13 +127,16 @@ impl ServerFile {
             } else if dial_all_at.take_if(|at| env.now() >= *at).is_some() {
                 wanted.dials_all = true;
             }
-            for peer in self.others().filter(|peer| self.previous_secret.is_some() && !linked.contains(*peer)) {
+            for peer in
+                self.others().filter(|peer| self.previous_secret.is_some() && is_refused(peer, &before, &linked))
+            {
                 if applied.previous.contains(peer) {
                     wanted.previous.remove(peer);
                 } else {
                     wanted.previous.insert(peer.clone());
                 }
             }
+            before = linked;
             if wanted != applied {
                 let reloaded = match self.write(&wanted) {
                     Ok(()) => server.reload().await.map_err(|unknown| unknown.to_string()),
@@ -141,6 +147,25 @@ impl ServerFile {
                     Err(error) => tracing::warn!(server = self.name, error, "broker_server_not_reloaded"),
                 }
             }
+        }
+    }
+}
+
+/// Whether a link is missing, or has stopped halfway. A change of the secret during the dial leaves such a half.
+fn is_refused(peer: &str, before: &[String], now: &[String]) -> bool {
+    let [before, now] = [before, now].map(|routes| routes.iter().filter(|name| *name == peer).count());
+    now < CONNECTIONS && now <= before
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_that_stops_halfway_gets_the_other_secret() {
+        let routes = |count| vec!["n2".to_owned(); count];
+        for (before, now, expected) in [(0, 0, true), (0, 1, false), (1, 1, true), (3, 3, true), (4, 4, false)] {
+            assert_eq!(is_refused("n2", &routes(before), &routes(now)), expected, "{before} {now}");
         }
     }
 }

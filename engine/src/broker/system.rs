@@ -140,6 +140,11 @@ impl System {
         self.0.distrust.send_replace(Some(why));
     }
 
+    /// Closes the connection, so that it does not report the server's stop as an error.
+    pub(super) fn disconnect(&self) {
+        *self.0.client.lock() = None;
+    }
+
     /// Waits for the next [`System::distrust_store`].
     pub(super) async fn distrusted(&self) -> Option<String> {
         let mut reports = self.0.distrust.subscribe();

@@ -24,8 +24,8 @@ const LOST_MAX: u32 = 16;
 /// How long a copy of a followed write waits for its reply.
 const COPY_WITHIN: Duration = Duration::from_millis(500);
 
-/// The same for a write that only waits for a new leader. An election takes longer, and a busy leader gets fewer copies.
-const ELECTION_COPY_WITHIN: Duration = Duration::from_secs(2);
+/// The same for a write that only waits for a new leader. A busy leader replies in this time, and so gets no second copy.
+const ELECTION_COPY_WITHIN: Duration = Duration::from_secs(5);
 
 /// How many leaders may report a record gone that another member has.
 const LEADERS_ASKED: u32 = 3;

@@ -127,10 +127,12 @@ pub(super) async fn message(
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (message, warnings) = super::messages::body::read(&headers, &body)?;
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
-    let _storing = api.0.storing_messages.admit(env, plane.is_overloaded())?;
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
-    Ok(match intake::message(plane, &crate::inbox::Skips::new(env, plane, local), &handle, &delivery).await {
+    let skips = crate::inbox::Skips::new(env, plane, local);
+    let stored = Box::pin(intake::message(plane, &skips, &handle, &delivery));
+    let stored = api.0.storing_messages.run(env, || plane.is_overloaded(), stored).await?;
+    Ok(match stored {
         Ok(()) => (StatusCode::ACCEPTED, warnings, Json(Accepted { id: delivery.id })).into_response(),
         Err(refusal) => not_accepted(refusal),
     })
@@ -162,9 +164,9 @@ pub(super) async fn webhook(
     let missing = || ApiError::new(StatusCode::NOT_FOUND, "no_such_integration");
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
     let crate::control::Dependencies { env, plane, .. } = control.deps();
-    let _storing = api.0.storing_webhooks.admit(env, plane.is_overloaded())?;
     let request = Request { integration: &integration, headers: &headers, body: &body };
-    Ok(match intake::webhook(env, plane, &applied, request).await {
+    let stored = Box::pin(intake::webhook(env, plane, &applied, request));
+    Ok(match api.0.storing_webhooks.run(env, || plane.is_overloaded(), stored).await? {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
         Ok(Received::Challenge(challenge)) => challenge.into_response(),
         Err(refusal @ Refusal::Signature(_)) => {

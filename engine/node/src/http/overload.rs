@@ -2,10 +2,12 @@
 //!
 //! Uses [`engine::env`]. Tests: in this file, and `engine/node/tests/node/faults/overload.rs`.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use engine::env::{Env, Instant};
+use coordproto::answer::{Cause, Unknown};
+use engine::env::{Elapsed, Env, Instant};
 use parking_lot::Mutex;
 
 use super::ApiError;
@@ -20,6 +22,9 @@ const DOUBLINGS: u64 = 4;
 
 /// A delivery that takes this long meanwhile sets the limit back.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// A delivery waits this long for the brokers in any case. Only an election justifies a longer wait.
+const USUAL_WAIT: Duration = Duration::from_secs(5);
 
 /// The deliveries that one route is storing.
 #[derive(Default)]
@@ -39,14 +44,34 @@ impl State {
 }
 
 /// Counts a delivery until this is dropped.
-pub(super) struct Admitted<'a> {
+struct Admitted<'a> {
     storing: &'a Storing,
     env: &'a Env,
     at: Instant,
 }
 
 impl Storing {
-    pub(super) fn admit<'a>(&'a self, env: &'a Env, is_overloaded: bool) -> Result<Admitted<'a>, ApiError> {
+    /// Runs `work` if the limit admits it. An overload ends its wait for a leader.
+    pub(super) async fn run<T>(
+        &self,
+        env: &Env,
+        is_overloaded: impl Fn() -> bool,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ApiError> {
+        let admitted = self.admit(env, is_overloaded())?;
+        let (mut work, mut by) = (pin!(work), admitted.at + USUAL_WAIT);
+        loop {
+            match env.within(by, &mut work).await {
+                Ok(done) => return Ok(done),
+                Err(Elapsed) if is_overloaded() => {
+                    return Err(ApiError::unavailable(Unknown::in_flight("write", "inbox", Cause::Timeout)));
+                }
+                Err(Elapsed) => by = env.now() + SLOW,
+            }
+        }
+    }
+
+    fn admit<'a>(&'a self, env: &'a Env, is_overloaded: bool) -> Result<Admitted<'a>, ApiError> {
         let (mut state, now) = (self.0.lock(), env.now());
         if is_overloaded {
             state.overloaded_at = Some(now);
@@ -74,7 +99,20 @@ impl Drop for Admitted<'_> {
 
 #[cfg(test)]
 mod tests {
+    use axum::response::IntoResponse;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_a_leader_ends_when_an_overload_shows() {
+        for (overloaded_from, status, waited) in [(60, 200, 15), (2, 503, 5), (9, 503, 9)] {
+            let (env, storing) = (Env::seeded(1), Storing::default());
+            let start = env.now();
+            let seconds = || env.now().since(start).as_secs();
+            let reply = storing.run(&env, || seconds() >= overloaded_from, env.sleep(USUAL_WAIT * 3)).await;
+            assert_eq!((reply.into_response().status().as_u16(), seconds()), (status, waited));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn limit_doubles_after_an_overload_while_deliveries_are_fast() {

@@ -44,12 +44,11 @@ impl Confirmed {
 }
 
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
-    let Some(Dependencies { env, plane, runtime, .. }) = api.control().map(|control| control.deps().clone()) else {
-        return next.run(request).await;
-    };
+    let Some(control) = api.control() else { return next.run(request).await };
+    let Dependencies { env, plane, runtime, .. } = control.deps();
     let (path, writes) = (request.uri().path(), !request.method().is_safe());
     let is_write_of = |routes: &[&str]| writes && routes.iter().any(|route| path.starts_with(route));
-    if is_write_of(&DATED) && plane.offsets(&env).is_far_off() {
+    if is_write_of(&DATED) && plane.offsets(env).is_far_off() {
         let refusal = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "wrong_clock");
         let refusal = refusal.detail("this node's clock is far from those of the members");
         return refusal.hint("set the clock, or use another node").into_response();
@@ -59,7 +58,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     } else {
         is_write_of(&WAITING).then_some(election::OVER_WITHIN)
     };
-    let until = wait.filter(|_| expects_leader(&api, &plane)).map(|wait| env.now() + wait);
+    let until = wait.filter(|_| expects_leader(&api, plane)).map(|wait| env.now() + wait);
     let applied = runtime.current().map(|applied| applied.epoch);
     // A query describes this node, also while it fails to apply a company.
     let is_query = path.starts_with("/query");
@@ -68,7 +67,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     if is_query || !response.extensions().get::<Code>().is_some_and(|Code(code)| BY_COMPANY.contains(&&**code)) {
         return response;
     }
-    match api.0.confirmed.epoch(&env, &plane).await {
+    match api.0.confirmed.epoch(env, plane).await {
         Ok(epoch) if epoch <= applied => response,
         Ok(_) => ApiError::company_outdated().into_response(),
         Err(unknown) => ApiError::unavailable(unknown).into_response(),

@@ -79,8 +79,8 @@ spec:
       labels:
         app.kubernetes.io/name: crewlet
     spec:
-      # node.drain_seconds, and 40 s more.
-      terminationGracePeriodSeconds: 60
+      # node.drain_seconds, a third of the lease TTL, and 60 s more.
+      terminationGracePeriodSeconds: 95
       automountServiceAccountToken: false
       enableServiceLinks: false
       affinity:

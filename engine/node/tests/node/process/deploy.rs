@@ -59,6 +59,8 @@ fn node_file_of_the_stateful_set_names_its_pods_and_ports() {
     let data = mounts.iter().find(|mount| mount["name"] == set["spec"]["volumeClaimTemplates"][0]["metadata"]["name"]);
     let data = data.unwrap()["mountPath"].as_str().unwrap();
     assert!(settings.store.starts_with(data) && broker.directory.unwrap().starts_with(data));
-    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() >= settings.about.drain_seconds + 40);
+    // The node asks systemd for the same time.
+    let stop = settings.about.drain_seconds + coordproto::slot::Retention::default().lease_ttl.as_secs() / 3 + 60;
+    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() >= stop);
     assert!(CONTAINER.contains(&format!("\nUSER {0}:{0}\n", pod["securityContext"]["runAsUser"])));
 }

@@ -303,14 +303,17 @@ fn the_readme_quotes_the_lease_example() {
     assert!(tree::read("README.md").contains(program), "README.md has another program than engine/examples/lease.rs");
 }
 
-/// A reader finds every page in one step. The decisions have an index of their own.
+/// The README links the index, and the index links every page. The decisions have an index of their own.
 #[test]
-fn the_readme_links_every_page() {
-    let readme = tree::read("README.md");
-    let linked: BTreeSet<&str> = links(&readme).filter_map(|link| link.split('#').next()).collect();
-    let is_manual = |path: &str| path.starts_with("docs/") && !path.starts_with("docs/decisions/0");
-    for page in pages().iter().filter(|page| is_manual(&page.path)) {
-        assert!(linked.contains(page.path.as_str()), "README.md does not link {}", page.path);
+fn the_index_links_every_page() {
+    assert!(links(&tree::read("README.md")).any(|link| link == "docs/README.md"), "README.md does not link the index");
+    let index = tree::read("docs/README.md");
+    let linked: BTreeSet<&str> = links(&index).filter_map(|link| link.split('#').next()).collect();
+    for page in pages() {
+        let Some(path) = page.path.strip_prefix("docs/") else { continue };
+        if path != "README.md" && !path.starts_with("decisions/0") {
+            assert!(linked.contains(path), "docs/README.md does not link {path}");
+        }
     }
 }
 

@@ -221,7 +221,7 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     connected(&node).await;
     let (exit, told) = node.config(&["apply", "-", "--wait"], r#"{"name": "Acme", "roles": {"ada": {}}}"#).await;
     assert_eq!(exit, 0, "{told}");
-    let page = include_str!("../../../../../docs/operating/api.md");
+    let page = include_str!("../../../../../docs/operating/leases.md");
     let block =
         |title: &str| page.split_once(&format!("## {title}\n\n```sh\n")).unwrap().1.split("```").next().unwrap();
     let mut shell = tokio::process::Command::new("sh");

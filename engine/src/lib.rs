@@ -42,12 +42,14 @@
 //! - [`clocks`]: the offsets between this machine's clock and those of the brokers.
 //! - [`metrics`]: what the engine counts, also as text for Prometheus.
 //! - [`mod@broadcast`]: messages to every process that listens now.
+//! - [`backoff`]: the growing waits between attempts.
 //! - [`bursts`]: gathers the requests that no caller waits for.
 //! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
 //! - [`mod@env`] and [`tasks`]: the only clock and randomness, and the only place that starts tasks and threads.
 //! - [`input`]: reads files, standard input and variables, each up to a limit.
 //! - [`hangup`]: whether the process ends when its terminal closes.
 
+pub mod backoff;
 pub mod broadcast;
 pub mod broker;
 pub mod bursts;

@@ -1,4 +1,4 @@
-//! The record of a fleet's newest complete backup, in the bucket `objects`. Tests: `engine/node/src/backup/last.rs`.
+//! The record of a fleet's newest complete backup, in the bucket `objects`. Tests: `engine/node/src/cluster/backup/last.rs`.
 
 use bytes::Bytes;
 use jiff::Timestamp;

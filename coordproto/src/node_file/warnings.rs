@@ -54,7 +54,7 @@ pub(super) fn between_keys(file: &Value) -> Vec<Problem> {
         warn(&["api.host"], "a name or an IP address, without scheme, brackets and port");
     }
     for (path, rule) in [
-        ("node.roles", "an empty list: the node holds no seats and takes no webhooks; leave the key out for all roles"),
+        ("node.roles", "an empty list: the node holds no seats and verifies no webhooks; omit the key for all roles"),
         ("api.auth.tokens", "an empty list: the node makes a token for itself; api.port = 0 switches the API off"),
     ] {
         if at(path).and_then(Value::as_array).is_some_and(Vec::is_empty) {

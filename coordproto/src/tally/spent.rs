@@ -1,4 +1,4 @@
-//! Shows counters beside their ceilings, as the result of a charge has them. Tests: `engine/node/src/charges/tests.rs`.
+//! Shows counters beside their ceilings, as the result of a charge has them. Tests: `engine/node/src/http/services/charges/tests.rs`.
 
 use super::{Ceilings, Usage};
 use crate::record::charge::{Spent, SpentWindow};

@@ -300,7 +300,7 @@ impl<'a> Resolver<'a> {
     }
 
     fn log_filter(&mut self, level: &str) -> String {
-        let read = log_filter(level, crate::log::NODE_FILTER);
+        let read = log_filter(level, crate::observe::log::NODE_FILTER);
         read.warnings.into_iter().for_each(|rule| self.warn("logging.level", rule));
         read.filter
     }

@@ -1,77 +1,50 @@
 //! A node of the fleet: the process `crewlet`.
 //!
-//! - [`cli`]: the command line.
-//! - [`local`]: the node's own database.
-//! - [`seal`]: the keys that seal documents and secrets.
-//! - [`plane`]: the fleet's coordination store, over a broker or in memory.
-//! - [`runtime`]: the applied company, which all parts read.
-//! - [`values`]: what the references of a company document stand for.
-//! - [`control`]: follows the fleet's activation pointer and applies what it names.
-//! - [`mcp`]: the MCP servers that the seats of a node share.
-//! - [`inbox`]: how deliveries reach the seats.
-//! - `post`: puts a delivery into an inbox, and finds it.
-//! - `channels`: seats ask each other.
-//! - [`seats`]: the seats that this node holds.
-//! - [`activity`]: what these seats do now.
-//! - [`brake`]: seats that ended several processes wait.
-//! - [`changes`]: what changed in the fleet lately.
-//! - [`turn`]: one run of an agent.
-//! - `custody`: which node keeps an event.
-//! - `integrations`: the duty that registers webhooks at their senders.
-//! - `monitor`: watches the broker, its links and the fleet, and names their faults.
-//! - `metrics`: the table of the node's metrics.
-//! - `gauges`: the duty that reads the gauges of the whole fleet.
-//! - `runs`: the messages that the schedules have sent, from all nodes.
-//! - `views`: repeated readings, which the clients of the event stream share.
-//! - `leases`, `charges`: the leases and the budget charges of HTTP clients.
-//! - [`http`]: the operator's API and the probes.
-//! - [`config`]: the node file.
-//! - [`run`]: builds the parts, starts them, and stops them.
+//! A module uses only those in the rows below it. The one exception, `inbox/released.rs`, keeps three released paths.
 //!
-//! A part has the same four pieces: `Options`, a service with one `run`, a handle that clones share, and an `Error`. Parts
-//! share the applied company and nothing else.
+//! | module | its job |
+//! | --- | --- |
+//! | [`cli`] | the command line |
+//! | [`run`] | boots the node, starts its roles, and stops them |
+//! | [`config`] | the node file |
+//! | [`http`] | the operator's API, the probes, and the leases and charges of HTTP clients |
+//! | `duties` | work that one node does for the fleet. A new duty is one module there, and its row in `duties::ALL` |
+//! | [`inbox`] | how deliveries reach the seats |
+//! | [`turn`] | one run of an agent |
+//! | [`mcp`] | the MCP servers that the seats of a node share |
+//! | [`control`] | follows the fleet's activation pointer, and applies what it names |
+//! | `cluster` | the brokers' faults, the members, backups, and the custody of events |
+//! | [`seats`], [`seal`] | the seats that this node holds; the keys that seal documents and secrets |
+//! | `observe`, `mail` | faults, metrics and the log; deliveries and asks on their way into an inbox |
+//! | [`plane`], [`runtime`], [`local`] | the fleet's store, with the duty loop and questions between nodes; the applied company; the node's own database |
+//! | `support` | helpers that know nothing of a node |
+//!
+//! A new part takes what it needs as arguments. It adds no method to [`control::Control`], and does not reach through it.
 
-pub mod activity;
-mod backup;
-pub mod brake;
-pub mod changes;
-mod channels;
-mod charges;
-mod check;
 pub mod cli;
+mod cluster;
 pub mod config;
 pub mod control;
-mod custody;
-mod faults;
-mod gauges;
-mod group;
+mod duties;
 pub mod http;
 pub mod inbox;
-mod integrations;
-mod json;
-mod leases;
 pub mod local;
-mod log;
+mod mail;
 pub mod mcp;
-mod members;
-mod metrics;
-mod monitor;
 #[cfg(test)]
 #[path = "../../../coordproto/tests/parsers/mutants.rs"]
 mod mutants;
-mod outbound;
+mod observe;
 pub mod plane;
-mod post;
-mod redact;
-mod retry;
 pub mod run;
-mod runs;
 pub mod runtime;
 pub mod seal;
 pub mod seats;
+mod support;
 #[cfg(test)]
 mod testing;
 pub mod turn;
-pub mod values;
-mod views;
-mod waits;
+
+pub use observe::{activity, changes};
+pub use runtime::values;
+pub use seats::brake;

@@ -1,6 +1,9 @@
 //! The fleet's coordination store as a node uses it: over NATS, or in memory for a single node.
 //!
-//! One type for both, so that everything above is compiled once. Uses [`engine::Coordination`]. Tests: those of its callers.
+//! One type for both, so that few parts above are generic. Uses [`engine::Coordination`]. Tests: those of its callers.
+
+pub(crate) mod ask;
+pub(crate) mod duty;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,6 +19,9 @@ use engine::store::memory::Memory;
 use engine::{Coordination, Error, Unknown, election};
 use jiff::Timestamp;
 use serde_json::Value;
+
+/// How long a node goes on with a charge that has no result: as long as the ledger keeps its id.
+pub(crate) const SETTLE_WITHIN: std::time::Duration = coordproto::slot::days(7);
 
 /// The coordination store of a node. Cheap to clone.
 #[derive(Clone)]

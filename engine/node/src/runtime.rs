@@ -4,6 +4,7 @@
 //! with it to its end, so it never sees a mixture. Tests: in this file.
 
 mod doubts;
+pub mod values;
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use jiff::Timestamp;
 use tokio::sync::watch;
 
 pub(crate) use self::doubts::{Doubts, Signs};
-use crate::values::Values;
+use crate::runtime::values::Values;
 
 /// A company as this node applied it.
 pub struct Applied {

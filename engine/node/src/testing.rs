@@ -17,11 +17,14 @@ use engine::store::memory::Memory;
 use engine::{Acquire, Coordination, Lease, coordination};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
+use crate::control;
+use crate::duties::Parts;
 use crate::local::Local;
-use crate::plane::Plane;
+use crate::plane::{Plane, node_of, on};
+use crate::runtime::values::Values;
 use crate::runtime::{Applied, Runtime};
-use crate::values::Values;
 
 pub(crate) const TTL: Duration = Duration::from_secs(45);
 
@@ -90,6 +93,16 @@ impl<P> Fleet<P> {
     /// Opens a node's database, which stays when the node ends.
     pub(crate) async fn database(&self, env: &Env, node: &str) -> Local {
         Local::open(&self.dir.path().join(node), env.clone()).await.unwrap()
+    }
+
+    /// The parts of a node's duties, and what stops them.
+    pub(crate) async fn parts(&self, plane: Plane, posture: watch::Receiver<Decision>) -> (Parts, watch::Sender<()>) {
+        let (env, runtime, name) =
+            (self.env.clone(), self.runtime.clone(), on!(&plane, store => store.owner().to_owned()));
+        let local = self.database(&env, &name).await;
+        let deps = control::Dependencies { env, plane, local, keyring: Default::default(), runtime };
+        let (parts, stop) = Parts::of(&control::new(deps, control::Options::new(node_of(&name))).1);
+        (Parts { posture, ..parts }, stop)
     }
 
     pub(crate) fn within(&self, time: Duration) -> kit::Wait {

@@ -19,13 +19,13 @@ use super::output::Alarm;
 use super::ready::Prober;
 use super::system::System;
 use super::{BrokerError, Exit, patrol};
-use crate::env::Env;
+use crate::backoff::Backoff;
 use crate::tasks;
 
 /// The longest wait before the first start, and before any start. A server that ran for longer counts as healthy again.
-const AFTER_EXIT: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
+const AFTER_EXIT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The same after a write error. The old process still routes requests, so these waits cost less.
-const AFTER_WRITE_ERROR: (Duration, Duration) = (Duration::from_secs(4), Duration::from_secs(60));
+const AFTER_WRITE_ERROR: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(60));
 
 /// The size of the write that tests the disk, and how often it is tried.
 const TRIAL_BYTES: usize = 1 << 20;
@@ -104,8 +104,8 @@ impl Supervisor {
             let mut notes = Notes::read(home).unwrap_or_default();
             let end = Box::pin(self.until_end(&mut notes, write_errors)).await;
             let ran = env.now().since(running_since);
-            attempt = if ran > AFTER_EXIT.1 { 0 } else { attempt };
-            write_errors = if ran > AFTER_WRITE_ERROR.1 { 0 } else { write_errors };
+            attempt = if ran > AFTER_EXIT.limit(u32::MAX) { 0 } else { attempt };
+            write_errors = if ran > AFTER_WRITE_ERROR.limit(u32::MAX) { 0 } else { write_errors };
             let why = match end {
                 End::Exit(exit) => ended(&exit),
                 End::WriteError(error) => {
@@ -154,7 +154,7 @@ impl Supervisor {
     async fn until_writable(&self, notes: Notes, write_errors: u32) {
         let env = &self.server.env;
         self.note(notes.clone()).await;
-        env.sleep(backoff(AFTER_WRITE_ERROR, write_errors, env)).await;
+        env.sleep(AFTER_WRITE_ERROR.after(write_errors.saturating_sub(1), env)).await;
         loop {
             let data = self.server.directory.join("data");
             match tasks::blocking(move || try_write(&data)).await {
@@ -175,7 +175,7 @@ impl Supervisor {
         let Supervisor { server, exits, state, troubles, .. } = self;
         loop {
             *attempt = attempt.saturating_add(1);
-            let (attempt, wait) = (*attempt, backoff(AFTER_EXIT, *attempt, &server.env));
+            let (attempt, wait) = (*attempt, AFTER_EXIT.after(attempt.saturating_sub(1), &server.env));
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             tracing::warn!(server = server.name(), attempt, wait_ms, why, "broker_server_restarting");
             state.send_replace(ServerState::Restarting { attempt, why });
@@ -215,29 +215,4 @@ fn try_write(directory: &Path) -> io::Result<()> {
 
 fn ended(exit: &Exit) -> String {
     format!("process {} ended: {}", exit.pid, exit.status)
-}
-
-/// A random wait between half of a limit and the limit, which doubles with each attempt.
-fn backoff((first, most): (Duration, Duration), attempt: u32, env: &Env) -> Duration {
-    let limit = first.saturating_mul(1 << attempt.saturating_sub(1).min(10)).min(most);
-    limit / 2 + env.jitter(limit / 2)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backoff_doubles_up_to_its_limit_and_is_random() {
-        let env = Env::seeded(1);
-        for limits @ (first, most) in [AFTER_EXIT, AFTER_WRITE_ERROR] {
-            for attempt in 1..=40 {
-                let limit = first.saturating_mul(1 << (attempt - 1).min(10)).min(most);
-                let waits: Vec<_> = (0..100).map(|_| backoff(limits, attempt, &env)).collect();
-                assert!(waits.iter().all(|wait| (limit / 2..=limit).contains(wait)), "{attempt}: {waits:?}");
-                assert!(waits.iter().any(|wait| *wait != waits[0]), "{attempt}");
-            }
-            assert!(backoff(limits, u32::MAX, &env) >= most / 2);
-        }
-    }
 }

@@ -433,7 +433,7 @@ impl<S: Store> Coordination<S> {
         Ok(self.0.leases.get(&Resource::parse(name)?).await?)
     }
 
-    /// Every lease of a class, for example `worker`. The list is complete.
+    /// Every lease of a class, for example `worker`, as the leader knows them.
     ///
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.

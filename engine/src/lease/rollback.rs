@@ -17,6 +17,7 @@ use coordproto::record::lease::LeaseRecord;
 
 use super::Inner;
 use super::leftovers::Leftover;
+use crate::backoff::Backoff;
 use crate::env::Instant;
 use crate::priority::Priority;
 use crate::store::{Bucket, Put, Write, write_once};
@@ -111,8 +112,8 @@ async fn roll_back<B: Bucket>(inner: &Arc<Inner<B>>, resource: &Resource, mut wr
             }
             Err(error) => {
                 tracing::debug!(%resource, %error, "lease_give_back_unknown");
-                let most = Duration::from_millis(20 << u32::min(round, 6)).min(PATIENCE);
-                inner.env.sleep(most / 2 + inner.env.jitter(most / 2)).await;
+                let waits = Backoff::new(Duration::from_millis(20), PATIENCE);
+                inner.env.sleep(waits.after(round.min(6), &inner.env)).await;
             }
         }
         round += 1;

@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use super::listing::LIST_WITHIN;
 use super::watch::{Changes, watch_by_quorum};
 use super::{Bucket, Watch};
+use crate::backoff::Backoff;
 use crate::env::{Env, Instant};
 
 /// The first wait between repeated openings. It doubles from there.
@@ -163,9 +164,7 @@ fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) ->
 
 /// The wait after this many consecutive failures: none at first, then jittered and doubling.
 fn reopen_after(env: &Env, failed: u32) -> Duration {
-    let Some(doublings) = failed.checked_sub(1) else { return Duration::ZERO };
-    let most = BACKOFF_MIN.saturating_mul(1 << doublings.min(16)).min(BACKOFF_MAX);
-    most / 2 + env.jitter(most / 2)
+    failed.checked_sub(1).map_or(Duration::ZERO, |waits| Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(waits, env))
 }
 
 #[cfg(test)]

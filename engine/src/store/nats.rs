@@ -28,6 +28,7 @@ use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, ReplicaSnapshot, Sent,
     Store, Values, Write, check_value,
 };
+use crate::backoff::Backoff;
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::election;
@@ -90,7 +91,7 @@ impl Nats {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
-        let (mut round, mut refused) = (0, None);
+        let (mut retry, mut refused) = (Backoff::new(Duration::from_millis(10), Duration::from_millis(320)), None);
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
@@ -117,9 +118,7 @@ impl Nats {
                 }
                 tracing::debug!(bucket = spec.name, %unknown, "bucket_open_retried");
             }
-            let most = Duration::from_millis(10 << u32::min(round, 5));
-            env.sleep(most / 2 + env.jitter(most / 2)).await;
-            round += 1;
+            retry.wait(env).await;
         }
     }
 

@@ -15,6 +15,7 @@ use coordproto::key::{Filter, Key};
 
 use super::notes::UnderWay;
 use super::{Bucket, Condition, Expect, Last, Put, Sent, Write};
+use crate::backoff::Backoff;
 use crate::election;
 use crate::env::{Env, Instant};
 
@@ -333,7 +334,7 @@ pub(super) async fn look_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant
 /// Waits before the next step of a contended write: 1 ms, doubling to 256 ms, with jitter. More `others` spread the wait
 /// further.
 pub(crate) async fn back_off(env: &Env, waits: u32, others: usize) {
-    let most = Duration::from_millis(1 << waits.min(8));
+    let most = Backoff::new(Duration::from_millis(1), Duration::from_millis(256)).limit(waits);
     let turns = Duration::from_millis(2 * others as u64).min(Duration::from_millis(500));
     env.sleep(most / 2 + env.jitter(most.max(turns))).await;
 }

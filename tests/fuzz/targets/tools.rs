@@ -3,8 +3,10 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../engine/node/src/json.rs"]
-mod json;
+#[path = "../../../engine/node/src/support"]
+mod support {
+    pub(crate) mod json;
+}
 
 #[path = "../../../engine/node/src/mcp"]
 mod mcp {

@@ -14,7 +14,7 @@ const ALLOWED: [(&str, &str); 16] = [
     ("engine/src/broker/damage.rs", "the broker's data"),
     ("engine/src/broker/directory.rs", "the broker's own notes"),
     ("engine/src/broker/kept.rs", "the broker's own notes"),
-    ("engine/node/src/backup/cold.rs", "the node's own note"),
+    ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),
     ("loadgen/src/chaos/cluster.rs", "files below /proc"),

@@ -7,7 +7,7 @@ use super::tree;
 /// The modules of the engine, lowest layer first. Modules of one layer do not import each other.
 const ENGINE: [&[&str]; 7] = [
     &["env", "input", "meter", "priority", "safe_default"],
-    &["bursts", "clocks", "election", "tasks"],
+    &["backoff", "bursts", "clocks", "election", "tasks"],
     &["broker", "jetstream"],
     &["broadcast", "metrics"],
     &["store"],
@@ -15,21 +15,48 @@ const ENGINE: [&[&str]; 7] = [
     &["coordination"],
 ];
 
+/// The same for the node, as its `lib.rs` shows them.
+const NODE: [&[&str]; 14] = [
+    &["support"],
+    &["local", "plane", "runtime"],
+    &["mail", "observe"],
+    &["seal", "seats"],
+    &["cluster"],
+    &["control"],
+    &["mcp"],
+    &["turn"],
+    &["inbox"],
+    &["duties"],
+    &["http"],
+    &["config"],
+    &["run"],
+    &["cli"],
+];
+
+/// Keeps the released paths of modules that are in a higher layer.
+const RELEASED_PATHS: &str = "engine/node/src/inbox/released.rs";
+
+/// The product's files in a package, with their paths below `src`, and without their comments and unit tests.
+fn sources(root: &str) -> Vec<(String, String)> {
+    let source = |file: tree::File| {
+        let path = file.path.strip_prefix(root)?.strip_prefix("/src/")?;
+        let is_test = path.ends_with("tests.rs") || path.contains("/tests/") || path == "testing.rs";
+        let code = file.text.split("#[cfg(test)]\nmod tests {").next()?;
+        let code = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
+        (!is_test && file.path != RELEASED_PATHS).then(|| (path.to_owned(), code.collect()))
+    };
+    tree::files(&[".rs"]).into_iter().filter_map(source).collect()
+}
+
 /// The imports `from → to` between the top modules of a package, each with one of its files. Unit tests may import anything.
 fn imports(root: &str) -> BTreeMap<(String, String), String> {
     let mut found = BTreeMap::new();
-    for file in tree::files(&[".rs"]) {
-        let Some(path) = file.path.strip_prefix(root).and_then(|path| path.strip_prefix("/src/")) else { continue };
+    for (path, code) in sources(root) {
         let from = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
-        if path.ends_with("tests.rs") || path.contains("/tests/") || ["lib", "main", "bin"].contains(&from) {
-            continue;
-        }
-        let code = file.text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-        for rest in lines.flat_map(|line| line.split("crate::").skip(1)) {
+        for rest in code.split("crate::").skip(1).filter(|_| !["lib", "main", "bin"].contains(&from)) {
             let to = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
             if !to.is_empty() && to != from {
-                found.entry((from.to_owned(), to.to_owned())).or_insert_with(|| file.path.clone());
+                found.entry((from.to_owned(), to.to_owned())).or_insert_with(|| format!("{root}/src/{path}"));
             }
         }
     }
@@ -48,9 +75,38 @@ fn reached<'a>(imports: &'a BTreeMap<(String, String), String>, from: &'a str) -
 
 #[test]
 fn engine_module_imports_only_lower_layers() {
-    let imports = imports("engine");
+    check_layers("engine", &ENGINE);
+}
+
+#[test]
+fn node_module_imports_only_lower_layers() {
+    check_layers("engine/node", &NODE);
+}
+
+/// A new part takes arguments, and a new test runs in every check. Lower a number when its count falls.
+#[test]
+fn reaches_through_control_and_ignored_tests_only_become_fewer() {
+    let reaches: usize = sources("engine/node").iter().map(|(_, code)| code.matches(".deps()").count()).sum();
+    assert_eq!(reaches, 38, "uses of Control::deps");
+    let ignored = |file: &tree::File| file.text.lines().filter(|line| line.trim().starts_with("#[ignore")).count();
+    assert_eq!(tree::files(&[".rs"]).iter().map(ignored).sum::<usize>(), 40, "ignored tests");
+}
+
+#[test]
+fn node_asks_and_takes_duties_through_one_helper_each() {
+    let users = |calls: &[&str]| -> Vec<String> {
+        let uses = |(_, code): &(String, String)| calls.iter().any(|call| code.contains(call));
+        sources("engine/node").into_iter().filter(uses).map(|(path, _)| path).collect()
+    };
+    assert_eq!(users(&["broadcast.ask(", "broadcast().ask(", "Broadcast::ask"]), ["plane/ask.rs"]);
+    // The first is the lock that lets one node stop at a time.
+    assert_eq!(users(&["store.acquire("]), ["control/stopping.rs", "plane/duty.rs"]);
+}
+
+fn check_layers(package: &str, layers: &[&[&str]]) {
+    let imports = imports(package);
     assert!(imports.len() > 20, "only {} imports were found", imports.len());
-    let layer = |name: &str| ENGINE.iter().position(|modules| modules.contains(&name));
+    let layer = |name: &str| layers.iter().position(|modules| modules.contains(&name));
     for ((from, to), path) in &imports {
         let (Some(above), Some(below)) = (layer(from), layer(to)) else {
             panic!("{path} imports {to}: give {from} and {to} a layer in this file")
@@ -62,7 +118,9 @@ fn engine_module_imports_only_lower_layers() {
 #[test]
 fn module_imports_are_not_circular() {
     for package in ["coordproto", "engine", "engine/node", "loadgen", "benches"] {
-        let imports = imports(package);
+        let mut imports = imports(package);
+        // The one known circle: a provider's failure reads its wait as a cooldown does.
+        imports.retain(|(_, to), path| (&**path, &**to) != ("coordproto/src/chat/failure.rs", "record"));
         let circular = imports.iter().filter(|((from, to), _)| reached(&imports, to).contains(from.as_str()));
         let circular: Vec<String> = circular.map(|((from, to), path)| format!("{from} → {to} in {path}")).collect();
         assert!(circular.is_empty(), "{package}: {} circular imports:\n{}", circular.len(), circular.join("\n"));

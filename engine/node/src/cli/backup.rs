@@ -1,6 +1,6 @@
 //! `crewlet backup` and `crewlet restore`.
 //!
-//! Uses [`crate::backup`] over `client`. Tests: `engine/node/tests/node/backup.rs`.
+//! Uses [`crate::cluster::backup`] over `client`. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use serde_json::json;
 use super::client::{Client, CommandResult, Connection, Request, usage};
 use super::exit::Exit;
 use super::output::{Answer, cell, print, table, tell, time};
-use crate::backup::transfer::{self, Steps};
-use crate::backup::{self, Error, cold};
+use crate::cluster::backup::transfer::{self, Steps};
+use crate::cluster::backup::{self, Error, cold};
 use crate::config;
 
 /// How long a step is repeated while the node or its store is away, and the pause between two tries.

@@ -127,7 +127,7 @@ async fn majority_lost(cluster: &Cluster) {
 
 /// Prints the error to standard error at any log level, and returns the exit code.
 fn failed(error: &BrokerError) -> ExitCode {
-    crate::log::say(&format!("crewlet broker: {error}"));
+    crate::observe::log::say(&format!("crewlet broker: {error}"));
     match error {
         BrokerError::Settings(_) => Exit::Usage,
         BrokerError::Binary(_)

@@ -1,6 +1,6 @@
 //! `crewlet check`: prints the problems of company documents and node files, without a node.
 //!
-//! Uses [`crate::check`]. Tests: `engine/node/tests/node/documents.rs`.
+//! Uses [`crate::cli::checks`]. Tests: `engine/node/tests/node/documents.rs`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use super::client::CommandResult;
 use super::document::{name, named, read_bytes};
 use super::exit::Exit;
 use super::output::{self, Output};
-use crate::check::{Report, check};
+use crate::cli::checks::{Report, check};
 use crate::control::document::{Finding, Kind};
 
 /// The text below the flags in `--help`.

@@ -133,7 +133,7 @@ impl Client {
             value.set_sensitive(true);
             headers.insert(reqwest::header::AUTHORIZATION, value);
         }
-        let mut http = crate::outbound::client().default_headers(headers).timeout(ANSWER_WITHIN);
+        let mut http = crate::support::outbound::client().default_headers(headers).timeout(ANSWER_WITHIN);
         if let Some((name, listener)) = url.domain().zip(connection.listener) {
             http = http.no_proxy().resolve(name, listener);
         }

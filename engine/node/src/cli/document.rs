@@ -1,6 +1,6 @@
 //! The company document that a command was given: read once, sent as JSON, and quoted by line when a node refuses it.
 //!
-//! A node of any release gets the value that this build read. Uses [`crate::check`]. Tests: `engine/node/tests/http/documents.rs`.
+//! A node of any release gets the value that this build read. Uses [`crate::cli::checks`]. Tests: `engine/node/tests/http/documents.rs`.
 
 use std::io;
 use std::path::Path;
@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::client::{Client, CommandResult, Request, usage};
 use super::exit::Exit;
 use super::output::{Answer, tell};
-use crate::check;
+use crate::cli::checks;
 use crate::control::document::{Finding, Parsed, TEXT_BYTES_MAX};
 use crate::http::ApiError;
 
@@ -49,9 +49,9 @@ impl Document {
     pub(super) fn read(file: &Path) -> CommandResult<Document> {
         let name = name(file);
         let text = read_bytes(file).map_err(|error| usage(&format!("{name}: {error}")))?;
-        let parsed = check::read_company(&text, named(file)).map_err(|finding| refuse(&name, &[finding]))?;
+        let parsed = checks::read_company(&text, named(file)).map_err(|finding| refuse(&name, &[finding]))?;
         if !parsed.findings(&[]).is_empty() {
-            return Err(refuse(&name, &check::company(&parsed).problems));
+            return Err(refuse(&name, &checks::company(&parsed).problems));
         }
         parsed.warnings(&[]).iter().take(SHOWN_MAX).for_each(|warning| tell!("{}", warning.in_file(&name, true)));
         Ok(Document { name, parsed })

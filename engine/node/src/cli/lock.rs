@@ -32,7 +32,7 @@ use super::client::Client;
 use super::exit::{self, Exit, OF_LOCK};
 use super::output::cell;
 use super::values::duration;
-use crate::log;
+use crate::observe::log;
 
 /// The nodes or the brokers gave no trustworthy answer.
 const UNKNOWN: u8 = OF_LOCK + Exit::Unknown as u8;

@@ -11,6 +11,7 @@ mod broker;
 mod budgets;
 mod changes;
 mod check;
+mod checks;
 mod client;
 mod config;
 mod document;
@@ -47,7 +48,7 @@ use clap_complete::Shell;
 
 use self::client::Asks;
 use self::exit::{EXIT_CODES, Exit};
-use crate::log;
+use crate::observe::log;
 
 /// Invalid arguments, or an invalid environment variable.
 const USAGE: u8 = 2;
@@ -126,7 +127,7 @@ enum Command {
     #[command(after_help = run::AFTER_HELP)]
     Run(run::Args),
     /// Kills a process group when the process that started it dies.
-    #[command(name = crate::group::GUARD, hide = true)]
+    #[command(name = crate::support::group::GUARD, hide = true)]
     Guard,
     /// Starts the command of `crewlet lock`, and kills it when its lease ends.
     #[command(name = lock::guard::NAME, hide = true)]

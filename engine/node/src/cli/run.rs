@@ -18,7 +18,7 @@ use super::{USAGE, start_log};
 use crate::config::{self, Api};
 use crate::control::document::{Format, Kind, TEXT_BYTES_MAX};
 use crate::control::{ActivateError, BootError, Control, Seed};
-use crate::log;
+use crate::observe::log;
 use crate::run::{self, DRAIN_MIN, RunError};
 
 const FAILED: u8 = 1;
@@ -145,7 +145,7 @@ fn company_problems(error: &RunError, file: &Path, text: &[u8]) -> Option<String
     if !matches!(error, RunError::Control(BootError::File(_) | BootError::Seed(ActivateError::Problems(_)))) {
         return None;
     }
-    let problems = crate::check::check(text, Some(file), Some(Kind::Company)).problems;
+    let problems = crate::cli::checks::check(text, Some(file), Some(Kind::Company)).problems;
     let name = super::output::cell(&file.to_string_lossy());
     (!problems.is_empty()).then(|| super::document::lines(&name, &problems).join("\n"))
 }
@@ -186,7 +186,7 @@ fn seed(args: &Args) -> Result<Option<Seed>, String> {
     let text = engine::input::read(path, TEXT_BYTES_MAX).map_err(|error| format!("{name}: {error}"))?;
     // Every start needs the file of an import, so its refusal comes before a broker starts.
     if import {
-        let parsed = crate::check::read_company(&text, Some(path));
+        let parsed = crate::cli::checks::read_company(&text, Some(path));
         let findings = parsed.map_or_else(|finding| vec![finding], |parsed| parsed.findings(&[]));
         if !findings.is_empty() {
             return Err(super::document::lines(&name, &findings).join("\n"));

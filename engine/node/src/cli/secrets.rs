@@ -18,7 +18,7 @@ use super::output::{Output, cell, or_dash, print, table, tell, time};
 use crate::control::Rekeyed;
 use crate::control::lost_key::Forgotten;
 use crate::http::secrets::Rows;
-use crate::values::entered;
+use crate::runtime::values::entered;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {

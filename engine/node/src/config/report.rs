@@ -106,7 +106,7 @@ impl Resolver<'_> {
 
     /// The rules that a node meets only later, when it starts its log and its broker, and joins its fleet.
     pub(super) fn check_start(&mut self, settings: &Settings) {
-        if let Some(Err(rule)) = settings.log.as_deref().map(crate::log::parse) {
+        if let Some(Err(rule)) = settings.log.as_deref().map(crate::observe::log::parse) {
             self.refuse("logging.level", rule);
         }
         // An empty list has a warning of its own.

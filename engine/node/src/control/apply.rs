@@ -23,10 +23,11 @@ use super::Shared;
 use super::document::Content;
 use super::stage::Stage;
 use crate::local::{Active, LocalError};
-use crate::metrics::node::{APPLIES, CONVERGE_SECONDS};
+use crate::observe::metrics::node::{APPLIES, CONVERGE_SECONDS};
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
-use crate::values::Values;
+use crate::runtime::values::Values;
+use crate::support::race::unless;
 
 /// Why an attempt failed that has no result.
 const CRASHED: &str = "the process ended during the apply";
@@ -261,11 +262,7 @@ impl Shared {
         let mut companies = self.deps.runtime.watch();
         loop {
             self.catch_up().await;
-            tokio::select! {
-                () = self.deps.env.sleep(self.interval()) => {}
-                // The sender lives as long as this task.
-                _always = companies.changed() => {}
-            }
+            unless(companies.changed(), self.deps.env.sleep(self.interval())).await;
         }
     }
 

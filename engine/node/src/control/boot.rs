@@ -8,6 +8,7 @@ use std::time::Duration;
 use coordproto::answer::{Error, Unknown};
 use coordproto::record::config::Proposal;
 use coordproto::record::secret::{Sealed, Secret};
+use engine::backoff::Backoff;
 use engine::slots::config::Target;
 use engine::store::outcome::Change as Stored;
 use serde_json::Value;
@@ -64,7 +65,7 @@ impl Shared {
         if let Some((Err(error), true)) = seed {
             return Err(error.into());
         }
-        let (began, mut wait) = (env.now(), Duration::from_millis(250));
+        let (began, mut retry) = (env.now(), Backoff::new(Duration::from_millis(250), RETRY_MAX));
         let target = loop {
             match self.settle(seed.as_ref()).await {
                 Ok(target) => break target,
@@ -80,8 +81,7 @@ impl Shared {
                 }
                 Err(error) => return Err(BootError::Seed(error)),
             }
-            env.sleep(wait / 2 + env.jitter(wait / 2)).await;
-            wait = (wait * 2).min(RETRY_MAX);
+            retry.wait(env).await;
         };
         // A fleet with a company does not use the file, which an older release may have accepted.
         if let Some((Err(error), _)) = seed {

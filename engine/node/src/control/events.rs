@@ -1,7 +1,7 @@
 //! The durable record of every apply, on every node that keeps data.
 //!
 //! The status rows forget a node within a minute. The event log is what a review reads, so each node's events are stored by
-//! its peers too. Uses [`crate::local`] and [`crate::custody`]. Tests: `control/tests`.
+//! its peers too. Uses [`crate::local`] and [`crate::cluster::custody`]. Tests: `control/tests`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::stage::Stage;
 use super::{Dependencies, Shared, reload, secrets, trial};
-use crate::custody::{CatchUp, EVENTS, Events, from_wire};
+use crate::cluster::custody::{CatchUp, EVENTS, Events, from_wire};
 use crate::local::payload::{Payload, RevisionApplied};
 use crate::local::{TRIGGER_SKIPPED, TURN_ENDED};
 
@@ -83,7 +83,7 @@ impl Shared {
     /// Records the events of all nodes, those that this node missed included.
     pub(super) async fn record_events(&self) {
         // It listens first, so that no event falls between the two.
-        let mut events = self.listener(EVENTS).await;
+        let mut events = self.topic(EVENTS).listener().await;
         let catch_up = CatchUp::new(self.deps.events(&self.options.node));
         let record = async {
             while let Some(message) = events.next().await {

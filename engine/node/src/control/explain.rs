@@ -10,6 +10,7 @@ use coordproto::record::status::ApplyStatus;
 use serde::{Deserialize, Serialize};
 
 use super::{ActivateError, Control, Shared};
+use crate::plane::ask::json;
 use crate::plane::on;
 
 const EXPLAIN: &str = "config.explain";
@@ -38,7 +39,7 @@ impl Control {
         let decision = match shared.deps.plane.live_nodes().await {
             _ if node == shared.options.node => Some(shared.preview()),
             Ok(live) if !live.iter().any(|live| live == node) => None,
-            Ok(_) | Err(_) => shared.ask_decision(node).await,
+            Ok(_) | Err(_) => shared.topic(EXPLAIN).ask_one(node.to_owned().into(), ANSWER_WITHIN).await,
         };
         if let Some(decision) = decision {
             let text = decision.explain(node);
@@ -58,26 +59,9 @@ impl Control {
 }
 
 impl Shared {
-    async fn ask_decision(&self, node: &str) -> Option<Decision> {
-        let (env, broadcast) = (&self.deps.env, self.deps.plane.broadcast());
-        let asked = async {
-            let mut answers = broadcast.ask(EXPLAIN, node.to_owned().into()).await.ok()?;
-            serde_json::from_slice(&answers.next().await?.payload).ok()
-        };
-        env.within(env.now() + ANSWER_WITHIN, asked).await.ok().flatten()
-    }
-
     /// Answers questions about this node.
     pub(super) async fn answer_explains(&self) {
-        let mut questions = self.listener(EXPLAIN).await;
-        while let Some(question) = questions.next().await {
-            if question.payload != self.options.node {
-                continue;
-            }
-            let decision = serde_json::to_vec(&self.preview()).expect("it has a JSON form");
-            if let Err(unknown) = self.deps.plane.broadcast().answer(&question, decision.into()).await {
-                tracing::debug!(%unknown, "explain_not_answered");
-            }
-        }
+        let answer = |node| async move { (node == self.options.node).then(|| json(&self.preview())) };
+        self.topic(EXPLAIN).serve(answer, |unknown| tracing::debug!(%unknown, "explain_not_answered")).await;
     }
 }

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::margin::{self, Margin};
 use super::placement::unheld;
 use super::{Control, Shared, UnplaceableView};
-use crate::faults::Faults;
-use crate::monitor::nodes::silence;
+use crate::cluster::monitor::nodes::silence;
+use crate::observe::faults::Faults;
 use crate::plane::{Nodes, node_of, nodes_of, on};
 
 /// A node of the fleet.

@@ -11,7 +11,7 @@ use engine::env::Env;
 use serde::{Deserialize, Serialize};
 
 use super::{Control, Shared};
-use crate::monitor::links;
+use crate::cluster::monitor::links;
 use crate::plane::{Nodes, Plane};
 
 /// How often the replicas are read, and the wait in between. Each is behind for a moment after a write.

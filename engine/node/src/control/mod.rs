@@ -1,6 +1,6 @@
 //! Follows the fleet's activation pointer, applies the company that it names, and says how this node stands.
 //!
-//! [`Reconciler`] is the service, and [`Control`] its handle. `docs/reference/behaviours.md` lists every behaviour with its test.
+//! [`Reconciler`] is the service, and [`Control`] its handle. `docs/internals/behaviours.md` lists every behaviour with its test.
 //! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
 
 pub(crate) mod accept;
@@ -70,13 +70,13 @@ pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
 pub use self::stopping::{BROKERS, MayStop, StopCheck, StopReason};
 pub(crate) use self::trial::{confirm_if, undo_if};
-use crate::changes::Changes;
 use crate::local::Local;
-use crate::metrics::{self, Metric};
+use crate::observe::changes::Changes;
+use crate::observe::metrics::{self, Metric};
 use crate::plane::Plane;
 use crate::runtime::Runtime;
+use crate::runtime::values::Environment;
 use crate::seal::Keyring;
-use crate::values::Environment;
 
 /// The settings of a node's control plane.
 pub struct Options {
@@ -109,7 +109,7 @@ impl Options {
             stage_within: Duration::from_secs(60),
             boot_within: Duration::from_secs(30 * 60),
             nudges: true,
-            environment: Arc::new(crate::values::of_process),
+            environment: Arc::new(crate::runtime::values::of_process),
             seed: None,
             starts_servers: false,
             parts: Vec::new(),

@@ -10,6 +10,7 @@ use coordproto::posture::{Report, Rule};
 
 use super::Shared;
 use crate::plane::on;
+use crate::support::race::unless;
 
 impl Shared {
     pub(super) async fn observe(&self) {
@@ -17,10 +18,7 @@ impl Shared {
             self.read_plane().await;
             self.decide();
             self.stamp().await;
-            tokio::select! {
-                () = self.deps.env.sleep(self.interval().min(self.until_grace())) => {}
-                () = self.look.notified() => {}
-            }
+            unless(self.look.notified(), self.deps.env.sleep(self.interval().min(self.until_grace()))).await;
         }
     }
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::posture::track::Event;
-use engine::broadcast::Listener;
 use engine::env::Instant;
 use engine::slots::config::Target;
 
 use super::{BootError, Reconciler, Shared};
 use crate::local::{Active, LocalError};
+use crate::plane::ask::Topic;
 use crate::plane::on;
 
 /// The subject of the message after an activation.
@@ -103,7 +103,7 @@ impl Shared {
         // A restore begins only in a store without a pointer, so only the first apply must ask.
         if target.is_some()
             && self.deps.runtime.current().is_none()
-            && Box::pin(crate::backup::gate::unfinished(&self.deps.plane)).await?.is_some()
+            && Box::pin(crate::cluster::backup::gate::unfinished(&self.deps.plane)).await?.is_some()
         {
             return Ok(());
         }
@@ -154,20 +154,13 @@ impl Shared {
         if !self.options.nudges {
             return;
         }
-        let mut activations = self.listener(ACTIVATED).await;
+        let mut activations = self.topic(ACTIVATED).listener().await;
         while activations.next().await.is_some() {
             self.wake.notify_one();
         }
     }
 
-    /// Listens to a subject of the fleet, and tries again until it can.
-    pub(super) async fn listener(&self, subject: &str) -> Listener {
-        loop {
-            match self.deps.plane.broadcast().listen(subject).await {
-                Ok(listener) => return listener,
-                Err(unknown) => tracing::warn!(subject, %unknown, "broadcast_unavailable"),
-            }
-            self.deps.env.sleep(self.interval()).await;
-        }
+    pub(super) fn topic(&self, subject: &'static str) -> Topic<'_> {
+        Topic(&self.deps.env, self.deps.plane.broadcast(), subject)
     }
 }

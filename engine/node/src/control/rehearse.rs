@@ -17,6 +17,7 @@ use super::activate::{ActivateError, seal_document};
 use super::apply::{Candidate, Failed};
 use super::document::Content;
 use super::{Control, Shared, tools};
+use crate::plane::ask::json;
 use crate::runtime::Applied;
 
 const REHEARSE: &str = "config.rehearse";
@@ -110,19 +111,16 @@ impl Control {
         let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
         let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
         let question = KeptRecord { was: was.clone(), body }.encode();
-        let mut answers = shared.deps.plane.broadcast().ask(REHEARSE, question).await?;
-        let by = env.now() + within;
+        let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
         // This node has read the document already. A second read would double the memory of an apply.
         let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
-        let own = env.within(by, Box::pin(own)).await.unwrap_or_else(|_| too_slow());
+        let own = env.within(answers.by, Box::pin(own)).await.unwrap_or_else(|_| too_slow());
         let mut nodes = BTreeMap::from([(shared.options.node.clone(), own)]);
         while !missing.is_empty()
-            && let Ok(Some(answer)) = env.within(by, answers.next()).await
+            && let Some(Answer { node, verdict }) = answers.next().await
         {
-            if let Ok(Answer { node, verdict }) = serde_json::from_slice(&answer.payload) {
-                missing.remove(&node);
-                nodes.insert(node, verdict);
-            }
+            missing.remove(&node);
+            nodes.insert(node, verdict);
         }
         let silent = format!("no answer within {} s", within.as_secs());
         nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
@@ -133,20 +131,15 @@ impl Control {
 impl Shared {
     /// Builds what other nodes ask for, and drops it.
     pub(super) async fn answer_rehearsals(&self) {
-        let broadcast = self.deps.plane.broadcast();
-        let mut questions = self.listener(REHEARSE).await;
-        while let Some(question) = questions.next().await {
-            let verdict = match KeptRecord::decode(&question.payload) {
-                Ok(record) if record.was.origin.author == self.options.node => continue,
+        let answer = |question: bytes::Bytes| async move {
+            let verdict = match KeptRecord::decode(&question) {
+                Ok(record) if record.was.origin.author == self.options.node => return None,
                 Ok(record) => self.try_build(record).await,
                 Err(cause) => Verdict::Unknown(format!("the question is of another build: {cause}")),
             };
-            let answer = Answer { node: self.options.node.clone(), verdict };
-            let answer = serde_json::to_vec(&answer).expect("it has a JSON form");
-            if let Err(unknown) = broadcast.answer(&question, answer.into()).await {
-                tracing::debug!(%unknown, "rehearsal_not_answered");
-            }
-        }
+            Some(json(&Answer { node: self.options.node.clone(), verdict }))
+        };
+        self.topic(REHEARSE).serve(answer, |unknown| tracing::debug!(%unknown, "rehearsal_not_answered")).await;
     }
 
     async fn try_build(&self, KeptRecord { was, body }: KeptRecord) -> Verdict {

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::secrets::purpose;
 use super::{Control, SecretError, Shared, Verdict, document, trial};
 use crate::local::LocalError;
+use crate::plane::ask::json;
 use crate::plane::on;
 use crate::seal::{Keyring, fleet, sealed_with};
 
@@ -178,16 +179,12 @@ impl Shared {
     /// Asks every live node to seal its own history.
     async fn ask_to_rekey(&self, mut missing: BTreeSet<String>, done: &mut Rekeyed) -> Result<(), SecretError> {
         missing.insert(self.options.node.clone());
-        let env = &self.deps.env;
-        let question = done.key_id.clone().into_bytes().into();
-        let mut answers = self.deps.plane.broadcast().ask(REKEY, question).await.map_err(Error::Unknown)?;
-        let by = env.now() + ANSWER_WITHIN;
+        let asked = self.topic(REKEY).ask_all(done.key_id.clone().into(), ANSWER_WITHIN);
+        let mut answers = asked.await.map_err(Error::Unknown)?;
         while !missing.is_empty()
-            && let Ok(Some(answer)) = env.within(by, answers.next()).await
+            && let Some(Answer { node, rekeyed }) = answers.next().await
         {
-            if let Ok(Answer { node, rekeyed }) = serde_json::from_slice(&answer.payload)
-                && missing.remove(&node)
-            {
+            if missing.remove(&node) {
                 done.sealed += rekeyed.sealed;
                 done.more |= rekeyed.more;
                 done.left.extend(rekeyed.left);
@@ -201,9 +198,8 @@ impl Shared {
 
     /// Seals this node's history when an operator asks the fleet.
     pub(super) async fn answer_rekeys(&self) {
-        let mut questions = self.listener(REKEY).await;
-        while let Some(question) = questions.next().await {
-            let key = String::from_utf8_lossy(&question.payload);
+        let answer = |question: bytes::Bytes| async move {
+            let key = String::from_utf8_lossy(&question);
             let node = self.options.node.clone();
             let mut rekeyed = Rekeyed { key_id: key.to_string(), ..Rekeyed::default() };
             match self.deps.keyring.sealing_with(&key) {
@@ -220,11 +216,9 @@ impl Shared {
                 let why = "the node seals with another key: set `secrets.active_key_id` in its file, and restart it";
                 rekeyed.left(format!("what {node} will write"), why);
             }
-            let answer = serde_json::to_vec(&Answer { node, rekeyed }).expect("it has a JSON form");
-            if let Err(unknown) = self.deps.plane.broadcast().answer(&question, answer.into()).await {
-                tracing::debug!(%unknown, "rekey_not_answered");
-            }
-        }
+            Some(json(&Answer { node, rekeyed }))
+        };
+        self.topic(REKEY).serve(answer, |unknown| tracing::debug!(%unknown, "rekey_not_answered")).await;
     }
 
     async fn rekey_history(&self, keyring: &Keyring, done: &mut Rekeyed) -> Result<(), LocalError> {

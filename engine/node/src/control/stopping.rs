@@ -16,6 +16,7 @@ use engine::slots::config::Payload;
 use serde::{Deserialize, Serialize};
 
 use super::{Control, Dependencies, Shared, margin};
+use crate::plane::ask::json;
 use crate::plane::{Nodes, Plane, on};
 use crate::seal::sealed_with;
 
@@ -145,11 +146,9 @@ impl Control {
             self.shown(node).await;
             return Ok(true);
         }
-        let question = serde_json::to_vec(&Drain { node: node.to_owned(), by: by.to_owned() });
-        let question = question.expect("it has a JSON form").into();
-        let mut answers = shared.deps.plane.broadcast().ask(DRAIN, question).await?;
-        let env = &shared.deps.env;
-        let agreed = matches!(env.within(env.now() + ANSWER_WITHIN, answers.next()).await, Ok(Some(_)));
+        let question = json(&Drain { node: node.to_owned(), by: by.to_owned() });
+        let answer = shared.topic(DRAIN).ask_all(question, ANSWER_WITHIN).await?.next_raw().await;
+        let agreed = answer.is_some_and(|answer| answer == node);
         if agreed {
             self.shown(node).await;
         }
@@ -159,14 +158,7 @@ impl Control {
     /// Waits until an operator asks this node to stop, and returns the operator.
     pub async fn asked_to_drain(&self) -> String {
         let mut asked = self.0.drain.subscribe();
-        loop {
-            if let Some(by) = asked.borrow_and_update().clone() {
-                return by;
-            }
-            if asked.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
+        asked.wait_for(Option::is_some).await.expect("this handle has the sender").clone().unwrap_or_default()
     }
 }
 
@@ -180,18 +172,14 @@ struct Drain {
 impl Shared {
     /// Stops this node when an operator asks for it through another one.
     pub(super) async fn answer_drains(&self) {
-        let mut questions = self.listener(DRAIN).await;
-        while let Some(question) = questions.next().await {
-            match serde_json::from_slice::<Drain>(&question.payload) {
-                Ok(Drain { node, by }) if node == self.options.node => {
-                    if let Err(unknown) = self.deps.plane.broadcast().answer(&question, node.into()).await {
-                        tracing::debug!(%unknown, "drain_not_answered");
-                    }
-                    self.drain.send_replace(Some(by));
-                }
-                Ok(_) | Err(_) => {}
-            }
-        }
+        let answer = |question: bytes::Bytes| async move {
+            let Drain { node, by } = serde_json::from_slice(&question).ok()?;
+            (node == self.options.node).then(|| {
+                self.drain.send_replace(Some(by));
+                node.into()
+            })
+        };
+        self.topic(DRAIN).serve(answer, |unknown| tracing::debug!(%unknown, "drain_not_answered")).await;
     }
 
     /// The seats that only this node may hold.

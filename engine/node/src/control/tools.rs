@@ -71,7 +71,7 @@ mod tests {
             revision: "cfg-1".to_owned(),
             activated_at: jiff::Timestamp::UNIX_EPOCH,
             company: company.unwrap(),
-            values: crate::values::Values::new([].into(), std::sync::Arc::new(variables)),
+            values: crate::runtime::values::Values::new([].into(), std::sync::Arc::new(variables)),
         };
         assert_eq!(faults(&next).await, ["mcp_servers.bad.url: its value on this node is no http or https URL"]);
     }

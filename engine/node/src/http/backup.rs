@@ -1,6 +1,6 @@
 //! The steps of a backup and of a restore, and the refusal of other writes while a restore is unfinished.
 //!
-//! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crate::backup`]. Tests:
+//! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crate::cluster::backup`]. Tests:
 //! `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
@@ -15,13 +15,13 @@ use axum::response::{IntoResponse, Response};
 use coordproto::answer;
 use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 
+use super::Api;
 use super::auth::Operator;
 use super::description::Raw;
 use super::error::ApiError;
 use super::extract::JsonBody;
-use super::{Api, draining};
-use crate::backup::transfer::Steps;
-use crate::backup::{Error, Site, gate, last};
+use crate::cluster::backup::transfer::Steps;
+use crate::cluster::backup::{Error, Site, gate, last};
 
 /// The routes that write the fleet's data begin with these. A webhook needs a company, so it is refused anyway.
 const WRITES: [&str; 5] = ["/config", "/secrets", "/rekey", "/seats", "/dead-letters"];
@@ -53,19 +53,8 @@ impl From<Error> for ApiError {
 }
 
 impl Api {
-    /// Takes and restores backups from now on. `None`: the node lets go of its store.
-    pub(crate) fn serve_backups(&self, site: Option<Site>) {
-        *self.0.site.lock() = site;
-    }
-
     fn site(&self) -> Result<Site, ApiError> {
-        self.0.site.lock().clone().ok_or_else(|| {
-            if self.is_draining() {
-                return draining();
-            }
-            let what = self.0.waiting_for.lock().clone().unwrap_or_else(|| "its start".to_owned());
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "starting").detail(format!("the node waits for {what}"))
-        })
+        self.service(|services| Some(services.site.clone())).ok_or_else(|| self.not_serving())
     }
 }
 
@@ -190,7 +179,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     // The route refuses a request without a token, which must not cost the store a read.
     let writes = writes && request.headers().contains_key(AUTHORIZATION);
     let is_new = writes && api.control().is_some_and(|control| control.deps().runtime.current().is_none());
-    let site = if is_new { api.0.site.lock().clone() } else { None };
+    let site = api.service(|services| is_new.then(|| services.site.clone()));
     let Some(Site { plane, .. }) = site else { return next.run(request).await };
     let admitted = match gate::admit(&plane).await {
         Ok(admitted) => admitted,

@@ -1,6 +1,6 @@
 //! Reads and charges the company's token budgets for programs in any language.
 //!
-//! Uses [`crate::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
+//! Uses [`crate::http::services::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use std::num::NonZeroU64;
 
@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Coordinator, Observer};
-use super::coordination::Services;
 use super::doubt::{Failure, Undecided, bounded};
 use super::extract::JsonBody;
+use super::services::Clients;
 use super::{Api, ApiError};
-use crate::charges::BudgetError;
+use crate::http::services::charges::BudgetError;
 
 /// Tokens that a client has spent.
 #[derive(Deserialize, ToSchema)]
@@ -80,7 +80,7 @@ impl From<BudgetError> for Failure {
 pub(super) async fn spent(
     _observer: Observer,
     State(api): State<Api>,
-    Services { charges, .. }: Services,
+    Clients { charges, .. }: Clients,
     Query(OfSeat { seat }): Query<OfSeat>,
 ) -> Result<Json<Spent>, Failure> {
     bounded(&api, false, Box::pin(charges.spent(seat.as_deref()))).await.map(Json)
@@ -98,7 +98,7 @@ pub(super) async fn spent(
 pub(super) async fn charge(
     _coordinator: Coordinator,
     State(api): State<Api>,
-    Services { charges, .. }: Services,
+    Clients { charges, .. }: Clients,
     JsonBody(ChargeBudget { tokens, seat, id }): JsonBody<ChargeBudget>,
 ) -> Result<Response, Failure> {
     let Receipt { refused_by, spent, .. } =

@@ -1,18 +1,15 @@
 //! The routes of leases and charges, their limits, and the parts behind them.
 //!
-//! Uses [`crate::leases`] and [`crate::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
+//! Uses [`crate::http::services::leases`] and [`crate::http::services::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use engine::env::Env;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::{Api, ApiError, charges, draining, leases};
-use crate::charges::Charges;
-use crate::leases::{Leases, WAITERS_MAX};
-use crate::plane::Plane;
-use crate::runtime::Runtime;
+use super::services::Clients;
+use super::{Api, ApiError, charges, leases};
+use crate::http::services::leases::WAITERS_MAX;
 
 /// The most requests at once: acquires, renewals and releases, and the others. So waiting acquires cannot delay a renewal.
 const CLIENTS_MAX: usize = 256;
@@ -34,25 +31,10 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
         .merge(limited(others, CLIENTS_MAX))
 }
 
-/// The parts behind these routes, or 503 while the node is not connected.
-#[derive(Clone)]
-pub(super) struct Services {
-    pub(super) leases: Leases,
-    pub(super) charges: Charges,
-}
-
-impl Services {
-    pub(super) fn new(env: &Env, plane: &Plane, runtime: &Runtime) -> Services {
-        let charges = Charges::new(env.clone(), plane.clone(), runtime.clone());
-        Services { leases: Leases::new(env.clone(), plane.clone()), charges }
-    }
-}
-
-impl FromRequestParts<Api> for Services {
+impl FromRequestParts<Api> for Clients {
     type Rejection = ApiError;
 
-    async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<Services, ApiError> {
-        super::Plane::of(api)?;
-        api.0.services.lock().clone().ok_or_else(draining)
+    async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<Clients, ApiError> {
+        api.service(|services| services.clients.clone()).ok_or_else(|| api.not_serving())
     }
 }

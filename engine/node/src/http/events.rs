@@ -1,6 +1,6 @@
 //! The event log: this node's, or those of the data nodes.
 //!
-//! Uses [`crate::custody`]. Tests: `engine/node/tests/http/main.rs`.
+//! Uses [`crate::cluster::custody`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -14,8 +14,8 @@ use super::Plane;
 use super::auth::Reader;
 use super::error::ApiError;
 use super::extract::{self, Warnings};
+use crate::cluster::custody::{Listing, ReadError};
 use crate::control::EVENT_TYPES;
-use crate::custody::{Listing, ReadError};
 use crate::local::payload::Payload;
 use crate::local::{EventQuery, EventRow};
 

@@ -1,6 +1,6 @@
 //! The status of the company's integrations, and an operator's request to disconnect or connect one.
 //!
-//! Uses [`crate::integrations`]. Tests: `engine/node/tests/node/together/integrations.rs`.
+//! Uses [`crate::duties::integrations`]. Tests: `engine/node/tests/node/together/integrations.rs`.
 
 use axum::Json;
 use axum::extract::Path;
@@ -14,7 +14,7 @@ use super::auth::{Operator, Viewer};
 use super::deliveries::check;
 use super::{ApiError, Plane};
 use crate::control::Control;
-use crate::integrations::operate::{self, IntegrationView};
+use crate::duties::integrations::operate::{self, IntegrationView};
 
 /// The integrations, by name.
 #[derive(Serialize, Deserialize, ToSchema)]

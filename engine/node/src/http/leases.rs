@@ -1,6 +1,6 @@
 //! Acquires, renews, releases and lists leases for programs in any language.
 //!
-//! Uses [`crate::leases`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
+//! Uses [`crate::http::services::leases`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
 use std::time::Duration;
 
@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Coordinator, Observer};
-use super::coordination::Services;
 use super::doubt::{Failure, Undecided, bounded};
 use super::extract::{self, JsonBody, Warnings};
+use super::services::Clients;
 use super::{Api, ApiError};
-use crate::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Terms, WAIT_MAX};
+use crate::http::services::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Terms, WAIT_MAX};
 use crate::plane::node_of;
 
 /// The terms of a lease. After a 503 or a lost connection, send the same terms again, through any node.
@@ -150,7 +150,7 @@ impl From<LeaseError> for Failure {
 pub(super) async fn acquire(
     Coordinator(caller): Coordinator,
     State(api): State<Api>,
-    Services { leases, .. }: Services,
+    Clients { leases, .. }: Clients,
     Path(name): Path<String>,
     Query(Waiting { wait }): Query<Waiting>,
     JsonBody(AcquireLease { ttl_ms, holder, secret }): JsonBody<AcquireLease>,
@@ -182,7 +182,7 @@ pub(super) async fn acquire(
 pub(super) async fn renew(
     _coordinator: Coordinator,
     State(api): State<Api>,
-    Services { leases, .. }: Services,
+    Clients { leases, .. }: Clients,
     Path(name): Path<String>,
     JsonBody(LeaseProof { token, secret }): JsonBody<LeaseProof>,
 ) -> Result<Response, Failure> {
@@ -206,7 +206,7 @@ pub(super) async fn renew(
 pub(super) async fn release(
     _coordinator: Coordinator,
     State(api): State<Api>,
-    Services { leases, .. }: Services,
+    Clients { leases, .. }: Clients,
     Path(name): Path<String>,
     JsonBody(LeaseProof { token, secret }): JsonBody<LeaseProof>,
 ) -> Result<Response, Failure> {
@@ -226,7 +226,7 @@ pub(super) async fn release(
 pub(super) async fn list(
     _observer: Observer,
     State(api): State<Api>,
-    Services { leases, .. }: Services,
+    Clients { leases, .. }: Clients,
     Query(OfClass { class }): Query<OfClass>,
 ) -> Result<Json<LeaseList>, Failure> {
     let views = bounded(&api, false, Box::pin(leases.list(class.as_deref().unwrap_or(DEFAULT_CLASS)))).await?;

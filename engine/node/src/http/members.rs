@@ -1,6 +1,6 @@
 //! The members of the brokers' cluster.
 //!
-//! Uses [`crate::members`]. Tests: `engine/node/tests/node/members.rs`.
+//! Uses [`crate::cluster::members`]. Tests: `engine/node/tests/node/members.rs`.
 
 use axum::Json;
 use axum::extract::{Path, State};
@@ -10,7 +10,7 @@ use coordproto::members::Retired;
 use super::auth::Operator;
 use super::error::ApiError;
 use super::{Api, Plane};
-use crate::members::Error;
+use crate::cluster::members::Error;
 
 /// Removes a stopped member from the brokers' cluster. Its replicas move to the member that replaces it.
 #[utoipa::path(post, path = "/members/{member}/retire", operation_id = "retire_member", tag = "fleet",
@@ -24,7 +24,7 @@ pub(super) async fn retire(
     _connected: Plane,
     Path(member): Path<String>,
 ) -> Result<Json<Retired>, ApiError> {
-    let members = api.0.members.lock().clone().ok_or_else(|| {
+    let members = api.service(|services| services.members.clone()).ok_or_else(|| {
         ApiError::new(StatusCode::CONFLICT, "no_cluster").detail("the node file has no stream.cluster")
     })?;
     members.retire(&member, &by).await.map(Json).map_err(|error| match error {

@@ -1,6 +1,6 @@
 //! The metrics of this process, in Prometheus's text format.
 //!
-//! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crate::metrics`. Tests:
+//! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crate::observe::metrics`. Tests:
 //! `engine/node/tests/node/metrics.rs`, and in this file.
 
 use axum::extract::Request;
@@ -11,7 +11,7 @@ use coordproto::fault::Kind;
 
 use super::Api;
 use super::error::Code;
-use crate::metrics::{Page, node};
+use crate::observe::metrics::{Page, node};
 
 /// Renders the metrics.
 pub type Render = Box<dyn Fn() -> String + Send + Sync>;
@@ -20,7 +20,7 @@ pub type Render = Box<dyn Fn() -> String + Send + Sync>;
 ///
 /// `/metrics` adds the gauges that an [`Api`] reads at each scrape.
 pub fn install() -> Option<Render> {
-    let handle = crate::metrics::install()?;
+    let handle = crate::observe::metrics::install()?;
     Some(Box::new(move || {
         handle.run_upkeep();
         handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
@@ -39,13 +39,13 @@ impl Api {
     }
 
     fn show_process(&self, page: &mut Page) {
-        let is_starting = self.0.waiting_for.lock().is_some();
+        let is_starting = self.0.progress.lock().waiting_for.is_some();
         page.set(&node::BUILD_INFO, &[&self.0.node, env!("CARGO_PKG_VERSION")], 1.0);
         page.set(&node::START_TIME, &[], self.0.started_at.as_second() as f64);
         page.set(&node::STARTING, &[], is_starting.into());
         page.set(&node::READY, &[], self.probe().not_ready().is_none().into());
         page.set(&node::DRAINING, &[], self.is_draining().into());
-        page.set(&node::LOG_LINES_DROPPED, &[], crate::log::dropped() as f64);
+        page.set(&node::LOG_LINES_DROPPED, &[], crate::observe::log::dropped() as f64);
         let faults = self.faults().all();
         for kind in Kind::ALL {
             page.set(&node::FAULTS, &[kind.name()], faults.iter().filter(|fault| fault.kind == *kind).count() as f64);
@@ -61,7 +61,8 @@ impl Api {
     }
 
     fn show_seats(&self, page: &mut Page) {
-        let (seats, waits) = (self.0.seats.lock().clone(), self.0.waits.lock().clone());
+        let seats = self.0.progress.lock().seats.clone();
+        let waits = seats.as_ref().map(|_| self.waits());
         if let Some(seats) = seats {
             page.set(&node::SEATS_HELD, &[], seats.host.status().borrow().seats as f64);
             page.set(&node::TURNS_RUNNING, &[], *seats.activity.turns().borrow() as f64);

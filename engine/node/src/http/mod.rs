@@ -32,6 +32,7 @@ mod problem;
 pub(crate) mod runs;
 pub(crate) mod secrets;
 pub mod server;
+pub(crate) mod services;
 pub(crate) mod stream;
 pub(crate) mod tls;
 mod trust;
@@ -63,16 +64,16 @@ use utoipa_axum::routes;
 use self::auth::Tokens;
 pub use self::error::ApiError;
 use self::metrics::Render;
-use crate::activity::Activity;
-use crate::backup::Site;
+use self::services::Services;
+use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::control::{Control, Dependencies};
-use crate::faults::Faults;
-use crate::members::Members;
-use crate::metrics::Sources;
+use crate::observe::activity::Activity;
+use crate::observe::faults::Faults;
+use crate::observe::metrics::Sources;
+use crate::observe::waits::Waits;
 use crate::seats;
 use crate::seats::watchdog::Beat;
-use crate::waits::Waits;
+use crate::support::race::unless;
 
 /// How long a request may take, its body included.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -108,32 +109,32 @@ struct Inner {
     anonymous_read: bool,
     ingress: bool,
     started_at: Timestamp,
-    /// `None` before the node is connected, and after its control plane has stopped.
-    control: watch::Sender<Option<Control>>,
+    /// `None` while the node has no store.
+    services: watch::Sender<Option<Services>>,
+    progress: Mutex<Progress>,
     draining: AtomicBool,
     /// Apart, so that a flood of webhooks refuses no message.
     storing_messages: overload::Storing,
     storing_webhooks: overload::Storing,
-    /// What the node waits for before it can work.
-    waiting_for: Mutex<Option<String>>,
-    /// The broker that the node runs.
-    broker: Mutex<Option<watch::Receiver<ServerState>>>,
+
     /// Whether the node is in the fleet's list of nodes.
     present: watch::Sender<bool>,
-    /// The node's seat host. `None` on a node without seats.
-    seats: Mutex<Option<SeatHost>>,
-    /// Why its seats wait. `None` on a node without seats.
-    waits: Mutex<Option<Waits>>,
-    /// The members of its cluster. `None` on a node without one.
-    members: Mutex<Option<Members>>,
+    /// Why its seats wait.
+    waits: Waits,
     faults: Faults,
     confirmed: trust::Confirmed,
-    /// What backups are taken from. `None` while the node has no store.
-    site: Mutex<Option<Site>>,
-    /// What serves leases and charges. `None` while the node has no store.
-    services: Mutex<Option<coordination::Services>>,
+
     metrics: Option<Render>,
     sources: Sources,
+}
+
+/// How far the start has come. The probes answer before there are [`Services`].
+#[derive(Default)]
+struct Progress {
+    waiting_for: Option<String>,
+    /// The broker that the node runs.
+    broker: Option<watch::Receiver<ServerState>>,
+    seats: Option<SeatHost>,
 }
 
 /// What `/health` says about a node's seats.
@@ -154,6 +155,7 @@ impl Api {
         let started_at = env.wall();
         Api(Arc::new(Inner {
             faults: Faults::new(env.clone()),
+            waits: Waits::new(env.clone()),
             confirmed: trust::Confirmed::default(),
             env,
             node,
@@ -161,18 +163,12 @@ impl Api {
             anonymous_read,
             ingress,
             started_at,
-            control: watch::Sender::new(None),
+            services: watch::Sender::new(None),
+            progress: Mutex::default(),
             draining: AtomicBool::new(false),
             storing_messages: overload::Storing::default(),
             storing_webhooks: overload::Storing::default(),
-            waiting_for: Mutex::default(),
-            broker: Mutex::default(),
             present: watch::Sender::new(false),
-            seats: Mutex::default(),
-            waits: Mutex::default(),
-            site: Mutex::default(),
-            services: Mutex::default(),
-            members: Mutex::default(),
             metrics,
             sources: Sources::default(),
         }))
@@ -180,44 +176,37 @@ impl Api {
 
     /// Answers with the control plane from now on.
     pub fn connect(&self, control: Control) {
-        let Dependencies { env, plane, local, keyring, runtime } = control.deps();
-        *self.0.services.lock() = Some(coordination::Services::new(env, plane, runtime));
-        let (env, plane, keyring) = (env.clone(), plane.clone(), keyring.clone());
-        self.serve_backups(Some(Site { env, plane, local: Some(local.clone()), keyring }));
-        self.0.control.send_replace(Some(control));
+        self.serve(Services::all(control, None));
+    }
+
+    /// Answers with these services from now on.
+    pub(crate) fn serve(&self, services: Services) {
+        self.0.services.send_replace(Some(services));
     }
 
     /// Answers without the control plane from now on, because it stops. Only the probes work then.
     pub fn disconnect(&self) {
-        self.0.control.send_replace(None);
-        self.serve_backups(None);
-        *self.0.services.lock() = None;
-        *self.0.members.lock() = None;
+        self.0.services.send_replace(None);
     }
 
     /// Shows the state of the node's own broker in `/health`.
     pub fn watch_broker(&self, state: watch::Receiver<ServerState>) {
-        *self.0.broker.lock() = Some(state);
+        self.0.progress.lock().broker = Some(state);
     }
 
     /// Shows the node's seats in `/health`.
     pub fn watch_seats(&self, seats: SeatHost) {
-        *self.0.seats.lock() = Some(seats);
+        self.0.progress.lock().seats = Some(seats);
     }
 
     /// The age of the seat host's last beat. `None` while no host runs.
     pub(crate) fn stall_lag(&self) -> Option<std::time::Duration> {
-        self.0.seats.lock().as_ref().and_then(|seats| seats.beat.age())
+        self.0.progress.lock().seats.as_ref().and_then(|seats| seats.beat.age())
     }
 
-    /// Shows in `/health` why the node's seats wait.
-    pub(crate) fn watch_waits(&self, waits: Waits) {
-        *self.0.waits.lock() = Some(waits);
-    }
-
-    /// Lets operators change the members of the node's cluster.
-    pub(crate) fn offer_members(&self, members: Members) {
-        *self.0.members.lock() = Some(members);
+    /// Why the node's seats wait, as `/health` shows it.
+    pub(crate) fn waits(&self) -> &Waits {
+        &self.0.waits
     }
 
     /// The faults that `/health` names.
@@ -237,7 +226,7 @@ impl Api {
 
     /// Says in `/health` what the node waits for.
     pub fn wait_for(&self, what: Option<String>) {
-        *self.0.waiting_for.lock() = what;
+        self.0.progress.lock().waiting_for = what;
     }
 
     /// Takes the node out of rotation, before it stops.
@@ -246,18 +235,32 @@ impl Api {
     }
 
     fn control(&self) -> Option<Control> {
-        self.0.control.borrow().clone()
+        self.service(|services| services.control.clone())
+    }
+
+    fn service<T>(&self, select: impl FnOnce(&Services) -> Option<T>) -> Option<T> {
+        self.0.services.borrow().as_ref().and_then(select)
+    }
+
+    /// Waits until the API has its control plane, or until it has none.
+    async fn until_connected(&self, connected: bool) {
+        let is_so = |services: &Option<Services>| services.as_ref().is_some_and(|it| it.control.is_some()) == connected;
+        // The sender lives as long as the API.
+        drop(self.0.services.subscribe().wait_for(is_so).await);
+    }
+
+    /// The answer of a route whose service the node does not have now.
+    fn not_serving(&self) -> ApiError {
+        if self.is_draining() {
+            return draining();
+        }
+        let what = self.0.progress.lock().waiting_for.clone().unwrap_or_else(|| "its start".to_owned());
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "starting").detail(format!("the node waits for {what}"))
     }
 
     /// Runs a long request, unless the node stops first. The node's exit does not wait for it.
     async fn while_connected<T>(&self, work: impl Future<Output = T>) -> Result<T, ApiError> {
-        let mut control = self.0.control.subscribe();
-        // The sender lives as long as the API.
-        let disconnected = async { drop(control.wait_for(Option::is_none).await) };
-        tokio::select! {
-            result = work => Ok(result),
-            () = disconnected => Err(draining()),
-        }
+        unless(self.until_connected(false), work).await.ok_or_else(draining)
     }
 
     fn is_draining(&self) -> bool {
@@ -375,14 +378,7 @@ impl FromRequestParts<Api> for Plane {
 
 impl Plane {
     fn of(api: &Api) -> Result<Plane, ApiError> {
-        let waiting = || {
-            if api.is_draining() {
-                return draining();
-            }
-            let what = api.0.waiting_for.lock().clone().unwrap_or_else(|| "its start".to_owned());
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "starting").detail(format!("the node waits for {what}"))
-        };
-        api.control().map(Plane).ok_or_else(waiting)
+        api.control().map(Plane).ok_or_else(|| api.not_serving())
     }
 }
 

@@ -15,8 +15,8 @@ use super::Plane;
 use super::auth::Operator;
 use super::error::ApiError;
 use super::extract::JsonBody;
-use crate::brake;
 use crate::control::Control;
+use crate::seats::brake;
 use crate::seats::{self, PauseError, Paused};
 
 /// Why a seat is paused.

@@ -22,7 +22,6 @@ use utoipa::ToSchema;
 use super::Api;
 use super::error::ApiError;
 use crate::plane::on;
-use crate::waits::Waits;
 
 /// What a node concluded about itself.
 #[derive(Serialize, ToSchema)]
@@ -101,7 +100,7 @@ impl Api {
     }
 
     pub(super) fn broker_fault(&self) -> Option<String> {
-        let own = self.0.broker.lock().as_ref().map(|state| state.borrow().clone());
+        let own = self.0.progress.lock().broker.as_ref().map(|state| state.borrow().clone());
         match (own, self.control()) {
             (Some(ServerState::Restarting { why, .. }), _) => Some(why),
             (_, Some(control)) if !control.deps().plane.broadcast().is_connected() => Some("no connection".to_owned()),
@@ -115,8 +114,9 @@ impl Api {
     responses((status = 200, body = Health))
 )]
 pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
-    let (probe, control, seats) = (api.probe(), api.control(), api.0.seats.lock().clone());
-    let seats_waiting = api.0.waits.lock().as_ref().map(Waits::counts);
+    let (probe, control, seats) = (api.probe(), api.control(), api.0.progress.lock().seats.clone());
+    let waiting_for = api.0.progress.lock().waiting_for.clone();
+    let seats_waiting = seats.as_ref().map(|_| api.waits().counts());
     let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());
     let faults = api.faults().all();
     Json(Health {
@@ -145,7 +145,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
         stall_lag_seconds: seats.as_ref().and_then(|seats| seats.beat.age()).map(|age| age.as_secs_f64()),
         unproven_seconds: seats.map(|seats| seats.activity.longest_end().as_secs_f64()),
         faults,
-        waiting_for: api.0.waiting_for.lock().clone(),
+        waiting_for,
         broker_fault: api.broker_fault(),
         store_fault: control.and_then(|control| control.deps().local.fault()).map(|fault| fault.to_string()),
     })
@@ -159,7 +159,8 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     )
 )]
 pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, Json<Readiness>) {
-    let withholds = !api.0.ingress && api.0.seats.lock().as_ref().is_some_and(|it| it.host.withholds_admission());
+    let withholds =
+        !api.0.ingress && api.0.progress.lock().seats.as_ref().is_some_and(|it| it.host.withholds_admission());
     match api.probe().not_working(withholds) {
         None => (StatusCode::OK, Json(Readiness { ready: true, reason: None })),
         reason => (StatusCode::SERVICE_UNAVAILABLE, Json(Readiness { ready: false, reason })),

@@ -1,6 +1,6 @@
 //! The messages that the schedules have sent.
 //!
-//! Uses [`crate::runs`]. Tests: `engine/node/tests/node/together/roles.rs`.
+//! Uses [`crate::duties::runs`]. Tests: `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use super::auth::Reader;
 use super::error::ApiError;
 use super::extract::{self, Warnings};
 use crate::control::Dependencies;
+use crate::duties::runs::{Error, Gathered, gather};
 use crate::local::EventQuery;
-use crate::runs::{Error, Gathered, gather};
 
 /// Selects runs.
 #[derive(Deserialize, IntoParams)]

@@ -17,7 +17,7 @@ use super::error::ApiError;
 use super::problem::Problem;
 use crate::control::lost_key::{self, ForgetError, Forgotten};
 use crate::control::{Author, AuthorKind, Rekeyed, SECRETS_COUNT, SecretError};
-use crate::values::entered;
+use crate::runtime::values::entered;
 
 impl From<SecretError> for ApiError {
     fn from(error: SecretError) -> ApiError {

@@ -26,6 +26,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::tls::Certificate;
+use crate::support::race::unless;
 
 /// How long a client may take to send its headers, the wait between two requests included.
 pub const HEADERS_WITHIN: Duration = Duration::from_secs(15);
@@ -131,10 +132,8 @@ async fn accept(
             Some(acceptor) => {
                 let (env, mut accepting) = (env.clone(), accepting.subscribe());
                 tasks::spawn(async move {
-                    let handshake = tokio::select! {
-                        ended = env.within(env.now() + HANDSHAKE_WITHIN, acceptor.accept(stream)) => ended,
-                        _ = accepting.changed() => return,
-                    };
+                    let accept = env.within(env.now() + HANDSHAKE_WITHIN, acceptor.accept(stream));
+                    let Some(handshake) = unless(accepting.changed(), accept).await else { return };
                     match handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                         Ok(stream) => answer(Box::new(stream), peer, app, watcher, headers_within).await,
                         Err(error) => tracing::debug!(%error, "http_handshake_failed"),

@@ -1,7 +1,7 @@
 //! `GET /events/stream`: this node's events and the views of the operators' routes, as server-sent events.
 //!
 //! One task for each client takes the next message only when the connection has room, so a slow client gets the newest view.
-//! Uses [`crate::views`] and the cursors of [`crate::local`]. Tests: `engine/node/tests/node/live.rs`.
+//! Uses [`crate::http::services::views`] and the cursors of [`crate::local`]. Tests: `engine/node/tests/node/live.rs`.
 
 mod events;
 pub(crate) mod message;
@@ -35,6 +35,7 @@ use self::readings::{Readings, Refusal};
 use super::auth::{Denied, Reader, Viewer};
 use super::server::Peer;
 use super::{Api, ApiError};
+use crate::support::race::unless;
 
 /// The most streams at once. They take no place of another request.
 const STREAMS_MAX: usize = 64;
@@ -163,7 +164,8 @@ pub(super) async fn stream(
             Some(refusal) => view::denied(&env, name, refusal),
             None => {
                 let watch = readings.watch(name, seat.as_deref().unwrap_or_default());
-                let watch = watch.ok_or_else(|| busy(format!("{} views of seats", crate::views::VIEWS_MAX)))?;
+                let watch =
+                    watch.ok_or_else(|| busy(format!("{} views of seats", crate::http::services::views::VIEWS_MAX)))?;
                 view::frames(env.clone(), name, watch, reader.has_token())
             }
         });
@@ -188,11 +190,9 @@ pub(super) async fn stream(
 
 /// Sends frames until the node stops or the client stalls.
 async fn feed(api: Api, frames: BoxStream<'static, Frame>, sender: mpsc::Sender<Frame>, peer: Option<Peer>) {
-    let mut control = api.0.control.subscribe();
     let disconnected = async {
-        // The sender lives as long as the API.
-        drop(control.wait_for(Option::is_some).await);
-        drop(control.wait_for(Option::is_none).await);
+        api.until_connected(true).await;
+        api.until_connected(false).await;
     };
     let server_stops = async {
         match &peer {
@@ -201,10 +201,7 @@ async fn feed(api: Api, frames: BoxStream<'static, Frame>, sender: mpsc::Sender<
         }
     };
     let end = async {
-        tokio::select! {
-            () = disconnected => {}
-            () = server_stops => {}
-        }
+        unless(disconnected, server_stops).await;
     };
     pump(&api.0.env, frames, sender, end, || peer.iter().for_each(Peer::cut_off)).await;
 }

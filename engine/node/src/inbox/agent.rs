@@ -1,30 +1,22 @@
 //! What runs the turns of a seat, and the node's own agents.
 //!
-//! Uses [`crate::turn`] and [`crate::brake`]. Tests: `turn/tests`.
+//! Uses [`crate::turn`] and [`crate::seats::brake`]. Tests: `turn/tests`.
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 
-use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::Outcome;
 use futures_util::future::{FutureExt, pending};
 
-use crate::activity::Activity;
-use crate::brake::Brakes;
-use crate::seats::Seat;
-use crate::turn::{Journal, Pace, Spent, Stop, Turns};
+use crate::observe::activity::Activity;
+use crate::seats::brake::Brakes;
+use crate::support::race::unless;
+use crate::turn::{Attempt, Stop, Turns};
 
 /// What runs the turns of a seat.
 pub(crate) trait Agent {
-    /// One attempt at a turn with these deliveries.
-    async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-        pace: &Pace<'_>,
-    ) -> Result<Outcome, Stop>;
+    /// One attempt at a turn.
+    async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop>;
 }
 
 /// The agents of a node: a turn runs under the crash brake, and counts as the node's activity.
@@ -36,14 +28,8 @@ pub(crate) struct Agents {
 }
 
 impl Agent for Agents {
-    async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-        pace: &Pace<'_>,
-    ) -> Result<Outcome, Stop> {
+    async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
+        let Attempt { seat, pace, .. } = attempt;
         let (_running, mark) = (self.activity.turn(), pace.mark());
         let at_work = async {
             mark.is_due().await;
@@ -55,13 +41,9 @@ impl Agent for Agents {
             if pace.is_urgent() || self.brakes.suspects(seat.handle()) {
                 pace.until_marked().await;
             }
-            AssertUnwindSafe(self.turns.attempt(seat, deliveries, journal, spent, pace)).catch_unwind().await
+            AssertUnwindSafe(self.turns.attempt(attempt)).catch_unwind().await
         };
-        let turn = tokio::select! {
-            biased;
-            never = at_work => match never {},
-            turn = turn => turn,
-        };
+        let turn = unless(at_work, turn).await.expect("the mark never ends");
         let ended =
             turn.unwrap_or_else(|_| Err(Stop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
         if matches!(ended, Ok(_) | Err(Stop::Failed { .. } | Stop::Refused(_))) {

@@ -9,11 +9,13 @@ use coordproto::record::delivery::FailedTurns;
 use coordproto::record::journal::Turn;
 use coordproto::record::outcome::Outcome;
 use coordproto::wait::Reason;
+use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::slots::table::Row;
 
-use super::{Retry, Shared};
+use super::Shared;
 use crate::plane::{Plane, on};
+use crate::support::race::unless;
 use crate::turn::{Mark, Stop};
 
 /// How many turns may fail with the same first delivery.
@@ -96,15 +98,12 @@ impl Attempts {
 
     /// As [`Attempts::begin`], when the mark is due. It tries again until the attempt is over.
     pub(super) async fn begin_beside(&mut self, shared: &Shared, seat: &str, first: &str, mark: Mark<'_>) {
-        let (Shared { env, plane, waits, .. }, mut retry) = (shared, Retry::default());
+        let (Shared { env, plane, waits, .. }, mut retry) = (shared, Backoff::default());
         while mark.is_due().await {
             let Err(error) = self.begin(env, plane, seat, first).await else { return };
             tracing::warn!(seat, %error, "turn_not_recorded");
             waits.set(seat, Reason::Store, &error.to_string());
-            tokio::select! {
-                () = retry.wait(env) => {}
-                () = mark.until_over() => {}
-            }
+            unless(mark.until_over(), retry.wait(env)).await;
         }
     }
 
@@ -161,15 +160,9 @@ impl Attempts {
     /// Takes back that the attempt was counted as failed. The end of the lease cuts it off.
     async fn spare(&mut self, env: &Env, plane: &Plane) {
         let (Some(begun), Some(number)) = (&self.failed, self.running) else { return };
-        let mut retry = Retry::default();
-        let spared = loop {
-            match on!(plane, store => store.inbox().spare(begun, number).await) {
-                Ok(spared) => break spared,
-                Err(error) => tracing::warn!(seat = begun.record.seat, %error, "turn_not_recorded"),
-            }
-            retry.wait(env).await;
-        };
-        (self.failed, self.running) = (Some(spared), None);
+        let spare = || async { on!(plane, store => store.inbox().spare(begun, number).await) };
+        let failed = |error| tracing::warn!(seat = begun.record.seat, %error, "turn_not_recorded");
+        (self.failed, self.running) = (Some(Backoff::default().retry(env, spare, failed).await), None);
     }
 
     fn failures(&self, first: &str) -> usize {
@@ -184,16 +177,10 @@ impl Attempts {
 
 /// Takes back that a turn was counted as failed. The node lost the seat during the turn, so its deliveries are not at fault.
 pub(super) async fn spare_cut_off(env: Env, plane: Plane, seat: String, turn: u64) {
-    let (mut retry, until) = (Retry::default(), env.now() + SPARE_WITHIN);
-    let spare = async || {
+    let spare = || async {
         let known = on!(&plane, store => store.inbox().failed_turns(&seat).await)?;
         on!(&plane, store => store.inbox().spare(&known, turn).await)
     };
-    while let Err(error) = spare().await {
-        tracing::debug!(seat, %error, "failed_turn_not_taken_back");
-        if env.now() >= until {
-            return;
-        }
-        retry.wait(&env).await;
-    }
+    let failed = |error: Error| tracing::debug!(seat, %error, "failed_turn_not_taken_back");
+    unless(env.sleep(SPARE_WITHIN), Backoff::default().retry(&env, spare, failed)).await;
 }

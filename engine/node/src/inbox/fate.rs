@@ -6,9 +6,9 @@ use coordproto::record::outcome::{End, Outcome};
 use engine::election;
 use engine::env::Env;
 
-use crate::channels;
+use crate::mail::channels;
+use crate::mail::post::{Found, announce, find, subject};
 use crate::plane::{Plane, on};
-use crate::post::{Found, announce, find, subject};
 
 /// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
 pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
@@ -52,7 +52,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
 }
 
 /// Removes the journal of a turn that was given up, once all of its deliveries have an outcome.
-pub(super) async fn remove_journal(plane: &Plane, seat: &str, turn: &Turn) -> Result<(), Error> {
+pub(crate) async fn remove_journal(plane: &Plane, seat: &str, turn: &Turn) -> Result<(), Error> {
     for id in &turn.deliveries {
         match find(plane, seat, id).await? {
             Found::Waiting(_) => return Ok(()),

@@ -6,15 +6,16 @@
 use coordproto::answer::Error;
 use coordproto::record::delivery::Waiting;
 use coordproto::record::outcome::Outcome;
+use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::slots::table::Row;
 use engine::tasks;
 use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
-use crate::channels;
+use crate::mail::channels;
 use crate::plane::{Plane, on};
-use crate::retry::Retry;
+use crate::support::race::unless;
 
 /// The removals of one seat that wait for a burst.
 #[derive(Default)]
@@ -43,18 +44,17 @@ impl Removals {
         let (stores, stored) = oneshot::channel::<()>();
         let ((_hold, held), (removes, removed)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
         tasks::detach(async move {
+            let seat = rows.first().map(|row| &*row.record.seat);
+            let failed = |error| tracing::warn!(seat, %error, "turn_not_recorded");
             if later {
                 plane.bursts().next_step().await;
             }
-            until_answered(&env, &rows, || conclude(&plane, &rows, &outcome)).await;
+            Backoff::default().retry(&env, || conclude(&plane, &rows, &outcome), failed).await;
             drop((stores, outcome));
             if later {
-                tokio::select! {
-                    _ = held => {}
-                    () = plane.bursts().next_second() => {}
-                }
+                unless(held, plane.bursts().next_second()).await;
             }
-            until_answered(&env, &rows, || remove(&env, &plane, &rows)).await;
+            Backoff::default().retry(&env, || remove(&env, &plane, &rows), failed).await;
             drop(removes);
         });
         self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
@@ -71,18 +71,6 @@ impl Removals {
         for removed in pending {
             let _ended = removed.await;
         }
-    }
-}
-
-async fn until_answered<F: Future<Output = Result<(), Error>>>(
-    env: &Env,
-    rows: &[Row<Waiting>],
-    write: impl Fn() -> F,
-) {
-    let mut retry = Retry::default();
-    while let Err(error) = write().await {
-        tracing::warn!(seat = rows.first().map(|row| &*row.record.seat), %error, "turn_not_recorded");
-        retry.wait(env).await;
     }
 }
 

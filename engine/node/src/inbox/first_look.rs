@@ -5,13 +5,13 @@
 use std::sync::Arc;
 
 use coordproto::answer::{Cause, Unknown};
+use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::plane::{Plane, on};
-use crate::retry::Retry;
 
 /// Fewer seats read their own inboxes, because the shared request names every delivery of the fleet.
 const SEATS_MIN: usize = 8;
@@ -47,7 +47,7 @@ async fn look(env: Env, plane: Plane, asked: Arc<Mutex<Vec<Asked>>>) {
     plane.bursts().next().await;
     tokio::task::yield_now().await;
     let asked = std::mem::take(&mut *asked.lock());
-    let mut retry = Retry::default();
+    let mut retry = Backoff::default();
     for _ in 0..TRIES {
         if asked.iter().filter(|(_, answer)| !answer.is_closed()).count() < SEATS_MIN {
             return;

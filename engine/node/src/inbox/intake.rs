@@ -4,7 +4,7 @@
 //! slot `inbox`. Tests: `intake/tests.rs`, `inbox/tests/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
 
 pub(crate) mod body;
-pub(super) mod proof;
+pub(crate) mod proof;
 mod senders;
 #[cfg(test)]
 mod tests;
@@ -19,10 +19,10 @@ use hyper::HeaderMap;
 use self::body::{BadBody, Body};
 use self::senders::Read;
 use super::skips::skipped;
-use super::{Skips, announce, ingress, subject};
-use crate::channels;
+use super::{HOOKS, Skips, announce, subject};
 use crate::local::payload::SkipReason;
-use crate::metrics::node::INTAKE_REFUSED;
+use crate::mail::channels;
+use crate::observe::metrics::node::INTAKE_REFUSED;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 
@@ -115,7 +115,7 @@ pub(crate) async fn webhook(
         let text_bytes = serde_json::to_vec(&body.text()).expect("a text has a JSON form").len();
         let posted = posted.named(env.random());
         stored(on!(plane, store => store.inbox().offer_webhook(&posted, text_bytes + DELIVERY_BYTES).await))?;
-        announce(plane, ingress::SUBJECT, None).await;
+        announce(plane, HOOKS, None).await;
         Ok(Received::Stored)
     };
     received.await.inspect_err(Refusal::count)

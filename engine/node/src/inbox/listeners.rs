@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use coordproto::record::delivery::Announcement;
+use engine::broadcast::Message;
 use engine::env::Env;
 use engine::tasks::{self, Task};
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ use parking_lot::Mutex;
 use super::wake::{Wake, listen};
 use super::{SUBJECT, subject};
 use crate::plane::Plane;
-use crate::retry::Retry;
+use crate::plane::ask::Topic;
 
 /// This many seats of a node always get a subscription of their own.
 const OWN_MIN: usize = 1024;
@@ -92,27 +93,18 @@ impl Listeners {
 
 /// As [`listen`], for all `seats`.
 async fn listen_for_all(env: Env, plane: Plane, seats: Arc<Mutex<Seats>>) {
-    let mut retry = Retry::default();
-    loop {
-        let listener = plane.broadcast().listen_below(SUBJECT).await;
-        {
-            let mut seats = seats.lock();
-            seats.has_begun = true;
-            seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
+    let heard = |heard: Option<(String, Message)>| {
+        let mut seats = seats.lock();
+        seats.has_begun = true;
+        let Some((seat, message)) = heard else {
+            return seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
+        };
+        if let Some(wake) = seats.wakes.get(&seat).and_then(Weak::upgrade) {
+            wake.tell(Announcement::decode(&message.payload));
         }
-        match listener {
-            Ok(mut listener) => {
-                while let Some((seat, message)) = listener.next_named().await {
-                    let wake = seats.lock().wakes.get(&seat).and_then(Weak::upgrade);
-                    if let Some(wake) = wake {
-                        wake.tell(Announcement::decode(&message.payload));
-                    }
-                }
-            }
-            Err(unknown) => tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard"),
-        }
-        retry.wait(&env).await;
-    }
+    };
+    let not_heard = |unknown| tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard");
+    Topic(&env, plane.broadcast(), &format!("{SUBJECT}.*")).hear(heard, not_heard).await;
 }
 
 #[cfg(test)]

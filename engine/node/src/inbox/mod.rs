@@ -1,25 +1,19 @@
 //! How deliveries reach the seats of this node, and leave their inboxes.
 //!
-//! [`work`](Inboxes::work) is the loop of one held seat, in `worker.rs`. One node of the fleet verifies all webhooks ([`ingress`]), one sends the
-//! messages of schedules ([`schedule`]), and one deletes what is left over ([`maintenance`]). Uses the slot `inbox`, whose
+//! [`work`](Inboxes::work) is the loop of one held seat, in `worker.rs`. Uses the slot `inbox`, whose
 //! deliveries are records: decision 26 in `docs/decisions`. Tests: `inbox/tests.rs`.
 
 mod agent;
 mod announced;
 mod attempts;
-mod duty;
-mod expiry;
 mod fate;
 mod finish;
 mod first_look;
-pub mod ingress;
 pub(crate) mod intake;
 mod listeners;
-pub mod maintenance;
+mod released;
 mod rest;
-mod retries;
-pub mod schedule;
-mod signature;
+pub(crate) mod signature;
 mod skips;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -31,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::answer::{Cause, Error};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
@@ -43,28 +37,26 @@ use tokio::sync::Semaphore;
 
 use self::agent::Agent;
 pub(crate) use self::agent::Agents;
-pub(crate) use self::fate::discard;
+pub(crate) use self::fate::{discard, remove_journal};
 use self::first_look::FirstLook;
 use self::listeners::Listeners;
+pub use self::released::{ingress, maintenance, schedule};
 pub(crate) use self::skips::Skips;
-use self::wake::{Wake, listen};
+pub(crate) use self::wake::{Wake, listen};
 use self::worker::Worker;
+pub(crate) use crate::mail::post::{Found, find};
+use crate::mail::post::{SUBJECT, announce, subject};
+use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
-pub(crate) use crate::post::{Found, find};
-use crate::post::{SUBJECT, announce, subject};
-use crate::retry::Retry;
-use crate::runtime::{Applied, Runtime};
+use crate::runtime::Runtime;
 use crate::seats::Seat;
-use crate::turn::{Ended, Journal, Pace, Spent, Stop};
-use crate::waits::Waits;
+use crate::turn::{Attempt, Ended, Stop};
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
-const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
+pub(crate) const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
 
-/// Whether the fleet has no newer company than this one. A quorum confirms that, because its callers delete.
-async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, Unknown> {
-    Ok(plane.confirmed_epoch().await? == Some(applied.epoch))
-}
+/// Where the node that verifies webhooks hears of new ones.
+pub(crate) const HOOKS: &str = "hooks";
 
 /// The inboxes of the seats that this node holds. Clones share them.
 #[derive(Clone)]
@@ -175,14 +167,7 @@ impl Inboxes {
 struct Given<'a, R>(&'a Env, R);
 
 impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given<'_, R> {
-    async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        _: &mut Journal<'_>,
-        _: &mut Spent,
-        pace: &Pace<'_>,
-    ) -> Result<Outcome, Stop> {
+    async fn attempt(&self, Attempt { seat, deliveries, pace, .. }: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
         // It may have any effect.
         pace.until_marked().await;
         match (self.1)(seat.clone(), deliveries.to_vec()).await {
@@ -204,7 +189,7 @@ impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given
 /// # Errors
 /// An invalid or too large delivery, before anything is sent. Unknown: send it again, with the same id.
 pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    crate::post::send(plane, seat, delivery).await
+    crate::mail::post::send(plane, seat, delivery).await
 }
 
 /// Puts a dead letter back into its seat's inbox. Returns whether there was one.

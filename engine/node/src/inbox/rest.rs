@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::record::budget::Scope;
+use engine::backoff::Backoff;
 use engine::slots::budgets::Refused;
 use engine::tasks::Task;
 use tokio::sync::{SemaphorePermit, watch};
 
-use super::{Retry, Shared, Wake, valve};
+use super::{Shared, Wake, valve};
 use crate::plane::on;
 use crate::runtime::Applied;
 use crate::seats::Seat;
+use crate::support::race::unless;
 
 /// The longest wait between two looks at the wall clock, which an operator may set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
@@ -42,13 +44,13 @@ pub(super) struct Rest<'a> {
     seat: &'a Seat,
     wake: &'a Wake,
     company: watch::Receiver<Option<Arc<Applied>>>,
-    retry: Retry,
+    retry: Backoff,
     shows_cap: Option<Task<()>>,
 }
 
 impl<'a> Rest<'a> {
     pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Rest<'a> {
-        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Retry::default(), shows_cap: None }
+        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Backoff::default(), shows_cap: None }
     }
 
     /// Waits until the seat may start a turn. `None` when the node gives the seat up.
@@ -67,11 +69,7 @@ impl<'a> Rest<'a> {
                 }
             }
         };
-        let permit = tokio::select! {
-            biased;
-            () = ended(seat) => return None,
-            permit = admitted => permit,
-        };
+        let permit = unless(ended(seat), admitted).await?;
         self.company.mark_unchanged();
         Some(permit)
     }
@@ -81,31 +79,22 @@ impl<'a> Rest<'a> {
         let (Shared { env, waits, .. }, seat) = (self.shared, self.seat);
         // A closed valve says nothing about the cause of a retry.
         if !matches!(next, Next::Retry | Next::Window(_)) {
-            self.retry = Retry::default();
+            self.retry = Backoff::default();
         }
         let pause = async {
             match &next {
                 Next::Read => {}
                 Next::Announced => self.wake.until_heard().await,
                 Next::After(wait) => env.sleep(*wait).await,
-                Next::Retry => tokio::select! {
-                    () = self.retry.wait(env) => {}
-                    _ = self.company.changed() => {}
-                },
+                Next::Retry => drop(unless(self.company.changed(), self.retry.wait(env)).await),
                 Next::Window(wait) => {
                     drop(self.shows_cap.replace(valve::show(env, waits, seat.handle(), *wait)));
-                    tokio::select! {
-                        () = env.sleep(*wait) => {}
-                        _ = self.company.changed() => {}
-                    }
+                    unless(self.company.changed(), env.sleep(*wait)).await;
                 }
                 Next::Budget(refused) => Box::pin(self.budget(refused)).await,
             }
         };
-        tokio::select! {
-            () = pause => {}
-            () = ended(seat) => {}
-        }
+        unless(ended(seat), pause).await;
     }
 
     /// Waits until a budget may have room again, or until an operator has dropped all that waits.

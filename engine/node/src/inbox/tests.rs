@@ -22,12 +22,13 @@ use serde_json::json;
 use super::attempts::FAILURES_MAX;
 use super::*;
 use crate::control::{self, Author, AuthorKind, Change, Control, Dependencies, Expect};
+use crate::duties::{Parts, maintenance};
 use crate::local::Local;
 use crate::runtime::Applied;
+use crate::runtime::values::Values;
 use crate::seal::Keyring;
 use crate::seats::{Block, End};
 use crate::testing::{self};
-use crate::values::Values;
 
 /// The texts of each turn, in their order.
 type Turns = Arc<Mutex<Vec<Vec<String>>>>;
@@ -511,23 +512,23 @@ async fn inbox_of_a_seat_that_left_is_deleted_after_a_week() {
     let noted = async || on!(&fleet.plane, store => store.mailboxes().list().await).unwrap().len();
     let epoch = activate(&control, &company(json!({"bob": {}}))).await;
     publish(&control, &company(json!({"bob": {}})), epoch - 1);
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!(noted().await, 0, "the node has an older company");
     apply(&control, &company(json!({"bob": {}}))).await;
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!(noted().await, 1);
     apply(&control, &company(json!({"ada": {}, "bob": {}}))).await;
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!(noted().await, 0, "the seat is back");
 
     apply(&control, &company(json!({"bob": {}}))).await;
-    maintenance::tick(&control).await;
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!(known().await, ["ada", "bob"]);
     fleet.env.set_forward(week);
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!(known().await, ["ada", "bob"], "a later pass has to find it missing, too");
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     assert_eq!((known().await, noted().await), (vec!["bob".to_owned()], 0));
 }
 

@@ -12,8 +12,8 @@ use engine::slots::rate::Permit;
 use engine::tasks::{self, Task};
 use jiff::Timestamp;
 
+use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
-use crate::waits::Waits;
 
 /// The bucket `rate` keeps a count for three of these.
 const WINDOW: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::plane::Plane;
-use crate::retry::Retry;
+use crate::plane::ask::Topic;
 
 /// Wakes the reader of one queue.
 #[derive(Default)]
-pub(super) struct Wake {
+pub(crate) struct Wake {
     notify: Notify,
     heard: Mutex<Heard>,
 }
@@ -48,7 +48,7 @@ impl Wake {
     }
 
     /// Waits for a message that this has not waited for yet.
-    pub(super) async fn notified(&self) {
+    pub(crate) async fn notified(&self) {
         self.notify.notified().await;
     }
 
@@ -66,20 +66,8 @@ impl Wake {
 }
 
 /// Tells `wake` of each announcement. It never ends.
-pub(super) async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Wake) {
-    let mut retry = Retry::default();
-    loop {
-        let listener = plane.broadcast().listen(subject).await;
-        // An announcement before this moment was missed.
-        wake.tell(None);
-        match listener {
-            Ok(mut listener) => {
-                while let Some(message) = listener.next().await {
-                    wake.tell(Announcement::decode(&message.payload));
-                }
-            }
-            Err(unknown) => tracing::debug!(subject, %unknown, "inbox_not_heard"),
-        }
-        retry.wait(env).await;
-    }
+pub(crate) async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Wake) {
+    let not_heard = |unknown| tracing::debug!(subject, %unknown, "inbox_not_heard");
+    let read = |(_, message): (String, engine::broadcast::Message)| Announcement::decode(&message.payload);
+    Topic(env, plane.broadcast(), subject).hear(|heard| wake.tell(heard.and_then(read)), not_heard).await;
 }

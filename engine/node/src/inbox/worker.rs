@@ -24,11 +24,12 @@ use super::rest::{Next, Rest, ended};
 use super::skips::skipped;
 use super::valve::{Flow, Valve};
 use super::wake::Wake;
-use crate::channels;
 use crate::local::payload::SkipReason;
+use crate::mail::channels;
 use crate::plane::on;
 use crate::seats::Seat;
-use crate::turn::{Journal, Pace, Spent, Stop};
+use crate::support::race::unless;
+use crate::turn::{Attempt, Journal, Pace, Spent, Stop};
 
 /// The loop of one held seat.
 pub(super) struct Worker<'a> {
@@ -142,16 +143,12 @@ impl<'a> Worker<'a> {
 
         // 4. Wait for the current company, and pass the valve. Run the turn, and count it as failed in case it ends this process.
         let is_current = journal.turn().is_none() && self.shared.runtime.confirmed().now_or_never().is_some();
-        tokio::select! {
-            () = self.shared.runtime.confirmed() => journal.is_held()?,
-            () = ended(self.seat) => return Ok(Next::Read),
-        }
+        let Some(()) = unless(ended(self.seat), self.shared.runtime.confirmed()).await else { return Ok(Next::Read) };
+        journal.is_held()?;
         let cap = self.shared.runtime.current().and_then(|applied| applied.company.agent(seat).wakes_per_second);
         if let Some(cap) = cap {
-            let flow = tokio::select! {
-                flow = Box::pin(self.valve.pass(plane, seat, cap)) => flow?,
-                () = ended(self.seat) => return Ok(Next::Read),
-            };
+            let flow = unless(ended(self.seat), Box::pin(self.valve.pass(plane, seat, cap)));
+            let Some(flow) = flow.await.transpose()? else { return Ok(Next::Read) };
             if let Flow::Closed(wait) = flow {
                 return Ok(Next::Window(wait));
             }
@@ -200,7 +197,7 @@ impl<'a> Worker<'a> {
         let attempt = async {
             waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
             let ended = match held.state().is_open() {
-                true => agent.attempt(held, deliveries, journal, &mut spent, pace).await,
+                true => agent.attempt(Attempt { seat: held, deliveries, journal, spent: &mut spent, pace }).await,
                 false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
             };
             // Another seat may run while this one records its turn.

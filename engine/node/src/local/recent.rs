@@ -1,6 +1,6 @@
 //! What a node without the role `data` does with an event: its own go to the outbox, and the newest stay in memory for streams.
 //!
-//! Uses `custody` and the cursors of `cursor`. Tests: `crate::custody::tests::reader`.
+//! Uses `custody` and the cursors of `cursor`. Tests: `crate::cluster::custody::tests::reader`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

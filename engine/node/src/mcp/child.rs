@@ -15,7 +15,8 @@ use super::client::{self, Changes, Client};
 use super::lines::Lines;
 use super::output;
 use super::spec::Spec;
-use crate::group::Group;
+use crate::support::group::Group;
+use crate::support::race::unless;
 
 /// How long each step of its end may take.
 const STOP_WITHIN: Duration = Duration::from_secs(2);
@@ -74,11 +75,7 @@ pub(super) async fn run(
         }
         status.ok()
     };
-    let status = tokio::select! {
-        biased;
-        () = killed => None,
-        status = ends => status,
-    };
+    let status = unless(killed, ends).await.flatten();
     if let (Some(failed), Some(Ok(status))) = (&mut failed, status) {
         *failed = format!("{failed} ({status})");
     }

@@ -18,7 +18,8 @@ use tokio::sync::watch;
 use super::http::Fault;
 use super::message::{BYTES_MAX, Excess};
 use super::spec::Spec;
-use crate::json::{self, VALUES_MAX};
+use crate::support::json::{self, VALUES_MAX};
+use crate::support::race::unless;
 
 /// How long a server may take to answer after its start. Some download themselves first.
 pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
@@ -217,10 +218,7 @@ impl Client {
                 probes = true;
             }
         };
-        tokio::select! {
-            why = lists => why,
-            () = Box::pin(subscribe(env, &peer, &changes)) => unreachable!("it never ends"),
-        }
+        unless(Box::pin(subscribe(env, &peer, &changes)), lists).await.expect("the subscription never ends")
     }
 }
 

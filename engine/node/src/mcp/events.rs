@@ -96,7 +96,7 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::json::VALUES_MAX;
+    use crate::support::json::VALUES_MAX;
 
     fn data(text: &str) -> Sse {
         Sse { data: Some(text.to_owned()), ..Sse::default() }

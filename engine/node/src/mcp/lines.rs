@@ -71,7 +71,7 @@ mod tests {
 
     use super::super::message::Excess;
     use super::*;
-    use crate::json::VALUES_MAX;
+    use crate::support::json::VALUES_MAX;
 
     #[tokio::test]
     async fn line_above_a_limit_becomes_one_error_and_the_next_line_is_whole() {

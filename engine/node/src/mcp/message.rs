@@ -7,7 +7,7 @@ mod tests;
 
 use std::fmt;
 
-use crate::json::VALUES_MAX;
+use crate::support::json::VALUES_MAX;
 
 /// The longest message, and the longest list of tools.
 pub(super) const BYTES_MAX: usize = 16 << 20;

@@ -2,7 +2,7 @@
 //!
 //! After an apply, a server restarts only if its command, arguments, environment, URL or headers moved. They are compared in
 //! memory after their references were resolved, so a rotated secret restarts exactly the servers that use it. A server that
-//! fails is a row, and is started again. Uses `crate::group`. Tests: `engine/node/tests/node/run/mcp.rs`, and in each file.
+//! fails is a row, and is started again. Uses `crate::support::group`. Tests: `engine/node/tests/node/run/mcp.rs`, and in each file.
 
 mod call;
 mod child;
@@ -38,6 +38,7 @@ pub(crate) use self::tools::{Missing, Serving};
 use crate::control::stage::{Part, Stage, Step};
 pub use crate::control::{ServerState as State, ServerView as Summary};
 use crate::runtime::Applied;
+use crate::support::race::unless;
 
 /// The longest reason of a failure in a [`Summary`], which a node repeats with each heartbeat.
 const ERROR_BYTES_MAX: usize = 240;
@@ -181,11 +182,7 @@ async fn end(servers: impl Iterator<Item = Server>, fenced: impl Future<Output =
         }
         std::future::pending::<()>().await;
     };
-    tokio::select! {
-        biased;
-        () = kill => unreachable!("it never ends"),
-        _ended = join_all(running) => {}
-    }
+    unless(kill, join_all(running)).await;
 }
 
 impl Part for Servers {

@@ -12,6 +12,7 @@ use rmcp::transport::streamable_http_client::{StreamableHttpClientTransport, Str
 use super::client::{self, Changes, Client};
 use super::http::Http;
 use super::spec::{Endpoint, Spec};
+use crate::support::race::unless;
 
 /// How long the node waits for the end of a session that it leaves.
 const CLOSE_WITHIN: Duration = Duration::from_secs(2);
@@ -30,21 +31,13 @@ pub(super) async fn run(
         let http = Http::new(spec, endpoint, changes.clone())?;
         Ok(StreamableHttpClientTransport::with_client(http, config()))
     };
-    let connected = tokio::select! {
-        biased;
-        () = &mut moved => return None,
-        connected = client::connect(env, spec, changes.clone(), transport) => connected,
-    };
+    let connected = unless(&mut moved, client::connect(env, spec, changes.clone(), transport)).await?;
     let (service, client) = match connected {
         Ok(connected) => connected,
         Err(why) => return Some(why),
     };
     let calls = client.calls.clone();
-    let gone = tokio::select! {
-        biased;
-        () = moved => None,
-        why = Box::pin(client.follow(env, server, publish)) => Some(why),
-    };
+    let gone = unless(moved, Box::pin(client.follow(env, server, publish))).await;
     // Each running call has a request of its own, whose answer can still come.
     let mut closes = Box::pin(async move {
         calls.closed().await;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::backoff::Backoff;
 use engine::env::Env;
 use tokio::sync::watch;
 
@@ -98,7 +99,7 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
             continue;
         };
         failures = if env.now().since(began) > MOST { 1 } else { failures + 1 };
-        let wait = backoff(failures, env);
+        let wait = Backoff::new(FIRST, MOST).after(failures - 1, env);
         tracing::warn!(server, error, failures, wait_s = wait.as_secs(), "mcp_server_failed");
         report.set(State::Failed, Some(error));
         tokio::select! {
@@ -114,25 +115,9 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
     }
 }
 
-/// A random wait between half of a limit and the limit, which doubles with each failure.
-fn backoff(failures: u32, env: &Env) -> Duration {
-    let limit = FIRST.saturating_mul(1 << failures.saturating_sub(1).min(10)).min(MOST);
-    limit / 2 + env.jitter(limit / 2)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn wait_for_a_failed_server_doubles_up_to_its_limit() {
-        let env = Env::seeded(1);
-        for failures in 1..40 {
-            let limit = FIRST.saturating_mul(1 << (failures - 1).min(10)).min(MOST);
-            assert!((limit / 2..=limit).contains(&backoff(failures, &env)), "{failures}");
-        }
-        assert!(backoff(u32::MAX, &env) >= MOST / 2);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn row_of_a_repeated_failure_keeps_its_time() {

@@ -8,8 +8,8 @@ use coordproto::company::{McpServer, Template, Unset};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
-use crate::redact::Secrets;
-use crate::values::Values;
+use crate::runtime::values::Values;
+use crate::support::redact::Secrets;
 
 /// The variables of the node that each server gets. The others may hold the node's own secrets.
 const INHERITED: [&str; 8] = ["HOME", "LANG", "LOGNAME", "PATH", "SHELL", "TMPDIR", "TZ", "USER"];

@@ -3,22 +3,22 @@
 //! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next start
 //! continues after a crash at any step: see decision 40 in `docs/decisions`.
 //!
-//! Uses [`crate::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
+//! Uses [`crate::cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use engine::backoff::Backoff;
 use engine::broker::{BrokerError, Joining, LoneData, Membership, NodeBroker, NodeSettings};
 use engine::tasks;
 use futures_util::future::{join, join_all};
 
 use super::join::Fleet;
 use super::{RunError, wait_for};
-use crate::backup::{self, Site};
+use crate::cluster::backup::{self, Site};
 use crate::http::Api;
 use crate::plane::Plane;
-use crate::retry::Retry;
 
 /// The subdirectory of the broker's directory with the export, until the cluster has it.
 const EXPORT: &str = "growing";
@@ -120,7 +120,7 @@ impl Fleet<'_> {
         plane: Plane,
         api: &Api,
     ) -> Result<(), RunError> {
-        let (directory, site, mut retry) = (server.directory(), self.site(plane), Retry::default());
+        let (directory, site, mut retry) = (server.directory(), self.site(plane), Backoff::default());
         let aside = directory.join(LoneData::ASIDE);
         wait_for(api, "the import of the records that it kept alone");
         while let Err(error) = Box::pin(backup::import(&site, export)).await {

@@ -4,23 +4,24 @@
 
 use std::time::Duration;
 
+use engine::backoff::Backoff;
 use engine::broker::{Access, Joining, NodeBroker, NodeSettings, Secret};
 use engine::env::{Env, Instant};
 use engine::store::memory::Memory;
 use engine::{Coordination, coordination};
 
 use super::{RETRY_MAX, RunError, grow, wait_for};
+use crate::cluster::monitor::Monitor;
 use crate::config::Broker;
 use crate::http::Api;
-use crate::monitor::Monitor;
 use crate::plane::Plane;
 use crate::seal::Keyring;
 
-/// The replicas that a node of an embedded cluster demands at most. [`crate::members`] adds further ones while it runs.
+/// The replicas that a node of an embedded cluster demands at most. [`crate::cluster::members`] adds further ones while it runs.
 const REPLICAS_AT_START: u8 = 3;
 
 /// How this node joins its fleet.
-pub(super) struct Fleet<'a> {
+pub(crate) struct Fleet<'a> {
     pub(super) env: &'a Env,
     pub(super) node: &'a str,
     pub(super) replicas: Option<u8>,
@@ -103,7 +104,7 @@ impl Fleet<'_> {
         mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
         waits: impl Fn(&engine::Error),
     ) -> Result<T, RunError> {
-        let (began, mut wait) = (self.env.now(), Duration::from_millis(250));
+        let (began, mut retry) = (self.env.now(), Backoff::new(Duration::from_millis(250), RETRY_MAX));
         loop {
             match connect().await {
                 Ok(connected) => return Ok(connected),
@@ -117,8 +118,7 @@ impl Fleet<'_> {
                     waits(&error);
                 }
             }
-            self.env.sleep(wait / 2 + self.env.jitter(wait / 2)).await;
-            wait = (wait * 2).min(RETRY_MAX);
+            retry.wait(self.env).await;
         }
     }
 }
@@ -134,12 +134,12 @@ mod tests {
     async fn broker_that_stays_away_ends_the_node_after_half_an_hour() {
         let env = Env::seeded(1);
         let (began, keyring) = (env.now(), Keyring::default());
-        let monitor = Monitor::start(crate::monitor::Options {
+        let monitor = Monitor::start(crate::cluster::monitor::Options {
             env: env.clone(),
             node: "n1".to_owned(),
             members: Default::default(),
             lease_ttl: Duration::from_secs(45),
-            faults: crate::faults::Faults::new(env.clone()),
+            faults: crate::observe::faults::Faults::new(env.clone()),
         });
         let fleet = Fleet {
             env: &env,

@@ -18,11 +18,12 @@ use tokio::sync::{oneshot, watch};
 
 use super::RETRY_MAX;
 use crate::control::ServerView;
-use crate::faults;
 use crate::mcp::{Rows, summary};
+use crate::observe::faults;
+use crate::observe::waits::Waits;
 use crate::seal::Keyring;
 use crate::seats;
-use crate::waits::Waits;
+use crate::support::race::unless;
 
 /// How long the release of the presence may take. Without it, the presence ends after a lease TTL.
 const RELEASE_WITHIN: Duration = Duration::from_secs(2);
@@ -178,10 +179,7 @@ pub(crate) async fn stay_present<S: Store>(
 ) {
     let mut leave = pin!(leave);
     loop {
-        let lease = tokio::select! {
-            lease = announce(&env, &fleet, &mut about) => lease,
-            _ = &mut leave => return,
-        };
+        let Some(lease) = unless(&mut leave, announce(&env, &fleet, &mut about)).await else { return };
         present.send_replace(true);
         tokio::select! {
             () = lease.lost() => {

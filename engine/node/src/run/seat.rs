@@ -1,6 +1,6 @@
 //! What a node does with each seat that it holds: its start-up, its deliveries, and its end.
 //!
-//! Uses [`crate::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/node/run/seats.rs`.
+//! Uses [`crate::seats::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/node/run/seats.rs`.
 
 use std::sync::Arc;
 
@@ -8,16 +8,17 @@ use coordproto::record::change::Kind;
 use engine::tasks::{self, Task};
 use tokio::sync::watch;
 
-use crate::activity::Activity;
-use crate::brake::Brakes;
 use crate::control::{Control, Dependencies};
 use crate::inbox::{Agents, Inboxes, Skips};
 use crate::mcp::{Rows, Servers, State};
-use crate::metrics::Sources;
+use crate::observe::activity::Activity;
+use crate::observe::metrics::{Page, Sources, node};
+use crate::observe::waits::Waits;
 use crate::runtime::Applied;
+use crate::seats::brake::Brakes;
 use crate::seats::{self, Block, End, Seat};
+use crate::support::race::unless;
 use crate::turn::{self, Turns};
-use crate::waits::Waits;
 
 /// Works the deliveries of each held seat, beside the seat's own MCP servers.
 pub(super) fn worker(
@@ -35,7 +36,7 @@ pub(super) fn worker(
     let changes = control.changes().clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
-    let shown = sources.add(super::worker_gauges::source(turns.clone(), &servers, max_concurrent));
+    let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
     let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
     let looking: Task<()> = tasks::spawn(async move { looking.run().await });
     Arc::new(move |seat: Seat| {
@@ -51,10 +52,7 @@ pub(super) fn worker(
                     return;
                 }
                 let starting = start(brakes, &servers, handle, runtime.current().as_deref()).await;
-                tokio::select! {
-                    () = inboxes.serve(&seat, &agents) => {}
-                    () = starting => unreachable!("it never ends"),
-                }
+                unless(starting, inboxes.serve(&seat, &agents)).await;
                 Box::pin(servers.stop_own(handle, seat.fenced())).await;
                 brakes.end(handle).await;
             };
@@ -65,15 +63,25 @@ pub(super) fn worker(
                 let _ending = activity.end(handle, seat.token());
                 std::future::pending::<()>().await;
             };
-            tokio::select! {
-                () = work => {}
-                () = overdue => unreachable!("it never ends"),
-            }
+            unless(overdue, work).await;
             let has_role = runtime.current().is_some_and(|applied| applied.company.roles.contains_key(handle));
             let why = why_given_up(&seat.state(), *status.borrow(), has_role);
             changes.note(Kind::SeatsGivenUp, [handle], why);
         })
     })
+}
+
+/// What a scrape reads of the parts that work the seats.
+fn gauges(turns: Turns, servers: &Servers, max_concurrent: usize) -> impl Fn(&mut Page) + use<> {
+    let rows = servers.rows();
+    move |page| {
+        page.set(&node::TURNS_MAX, &[], max_concurrent as f64);
+        page.set(&node::KEYS_COOLING, &[], turns.keys_cooling() as f64);
+        let rows = rows.borrow();
+        for (state, name) in [(State::Running, "running"), (State::Starting, "starting"), (State::Failed, "failed")] {
+            page.set(&node::MCP_SERVERS, &[name], rows.values().filter(|row| row.state == state).count() as f64);
+        }
+    }
 }
 
 /// Starts the seat's own servers. The returned future keeps the seat recorded as at work until they have answered or failed.

@@ -13,16 +13,18 @@ use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::Kind;
 use coordproto::record::keys::{FleetKeys, Opens};
 use engine::Error;
+use engine::backoff::Backoff;
 use engine::env::{Env, Instant};
 use engine::slots::config::Payload;
 
 use super::source::Shape;
 use super::wraps::{register, wrap};
 use super::{Keyring, SealError, fleet, generate, material, sealed_with, stopped};
-use crate::faults::Faults;
 use crate::local::Local;
+use crate::observe::faults::Faults;
+use crate::plane::ask::Topic;
 use crate::plane::{Plane, on};
-use crate::retry::Retry;
+use crate::support::race::unless;
 
 /// The subject on which a node says that the record has changed.
 const CHANGED: &str = "keys";
@@ -76,7 +78,7 @@ impl Keeper {
 
     /// Looks until the store has answered. A node writes no document and no message before.
     pub(crate) async fn start(&mut self, by: Instant) -> Result<(), Error> {
-        let mut retry = Retry::default();
+        let mut retry = Backoff::default();
         loop {
             match Box::pin(self.look()).await {
                 Ok(_) => return Ok(()),
@@ -98,19 +100,10 @@ impl Keeper {
     /// Looks again when a record did not open, when another node says so, and from time to time. It never ends.
     pub(crate) async fn run(mut self) {
         let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
-        let listen = async {
-            let mut retry = Retry::default();
-            loop {
-                if let Ok(mut listener) = plane.broadcast().listen(CHANGED).await {
-                    while listener.next().await.is_some() {
-                        keyring.look_again();
-                    }
-                }
-                retry.wait(&env).await;
-            }
-        };
+        let listen =
+            Topic(&env, plane.broadcast(), CHANGED).hear(|heard| heard.iter().for_each(|_| keyring.look_again()), drop);
         let look = async {
-            let (mut retry, mut was_at_rest) = (Retry::default(), false);
+            let (mut retry, mut was_at_rest) = (Backoff::default(), false);
             loop {
                 env.sleep(SOONEST).await;
                 let next = Box::pin(self.look()).await.unwrap_or_else(|error| {
@@ -120,7 +113,7 @@ impl Keeper {
                 let due = async {
                     match next {
                         Next::AtRest => {
-                            retry = Retry::default();
+                            retry = Backoff::default();
                             // A start or a change wakes all nodes together. They must not keep listing together.
                             let wait = if was_at_rest { AT_REST } else { env.jitter(AT_REST) };
                             env.sleep(plane.bursts().align(wait)).await;
@@ -129,16 +122,10 @@ impl Keeper {
                         Next::Soon => {}
                     }
                 };
-                was_at_rest = tokio::select! {
-                    () = due => next == Next::AtRest,
-                    () = keyring.0.look.notified() => false,
-                };
+                was_at_rest = unless(keyring.0.look.notified(), due).await.is_some() && next == Next::AtRest;
             }
         };
-        tokio::select! {
-            () = listen => {}
-            () = look => {}
-        }
+        unless(listen, look).await;
     }
 
     pub(super) async fn look(&mut self) -> Result<Next, Error> {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use engine::backoff::Backoff;
 use engine::env::Instant;
 use engine::lease::Refusal;
 use engine::store::Store;
@@ -95,7 +96,7 @@ impl<S: Store> Host<S> {
         self.claim_next();
         let (now, claims) = (self.deps.env.now(), &mut self.claims);
         if claims.is_idle() {
-            let wait = MISS_WAIT.saturating_mul(2_u32.saturating_pow(claims.misses)).min(SWEEP_EVERY);
+            let wait = Backoff::new(MISS_WAIT, SWEEP_EVERY).limit(claims.misses);
             let has_missed = std::mem::take(&mut claims.has_missed);
             (claims.resumes_at, claims.misses) =
                 if has_missed { (Some(now + wait), claims.misses + 1) } else { (None, 0) };

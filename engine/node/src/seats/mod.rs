@@ -3,6 +3,7 @@
 //! [`Host`] is the service, and [`Handle`] its handle. Uses [`crate::runtime`], [`coordproto::placement`] and the leases of
 //! [`engine::Coordination`]. Tests: `seats/tests.rs`.
 
+pub mod brake;
 mod claims;
 mod host;
 mod map;

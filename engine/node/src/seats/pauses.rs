@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::host::{Held, Host};
 use super::messages::{Confirmation, Message, SUBJECT};
 use super::{Block, End};
+use crate::plane::ask::Topic;
 use crate::plane::{Plane, node_of, on};
 
 /// The longest reason. Every node with seats reads each pause.
@@ -174,21 +175,12 @@ async fn confirm(env: &Env, plane: &Plane, pause: &SeatPause, holder: &mut Optio
         if let Ok(found) = on!(plane, store => store.holder(&lease).await) {
             *holder = found.map(|LeaseView { owner, .. }| node_of(&owner));
             holder.as_ref()?;
-            if let Ok(mut answers) = plane.broadcast().ask(SUBJECT, question.clone().into()).await {
-                let from_holder = async {
-                    while let Some(answer) = answers.next().await {
-                        match serde_json::from_slice::<Confirmation>(&answer.payload) {
-                            Ok(confirmation) if Some(&confirmation.node) == holder.as_ref() => {
-                                return Some(confirmation);
-                            }
-                            // The seat has moved, or another build answers.
-                            Ok(_) | Err(_) => {}
-                        }
+            let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(question.clone().into(), ANSWER_WITHIN);
+            if let Ok(mut answers) = asked.await {
+                while let Some(confirmation) = answers.next::<Confirmation>().await {
+                    if Some(&confirmation.node) == holder.as_ref() {
+                        return Some(confirmation);
                     }
-                    None
-                };
-                if let Ok(Some(confirmation)) = env.within(env.now() + ANSWER_WITHIN, from_holder).await {
-                    return Some(confirmation);
                 }
             }
         }

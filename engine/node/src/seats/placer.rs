@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine::backoff::Backoff;
 use engine::env::Instant;
 use engine::store::Store;
 use engine::{Coordination, Error};
@@ -108,7 +109,7 @@ impl Placer {
     }
 
     fn pause(&self, first: Duration, most: Duration) -> Duration {
-        first.saturating_mul(2_u32.saturating_pow(self.listings.saturating_sub(1))).min(most)
+        Backoff::new(first, most).limit(self.listings.saturating_sub(1))
     }
 }
 

@@ -35,9 +35,9 @@ use super::watchdog::Beat;
 use super::{Block, Dependencies, End, Handle, Host, Options, PauseError, Seat, pause, resume};
 use crate::plane::{Plane, on};
 use crate::run::presence::{About as Presence, stay_present};
+use crate::runtime::values::Values;
 use crate::runtime::{Applied, Runtime};
 use crate::testing::{self, Link, TTL, decision, options};
-use crate::values::Values;
 
 const SWEEP: Duration = Duration::from_secs(5);
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use engine::env::{Env, Instant};
 use engine::tasks;
 
-use crate::log;
+use crate::observe::log;
 
 /// The exit status of a process that the watchdog ended.
 pub const STATUS: u8 = 75;

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::host::Options;
 use super::{End, Seat};
+use crate::support::race::unless;
 
 /// The most releases under way. Further ones would spend their deadline in the connection's queue.
 const RELEASES_MAX: usize = 512;
@@ -81,11 +82,7 @@ pub(super) async fn work<S: Store>(
 async fn release<S: Store>(fleet: &Coordination<S>, env: &Env, releases: &Releases, lease: Lease<S>, name: &str) {
     // Seats that end together are released in bursts.
     fleet.bursts().next().await;
-    let _place = tokio::select! {
-        biased;
-        () = releases.unanswered.notified() => None,
-        place = releases.places.acquire() => Some(place),
-    };
+    let _place = unless(releases.unanswered.notified(), releases.places.acquire()).await;
     // It outlasts the election of a leader. A lease that is not released ends after its TTL.
     match env.within(env.now() + fleet.lease_ttl() / 3, Box::pin(lease.release())).await {
         Ok(Ok(_)) => tracing::info!(seat = name, "seat_released"),

@@ -17,8 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::{Stop, waits};
-use crate::plane::{Plane, on};
-use crate::retry::SETTLE_WITHIN;
+use crate::plane::{Plane, SETTLE_WITHIN, on};
 
 /// A charge that takes longer is a sign of an outage.
 const SLOW: Duration = Duration::from_secs(1);

@@ -23,8 +23,8 @@ use self::limits::{Next, Seen};
 use self::provider::Key;
 pub(super) use self::provider::{Provider, credentials};
 use super::cooling::Cooling;
-use crate::json;
-use crate::metrics::node::PROVIDER_FAULTS;
+use crate::observe::metrics::node::PROVIDER_FAULTS;
+use crate::support::{json, outbound};
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -74,7 +74,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(env: Env, cooling: Cooling) -> Client {
         // A redirect could carry the credential to another host.
-        let http = crate::outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
+        let http = outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
         Client { env, http, cooling, seen: Mutex::default() }
     }

@@ -7,6 +7,7 @@ use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::journal::{self, Entry, Head, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
+use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::slots::inbox::Letter;
 use engine::slots::table::Row;
@@ -14,10 +15,9 @@ use futures_util::future::{try_join, try_join_all};
 use jiff::Timestamp;
 
 use super::Stop;
+use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
-use crate::retry::Retry;
 use crate::seats::Seat;
-use crate::waits::Waits;
 
 /// The turn of a delivery's dead letter, and its record in the inbox.
 type Place = (Option<Turn>, Option<Letter<Waiting>>);
@@ -224,7 +224,7 @@ impl<'a> Journal<'a> {
         &self,
         write: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let mut retry = Retry::default();
+        let mut retry = Backoff::default();
         loop {
             match write().await {
                 Err(Error::Unknown(unknown)) => {

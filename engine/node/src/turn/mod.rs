@@ -41,11 +41,12 @@ use self::refusals::{Refusals, ToolLimits};
 use crate::local::payload::{Payload, TurnEnded};
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
-use crate::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};
+use crate::observe::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};
+use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
-use crate::waits::Waits;
+use crate::support::race::unless;
 
 /// How many events may wait for the database after their turns. A slow disk then slows the turns.
 const LATE_EVENTS_MAX: usize = 1024;
@@ -153,6 +154,15 @@ struct Shared {
     _pull: Task<()>,
 }
 
+/// One attempt at a turn.
+pub(crate) struct Attempt<'a, 'j, 'p> {
+    pub(crate) seat: &'a Seat,
+    pub(crate) deliveries: &'a [Delivery],
+    pub(crate) journal: &'a mut Journal<'j>,
+    pub(crate) spent: &'a mut Spent,
+    pub(crate) pace: &'a Pace<'p>,
+}
+
 /// What an attempt has cost so far.
 #[derive(Default)]
 pub(crate) struct Spent {
@@ -212,7 +222,8 @@ impl Turns {
                 Some(_) | None => journal.close(0).await?,
             }
             journal.is_held()?;
-            let outcome = self.attempt(seat, deliveries, &mut journal, &mut Spent::default(), &Pace::at_once()).await?;
+            let (spent, pace) = (&mut Spent::default(), &Pace::at_once());
+            let outcome = self.attempt(Attempt { seat, deliveries, journal: &mut journal, spent, pace }).await?;
             journal.close(deliveries.len()).await?;
             Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
         };
@@ -230,22 +241,12 @@ impl Turns {
     }
 
     /// One attempt at a turn, from where its journal stands.
-    pub(crate) async fn attempt(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-        pace: &Pace<'_>,
-    ) -> Result<Outcome, Stop> {
-        let env = &self.0.options.env;
+    pub(crate) async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
+        let (env, Attempt { seat, deliveries, journal, spent, pace }) = (&self.0.options.env, attempt);
         let began = env.now();
         let mut counted = Counted { outcome: Stop::Fenced.name(), spent: &mut *spent };
-        let ended = tokio::select! {
-            biased;
-            () = seat.fenced() => Err(Stop::Fenced),
-            ended = Box::pin(self.0.work(seat, deliveries, journal, counted.spent, pace)) => ended,
-        };
+        let work = Box::pin(self.0.work(Attempt { seat, deliveries, journal, spent: counted.spent, pace }));
+        let ended = unless(seat.fenced(), work).await.unwrap_or(Err(Stop::Fenced));
         let name = ended.as_ref().map_or_else(Stop::name, |outcome| outcome.end.name());
         counted.outcome = name;
         drop(counted);
@@ -268,14 +269,8 @@ impl Turns {
 }
 
 impl Shared {
-    async fn work(
-        &self,
-        seat: &Seat,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        spent: &mut Spent,
-        pace: &Pace<'_>,
-    ) -> Result<Outcome, Stop> {
+    async fn work(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
+        let Attempt { seat, pace, .. } = attempt;
         // A pause counts as soon as it is stored, also if this node has not heard of it yet.
         if !pace.is_unpaused() {
             let paused = on!(&self.options.plane, store => store.pauses().dispatch(seat.handle()).await);
@@ -287,7 +282,7 @@ impl Shared {
         }
         let _running = seat.begin_turn().ok_or_else(|| waits(Reason::Seat, "the seat starts no turn now"))?;
         let applied = self.options.runtime.current().ok_or_else(|| waits(Reason::Seat, "no company is applied"))?;
-        rounds::run(self, &applied, seat, deliveries, journal, spent, pace).await
+        rounds::run(self, &applied, attempt).await
     }
 
     /// The turn for the node's own event log, without a word of its messages. The ids lead to the reply.

@@ -3,6 +3,7 @@
 //! A mark is a record that outlives a crash. See "What rides in a burst" in `docs/internals/delivery.md`. Uses
 //! [`engine::bursts`]. Tests: in this file, and `turn/tests/costs.rs`.
 
+use crate::support::race::unless;
 use engine::bursts::Bursts;
 use parking_lot::Mutex;
 use tokio::sync::{SemaphorePermit, watch};
@@ -110,11 +111,7 @@ impl Mark<'_> {
     /// Waits for a burst, or until the turn waits. Returns `false` if the attempt ended first.
     pub(crate) async fn is_due(&self) -> bool {
         let mut state = self.state.subscribe();
-        tokio::select! {
-            biased;
-            _ = state.wait_for(|state| state.is_urgent || state.is_over) => {}
-            () = self.bursts.next_second() => {}
-        }
+        unless(state.wait_for(|state| state.is_urgent || state.is_over), self.bursts.next_second()).await;
         !self.state.borrow().is_over
     }
 

@@ -21,8 +21,8 @@ use super::conversation::{Conversation, ask, instructions};
 use super::refusals::may_be_tool_limit;
 use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
-use super::{Journal, Pace, Shared, Spent, Stop, waits};
-use crate::channels::{Asker, tool};
+use super::{Attempt, Journal, Shared, Spent, Stop, waits};
+use crate::mail::channels::{Asker, tool};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
@@ -30,15 +30,8 @@ use crate::seats::Seat;
 const SERVER_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
 /// Runs the agent of a seat until its turn ends. Everything comes from the one company in `applied`.
-pub(super) async fn run(
-    shared: &Shared,
-    applied: &Applied,
-    seat: &Seat,
-    deliveries: &[Delivery],
-    journal: &mut Journal<'_>,
-    spent: &mut Spent,
-    pace: &Pace<'_>,
-) -> Result<Outcome, Stop> {
+pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
+    let Attempt { seat, deliveries, journal, spent, pace } = attempt;
     let (env, plane, company, handle) = (&shared.options.env, &shared.options.plane, &applied.company, seat.handle());
     let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;

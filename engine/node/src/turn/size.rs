@@ -1,10 +1,10 @@
 //! Bounds what one turn adds to its conversation. The node holds all of it, and the store has a record for each call.
 //!
-//! Uses [`crate::json`]. Tests: in this file, and `engine/node/tests/node/limits/provider.rs`.
+//! Uses [`crate::support::json`]. Tests: in this file, and `engine/node/tests/node/limits/provider.rs`.
 
 use coordproto::record::journal::Entry;
 
-use crate::json::{self, VALUES_MAX};
+use crate::support::json::{self, VALUES_MAX};
 
 /// The most tool calls in a turn. Their records count towards the limit of the fleet's inbox.
 const CALLS_MAX: usize = 10_000;

@@ -26,8 +26,8 @@ use zeroize::Zeroizing;
 use super::*;
 use crate::local::EventQuery;
 use crate::runtime::Applied;
+use crate::runtime::values::Values;
 use crate::testing::{self};
-use crate::values::Values;
 
 /// How long something may take on a busy machine.
 const SOON: Duration = Duration::from_secs(30);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use coordproto::record::status::cut;
 use serde_json::{Map, Value, json};
 
-use crate::channels;
+use crate::mail::channels;
 pub(super) use crate::mcp::{Called, Meta, Missing};
 use crate::mcp::{Servers, Serving, Target};
 use crate::runtime::Applied;

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use engine::backoff::Backoff;
 use engine::env::Env;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
@@ -21,7 +22,6 @@ use crate::cli::output::{self, Answer, Output, cell, print, tell, time};
 use crate::http::events::{Row, Rows};
 use crate::http::stream::LAST_EVENT_ID;
 use crate::http::stream::message::Why;
-use crate::retry::Retry;
 
 /// After this silence, the node counts as lost. It sends a comment every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -55,7 +55,7 @@ pub(super) async fn run(
 
 impl Follower<'_> {
     async fn follow(mut self, newest: impl Future<Output = CommandResult<Answer<Rows>>>) -> CommandResult<Exit> {
-        let (mut newest, mut retry) = (Some(newest), Retry::default());
+        let (mut newest, mut retry) = (Some(newest), Backoff::default());
         let (mut is_first, mut is_lost) = (true, false);
         loop {
             if let Some(mut messages) = self.connect(!is_first).await? {
@@ -74,7 +74,7 @@ impl Follower<'_> {
                         if std::mem::take(&mut is_lost) {
                             tell!("crewlet: connected again");
                         }
-                        (self.cursor, retry) = (Some(id.parse().map_err(|_| other_version())?), Retry::default());
+                        (self.cursor, retry) = (Some(id.parse().map_err(|_| other_version())?), Backoff::default());
                     }
                     self.show(&message)?;
                 };

@@ -21,7 +21,7 @@ use super::signals::{Signals, suffer};
 use super::tenure::Tenure;
 use super::tree::{self, Reach, Tree};
 use super::{TOKEN, guard};
-use crate::group::this_program;
+use crate::support::group::this_program;
 
 /// How often at least the lease is checked.
 const CHECK: Duration = Duration::from_millis(250);

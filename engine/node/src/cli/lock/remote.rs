@@ -16,8 +16,8 @@ use super::{Failed, HELD, NOT_STARTED, UNKNOWN};
 use crate::cli::USAGE;
 use crate::cli::output::cell;
 use crate::http::leases::{AcquireLease, HeldLease, LeaseProof, ReleasedLease};
-use crate::leases::new_secret;
-use crate::log;
+use crate::http::services::leases::new_secret;
+use crate::observe::log;
 
 /// The longest wait of one request. A node that hangs delays the next node by this time.
 const WAIT_EACH: Duration = Duration::from_secs(10);

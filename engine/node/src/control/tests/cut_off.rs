@@ -72,7 +72,7 @@ async fn stop_check_with_a_cut_off_leader_names_the_secret() {
 #[tokio::test(start_paused = true)]
 async fn report_without_a_quorum_is_unknown_although_the_store_answers() {
     let node = Fleet::new().node("n1").await;
-    let faults = crate::faults::Faults::new(node.control.deps().env.clone());
+    let faults = crate::observe::faults::Faults::new(node.control.deps().env.clone());
     let report = async || super::super::report(&node.control, &faults, false).await;
     assert_eq!(report().await.unwrap().fleet.this_node, "n1");
     faults.raise(coordproto::fault::Kind::NoQuorum, "", "");

@@ -1,6 +1,6 @@
 //! Why a delivery has not ended: what the store and the seat's holder say, as one reason.
 //!
-//! Uses [`crate::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
+//! Uses [`crate::observe::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
 use coordproto::wait::SeatWork;
 use jiff::Timestamp;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::control::{Control, SeatPlacement};
-use crate::waits::holder;
+use crate::observe::waits::holder;
 
 /// The reason of a delivery that a turn works now.
 pub(crate) const RUNNING: &str = "running";

@@ -1,6 +1,6 @@
 //! What each view reads: the handler of its route, called once for all clients.
 //!
-//! Uses [`crate::views`] and the routes. Tests: `engine/node/tests/node/live/views.rs`.
+//! Uses [`crate::http::services::views`] and the routes. Tests: `engine/node/tests/node/live/views.rs`.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use utoipa::ToSchema;
 use super::message::Name;
 use crate::control::{self, Margin};
 use crate::http::auth::{Reader, Viewer};
+use crate::http::services::views::{Content, PAUSE, Views, Watch};
 use crate::http::{Api, ApiError, Plane, config, dead_letters, fleet, messages, probes};
-use crate::views::{Content, PAUSE, Views, Watch};
 
 /// The pause of the margin, which asks every member, and of the dead letters, which are read one by one.
 const COSTLY_PAUSE: Duration = Duration::from_secs(10);

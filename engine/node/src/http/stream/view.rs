@@ -1,6 +1,6 @@
 //! The messages of one view for one client. A value that the client has already is left out.
 //!
-//! Uses [`crate::views`]. Tests: `engine/node/tests/node/live/views.rs`.
+//! Uses [`crate::http::services::views`]. Tests: `engine/node/tests/node/live/views.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use futures_util::stream::{self, BoxStream};
 
 use super::message::{Frame, Message, Name, View};
 use super::readings::{Refusal, Reply};
-use crate::views::{Reading, Watch};
+use crate::http::services::views::{Reading, Watch};
 
 /// The only message of a view that the client may not read.
 pub(super) fn denied(env: &Env, name: Name, refusal: &Refusal) -> BoxStream<'static, Frame> {

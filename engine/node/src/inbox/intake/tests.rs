@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::values::Values;
+use crate::runtime::values::Values;
 
 /// When the samples were signed.
 const SIGNED_AT: i64 = 1_700_000_000;

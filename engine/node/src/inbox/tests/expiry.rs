@@ -29,7 +29,7 @@ impl Fleet {
     async fn expire_after(&self, days: u32) -> Result<(), Error> {
         // A sleep would run every timer of the store on the way.
         tokio::time::advance(days * DAY).await;
-        super::super::expiry::run(&self.env, &self.plane).await
+        crate::duties::expiry::run(&self.env, &self.plane).await
     }
 
     async fn entries(&self, turn: &Turn) -> usize {
@@ -78,11 +78,11 @@ async fn maintenance_expires_dead_letters_once_a_day() {
     let control = control(&fleet, "n1", dir.path(), &fleet.runtime).await;
     fleet.bury("old").await;
     let mut due = fleet.env.now();
-    maintenance::expire_if_due(&control, &mut due).await;
+    maintenance::expire_if_due(&Parts::of(&control).0, &mut due).await;
     assert!(due > fleet.env.now() + DAY / 2);
     tokio::time::advance(31 * DAY).await;
-    maintenance::expire_if_due(&control, &mut (fleet.env.now() + DAY)).await;
+    maintenance::expire_if_due(&Parts::of(&control).0, &mut (fleet.env.now() + DAY)).await;
     assert_eq!(fleet.dead_letters().await.len(), 1);
-    maintenance::expire_if_due(&control, &mut due).await;
+    maintenance::expire_if_due(&Parts::of(&control).0, &mut due).await;
     assert_eq!(fleet.dead_letters().await, [""; 0]);
 }

@@ -55,14 +55,7 @@ async fn unanswered_read_is_not_an_absent_delivery() {
 struct Timeouts(Arc<AtomicUsize>);
 
 impl Agent for Timeouts {
-    async fn attempt(
-        &self,
-        _: &Seat,
-        deliveries: &[Delivery],
-        _: &mut Journal<'_>,
-        spent: &mut Spent,
-        _: &Pace<'_>,
-    ) -> Result<Outcome, Stop> {
+    async fn attempt(&self, Attempt { deliveries, spent, .. }: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
         if deliveries[0].id != "slow" {
             return Ok(Outcome::new(crate::inbox::End::Done, Timestamp::UNIX_EPOCH));
         }

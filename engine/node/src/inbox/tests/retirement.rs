@@ -9,9 +9,9 @@ async fn retiring(fleet: &Fleet, dir: &Path) -> Control {
     apply(&control, &json!({"name": "acme", "roles": {"bob": {}}})).await;
     // The faulty store can repeat only what it has seen.
     on!(&fleet.plane, store => store.config().target().await).unwrap();
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     fleet.env.set_forward(Duration::from_secs(7 * 24 * 3600));
-    maintenance::tick(&control).await;
+    maintenance::tick(&Parts::of(&control).0).await;
     control
 }
 
@@ -26,8 +26,12 @@ async fn inbox_of_a_seat_that_came_back_survives_an_old_company() {
         .store
         .choose(|call| if (call.bucket, call.verb) == ("t_config", Verb::Read) { Fault::Stale } else { Fault::None });
     let applied = fleet.runtime.current().unwrap();
-    assert_eq!(is_current(&n1.deps().plane, &applied).await, Ok(true), "the cut-off leader confirms the old company");
-    maintenance::tick(&n1).await;
+    assert_eq!(
+        crate::duties::is_current(&n1.deps().plane, &applied).await,
+        Ok(true),
+        "the cut-off leader confirms the old company"
+    );
+    maintenance::tick(&Parts::of(&n1).0).await;
     assert!(!fleet.is_empty().await);
 }
 
@@ -39,9 +43,9 @@ async fn inbox_stays_while_its_mailbox_has_no_quorum() {
         ("t_mailboxes", Verb::Put) => Fault::DropRequest,
         _ => Fault::None,
     });
-    maintenance::tick(&n1).await;
+    maintenance::tick(&Parts::of(&n1).0).await;
     assert!(!fleet.is_empty().await);
     fleet.store.choose(|_| Fault::None);
-    maintenance::tick(&n1).await;
+    maintenance::tick(&Parts::of(&n1).0).await;
     assert!(fleet.is_empty().await);
 }

@@ -6,13 +6,13 @@ use tempfile::TempDir;
 
 use super::bursts::record;
 use super::*;
+use crate::cluster::monitor::{self, Joined, Monitor};
 use crate::control::{self, Control};
-use crate::faults::Faults;
-use crate::gauges;
+use crate::duties::gauges;
 use crate::inbox::{Inboxes, ingress, maintenance, schedule};
 use crate::local::Local;
 use crate::mcp::Servers;
-use crate::monitor::{self, Joined, Monitor};
+use crate::observe::faults::Faults;
 use crate::seal::Keyring;
 use crate::turn::{self, Turns};
 
@@ -30,7 +30,7 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
     };
     let (reconciler, control): (_, Control) = control::new(deps, control::Options::new(name));
     let (monitor, _) = start_monitor(fleet, node, &local, name);
-    let gauges = start_gauges(fleet, &plane, control.watch());
+    let gauges = start_gauges(fleet, &plane, control.watch()).await;
     let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
     let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });
     let running = async move {
@@ -53,10 +53,12 @@ fn start_monitor(fleet: &Fleet, node: &Node, local: &Local, name: &str) -> (Moni
     (monitor, faults)
 }
 
-fn start_gauges(fleet: &Fleet, plane: &Plane, posture: watch::Receiver<Decision>) -> Task<()> {
-    let (env, plane, runtime) = (fleet.env.clone(), plane.clone(), fleet.runtime.clone());
-    let (faults, sources) = (Faults::new(env.clone()), crate::metrics::Sources::default());
-    tasks::spawn(gauges::run(gauges::Options { env, plane, runtime, posture, faults, sources }, std::future::pending()))
+async fn start_gauges(fleet: &Fleet, plane: &Plane, posture: watch::Receiver<Decision>) -> Task<()> {
+    let (parts, _runs) = fleet.parts(plane.clone(), posture).await;
+    tasks::spawn(async move {
+        let _runs = _runs;
+        gauges::run(&parts).await;
+    })
 }
 
 /// A scan creates and deletes a consumer.
@@ -71,7 +73,7 @@ async fn node_at_rest_asks_at_most_sixty_requests_a_minute_beside_its_renewals()
     let (of_gauges, posture) = (Counting::new(fleet.memory.clone()), watch::Sender::new(decision(Posture::Serve)));
     let store = Faulty::new(of_gauges.clone(), fleet.env.clone(), |_| Fault::None);
     let holder = Plane::Faulty(Coordination::open(fleet.env.clone(), &store, options("holder")).await.unwrap());
-    let _holder = start_gauges(&fleet, &holder, posture.subscribe());
+    let _holder = start_gauges(&fleet, &holder, posture.subscribe()).await;
     let nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"));
     let nodes = [("n1", nodes.0), ("n2", nodes.1)];
     let mut rest = Vec::new();

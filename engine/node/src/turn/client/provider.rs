@@ -13,8 +13,8 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use crate::redact::Secrets;
 use crate::runtime::Applied;
+use crate::support::redact::Secrets;
 
 /// The longest part of a provider's error that people read.
 const ERROR_BYTES_MAX: usize = 500;

@@ -8,10 +8,10 @@ use engine::store::faulty::Verb;
 use super::held::{has_result, results};
 use super::provider::Request;
 use super::*;
-use crate::activity::Activity;
-use crate::brake::Brakes;
-use crate::changes::Changes;
 use crate::inbox::{self, Agents, Found, Inboxes};
+use crate::observe::activity::Activity;
+use crate::observe::changes::Changes;
+use crate::seats::brake::Brakes;
 
 /// A node that holds seats. Dropping it is the death of its process.
 struct Holder {

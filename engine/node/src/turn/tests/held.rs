@@ -6,11 +6,11 @@ use coordproto::wait::Wait;
 use engine::store::Bucket;
 
 use super::*;
-use crate::activity::Activity;
-use crate::brake::Brakes;
-use crate::changes::Changes;
 use crate::control::stage::Part;
 use crate::inbox::{self, Agents, Found, Inboxes};
+use crate::observe::activity::Activity;
+use crate::observe::changes::Changes;
+use crate::seats::brake::Brakes;
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/run/journal_server.py");
 

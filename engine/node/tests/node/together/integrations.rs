@@ -1,7 +1,7 @@
 //! The integration reconcile loop on real nodes, with a sender on loopback.
 
 #[allow(dead_code, reason = "the loop's own tests use the rest")]
-#[path = "../../../src/integrations/tests/sender.rs"]
+#[path = "../../../src/duties/integrations/tests/sender.rs"]
 mod sender;
 
 use kit::{Fleet, Node, ROUTED};

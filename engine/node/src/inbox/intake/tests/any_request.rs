@@ -85,7 +85,7 @@ pub(crate) fn check(bytes: &[u8], applied: &Applied) {
 
 #[test]
 fn only_a_true_signature_verifies() {
-    let values = crate::values::Values::new(Default::default(), std::sync::Arc::new(|_| None));
+    let values = crate::runtime::values::Values::new(Default::default(), std::sync::Arc::new(|_| None));
     let (revision, activated_at) = ("cfg-1".to_owned(), Timestamp::UNIX_EPOCH);
     let applied = Applied { epoch: 1, revision, activated_at, company: company(), values };
     crate::mutants::run(include_str!("seeds/signatures.txt"), 300, |bytes| check(bytes, &applied));

@@ -1,0 +1,101 @@
+//! Which node keeps an event. A node without the role `data` hands its events over in batches, and one data node keeps each.
+//!
+//! `docs/decisions/0051-custody-of-events.md` has the protocol. Uses [`crate::local`], the slot `custody` and the fleet's
+//! broadcast. Tests: `custody/tests.rs` and `engine/node/tests/node/together/custody.rs`.
+
+mod keeper;
+mod missed;
+mod old;
+mod peers;
+mod publisher;
+mod reader;
+#[cfg(test)]
+mod tests;
+
+use coordproto::events::{Question, Reply};
+use engine::env::Env;
+use engine::tasks::{self, Task};
+use tokio::sync::{oneshot, watch};
+
+use self::keeper::Keeper;
+pub(crate) use self::missed::CatchUp;
+pub(crate) use self::peers::{from_wire, to_wire};
+use self::publisher::Publisher;
+pub(crate) use self::reader::{Listing, ReadError};
+use crate::local::Local;
+use crate::observe::faults::Faults;
+use crate::plane::Plane;
+use crate::seal::Keyring;
+
+/// The role of a node that keeps an event log.
+pub(crate) const ROLE: &str = "data";
+
+/// The subject of the events that every data node records.
+pub(crate) const EVENTS: &str = "events";
+
+/// The subject of batches and listings.
+const CUSTODY: &str = "events.custody";
+
+/// One node's access to the events of its fleet.
+#[derive(Clone)]
+pub(crate) struct Events {
+    pub(crate) env: Env,
+    pub(crate) node: String,
+    pub(crate) plane: Plane,
+    pub(crate) local: Local,
+    pub(crate) keyring: Keyring,
+}
+
+/// The running service. Dropping it ends it.
+pub(crate) struct Handle {
+    stop: oneshot::Sender<()>,
+    running: Task<()>,
+}
+
+impl Handle {
+    /// Hands over the events that wait, as far as a data node takes them soon. The rest waits for the next start.
+    pub(crate) async fn stop(self) {
+        drop(self.stop);
+        self.running.join().await;
+    }
+}
+
+/// Starts the service, before the node records its first event. `present` says whether it is in the list of nodes.
+///
+/// Every node runs all of it, because an earlier process with other roles may have left events or batches behind.
+pub(crate) fn start(events: Events, keeps_log: bool, faults: Faults, present: watch::Receiver<bool>) -> Handle {
+    if !keeps_log {
+        events.local.stop_logging(events.node.clone(), events.env.random());
+    }
+    let (stop, stopped) = oneshot::channel();
+    let running = tasks::spawn(async move {
+        let keeper = Keeper::new(&events);
+        let answering = Box::pin(events.answer(CUSTODY, |question| reply(&keeper, &events, question)));
+        // An error means that the other end was dropped, which is the signal.
+        let publishing = Box::pin(Publisher::new(&events, &faults).run(async { drop(stopped.await) }));
+        tokio::select! {
+            () = publishing => {}
+            () = answering => {}
+            () = fetch_when_present(&events.local, present) => {}
+            () = Box::pin(keeper.run()) => {}
+        }
+    });
+    Handle { stop, running }
+}
+
+/// Two nodes that start together may each read the list of nodes before the other is in it. It never ends.
+async fn fetch_when_present(local: &Local, mut present: watch::Receiver<bool>) {
+    while present.changed().await.is_ok() {
+        if *present.borrow_and_update() {
+            local.fetch_again().notify_one();
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+async fn reply(keeper: &Keeper<'_>, events: &Events, question: Question) -> Result<Reply, String> {
+    match question {
+        Question::Take { batch, events } => keeper.take(batch, events).await.map(Reply::Kept),
+        question => events.reply_to_reader(question).await,
+    }
+}

@@ -1,0 +1,131 @@
+//! Keeps the members of the brokers equal to those in the node files, and names every difference.
+//!
+//! Any member may take a step: a repeated one changes nothing. Uses [`coordproto::members`], which decides. Tests:
+//! `engine/node/tests/node/members.rs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coordproto::fault::Kind;
+use coordproto::members::{Listed, Retired, Step, Survey};
+use engine::broker::Membership;
+use engine::env::Env;
+
+use crate::observe::faults::Faults;
+use crate::plane::Plane;
+
+/// The time between two surveys while the files and the brokers agree.
+const AT_REST: Duration = Duration::from_secs(30);
+
+/// The time between two surveys while they differ, or the answer is unknown.
+const WHILE_DIFFERENT: Duration = Duration::from_secs(3);
+
+/// How long a bucket lacks a replica before a node causes an election. It also spaces the elections.
+const REFILL_AFTER: Duration = Duration::from_secs(20);
+
+/// The members of this node's cluster. Clones are equal.
+#[derive(Clone)]
+pub(crate) struct Members {
+    pub(crate) env: Env,
+    pub(crate) node: String,
+    /// What this node's file says.
+    pub(crate) listed: Listed,
+    pub(crate) brokers: Membership,
+    pub(crate) plane: Plane,
+}
+
+/// Why a member was not retired.
+pub(crate) enum Error {
+    /// The cluster needs it. Nothing was changed.
+    Needed(String),
+    /// The brokers gave no trustworthy answer.
+    Unknown(engine::Error),
+}
+
+impl Members {
+    /// Surveys the cluster and takes the safe steps, until the future is dropped.
+    pub(crate) async fn run(self, faults: Faults) {
+        let (mut before, mut first, mut refill_at) = (BTreeMap::new(), None, None);
+        loop {
+            let mut wait = WHILE_DIFFERENT;
+            match Box::pin(self.survey()).await {
+                Ok(mut survey) => {
+                    let first = first.get_or_insert_with(|| survey.peer_ids());
+                    survey.keep_newer_than(first);
+                    let (differences, step) = (survey.differences(), survey.next_step());
+                    if differences.is_empty() && step.is_none() {
+                        wait = AT_REST;
+                    }
+                    // A difference that the next step mends at once is no fault.
+                    let lasting = differences.clone().into_iter().filter(|(subject, _)| before.contains_key(subject));
+                    faults.set(Kind::MembersDiffer, lasting);
+                    before = differences;
+                    let (now, is_refill) = (self.env.now(), step == Some(Step::Refill));
+                    refill_at =
+                        is_refill.then(|| refill_at.unwrap_or_else(|| now + REFILL_AFTER)).filter(|at| now < *at);
+                    if let Some(step) = step
+                        && refill_at.is_none()
+                        && let Err(error) = self.take(step).await
+                    {
+                        tracing::warn!(%error, "members_not_changed");
+                    }
+                }
+                // The faults stay as they are. The watch of the broker names the cause.
+                Err(error) => tracing::debug!(%error, "members_unknown"),
+            }
+            self.env.sleep(wait * 3 / 4 + self.env.jitter(wait / 4)).await;
+        }
+    }
+
+    /// Removes a member that is gone, before the files of all nodes have changed.
+    ///
+    /// # Errors
+    /// The cluster needs the member; or unknown.
+    pub(crate) async fn retire(&self, member: &str, by: &str) -> Result<Retired, Error> {
+        let survey = Box::pin(self.full_survey()).await.map_err(Error::Unknown)?;
+        let (peer, retired) = survey.retire(member).map_err(Error::Needed)?;
+        if let Some(peer) = peer {
+            self.brokers.remove(&peer).await.map_err(|unknown| Error::Unknown(unknown.into()))?;
+            tracing::info!(member, by, "member_retired");
+        }
+        Ok(retired)
+    }
+
+    /// A node that is not a member only compares its own file, and so never finds a step.
+    async fn survey(&self) -> Result<Survey, engine::Error> {
+        if self.listed.brokers.contains(&self.node) {
+            return self.full_survey().await;
+        }
+        Ok(Survey::new(self.listed.clone(), BTreeMap::new(), &self.brokers.members().await?, Vec::new()))
+    }
+
+    async fn full_survey(&self) -> Result<Survey, engine::Error> {
+        let (meta, streams) = (self.brokers.members().await?, self.brokers.streams().await?);
+        // A node whose list cannot be read counts as absent, which stops every step.
+        let nodes = self.plane.nodes().await?.into_iter();
+        let mut announced: BTreeMap<_, _> = nodes.filter_map(|(node, about)| Some((node, about.listed()?))).collect();
+        announced.insert(self.node.clone(), self.listed.clone());
+        Ok(Survey::new(self.listed.clone(), announced, &meta, streams))
+    }
+
+    async fn take(&self, step: Step) -> Result<(), engine::Error> {
+        match step {
+            Step::Resize(streams) => {
+                for stream in &streams {
+                    self.brokers.resize(stream).await?;
+                    tracing::info!(stream = stream.name, replicas = stream.replicas, "bucket_resized");
+                }
+            }
+            Step::Remove { member, peer } => {
+                self.brokers.remove(&peer).await?;
+                tracing::info!(member, by = "the node files", "member_retired");
+            }
+            Step::Refill => {
+                self.brokers.elect().await?;
+                tracing::info!("bucket_refill_requested");
+            }
+            other => unreachable!("this build plans no such step: {other:?}"),
+        }
+        Ok(())
+    }
+}

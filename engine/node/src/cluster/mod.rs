@@ -1,0 +1,6 @@
+//! The brokers and the fleet's data: their faults, the list of members, backups, and which node keeps an event.
+
+pub(crate) mod backup;
+pub(crate) mod custody;
+pub(crate) mod members;
+pub(crate) mod monitor;

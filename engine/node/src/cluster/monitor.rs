@@ -1,0 +1,244 @@
+//! Watches the node's broker, its links and its fleet, and names what is wrong in [`Faults`].
+//!
+//! One round runs for each renewal of the leases, and more while something is suspect. Decision 39 has the reasons. Uses
+//! [`engine::broker`] and [`crate::plane`]. Tests: `engine/node/tests/node/faults.rs`, and in `findings`, `nodes` and `roles`.
+
+mod broker;
+mod clocks;
+mod findings;
+mod leaders;
+pub(crate) mod links;
+pub(crate) mod nodes;
+mod pulse;
+mod roles;
+mod store;
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::time::Duration;
+
+use coordproto::fault::Kind;
+use engine::broker::{
+    BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, ServerState, System, Troubles,
+};
+use engine::env::Env;
+use engine::tasks::{self, Task};
+use tokio::sync::watch;
+
+use self::findings::{Round, Suspects};
+use self::pulse::Pulse;
+use crate::local::Local;
+use crate::observe::faults::Faults;
+use crate::plane::{Plane, on};
+use crate::runtime::Runtime;
+
+/// The longest time between two rounds.
+const ROUND_EVERY: Duration = Duration::from_secs(15);
+/// The time between two rounds while something is suspect.
+const SUSPECT_EVERY: Duration = Duration::from_secs(2);
+
+/// How long a bucket counts as faulty after it has refused a write.
+const REFUSAL_NAMED_FOR: Duration = Duration::from_secs(60);
+
+/// What the monitor needs from the start.
+pub(crate) struct Options {
+    pub(crate) env: Env,
+    pub(crate) node: String,
+    /// The nodes whose brokers keep the records. Empty with an external NATS.
+    pub(crate) members: BTreeSet<String>,
+    pub(crate) lease_ttl: Duration,
+    pub(crate) faults: Faults,
+}
+
+/// The node's own broker.
+#[derive(Clone)]
+struct Own {
+    system: System,
+    membership: Membership,
+    state: watch::Receiver<ServerState>,
+    troubles: watch::Receiver<Troubles>,
+}
+
+/// What a node has once it has joined its fleet.
+#[derive(Clone)]
+pub(crate) struct Joined {
+    pub(crate) plane: Plane,
+    pub(crate) local: Local,
+    /// Whether the node is in the fleet's list of nodes.
+    pub(crate) present: watch::Receiver<bool>,
+    pub(crate) runtime: Runtime,
+}
+
+/// The parts that exist so far. The monitor runs from the node's start, because a start can hang on a fault.
+#[derive(Clone, Default)]
+struct Parts {
+    own: Option<Own>,
+    joined: Option<Joined>,
+}
+
+/// The running monitor. It ends when this is dropped.
+pub(crate) struct Monitor {
+    env: Env,
+    faults: Faults,
+    parts: watch::Sender<Parts>,
+    _task: Task<()>,
+}
+
+impl Monitor {
+    pub(crate) fn start(options: Options) -> Monitor {
+        let (env, faults, parts) = (options.env.clone(), options.faults.clone(), watch::Sender::<Parts>::default());
+        let known = parts.subscribe();
+        let task = tasks::spawn(async move {
+            let (rounds, answers) =
+                (Box::pin(rounds(&options, known.clone())), Box::pin(answer(&options, known.clone())));
+            tokio::join!(rounds, answers, name_troubles(&options.faults, known));
+        });
+        Monitor { env, faults, parts, _task: task }
+    }
+
+    /// Starts the node's own broker, and watches it. While its store is damaged, this names the damage and waits.
+    pub(crate) async fn start_broker(
+        &self,
+        settings: &NodeSettings,
+        joining: &Joining,
+    ) -> Result<NodeBroker, BrokerError> {
+        self.parts.send_modify(|parts| parts.own = None);
+        loop {
+            let start = async {
+                clocks::until_confirmed(&self.env, &self.faults, settings, joining).await?;
+                NodeBroker::start_joining(settings.clone(), joining.clone(), self.env.clone()).await
+            };
+            match Box::pin(start).await {
+                Err(BrokerError::Damaged(damage)) => {
+                    name_damage(&self.faults, Some(&damage));
+                    damage.wait(&self.env).await;
+                }
+                Err(error) => return Err(error),
+                Ok(server) => {
+                    let own = Own {
+                        system: server.system(),
+                        membership: server.membership(),
+                        state: server.state(),
+                        troubles: server.troubles(),
+                    };
+                    self.parts.send_modify(|parts| parts.own = Some(own));
+                    return Ok(server);
+                }
+            }
+        }
+    }
+
+    /// Watches the fleet and the node's database too.
+    pub(crate) fn joined(&self, joined: Joined) {
+        self.parts.send_modify(|parts| parts.joined = Some(joined));
+    }
+}
+
+impl Options {
+    /// The members that are not this node.
+    fn others(&self) -> BTreeSet<String> {
+        self.members.iter().filter(|member| **member != self.node).cloned().collect()
+    }
+
+    fn is_member(&self) -> bool {
+        self.members.contains(&self.node)
+    }
+}
+
+async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
+    let env = &options.env;
+    let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
+    let (mut pulse, mut clocks, mut leaders) = (Pulse::default(), clocks::Watch::default(), leaders::Watch::default());
+    env.sleep(SUSPECT_EVERY).await;
+    loop {
+        let Parts { own, joined } = parts.borrow().clone();
+        let [mut of_broker, mut of_store, mut of_clocks]: [Round; 3] = Default::default();
+        let plane = joined.as_ref().map(|joined| &joined.plane);
+        let broker = async { broker::look(options, own.as_ref()?, plane, &pulse, &mut of_broker).await };
+        let time = async {
+            match plane {
+                Some(plane) => clocks.look(options, own.as_ref(), plane, &mut of_clocks).await,
+                None => of_clocks.unknown([Kind::ClockOffset]),
+            }
+        };
+        let fleet = async {
+            if let Some(joined) = &joined {
+                store.look(options, joined, &pulse, &mut of_store).await;
+            }
+        };
+        let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
+        let mut round = of_broker.and(of_store).and(of_clocks);
+        if let (Some(own), Some(plane), Some(view)) = (&own, plane, &view) {
+            let is_sound = round.is_empty() && options.faults.all().is_empty();
+            Box::pin(leaders.look(options, own, view, &plane.offsets(env), is_sound)).await;
+            Box::pin(clocks.save_budgets(env, plane)).await;
+        }
+        // A broker that is down or cannot write explains why the store does not answer.
+        if round.has(&Kind::BrokerDown) || own.is_some_and(|own| own.troubles.borrow().write_error.is_some()) {
+            round.excuse(&Kind::NoQuorum);
+        }
+        suspects.judge(round, env.now(), &options.faults);
+        if let Some(plane) = plane.filter(|_| options.members.is_empty()) {
+            name_refusals(&options.faults, plane);
+        }
+
+        let lease_ttl = plane.map_or(options.lease_ttl, |plane| on!(plane, store => store.lease_ttl()));
+        let usual = ROUND_EVERY.min(lease_ttl / 3);
+        // Only the members hurry to see a fault end. They are few.
+        let hurries = suspects.has_unconfirmed() || options.is_member() && suspects.has_any();
+        let wait = if hurries && !plane.is_some_and(Plane::is_overloaded) { SUSPECT_EVERY.min(usual) } else { usual };
+        if let Some(plane) = plane {
+            pulse.beat(options, plane, store.is_watcher()).await;
+        }
+        pulse.listen(env, env.now() + plane.map_or(wait, |plane| plane.bursts().align(wait)), usual).await;
+    }
+}
+
+/// Answers the questions about this member's links.
+async fn answer(options: &Options, mut parts: watch::Receiver<Parts>) {
+    let Ok(parts) = parts.wait_for(|parts| parts.joined.is_some()).await.map(|parts| parts.clone()) else { return };
+    if let Parts { own: Some(own), joined: Some(joined) } = parts
+        && options.is_member()
+        && options.members.len() > 1
+    {
+        links::answer(options, &own.system, joined.plane.broadcast()).await;
+    }
+}
+
+/// Names a write error or damage as soon as the broker's supervisor reports it.
+async fn name_troubles(faults: &Faults, mut parts: watch::Receiver<Parts>) {
+    loop {
+        let troubles = parts.borrow_and_update().own.as_ref().map(|own| own.troubles.clone());
+        let follow = async {
+            if let Some(mut troubles) = troubles {
+                troubles.mark_changed();
+                while troubles.changed().await.is_ok() {
+                    let Troubles { write_error, damage, .. } = troubles.borrow_and_update().clone();
+                    let advice = "Free space on its disk, or repair the disk. The node then restarts the broker";
+                    let detail = |error| (String::new(), format!("the broker cannot write: {error}. {advice}"));
+                    faults.set(Kind::Disk, write_error.map(detail));
+                    name_damage(faults, damage.as_ref());
+                }
+            }
+            pending::<()>().await;
+        };
+        tokio::select! {
+            () = follow => {}
+            changed = parts.changed() => if changed.is_err() { return },
+        }
+    }
+}
+
+/// Names the buckets of an external NATS that refuse writes. An embedded broker has no limits, and reports its disk itself.
+fn name_refusals(faults: &Faults, plane: &Plane) {
+    let advice = "Raise its size in stream.bucket_mib or the account's storage, or check the server's disk";
+    let refused = plane.broadcast().refused_writes(REFUSAL_NAMED_FOR).into_iter();
+    faults.set(Kind::WriteRefused, refused.map(|(bucket, words)| (bucket, format!("{words}. {advice}"))));
+}
+
+fn name_damage(faults: &Faults, damage: Option<&Damage>) {
+    let files = damage.into_iter().flat_map(|damage| {
+        damage.files.iter().map(|(file, what)| (file.display().to_string(), format!("{what}. {}", damage.advice())))
+    });
+    faults.set(Kind::StoreDamaged, files);
+}

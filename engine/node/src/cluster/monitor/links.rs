@@ -1,0 +1,76 @@
+//! Asks the members which other members they reach, and answers that question.
+//!
+//! Uses the fleet's broadcast, which needs no quorum. Tests: `engine/node/tests/node/faults/links.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordproto::answer::Unknown;
+use coordproto::cluster::{LINKS, Links, LinksQuestion, Reach};
+use engine::broadcast::Broadcast;
+use engine::broker::System;
+use engine::env::{Env, Instant};
+use parking_lot::Mutex;
+
+use super::Options;
+use crate::plane::ask::{Topic, json};
+
+/// How long the members may take to answer. Each waits 2 s for a silent broker.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// How long an answer with a missing link serves further questions. It is slow, and all nodes ask when a member fails.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// Collects answers until they are complete, or the time is over. A link without an answer is unknown.
+pub(crate) async fn ask(
+    env: &Env,
+    broadcast: &Broadcast,
+    routes_of: BTreeSet<String>,
+    is_complete: impl Fn(&Links) -> bool,
+) -> Links {
+    let (mut links, mut question) = (Links::default(), LinksQuestion::default());
+    if is_complete(&links) {
+        return links;
+    }
+    question.routes_of = routes_of;
+    match Topic(env, broadcast, LINKS).ask_all(json(&question), ANSWER_WITHIN).await {
+        Ok(mut answers) => {
+            while !is_complete(&links)
+                && let Some(answer) = answers.next().await
+            {
+                links.add(answer);
+            }
+        }
+        Err(unknown) => tracing::debug!(%unknown, "links_unknown"),
+    }
+    links
+}
+
+/// Answers for as long as the connection lives.
+pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broadcast) {
+    let (env, last) = (&options.env, &Mutex::new(None::<(Instant, Reach)>));
+    let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
+    let answer = |question: bytes::Bytes| async move {
+        let question: LinksQuestion = serde_json::from_slice(&question).ok()?;
+        let fresh = last.lock().clone().filter(|(at, _)| env.now().since(*at) < FRESH_FOR);
+        let mut reach = match fresh {
+            Some((_, reach)) => reach,
+            None => {
+                let mut reach = Reach::default();
+                (reach.node, reach.reached) =
+                    (options.node.clone(), system.reached(&options.others()).await.map_err(failed).ok()?);
+                // An old yes would let a member stop after a link has failed.
+                *last.lock() = reach.reached.values().any(|reached| !reached).then(|| (env.now(), reach.clone()));
+                reach
+            }
+        };
+        for member in question.routes_of {
+            if reach.reached.get(&member) == Some(&true)
+                && let Ok(routes) = system.routes_of(&member).await
+            {
+                reach.routes.insert(member, routes);
+            }
+        }
+        Some(json(&reach))
+    };
+    Topic(env, broadcast, LINKS).serve(answer, failed).await;
+}

@@ -1,0 +1,57 @@
+//! Drops the dead letters that have outlived their retention. Decision 44 in `docs/decisions` has the reasons.
+//!
+//! Uses the slots `inbox` and `ledger`. Tests: `inbox/tests/expiry.rs`.
+
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use coordproto::record::outcome::End;
+use engine::election;
+use engine::env::Env;
+use engine::slots::inbox::Overdue;
+
+use crate::inbox::remove_journal;
+use crate::plane::{Plane, on};
+
+/// How long a dead letter waits for an operator.
+const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
+
+/// A pass ends after this number of failures in a row, because the store is then the likely cause.
+const FAILURES_IN_A_ROW: usize = 20;
+
+/// One pass over the dead letters. After an error, call it again.
+pub(crate) async fn run(env: &Env, plane: &Plane) -> Result<(), Error> {
+    let (mut result, mut failures) = (Ok(()), 0);
+    for letter in on!(plane, store => store.inbox().dead_overdue(KEPT_FOR).await)? {
+        match Box::pin(expire(env, plane, &letter)).await {
+            Ok(()) => failures = 0,
+            Err(error) if failures == FAILURES_IN_A_ROW => return Err(error),
+            Err(error) => (result, failures) = (Err(error), failures + 1),
+        }
+    }
+    result
+}
+
+/// Drops a dead letter as an operator does, unless its id is in use again.
+async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error> {
+    let (seat, id) = (&*overdue.seat, &*overdue.id);
+    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    let Some(dead) = dead.filter(|dead| dead.row.revision == overdue.revision) else { return Ok(()) };
+    // The outcome `dropped` would keep a replay, or a new delivery with this id, from its turn.
+    if on!(plane, store => election::by_quorum(store.inbox().delivery(seat, id)).await)?.is_some() {
+        return Ok(());
+    }
+    let (turn, error) = (dead.turn.clone(), dead.row.record.error.clone());
+    let mut outcome = dead.into_outcome();
+    (outcome.end, outcome.at) = (End::Dropped, env.wall());
+    outcome.set_error(&format!("it expired after {} days as a dead letter: {error}", KEPT_FOR.as_secs() / 86_400));
+    // The dead letter goes last, so that the next pass finishes an interrupted one.
+    on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
+    if let Some(turn) = turn {
+        remove_journal(plane, seat, &turn).await?;
+    }
+    if on!(plane, store => store.inbox().delete_overdue(overdue).await)? {
+        tracing::warn!(seat, id, error, "dead_letter_expired");
+    }
+    Ok(())
+}

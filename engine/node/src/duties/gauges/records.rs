@@ -1,0 +1,88 @@
+//! The gauges of deliveries, dead letters, the budget and the last backup. At rest, each costs one request a round.
+//!
+//! Uses the slots `inbox`, `pauses` and `budgets`, and [`crate::cluster::backup::last`]. Tests: `gauges/tests.rs`.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use coordproto::window::{Period, Windows};
+use engine::slots::inbox::{Census, DeadCensus};
+
+use super::Parts;
+use super::readings::{Reading, Readings, Topic};
+use crate::cluster::backup::last;
+use crate::observe::metrics::fleet::{
+    BUDGET_CEILING, BUDGET_SPENT, DEAD_LETTERS, DELIVERIES_WAITING, LAST_BACKUP_AGE, OLDEST_DELIVERY_AGE,
+};
+use crate::plane::on;
+
+pub(super) async fn deliveries(parts: &Parts, readings: &Readings) {
+    let mut census = Census::default();
+    loop {
+        let began = parts.env.now();
+        let counted = on!(&parts.plane, store => store.inbox().count_waiting(&mut census).await);
+        let known = counted.as_ref().ok().copied();
+        let waiting = counted.map(|waiting| vec![(&DELIVERIES_WAITING, None, waiting as f64)]);
+        readings.set(Topic::Deliveries, began, waiting.map_err(Into::into));
+        let oldest = match known {
+            Some(0) => Ok(vec![(&OLDEST_DELIVERY_AGE, None, 0.0)]),
+            Some(_) => oldest(parts, &mut census).await,
+            None => Ok(Vec::new()),
+        };
+        readings.set(Topic::OldestDelivery, began, oldest);
+        parts.next_round(began).await;
+    }
+}
+
+/// Deliveries wait on purpose for a paused seat, and for a week for a seat that left the company.
+async fn oldest(parts: &Parts, census: &mut Census) -> Reading {
+    let pauses = on!(&parts.plane, store => store.pauses().list().await)?;
+    let (paused, applied): (HashSet<_>, _) =
+        (pauses.into_iter().map(|row| row.record.handle).collect(), parts.company());
+    let has_left = |seat: &str| applied.as_ref().is_some_and(|applied| !applied.company.roles.contains_key(seat));
+    let left_out = |seat: &str| paused.contains(seat) || has_left(seat);
+    let longest = on!(&parts.plane, store => store.inbox().longest_wait(census, left_out).await)?;
+    Ok(vec![(&OLDEST_DELIVERY_AGE, None, longest.unwrap_or(Duration::ZERO).as_secs_f64())])
+}
+
+pub(super) async fn dead_letters(parts: &Parts, readings: &Readings) {
+    let mut census = DeadCensus::default();
+    loop {
+        let began = parts.env.now();
+        let counted = on!(&parts.plane, store => store.inbox().count_dead(&mut census).await);
+        let dead = counted.map(|dead| vec![(&DEAD_LETTERS, None, dead as f64)]);
+        readings.set(Topic::DeadLetters, began, dead.map_err(Into::into));
+        parts.next_round(began).await;
+    }
+}
+
+pub(super) async fn budget(parts: &Parts, readings: &Readings) {
+    loop {
+        let (began, applied) = (parts.env.now(), parts.company());
+        let ceiling = |period: Period| {
+            let tokens = applied.as_ref()?.company.budget.of(period)?;
+            Some((&BUDGET_CEILING, Some(period.name()), tokens.get() as f64))
+        };
+        readings.set(Topic::Ceilings, began, Ok(Period::ALL.into_iter().filter_map(ceiling).collect()));
+        drop(applied);
+        readings.set(Topic::Spend, began, spend(parts).await);
+        parts.next_round(began).await;
+    }
+}
+
+async fn spend(parts: &Parts) -> Reading {
+    let Some(applied) = parts.runtime.current() else { return Ok(Vec::new()) };
+    let windows = Windows::at(parts.plane.time(&parts.env), &applied.company.time_zone)?;
+    let used = on!(&parts.plane, store => store.budgets().used_org(&windows).await)?;
+    Ok(Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), used[period].spent as f64)).to_vec())
+}
+
+pub(super) async fn backup(parts: &Parts, readings: &Readings) {
+    loop {
+        let began = parts.env.now();
+        let age = last::age(&parts.env, &parts.plane).await;
+        let age = age.map(|age| vec![(&LAST_BACKUP_AGE, None, age.map_or(f64::INFINITY, |age| age.as_secs_f64()))]);
+        readings.set(Topic::Backup, began, age.map_err(Into::into));
+        parts.next_round(began).await;
+    }
+}

@@ -1,0 +1,192 @@
+//! Webhooks: stored as they come, and verified by one node of the fleet, which puts them into the inbox of their seat.
+//!
+//! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses [`crate::inbox`].
+//! Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
+
+mod retries;
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use coordproto::posture::gate::Work;
+use coordproto::record::delivery::{Delivery, Hook, Posted};
+use engine::backoff::Backoff;
+use engine::election;
+use engine::slots::table::Row;
+use futures_util::future::{join_all, try_join_all};
+
+use self::retries::Judged;
+use super::{Duty, Parts, is_current};
+use crate::inbox::intake::body::Body;
+use crate::inbox::intake::proof::recipient;
+use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
+use crate::local::payload::{SkipReason, TriggerSkipped};
+use crate::observe::metrics::node::WEBHOOKS_REFUSED;
+use crate::plane::{Plane, on};
+use crate::runtime::Applied;
+use crate::support::race::unless;
+
+/// The work of the node that verifies.
+const DUTY: Duty = Duty { lease: "worker:ingress", ttl: Duration::from_secs(30), kind: Work::Delivery };
+
+/// The most webhooks that are read at once.
+const HOOKS_MAX: usize = 100;
+
+/// How many webhooks are handled together. Their bodies have at most 10 MiB in total.
+const HOOKS_TOGETHER: usize = 20;
+
+/// A webhook whose signature is right.
+struct Verified<'a> {
+    row: &'a Row<Posted>,
+    seat: &'a str,
+    /// Its body as text.
+    text: String,
+}
+
+/// Verifies the fleet's webhooks while this node may, and no other one does.
+pub(crate) async fn run(parts: &Parts) {
+    DUTY.take(parts, || verify(parts)).await;
+}
+
+/// Handles the oldest webhooks first. It never ends.
+async fn verify(parts: &Parts) {
+    let Parts { env, plane, runtime, .. } = parts;
+    let (wake, mut retry, mut company) = (Wake::default(), Backoff::default(), runtime.watch());
+    let work = async {
+        // All webhooks up to the revision `read` are handled, or are kept for the next company.
+        let (mut read, mut again_at) = (0, env.now() + ASK_AFTER.0);
+        loop {
+            if matches!(company.has_changed(), Ok(true)) || env.now() >= again_at {
+                company.mark_unchanged();
+                (read, again_at) = (0, env.now() + ASK_AFTER.0);
+            }
+            match pass(parts, read).await {
+                Ok(Some(last)) => (read, retry) = (last, Backoff::default()),
+                Ok(None) => tokio::select! {
+                    () = wake.notified() => {}
+                    _ = company.changed() => read = 0,
+                    // An announcement may be lost.
+                    () = env.sleep_until(again_at) => {}
+                },
+                Err(error) => {
+                    tracing::warn!(%error, "webhooks_not_verified");
+                    retry.wait(env).await;
+                }
+            }
+        }
+    };
+    unless(listen(env, plane, HOOKS, &wake), work).await;
+}
+
+/// Handles the oldest webhooks after a revision. Returns the revision of the last one. `None`: the queue is empty.
+async fn pass(parts: &Parts, after: u64) -> Result<Option<u64>, Error> {
+    let hooks = on!(&parts.plane, store => store.inbox().posted(after, HOOKS_MAX).await)?;
+    let Some(applied) = parts.runtime.current() else { return Ok(None) };
+    for rows in hooks.chunks(HOOKS_TOGETHER) {
+        handle(parts, &applied, rows).await?;
+    }
+    Ok(hooks.last().map(|row| row.revision))
+}
+
+/// Handles some webhooks. Those that only a newer company can verify stay.
+///
+/// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
+async fn handle(parts: &Parts, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
+    let Parts { env, plane, local, .. } = parts;
+    let now = plane.time(env);
+    let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+    for row in rows {
+        match check(applied, row) {
+            Ok(one) => verified.push(one),
+            Err(why) => refused.push((row, why)),
+        }
+    }
+    if !refused.is_empty() {
+        // A newer company may have another secret, also before this node hears of it.
+        match is_current(plane, applied).await {
+            Ok(true) => done.extend(refused.into_iter().map(|(row, why)| {
+                let integration = &row.record.hook.integration;
+                let is_known = applied.company.integrations.contains_key(integration);
+                WEBHOOKS_REFUSED.add(&[if is_known { "signature" } else { "unknown_integration" }], 1);
+                tracing::warn!(integration, why, "webhook_dropped");
+                row
+            })),
+            Ok(false) => (parts.outdated)(applied.epoch),
+            Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
+        }
+    }
+    let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
+    let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
+        let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
+        let reason = match valid(hook, is_first)? {
+            Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
+            Some(false) => {
+                tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
+                Some(SkipReason::Repeated)
+            }
+            None => None,
+        };
+        unnoted.map_or(Ok(()), Err)?;
+        let skipped = reason.map(|reason| {
+            let (delivery, from) = (row.record.delivery_id(), sender(&row.record.hook));
+            TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
+        });
+        Ok::<_, Error>((row, skipped))
+    });
+    let (mut result, mut skips) = (Ok(()), Vec::new());
+    for delivered in join_all(delivered).await {
+        match delivered {
+            Ok((row, skipped)) => {
+                done.push(row);
+                skips.extend(skipped);
+            }
+            Err(error) => result = Err(error),
+        }
+    }
+    try_join_all(done.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) })).await?;
+    Skips::new(env, plane, local).record(skips).await;
+    result
+}
+
+/// The answer of a step. `None`: the webhook breaks a rule, and is dropped.
+fn valid(hook: &Hook, step: Result<bool, Error>) -> Result<Option<bool>, Error> {
+    match step {
+        Err(Error::BadArgument(error)) => {
+            WEBHOOKS_REFUSED.add(&["body"], 1);
+            tracing::warn!(integration = hook.integration, why = %error, "webhook_dropped");
+            Ok(None)
+        }
+        answer => answer.map(Some),
+    }
+}
+
+/// Verifies a webhook, or says why no seat gets it.
+fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>, String> {
+    let sent = match &row.record.body_base64 {
+        Some(digits) => Cow::Owned(base64_simd::STANDARD.decode_to_vec(digits).map_err(|_| "its body is damaged")?),
+        None => Cow::Borrowed(row.record.hook.body.as_bytes()),
+    };
+    let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
+    let seat = recipient(applied, &row.record, &body)?;
+    Ok(Verified { row, seat, text: body.text().into_owned() })
+}
+
+/// Puts a verified webhook into the inbox of its seat.
+async fn deliver(plane: &Plane, Verified { row, seat, text }: Verified<'_>) -> Result<bool, Error> {
+    let Posted { hook, event, .. } = &row.record;
+    let text = match event {
+        Some(event) => format!("Event: {event}\n{text}"),
+        None => text,
+    };
+    crate::mail::post::send(
+        plane,
+        seat,
+        &Delivery { id: row.record.delivery_id(), from: sender(hook), text, at: hook.at },
+    )
+    .await
+}
+
+fn sender(hook: &Hook) -> String {
+    format!("webhook:{}", hook.integration)
+}

@@ -1,0 +1,84 @@
+//! Tells a new webhook from a retry: by its sender's id, or without one by the newest body of its integration.
+//!
+//! Uses the claims on deliveries. Tests: `inbox/tests/webhooks.rs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::record::delivery::Hook;
+use coordproto::record::newest_body::{self, Arrival};
+use engine::safe_default::OrSafeDefault;
+use engine::slots::deliveries::Delivery as Claim;
+use futures_util::future::{join, join_all};
+use jiff::Timestamp;
+use sha2::{Digest, Sha256};
+
+use super::Verified;
+use crate::inbox::signature::hex;
+use crate::plane::{Plane, on};
+
+/// How long a claim on a sender's id lasts. The ledger catches a later retry, by the id of its delivery.
+const RETRIED_WITHIN: Duration = Duration::from_secs(30 * 60);
+
+/// How long a repeat of the newest body without an id counts as a retry.
+const REPEATED_WITHIN: Duration = Duration::from_secs(5 * 60);
+
+/// What is known about one webhook.
+pub(super) struct Judged {
+    pub(super) is_first: Result<bool, Error>,
+    /// Why its body may not be stored as the newest. The webhook must then stay: the next one could look like a retry.
+    pub(super) unnoted: Option<Unknown>,
+}
+
+/// Judges these webhooks, in their order. Without an answer of the store, a webhook counts as new.
+pub(super) async fn judge(plane: &Plane, webhooks: &[Verified<'_>], now: Timestamp) -> Vec<Judged> {
+    let (mut with_id, mut without_id) = (Vec::new(), BTreeMap::<&str, Vec<_>>::new());
+    for (index, one) in webhooks.iter().enumerate() {
+        let hook = &one.row.record.hook;
+        match &hook.sender_id {
+            Some(id) => with_id
+                .push(async move { (index, Judged { is_first: by_id(plane, hook, id, now).await, unnoted: None }) }),
+            None => without_id.entry(&hook.integration).or_default().push((index, one)),
+        }
+    }
+    let without_id = join_all(without_id.iter().map(|(integration, all)| by_body(plane, integration, all, now)));
+    let (with_id, without_id) = join(join_all(with_id), without_id).await;
+    BTreeMap::from_iter(with_id.into_iter().chain(without_id.into_iter().flatten())).into_values().collect()
+}
+
+async fn by_id(plane: &Plane, hook: &Hook, sender_id: &str, now: Timestamp) -> Result<bool, Error> {
+    let claim = on!(plane, store => {
+        let claims = store.deliveries();
+        // The claim has the id of this record, so the record passes again after an interruption.
+        let attempt = claims.attempt_as(&hook.integration, sender_id, &hook.id)?;
+        claims.claim(&attempt, claims.longest_claim().min(RETRIED_WITHIN), now).await
+    });
+    Ok(claim.or_safe_default()? == Claim::First)
+}
+
+async fn by_body(
+    plane: &Plane,
+    integration: &str,
+    webhooks: &[(usize, &Verified<'_>)],
+    now: Timestamp,
+) -> Vec<(usize, Judged)> {
+    let arrival =
+        |one: &Verified<'_>| Arrival::new(hex(&Sha256::digest(&one.text)), one.row.revision, one.row.record.hook.at);
+    let arrivals: Vec<_> = webhooks.iter().map(|(_, one)| arrival(one)).collect();
+    let (are_new, unknown) = match on!(plane, store => store.deliveries().claim_bodies(integration, &arrivals, REPEATED_WITHIN).await)
+    {
+        Err(Error::Unknown(unknown)) => {
+            tracing::warn!(%unknown, "delivery_claim_unread");
+            (Ok(newest_body::judge(None, &arrivals, REPEATED_WITHIN).0), Some(unknown))
+        }
+        answer => (answer, None),
+    };
+    let judged = webhooks.iter().enumerate().map(|(at, (index, one))| {
+        // After that time, an outdated body makes no new webhook a retry.
+        let is_recent = now.duration_since(one.row.record.hook.at).unsigned_abs() < REPEATED_WITHIN;
+        let is_first = are_new.as_ref().map(|are_new| are_new[at]).map_err(Error::clone);
+        (*index, Judged { is_first, unnoted: unknown.clone().filter(|_| is_recent) })
+    });
+    judged.collect()
+}

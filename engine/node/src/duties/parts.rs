@@ -1,0 +1,105 @@
+//! What every duty works with, and the usual rule for taking one.
+//!
+//! Uses [`crate::plane::duty`]. Tests: those of the duties.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::posture::Decision;
+use coordproto::posture::gate::{Admission, Work};
+use engine::env::Env;
+use tokio::sync::watch;
+
+use crate::control::{Control, Dependencies};
+use crate::local::Local;
+use crate::observe::faults::Faults;
+use crate::observe::metrics::Sources;
+use crate::plane::duty::{self, Rule};
+use crate::plane::{Plane, on};
+use crate::runtime::Runtime;
+use crate::support::race::unless;
+
+/// The arguments of a duty.
+#[derive(Clone)]
+pub(crate) struct Parts {
+    pub(crate) env: Env,
+    pub(crate) node: String,
+    pub(crate) plane: Plane,
+    pub(crate) local: Local,
+    pub(crate) runtime: Runtime,
+    pub(crate) posture: watch::Receiver<Decision>,
+    pub(crate) faults: Faults,
+    pub(crate) sources: Sources,
+    /// Tells the control plane that the fleet has a newer epoch than this one.
+    pub(crate) outdated: Arc<dyn Fn(u64) + Send + Sync>,
+    /// The node drops the sender when it stops.
+    pub(crate) stop: watch::Receiver<()>,
+}
+
+impl Parts {
+    /// The parts of a control plane, and what stops them. No API shows their faults and sources yet.
+    pub(crate) fn of(control: &Control) -> (Parts, watch::Sender<()>) {
+        let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
+        let (node, posture, control) = (control.node().to_owned(), control.watch(), control.clone());
+        let outdated = Arc::new(move |epoch| {
+            // A nudge for an epoch that is known here would repeat a failed apply too early.
+            if control.target().is_none_or(|target| target.epoch <= epoch) {
+                control.nudge();
+            }
+        });
+        let (faults, sources, (stops, stop)) = (Faults::new(env.clone()), Sources::default(), watch::channel(()));
+        (Parts { env, node, plane, local, runtime, posture, faults, sources, outdated, stop }, stops)
+    }
+
+    /// Competes for a duty until the node stops.
+    pub(super) async fn take(&self, rule: impl Rule) {
+        on!(&self.plane, store => Box::pin(duty::take(&self.env, store, rule, self.stop.clone())).await);
+    }
+
+    /// Waits until the posture admits this work, or until it does not.
+    pub(super) async fn until_admitted(&self, work: Work, admitted: bool) {
+        let is_so = |decision: &Decision| (decision.posture.admission(work) == Admission::Admit) == admitted;
+        // The posture's sender may end before the node has stopped.
+        if self.posture.clone().wait_for(is_so).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// A duty with the usual rule: a node holds it while its posture allows, and the others ask once or twice in a TTL.
+pub(super) struct Duty {
+    /// Its lease, `worker:` and a name.
+    pub(super) lease: &'static str,
+    /// How long the others wait after the holder died.
+    pub(super) ttl: Duration,
+    /// Which postures allow it.
+    pub(super) kind: Work,
+}
+
+impl Duty {
+    /// Runs `work` whenever this node gets the lease, until the node stops. The end of `work` hands the duty over.
+    pub(super) async fn take<F: Future<Output = ()>>(self, parts: &Parts, work: impl Fn() -> F) {
+        parts.take((self, parts, work)).await;
+    }
+}
+
+impl<W: Fn() -> F, F: Future<Output = ()>> Rule for (Duty, &Parts, W) {
+    fn lease(&self) -> (&'static str, Duration) {
+        (self.0.lease, self.0.ttl)
+    }
+
+    async fn wanted(&mut self) {
+        let (duty, parts, _) = self;
+        parts.until_admitted(duty.kind, true).await;
+    }
+
+    async fn work(&mut self) {
+        let (duty, parts, work) = self;
+        unless(parts.until_admitted(duty.kind, false), Box::pin(work())).await;
+    }
+
+    async fn rest(&mut self) {
+        let (duty, Parts { env, plane, .. }, _) = self;
+        env.sleep(plane.bursts().align(duty.ttl / 2 + env.jitter(duty.ttl / 2))).await;
+    }
+}

@@ -1,0 +1,171 @@
+//! The history of the schedules' messages. The scheduler's duty moves, so a question gathers the rows of every live node.
+//!
+//! Uses [`crate::local`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordproto::runs::{Answer, Question, Run, SUBJECT};
+use engine::broadcast::Broadcast;
+use engine::env::Env;
+
+use crate::local::{Local, LocalError, ScheduledRun};
+use crate::plane::ask::{Topic, json};
+use crate::plane::{Plane, on};
+
+/// How long the other nodes may take to answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+
+/// The runs of some nodes.
+#[derive(Debug, Default)]
+pub(crate) struct Gathered {
+    /// The newest first.
+    pub(crate) runs: Vec<Run>,
+    /// The nodes whose histories were read.
+    pub(crate) nodes: BTreeSet<String>,
+    /// The live nodes of release 0.1.0, which record no runs.
+    pub(crate) older: Vec<String>,
+}
+
+/// Why the runs are not known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("no live node has the id {0}")]
+    NoSuchNode(String),
+    #[error("the runs of these live nodes are unknown: {}", Vec::from_iter(.0.iter().cloned()).join(", "))]
+    Unanswered(BTreeSet<String>),
+    #[error(transparent)]
+    Fleet(#[from] engine::Error),
+    #[error(transparent)]
+    Local(#[from] LocalError),
+}
+
+/// The id of a schedule's message in its seat's inbox.
+pub(crate) fn delivery_id(schedule: &str, due_at: jiff::Timestamp) -> String {
+    format!("{schedule}@{due_at}")
+}
+
+/// The newest runs of all live nodes, or of the node `only`. One missing answer makes the result unknown.
+pub(crate) async fn gather(
+    env: &Env,
+    plane: &Plane,
+    local: &Local,
+    question: &Question,
+    only: Option<&str>,
+) -> Result<Gathered, Error> {
+    let own = on!(plane, store => store.node());
+    let (mut all, mut missing) = (Gathered::default(), BTreeSet::new());
+    // A node tells its own history also while the store is away.
+    if only != Some(own) {
+        let live = plane.nodes().await?;
+        if let Some(node) = only.filter(|node| !live.contains_key(*node)) {
+            return Err(Error::NoSuchNode(node.to_owned()));
+        }
+        for (id, about) in live.into_iter().filter(|(id, _)| id != own && only.is_none_or(|only| only == id)) {
+            if about.reports_faults() {
+                missing.insert(id);
+            } else {
+                all.older.push(id);
+            }
+        }
+    }
+    if only.is_none_or(|only| only == own) {
+        all.runs = read(local, own, question).await?;
+        all.nodes.insert(own.to_owned());
+    }
+    if !missing.is_empty() {
+        let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(json(question), ANSWER_WITHIN);
+        let mut answers = asked.await.map_err(engine::Error::from)?;
+        while !missing.is_empty() {
+            let Some(answer) = answers.next().await else { return Err(Error::Unanswered(missing)) };
+            if let Answer { node, runs: Some(runs), .. } = answer
+                && missing.remove(&node)
+            {
+                all.runs.extend(runs);
+                all.nodes.insert(node);
+            }
+        }
+    }
+    all.runs.sort_by_key(|run| std::cmp::Reverse(run.fired_at));
+    all.runs.truncate(question.limit as usize);
+    Ok(all)
+}
+
+/// Answers the questions of other nodes. Every node does, because it may have had the role `workers` earlier.
+pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Local, node: String) {
+    let (local, node) = (&local, &node);
+    let answer = |question: bytes::Bytes| async move {
+        let mut answer = Answer::default();
+        answer.node.clone_from(node);
+        match read(local, node, &serde_json::from_slice(&question).ok()?).await {
+            Ok(runs) => answer.runs = Some(runs),
+            Err(error) => tracing::debug!(%error, "scheduled_runs_not_answered"),
+        }
+        Some(json(&answer))
+    };
+    let not_sent = |error| tracing::debug!(%error, "scheduled_runs_not_answered");
+    Topic(&env, &broadcast, SUBJECT).serve(answer, not_sent).await;
+}
+
+async fn read(local: &Local, node: &str, question: &Question) -> Result<Vec<Run>, LocalError> {
+    let run = |ScheduledRun { schedule, seat, due_at, fired_at, .. }: ScheduledRun| {
+        let mut run = Run::default();
+        (run.node, run.delivery) = (node.to_owned(), delivery_id(&schedule, due_at));
+        (run.seat, run.schedule, run.due_at, run.fired_at) = (seat, schedule, due_at, fired_at);
+        run
+    };
+    Ok(local.select_runs(question.clone()).await?.into_iter().map(run).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::store::memory::Memory;
+    use engine::{Coordination, coordination, tasks};
+    use jiff::Timestamp;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn runs_of_all_live_nodes_are_merged_and_a_silent_node_makes_them_unknown() {
+        let (env, dir) = (Env::seeded(1), tempfile::tempdir().unwrap());
+        let (memory, at) = (Memory::new(env.clone()), |second| Timestamp::from_second(second).unwrap());
+        let start = async |name: &str, about, runs: &[(&str, &str, i64)]| {
+            let (node, lease_ttl) = (Some(name.to_owned()), Duration::from_secs(3600));
+            let options = coordination::Options { node, prefix: "t".to_owned(), replicas: 1, lease_ttl };
+            let store = Coordination::open(env.clone(), &memory, options).await.unwrap();
+            let local = Local::open(&dir.path().join(name), env.clone()).await.unwrap();
+            for (seat, schedule, second) in runs {
+                let (id, seat, schedule) = (second.to_string(), (*seat).to_owned(), (*schedule).to_owned());
+                let run = ScheduledRun { id, schedule, seat, due_at: at(0), fired_at: at(*second) };
+                local.record_run(&run).await.unwrap();
+            }
+            (store.announce(about).await.unwrap(), Plane::from(store), local)
+        };
+        let n1 = start("n1", json!({"faults": []}), &[("ada", "report", 1), ("bob", "report", 3)]).await;
+        let n2 = start("n2", json!({"faults": []}), &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
+        let _older = start("n3", json!({}), &[]).await;
+        let ask = async |only, change: &dyn Fn(&mut Question)| {
+            let mut question = Question::default();
+            question.limit = 10;
+            change(&mut question);
+            let all = gather(&env, &n1.1, &n1.2, &question, only).await.map_err(|error| error.to_string())?;
+            let runs: Vec<_> =
+                all.runs.iter().map(|run| format!("{}@{}", run.node, run.fired_at.as_second())).collect();
+            Ok::<_, String>(format!("{}; older: {}", runs.join(" "), all.older.join(" ")))
+        };
+        assert_eq!(ask(None, &|_| {}).await.unwrap_err(), "the runs of these live nodes are unknown: n2");
+        assert_eq!(ask(Some("n1"), &|_| {}).await.unwrap(), "n1@3 n1@1; older: ");
+        assert_eq!(ask(Some("n9"), &|_| {}).await.unwrap_err(), "no live node has the id n9");
+
+        let _answering = tasks::spawn(answer(env.clone(), n2.1.broadcast().clone(), n2.2.clone(), "n2".to_owned()));
+        env.sleep(Duration::from_secs(1)).await;
+        assert_eq!(ask(None, &|_| {}).await.unwrap(), "n2@4 n1@3 n2@2 n1@1; older: n3");
+        assert_eq!(ask(Some("n2"), &|_| {}).await.unwrap(), "n2@4 n2@2; older: ");
+        let page = |question: &mut Question| (question.before, question.limit) = (Some(at(4)), 2);
+        assert_eq!(ask(None, &page).await.unwrap(), "n1@3 n2@2; older: n3");
+        let one =
+            |question: &mut Question| (question.seat, question.schedule) = (Some("ada".into()), Some("report".into()));
+        assert_eq!(ask(None, &one).await.unwrap(), "n2@2 n1@1; older: n3");
+    }
+}

@@ -1,0 +1,66 @@
+//! Seats ask each other: the agent's tool, the answer, and the repair of channels that stalled.
+//!
+//! Every step can be repeated, because all ids follow from the turn and its call. `docs/internals/delivery.md` has the
+//! protocol. Uses [`crate::mail::post`] and the slot `channels`. Tests: `channels/tests.rs` and
+//! `engine/node/tests/node/together/channels.rs`.
+
+mod answer;
+mod ask;
+mod repair;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tool;
+
+use coordproto::answer::{BadArgument, Error};
+use coordproto::record::chain::{FROM_SEAT, MessageId};
+use coordproto::record::channel::Channel;
+use coordproto::record::delivery::Delivery;
+use engine::election::confirm_absence;
+
+pub(crate) use self::answer::settle;
+pub(crate) use self::ask::Asker;
+pub(crate) use self::repair::{repair, restored};
+use crate::plane::{Plane, on};
+
+/// Whether a delivery is an ask or an answer.
+pub(crate) fn is_message(delivery: &Delivery) -> bool {
+    MessageId::of(delivery).is_some()
+}
+
+/// How many of the oldest deliveries may share a turn. A seat's message runs alone, because the reply may go to a seat.
+pub(crate) fn together<'a>(oldest: impl Iterator<Item = &'a Delivery>) -> usize {
+    oldest.take_while(|delivery| !is_message(delivery)).count().max(1)
+}
+
+/// Refuses a sender's id that an ask or an answer may need. That message would count as a repetition, and be lost.
+///
+/// Release 0.1.0 accepts every id. So this refuses only those of a stored chain, whose id is a random number.
+pub(crate) async fn check_id(plane: &Plane, id: &str) -> Result<(), Error> {
+    let Some(message) = MessageId::parse(id) else { return Ok(()) };
+    match Box::pin(async { on!(plane, store => store.channels().chains().get(&message.chain).await) }).await? {
+        Some(_) => {
+            Err(BadArgument::new("id", id, "the ids of this chain belong to the asks and answers of seats").into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Why a delivery may not wake its seat: it is an ask, and no open channel allows it. Other deliveries cost no request.
+pub(crate) async fn refusal(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<Option<&'static str>, Error> {
+    if MessageId::of(delivery).is_none_or(|id| id.is_answer) {
+        return Ok(None);
+    }
+    let asker = delivery.from.strip_prefix(FROM_SEAT);
+    Ok(match channel(plane, &delivery.id).await? {
+        Some(channel) if channel.asked != seat || Some(&*channel.asker) != asker => {
+            Some("its channel is between other seats")
+        }
+        Some(channel) => (!channel.is_open()).then_some("its channel is closed"),
+        None => Some("it has no channel"),
+    })
+}
+
+async fn channel(plane: &Plane, id: &str) -> Result<Option<Channel>, Error> {
+    let read = || async { on!(plane, store => store.channels().get(id).await) };
+    Ok(confirm_absence(read).await?.map(|row| row.record))
+}

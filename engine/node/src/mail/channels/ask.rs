@@ -1,0 +1,139 @@
+//! One call of the tool `ask_seat`: a number in the chain, then the channel, then the delivery.
+//!
+//! A repeated call finds the steps that an earlier attempt took. Uses the slots `channels` and `inbox`.
+//! Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+
+use coordproto::answer::Error;
+use coordproto::company::Company;
+use coordproto::record::chain::{ASKS_MAX, Chain, DEPTH_MAX, FROM_SEAT, MessageId, Refusal};
+use coordproto::record::channel::Channel;
+use coordproto::record::delivery::Delivery;
+use coordproto::record::status::cut;
+use engine::env::Env;
+use engine::slots::inbox::Offered;
+use engine::slots::table::{Change, Create, Row};
+
+use super::tool::{self, Arguments};
+use crate::mail::post::{self, Found};
+use crate::plane::{Plane, on};
+
+/// With this many records in `channels`, seats open no further one. The maintenance duty must be able to list them.
+pub(super) const RECORDS_MAX: u64 = 90_000;
+
+/// A seat in a turn, which may ask.
+pub(crate) struct Asker<'a> {
+    pub(crate) env: &'a Env,
+    pub(crate) plane: &'a Plane,
+    pub(crate) company: &'a Company,
+    pub(crate) seat: &'a str,
+    /// The deliveries of the turn.
+    pub(crate) deliveries: &'a [Delivery],
+}
+
+/// Why a call has no ask.
+enum NotAsked {
+    /// The text that the model reads.
+    Refused(String),
+    Store(Error),
+}
+
+impl<E: Into<Error>> From<E> for NotAsked {
+    fn from(error: E) -> NotAsked {
+        NotAsked::Store(error.into())
+    }
+}
+
+impl Asker<'_> {
+    /// Makes the call with the id `call` of the turn `turn`. Returns the result or the error that the model reads.
+    ///
+    /// After an unknown, call it again with the same ids.
+    pub(crate) async fn ask(&self, turn: &str, call: &str, arguments: &str) -> Result<Result<String, String>, Error> {
+        let asked = async {
+            let Arguments { seat: asked, message } = Arguments::read(arguments).map_err(NotAsked::Refused)?;
+            let id = self.number(turn, call, &asked).await?.to_string();
+            self.deliver(&id, &asked, &message).await?;
+            tracing::info!(seat = self.seat, asked, id, "seat_asked");
+            Ok::<_, NotAsked>(tool::result(&asked, &id))
+        };
+        match asked.await {
+            Ok(result) => Ok(Ok(result)),
+            Err(NotAsked::Refused(why)) => {
+                // The reason of bad arguments can quote them.
+                let logged = if Arguments::read(arguments).is_ok() { &*why } else { "bad arguments" };
+                tracing::warn!(seat = self.seat, call, why = logged, "ask_refused");
+                Ok(Err(format!("Nothing was asked: {why}.")))
+            }
+            Err(NotAsked::Store(error)) => Err(error),
+        }
+    }
+
+    /// Adds the call to its chain, once. A call that has a number goes on, also under a company that no longer allows it.
+    async fn number(&self, turn: &str, call: &str, asked: &str) -> Result<MessageId, NotAsked> {
+        let cause = self.deliveries.iter().find_map(MessageId::of);
+        let id = cause.as_ref().map_or(turn, |cause| &cause.chain);
+        let mut known = on!(self.plane, store => store.channels().chains().get(id).await)?;
+        loop {
+            let Row { record: mut chain, revision } =
+                known.unwrap_or_else(|| Row { record: Chain::new(id, self.env.wall()), revision: 0 });
+            if let Some((ask, _)) = chain.links().find(|(_, link)| link.call == call) {
+                return Ok(ask);
+            }
+            self.may_ask(asked).map_err(NotAsked::Refused)?;
+            chain.add(call, self.seat, cause.as_ref(), self.env.wall()).map_err(limit)?;
+            if on!(self.plane, store => store.channels().records().await)? >= RECORDS_MAX {
+                return Err(NotAsked::Refused("the fleet keeps too many channels to open another".to_owned()));
+            }
+            known = match on!(self.plane, store => store.channels().chains().upsert(&chain, revision).await)? {
+                Change::Applied(_) => return Ok(MessageId::ask(id, chain.asks.len())),
+                Change::Conflict(current) => Some(current),
+                Change::Absent => None,
+            };
+        }
+    }
+
+    fn may_ask(&self, asked: &str) -> Result<(), String> {
+        match &self.company.agent(self.seat).asks[..] {
+            asks if asks.iter().any(|allowed| allowed == asked) => Ok(()),
+            [] => Err("you may ask no seat".to_owned()),
+            asks => Err(format!("you may ask only these seats: {}", cut(&asks.join(", "), 1000))),
+        }
+    }
+
+    /// Opens the channel, and puts the ask into the inbox of the asked seat.
+    async fn deliver(&self, id: &str, asked: &str, message: &str) -> Result<(), NotAsked> {
+        let (plane, seat, at) = (self.plane, self.seat, self.env.wall());
+        let channel = Channel { messages: 1, ..Channel::open(id, seat, asked, at) };
+        match on!(plane, store => store.channels().create(&channel).await)? {
+            Create::Created(_) => {}
+            Create::Exists(Row { record, .. }) if record.messages > 1 => return Ok(()),
+            Create::Exists(Row { record, .. }) if !record.is_open() => {
+                return Err(NotAsked::Refused("the channel is closed".to_owned()));
+            }
+            Create::Exists(_) if post::find(plane, asked, id).await? != Found::Absent => return Ok(()),
+            Create::Exists(_) => {}
+        }
+        let text = format!("[{id}: your reply goes to {seat} as the answer.]\n{message}");
+        let ask = Delivery { id: id.to_owned(), from: format!("{FROM_SEAT}{seat}"), text, at };
+        let why = match on!(plane, store => store.inbox().offer(asked, &ask).await) {
+            Ok(Offered::Stored(announcement)) => {
+                post::announce(plane, &post::subject(asked), announcement).await;
+                return Ok(());
+            }
+            Ok(Offered::Refused(full)) => full.to_string(),
+            Ok(_) => unreachable!("this build knows every answer"),
+            Err(Error::BadArgument(error)) => error.to_string(),
+            Err(unknown) => return Err(unknown.into()),
+        };
+        let _closed = on!(plane, store => store.channels().close(id, at).await)?;
+        Err(NotAsked::Refused(why))
+    }
+}
+
+fn limit(refusal: Refusal) -> NotAsked {
+    let why = match refusal {
+        Refusal::TooMany => format!("this task has used all of its {ASKS_MAX} asks"),
+        Refusal::TooDeep => format!("{DEPTH_MAX} asks already wait for each other, which is the limit"),
+        _ => "the conversation of this message has ended".to_owned(),
+    };
+    NotAsked::Refused(format!("{why}. Reply with what you know"))
+}

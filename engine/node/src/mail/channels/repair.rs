@@ -1,0 +1,107 @@
+//! The maintenance duty's part: it ends the asks that no seat will answer, and deletes old chains.
+//! A restore leaves it the answers that a backup may lack.
+//!
+//! Uses [`super::answer`] and the slot `channels`. Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::Error;
+use coordproto::company::Company;
+use coordproto::key::Key;
+use coordproto::record::chain::{Chain, MessageId};
+use coordproto::record::channel::Channel;
+use coordproto::record::keyed::Keyed;
+use engine::env::Env;
+use engine::slots::channels::AgedChannel;
+use engine::slots::table::Row;
+use jiff::{SignedDuration, Timestamp};
+
+use super::answer::{self, Progress};
+use crate::mail::post::{self, Found};
+use crate::plane::{Plane, on};
+
+/// How long a channel is left to its two seats before the duty looks at its ask.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10 * 60);
+
+/// How far the clock of a node that closed a channel may be behind that of the node that took a backup.
+const CLOCK_BEHIND: SignedDuration = SignedDuration::from_hours(1);
+
+/// A pass ends after this many failures, because the store is then the likely cause.
+const FAILURES_MAX: usize = 20;
+
+/// The record of `channels` to store in a restore. A channel that was answered during the backup is open again.
+///
+/// A backup copies the inbox first, so it may lack that answer. [`answer::give`] sends it only if the asker lacks it.
+pub(crate) fn restored(key: &Key, value: Bytes, backup_began: Timestamp) -> Bytes {
+    let is_recent = |at: Timestamp| at.duration_until(backup_began) < CLOCK_BEHIND;
+    match Channel::decode(key, &value) {
+        Ok(channel)
+            if MessageId::parse(&channel.id).is_some()
+                && channel.messages > 1
+                && channel.closed_at.is_some_and(is_recent) =>
+        {
+            Channel { closed_at: None, ..channel }.encode()
+        }
+        Ok(_) | Err(_) => value,
+    }
+}
+
+/// One pass over a listing of `all` channels. A chain outlives its last ask by `kept` at least.
+///
+/// `current` is the fleet's current company, if this node has it. An ask that merely waits stays open for any time.
+pub(crate) async fn repair(
+    env: &Env,
+    plane: &Plane,
+    all: &[AgedChannel],
+    current: Option<&Company>,
+    kept: Duration,
+) -> Result<(), Error> {
+    let (mut failures, mut in_use) = (Vec::new(), BTreeSet::new());
+    for AgedChannel { row: Row { record, .. }, unchanged_for } in all {
+        let Some(ask) = MessageId::parse(&record.id) else { continue };
+        if record.is_open() && *unchanged_for >= STALLED_AFTER && failures.len() < FAILURES_MAX {
+            failures.extend(Box::pin(end_if_stalled(env, plane, &ask, record, current)).await.err());
+        }
+        in_use.insert(ask.chain);
+    }
+    for row in on!(plane, store => store.channels().chains().list().await)? {
+        let age = env.wall().duration_since(row.record.changed_at);
+        let is_old = age.is_positive() && age.unsigned_abs() >= kept;
+        if is_old && !in_use.contains(&row.record.id) && failures.len() < FAILURES_MAX {
+            failures.extend(Box::pin(delete_if_unused(plane, &row)).await.err());
+        }
+    }
+    failures.into_iter().next().map_or(Ok(()), Err)
+}
+
+async fn end_if_stalled(
+    env: &Env,
+    plane: &Plane,
+    ask: &MessageId,
+    open: &Channel,
+    current: Option<&Company>,
+) -> Result<(), Error> {
+    let chain = answer::chain(env, plane, ask).await?;
+    let answer = match answer::progress(plane, &chain, ask, &open.asked, None).await? {
+        Progress::Ended(outcome) => answer::answer_of(*outcome),
+        _ if current.is_some_and(|company| !company.roles.contains_key(&open.asked)) => {
+            Err("the company no longer has this seat".to_owned())
+        }
+        Progress::Waits => return Ok(()),
+        Progress::Absent => Err("the ask is not in its inbox".to_owned()),
+    };
+    answer::give(env, plane, &chain, ask, open, answer).await
+}
+
+/// Deletes a chain once the fleet knows none of its answers. Until then, a turn may ask on, and needs the chain's count.
+async fn delete_if_unused(plane: &Plane, Row { record: chain, revision }: &Row<Chain>) -> Result<(), Error> {
+    let answers: Vec<_> = chain.links().map(|(ask, link)| (link.asker.clone(), ask.answer().to_string())).collect();
+    for (asker, answer) in answers {
+        if post::find(plane, &asker, &answer).await? != Found::Absent {
+            return Ok(());
+        }
+    }
+    on!(plane, store => store.channels().chains().delete(&chain.id, *revision).await).map(drop)
+}

@@ -1,0 +1,4 @@
+//! How a delivery gets into an inbox, and how seats ask each other.
+
+pub(crate) mod channels;
+pub(crate) mod post;

@@ -1,0 +1,102 @@
+//! The role `seats`: the seat host, its watchdog, and its answers to other nodes.
+//!
+//! Uses [`crate::seats`] and `seat`. Tests: in this file, and `engine/node/tests/node/run/seats.rs`.
+
+use std::io;
+use std::time::Duration;
+
+use coordproto::placement::Node;
+use engine::tasks::{self, Task};
+use tokio::sync::watch;
+
+use super::boot::Booted;
+use super::presence::About;
+use super::seat;
+use crate::control::{Control, Dependencies};
+use crate::http::{Api, SeatHost};
+use crate::mcp::Servers;
+use crate::observe::activity::Activity;
+use crate::observe::waits::holder;
+use crate::plane::on;
+use crate::seats::watchdog::{Beat, Watchdog};
+use crate::seats::{self, Host};
+
+pub(super) struct Hosting {
+    watchdog: Watchdog,
+    seats: seats::Handle,
+    host: Task<()>,
+    _answering: Task<()>,
+}
+
+impl Hosting {
+    /// Starts the host, and adds its state to what the node says about itself.
+    pub(super) fn start(
+        Booted { node, about, deps: Dependencies { env, plane, runtime, .. }, .. }: &Booted,
+        control: Control,
+        api: &Api,
+        servers: Servers,
+        draining: watch::Receiver<bool>,
+        says: &mut About,
+    ) -> io::Result<Hosting> {
+        let (seats, activity, beat) = (seats::Handle::default(), Activity::new(env.clone()), Beat::new(env.clone()));
+        let (status, turns, waits, most) =
+            (seats.status(), activity.turns(), api.waits(), about.max_concurrent as usize);
+        (says.servers, says.status, says.turns) = (Some(servers.rows()), Some(status.clone()), Some(turns.clone()));
+        (says.waits, says.waits_changed) = (Some(waits.clone()), Some(waits.changes()));
+        api.watch_seats(SeatHost { host: seats.clone(), beat: beat.clone(), activity: activity.clone() });
+        let options = seats::Options {
+            about: Node {
+                roles: about.roles.iter().cloned().collect(),
+                labels: about.labels.clone(),
+                ..Node::default()
+            },
+            worker: seat::worker(&control, servers, most, activity, status.clone(), waits.clone(), api.sources()),
+            turn_within: Duration::from_secs(about.drain_seconds),
+        };
+        let held_back = move || held_back(*status.borrow(), *draining.borrow(), *turns.borrow(), most);
+        let answering = tasks::spawn(holder::answer(waits.clone(), plane.broadcast().clone(), node.clone(), held_back));
+        let watchdog = Watchdog::start(beat.clone(), on!(plane, store => store.lease_ttl()))?;
+        let deps = seats::Dependencies { env: env.clone(), runtime: runtime.clone(), posture: control.watch(), beat };
+        let (mut company, mut present, handle) = (runtime.watch(), api.presence().subscribe(), seats.clone());
+        let may_start = async move {
+            control.polled().await;
+            // Without a company or a presence, this node would take a share that it cannot work.
+            drop(company.wait_for(Option::is_some).await);
+            drop(present.wait_for(|present| *present).await);
+        };
+        let host = on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)));
+        Ok(Hosting { watchdog, seats, host, _answering: answering })
+    }
+
+    /// Gives up every seat, after its running turn.
+    pub(super) async fn stop(self) {
+        drop(self.watchdog);
+        self.seats.drain();
+        self.host.join().await;
+    }
+}
+
+/// Why a node starts no turn now.
+fn held_back(host: seats::Status, drains: bool, turns: usize, max_concurrent: usize) -> Option<String> {
+    if !host.posture.admits_work() {
+        Some(format!("it cannot apply the company, and has the posture {}", host.posture.name()))
+    } else if drains {
+        Some("it stops".to_owned())
+    } else if host.withdrawn {
+        Some("it has just started, and waits until the leases of its earlier process end".to_owned())
+    } else {
+        (turns >= max_concurrent).then(|| format!("it has reached its node.max_concurrent of {max_concurrent}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restarted_node_does_not_say_that_it_stops() {
+        let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
+        assert_eq!(held_back(host, true, 0, 4).as_deref(), Some("it stops"));
+        assert!(held_back(host, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
+    }
+}

@@ -1,0 +1,7 @@
+//! Helpers that know nothing of a node: process groups, limits of JSON, outgoing HTTP, races and redaction.
+
+pub(crate) mod group;
+pub(crate) mod json;
+pub(crate) mod outbound;
+pub(crate) mod race;
+pub(crate) mod redact;

@@ -28,8 +28,24 @@ pub struct Broadcast {
 #[derive(Clone)]
 enum Medium {
     Nats(Jetstream),
-    Memory(Arc<Mutex<Vec<Subscription>>>),
+    Memory(Listeners),
+    /// The listeners of one process, and its link.
+    #[cfg(feature = "simulation")]
+    Simulated(Listeners, Arc<dyn Carrier>),
 }
+
+/// A simulated connection.
+#[cfg(feature = "simulation")]
+pub(crate) trait Carrier: Send + Sync {
+    fn is_connected(&self) -> bool;
+    fn losses(&self) -> u64;
+    fn timeouts(&self) -> u64;
+    fn carry(&self, subject: String, message: Message) -> Result<(), Unknown>;
+}
+
+/// Listeners in memory. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Listeners(Arc<Mutex<Vec<Subscription>>>);
 
 /// The subject of a listener in memory, and where its messages go.
 type Subscription = (String, mpsc::Sender<(String, Message)>);
@@ -60,7 +76,12 @@ impl Broadcast {
 
     /// Messages between the clones of this value.
     pub fn memory() -> Broadcast {
-        Broadcast { prefix: "".into(), medium: Medium::Memory(Arc::default()) }
+        Broadcast { prefix: "".into(), medium: Medium::Memory(Listeners::default()) }
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn simulated(listeners: Listeners, link: Arc<dyn Carrier>) -> Broadcast {
+        Broadcast { prefix: "".into(), medium: Medium::Simulated(listeners, link) }
     }
 
     /// The same listeners, with subjects below `prefix`.
@@ -73,6 +94,8 @@ impl Broadcast {
     pub fn is_connected(&self) -> bool {
         match &self.medium {
             Medium::Nats(jetstream) => jetstream.connected(),
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(_, link) => link.is_connected(),
             Medium::Memory(_) => true,
         }
     }
@@ -81,7 +104,7 @@ impl Broadcast {
     pub fn payload_max(&self) -> usize {
         match &self.medium {
             Medium::Nats(jetstream) => jetstream.max_payload(),
-            Medium::Memory(_) => usize::MAX,
+            _ => usize::MAX,
         }
     }
 
@@ -89,6 +112,8 @@ impl Broadcast {
     pub fn losses(&self) -> u64 {
         match &self.medium {
             Medium::Nats(jetstream) => jetstream.link().borrow().losses,
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(_, link) => link.losses(),
             Medium::Memory(_) => 0,
         }
     }
@@ -97,6 +122,8 @@ impl Broadcast {
     pub fn timeouts(&self) -> u64 {
         match &self.medium {
             Medium::Nats(jetstream) => jetstream.stats().timeouts,
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(_, link) => link.timeouts(),
             Medium::Memory(_) => 0,
         }
     }
@@ -106,7 +133,7 @@ impl Broadcast {
     pub fn refused_writes(&self, within: Duration) -> Vec<(String, String)> {
         match &self.medium {
             Medium::Nats(jetstream) => jetstream.refused_writes(within),
-            Medium::Memory(_) => Vec::new(),
+            _ => Vec::new(),
         }
     }
 
@@ -141,7 +168,7 @@ impl Broadcast {
     pub async fn ask(&self, subject: &str, payload: Bytes) -> Result<Listener, Unknown> {
         let inbox = match &self.medium {
             Medium::Nats(jetstream) => jetstream.client().new_inbox(),
-            Medium::Memory(_) => format!("_INBOX.{:016x}", fresh()),
+            _ => format!("_INBOX.{:016x}", fresh()),
         };
         let answers = self.subscribe(inbox.clone()).await?;
         self.publish(format!("{}{subject}", self.prefix), Message { payload, answer_to: Some(inbox) }).await?;
@@ -179,16 +206,11 @@ impl Broadcast {
                 sent.map_err(|_| Unknown::settled("send", subject, Cause::Disconnected))
             }
             Medium::Memory(listeners) => {
-                let mut listeners = listeners.lock();
-                listeners.retain(|(_, listener)| !listener.is_closed());
-                let any_name = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
-                let hears = |heard: &String| *heard == subject || Some(heard) == any_name.as_ref();
-                for (_, listener) in listeners.iter().filter(|(heard, _)| hears(heard)) {
-                    // A full queue loses the message, as a slow subscription does.
-                    let _lost = listener.try_send((subject.clone(), message.clone()));
-                }
+                listeners.deliver(&subject, &message);
                 Ok(())
             }
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(_, link) => link.carry(subject, message),
         }
     }
 
@@ -201,12 +223,29 @@ impl Broadcast {
                     jetstream.tally(""),
                 )
             }
-            Medium::Memory(listeners) => {
-                let (sender, receiver) = mpsc::channel(WAITING);
-                listeners.lock().push((subject, sender));
-                Source::Memory(receiver)
-            }
+            Medium::Memory(listeners) => listeners.add(subject),
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(listeners, _) => listeners.add(subject),
         }))
+    }
+}
+
+impl Listeners {
+    fn add(&self, subject: String) -> Source {
+        let (sender, receiver) = mpsc::channel(WAITING);
+        self.0.lock().push((subject, sender));
+        Source::Memory(receiver)
+    }
+
+    pub(crate) fn deliver(&self, subject: &str, message: &Message) {
+        let mut listeners = self.0.lock();
+        listeners.retain(|(_, listener)| !listener.is_closed());
+        let any_name = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
+        let hears = |heard: &String| *heard == subject || Some(heard) == any_name.as_ref();
+        for (_, listener) in listeners.iter().filter(|(heard, _)| hears(heard)) {
+            // A full queue loses the message, as a slow subscription does.
+            let _lost = listener.try_send((subject.to_owned(), message.clone()));
+        }
     }
 }
 

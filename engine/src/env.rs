@@ -42,14 +42,30 @@ pub struct Elapsed;
 #[derive(Clone)]
 pub struct Env {
     rng: Arc<Mutex<fastrand::Rng>>,
+    wall: Arc<Wall>,
+}
+
+#[derive(Default)]
+struct Wall {
     /// How far the wall clock is ahead of the machine's clock, in milliseconds.
-    ahead_ms: Arc<AtomicI64>,
+    ahead_ms: AtomicI64,
+    /// Replaces the machine's clock: an instant, and the time then.
+    #[cfg(feature = "simulation")]
+    origin: Option<(Instant, jiff::Timestamp)>,
 }
 
 impl Env {
     /// The system's clock, and randomness that repeats for the same `seed`.
     pub fn seeded(seed: u64) -> Env {
-        Env { rng: Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))), ahead_ms: Arc::default() }
+        Env { rng: Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))), wall: Arc::default() }
+    }
+
+    /// A wall clock that shows `time` now, and runs with the clock of the current runtime.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn simulated(seed: u64, time: jiff::Timestamp) -> Env {
+        let env = Env::seeded(seed);
+        Env { wall: Arc::new(Wall { origin: Some((env.now(), time)), ..Wall::default() }), ..env }
     }
 
     /// The system's clock, and a new seed.
@@ -67,14 +83,18 @@ impl Env {
     /// The wall clock of this machine.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub fn wall(&self) -> jiff::Timestamp {
-        let ahead = jiff::SignedDuration::from_millis(self.ahead_ms.load(Ordering::Relaxed));
+        let ahead = jiff::SignedDuration::from_millis(self.wall.ahead_ms.load(Ordering::Relaxed));
+        #[cfg(feature = "simulation")]
+        if let Some((began, time)) = self.wall.origin {
+            return time + self.now().since(began) + ahead;
+        }
         jiff::Timestamp::now().saturating_add(ahead).unwrap_or(jiff::Timestamp::MAX)
     }
 
     /// Sets the wall clock forward. It simulates an operator, or a machine that was suspended while the monotonic clock
     /// stopped.
     pub fn set_forward(&self, by: Duration) {
-        self.ahead_ms.fetch_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX), Ordering::Relaxed);
+        self.wall.ahead_ms.fetch_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
     /// Waits for `wait`.

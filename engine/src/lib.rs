@@ -67,6 +67,9 @@ mod meter;
 pub mod metrics;
 mod priority;
 pub mod safe_default;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod sim;
 pub mod slots;
 pub mod store;
 pub mod tasks;

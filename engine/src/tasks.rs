@@ -8,6 +8,12 @@ use std::io;
 
 use crate::meter::Meter;
 
+#[cfg(feature = "simulation")]
+thread_local! {
+    /// Draws the delays of blocking work, on the thread of a simulation.
+    pub(crate) static SIMULATED: std::cell::RefCell<Option<crate::env::Env>> = const { std::cell::RefCell::new(None) };
+}
+
 /// A running task that ends when this handle is dropped.
 #[must_use = "dropping the handle ends the task"]
 pub struct Task<T>(tokio::task::JoinHandle<T>);
@@ -73,6 +79,11 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
+    #[cfg(feature = "simulation")]
+    if let Some(env) = SIMULATED.with_borrow(Clone::clone) {
+        Box::pin(env.sleep(std::time::Duration::from_millis(env.below(3)))).await;
+        return work();
+    }
     Task(tokio::task::spawn_blocking(work)).join().await
 }
 
@@ -85,6 +96,8 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
+    #[cfg(feature = "simulation")]
+    assert!(SIMULATED.with_borrow(Option::is_none), "the thread {name} would escape the simulation");
     std::thread::Builder::new().name(name.to_owned()).spawn(work)
 }
 

@@ -1,5 +1,5 @@
-//! The contract of the store, the leases and the record families. Every case runs on four stores: in memory, in memory with
-//! refused stored writes, on one broker, and on three.
+//! The contract of the store, the leases and the record families. Every case runs on five stores: in memory, in memory with
+//! refused stored writes, on three simulated brokers, on one real broker, and on three.
 
 use std::process::Command;
 
@@ -13,6 +13,7 @@ macro_rules! contract {
 
         contract!(@arm memory [$($module { $($case)* })*]);
         contract!(@arm refused_though_stored [$($module { $($case)* })*]);
+        contract!(@arm simulated [$($module { $($case)* })*]);
         contract!(@arm one_broker [$($module { $($case)* })*]);
         contract!(@arm three_brokers [$($module { $($case)* })*]);
     };
@@ -557,7 +558,7 @@ fn no_case_is_skipped_on_any_arm() {
             .collect();
         let (_, run) = CASES.iter().find(|(name, _)| *name == module).expect("the file is listed");
         assert_eq!(written, *run, "the cases of {module}.rs");
-        for arm in ["memory", "refused_though_stored", "one_broker", "three_brokers"] {
+        for arm in ["memory", "refused_though_stored", "simulated", "one_broker", "three_brokers"] {
             for case in &written {
                 let name = format!("{arm}::{module}::{case}: test");
                 assert!(listed.lines().any(|line| line == name), "{name}");
@@ -566,5 +567,5 @@ fn no_case_is_skipped_on_any_arm() {
         }
     }
     let run: usize = CASES.iter().map(|(_, cases)| cases.len()).sum();
-    assert_eq!(cases, 4 * run, "arms times cases");
+    assert_eq!(cases, 5 * run, "arms times cases");
 }

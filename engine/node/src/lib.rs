@@ -40,6 +40,8 @@ pub mod run;
 pub mod runtime;
 pub mod seal;
 pub mod seats;
+#[cfg(all(test, target_os = "linux"))]
+mod sim;
 mod support;
 #[cfg(test)]
 mod testing;

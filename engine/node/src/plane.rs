@@ -33,6 +33,9 @@ pub enum Plane {
     /// In this process, with faults that a test chooses.
     #[cfg(test)]
     Faulty(Coordination<Buckets<engine::store::faulty::Faulty<engine::store::counting::Counting<Memory>>>>),
+    /// On simulated brokers.
+    #[cfg(test)]
+    Simulated(Coordination<Buckets<engine::sim::Link>>),
 }
 
 impl From<Coordination> for Plane {
@@ -55,6 +58,8 @@ macro_rules! on {
             $crate::plane::Plane::Memory($handle) => $work,
             #[cfg(test)]
             $crate::plane::Plane::Faulty($handle) => $work,
+            #[cfg(test)]
+            $crate::plane::Plane::Simulated($handle) => $work,
         }
     };
 }

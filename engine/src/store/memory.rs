@@ -5,24 +5,25 @@
 //!
 //! Tests: in this file, and `tests/tests/contract.rs`.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
+mod state;
+
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version, goes_on, is_whole};
+use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, goes_on};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use self::state::{State, selects};
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Refusal, ReplicaSnapshot,
-    Sent, Store, Values, Write, check_value,
+    Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
+    check_value,
 };
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
@@ -30,15 +31,12 @@ use crate::election;
 use crate::env::{Env, Instant};
 
 /// The default deadline of a request, as in the real store.
-const REQUEST_WITHIN: Duration = Duration::from_secs(5);
-
-/// The most keys in one copy, as in a batched direct get.
-const COPY_KEYS: usize = 1024;
+pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// An in-memory store. Clones share its buckets, and the last one drops them.
 #[derive(Clone)]
 pub struct Memory {
-    buckets: Arc<Mutex<HashMap<String, Arc<Mutex<State>>>>>,
+    buckets: Arc<Mutex<HashMap<String, Opened>>>,
     clock: Clock,
     broadcast: Broadcast,
     bursts: Bursts,
@@ -67,47 +65,9 @@ impl Clock {
     }
 }
 
-struct State {
-    age: Option<Duration>,
-    replicas: u8,
-    records: BTreeMap<Key, Version>,
-    trails: BTreeMap<Key, Trail>,
-    by_revision: BTreeMap<u64, Key>,
-    /// The last sequence. Scans wait for it to change.
-    last: watch::Sender<u64>,
-    /// The processes that receive messages, by name.
-    processes: HashMap<String, mpsc::UnboundedSender<Asked>>,
-}
-
-impl State {
-    fn standing(&self, clock: Timestamp) -> StreamState {
-        StreamState { clock, last_seq: *self.last.borrow(), records: self.records.len() as u64 }
-    }
-
-    fn expire(&mut self, now: Timestamp) {
-        let Some(age) = self.age else { return };
-        let age = SignedDuration::try_from(age).unwrap_or(SignedDuration::MAX);
-        // The oldest record expires first.
-        while let Some(oldest) = self.by_revision.first_entry()
-            && self.records[oldest.get()].written.duration_until(now) >= age
-        {
-            let key = oldest.remove();
-            self.records.remove(&key);
-            self.trails.remove(&key);
-        }
-    }
-
-    fn write(&mut self, key: &Key, value: Option<Bytes>, now: Timestamp) -> u64 {
-        let revision = *self.last.borrow() + 1;
-        let version = Version { revision, written: now, value };
-        if let Some(replaced) = self.records.insert(key.clone(), version) {
-            self.by_revision.remove(&replaced.revision);
-        }
-        self.by_revision.insert(revision, key.clone());
-        self.last.send_replace(revision);
-        revision
-    }
-}
+/// The processes that receive messages, by name.
+type Processes = Arc<Mutex<HashMap<String, mpsc::UnboundedSender<Asked>>>>;
+type Opened = (Arc<Mutex<State>>, Processes);
 
 impl Memory {
     /// An empty store.
@@ -149,26 +109,15 @@ impl Store for Memory {
     async fn open(&self, spec: &BucketSpec) -> Result<MemoryBucket, OpenError> {
         spec.check()?;
         let mut buckets = self.buckets.lock();
-        let state = buckets.entry(spec.name.clone()).or_insert_with(|| {
-            Arc::new(Mutex::new(State {
-                age: spec.age,
-                replicas: spec.replicas,
-                records: BTreeMap::new(),
-                trails: BTreeMap::new(),
-                by_revision: BTreeMap::new(),
-                last: watch::Sender::new(0),
-                processes: HashMap::new(),
-            }))
-        });
+        let new = || (Arc::new(Mutex::new(State::new(spec))), Processes::default());
+        let (state, processes) = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
         let mut bucket = state.lock();
-        if let Some(raised) = spec.check_existing(usize::from(bucket.replicas), bucket.age)? {
-            bucket.age = Some(raised);
-        }
+        bucket.adopt(spec)?;
         let (age, replicas, records) = (bucket.age, bucket.replicas, bucket.records.len() as u64);
         drop(bucket);
-        let (state, clock, notes) = (state.clone(), self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
+        let (clock, notes) = (self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
         notes.counted(records);
-        Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, clock, notes })
+        Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
     }
 }
 
@@ -179,6 +128,7 @@ pub struct MemoryBucket {
     age: Option<Duration>,
     replicas: u8,
     state: Arc<Mutex<State>>,
+    processes: Processes,
     clock: Clock,
     notes: Arc<Notes>,
 }
@@ -220,63 +170,29 @@ impl Bucket for MemoryBucket {
     }
 
     async fn last(&self, key: &Key, _at_least: u64, _by: Instant) -> Result<Option<Last>, Unknown> {
-        Ok(self.with(|state, _| {
-            let version = state.records.get(key)?.clone();
-            Some(Last { version, trail: state.trails.get(key).cloned().unwrap_or_default() })
-        }))
+        Ok(self.with(|state, _| state.find(key)))
     }
 
     async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, _by: Instant) -> Result<Sent, Error> {
         check_value(self, key, &write)?;
-        Ok(self.with(|state, now| {
-            let stands = state.records.get(key).map_or(0, |version| version.revision);
-            let trail = match condition {
-                Some(condition) if condition.over < stands => return Sent::Refused(Refusal::Newer(stands)),
-                Some(condition) if condition.over > stands => return Sent::Refused(Refusal::Doubtful),
-                Some(condition) => Trail { over: Some(stands), text: condition.attempt.map(Into::into) },
-                None => Trail::default(),
-            };
-            state.trails.insert(key.clone(), trail);
-            let value = match write {
-                Write::Value(value) => Some(value),
-                Write::Removal => None,
-            };
-            Sent::Stored(state.write(key, value, now))
+        Ok(self.with(|state, now| match state.admit(key, condition) {
+            Ok(trail) => Sent::Stored(state.write(key, write, trail, now)),
+            Err(refusal) => Sent::Refused(refusal),
         }))
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        Ok(self.with(|state, _| match state.records.get(key) {
-            Some(version) if version.revision <= through => {
-                state.by_revision.remove(&version.revision);
-                state.records.remove(key);
-                state.trails.remove(key);
-                1
-            }
-            _ => 0,
-        }))
+        Ok(self.with(|state, _| state.purge(key, through)))
     }
 
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
-        self.with(|State { records, trails, by_revision, last, .. }, _| {
-            for (_, key) in by_revision.extract_if(..=through, |_, key| filter.selects(key.as_str())) {
-                records.remove(&key);
-                trails.remove(&key);
-            }
-            if *filter == Filter::every() {
-                last.send_modify(|last| *last = through.max(*last));
-            }
-        });
+        self.with(|state, _| state.purge_all(filter, through));
         Ok(())
     }
 
     async fn index(&self, filter: &Filter, _by: Instant) -> Result<Index, Unknown> {
-        self.with(|state, clock| {
-            let keys: Vec<Key> = state.records.keys().filter(|key| selects(filter, key)).cloned().collect();
-            // The limit of the broker's index, which a fleet would reach.
-            is_whole(keys.len() as u64, keys.len()).map_err(|cause| Unknown::settled("index", &*self.name, cause))?;
-            Ok(Index::of_keys(keys, state.standing(clock)))
-        })
+        self.with(|state, clock| state.index(filter, clock))
+            .map_err(|cause| Unknown::settled("index", &*self.name, cause))
     }
 
     async fn pass(&self, filter: &Filter, values: Values, _by: Instant) -> Result<MemoryPass, Unknown> {
@@ -289,24 +205,7 @@ impl Bucket for MemoryBucket {
     }
 
     async fn copy(&self, names: &[&str], _by: Instant) -> Result<Copy, Unknown> {
-        Ok(self.with(|state, _| {
-            let mut held = BTreeMap::new();
-            for name in names {
-                match name.strip_suffix('>') {
-                    Some(prefix) => {
-                        let from = state.records.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-                        held.extend(from.take_while(|(key, _)| key.as_str().starts_with(prefix)));
-                    }
-                    None => held.extend(state.records.get_key_value(*name)),
-                }
-            }
-            if held.len() > COPY_KEYS {
-                return Copy::TooMuch;
-            }
-            let last_seq = (!held.is_empty()).then(|| *state.last.borrow());
-            let entries = held.into_iter().map(|(key, version)| (key.clone(), version.clone())).collect();
-            Copy::Whole(ReplicaSnapshot { entries, last_seq })
-        }))
+        Ok(self.with(|state, _| state.copy(names)))
     }
 
     async fn drain(&self, _by: Instant) -> Result<FullScan, Unknown> {
@@ -336,31 +235,19 @@ impl Bucket for MemoryBucket {
     }
 
     async fn head(&self, _by: Instant) -> Result<Option<Head>, Unknown> {
-        Ok(Some(self.with(|state, clock| {
-            let stream = state.standing(clock);
-            let first_seq = state.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
-            let size =
-                |(key, version): (&Key, &Version)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
-            let origin = Origin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
-            Head::new(stream, first_seq, state.records.iter().map(size).sum::<usize>() as u64, origin)
-        })))
+        let origin = Origin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
+        Ok(Some(self.with(|state, clock| state.head(clock, origin))))
     }
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, _by: Instant) -> Result<Tail, Unknown> {
-        Ok(self.with(|state, _| {
-            let later = state.by_revision.range((Bound::Excluded(after), Bound::Unbounded));
-            let mut keys = later.map(|(_, key)| key).filter(|key| filter.selects(key.as_str()));
-            let entries =
-                keys.by_ref().take(most.clamp(1, COPY_KEYS)).map(|key| (key.clone(), state.records[key].clone()));
-            Tail::new(entries.collect(), 0, keys.count() as u64)
-        }))
+        Ok(self.with(|state, _| state.tail(filter, after, most)))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         let unknown = |cause| Unknown::settled("ask", name, cause);
         let (reply, replied) = oneshot::channel();
         let asked = Asked::new(message, move |payload| drop(reply.send(payload)));
-        let process = self.state.lock().processes.get(name).cloned();
+        let process = self.processes.lock().get(name).cloned();
         let process = process.ok_or_else(|| unknown(Cause::NoResponders))?;
         process.send(asked).map_err(|_ended| unknown(Cause::NoResponders))?;
         match self.clock.env.within(by, replied).await {
@@ -376,7 +263,7 @@ impl Bucket for MemoryBucket {
 
     async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
         let (process, messages) = mpsc::unbounded_channel();
-        self.state.lock().processes.insert(name.to_owned(), process);
+        self.processes.lock().insert(name.to_owned(), process);
         let next = async |mut messages: mpsc::UnboundedReceiver<Asked>| Some((messages.recv().await?, messages));
         Ok(stream::unfold(messages, next).boxed())
     }
@@ -384,11 +271,6 @@ impl Bucket for MemoryBucket {
     fn notes(&self) -> &Notes {
         &self.notes
     }
-}
-
-/// Listings skip the barrier's key.
-fn selects(filter: &Filter, key: &Key) -> bool {
-    *key != Key::barrier() && filter.selects(key.as_str())
 }
 
 /// A scan of a [`MemoryBucket`]. It walks the current revisions, and counts down those that existed at its start.

@@ -103,7 +103,7 @@ impl Notes {
     }
 
     /// Records how many records the bucket has.
-    pub(super) fn counted(&self, records: u64) {
+    pub(crate) fn counted(&self, records: u64) {
         self.records.store(records, Ordering::Relaxed);
     }
 

@@ -10,6 +10,7 @@ use coordproto::api::requests::Storage;
 use engine::broker::{Cluster, Settings};
 use engine::env::Env;
 use engine::jetstream::{Jetstream, Options};
+use engine::sim::{Brokers, Link};
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::store::nats::Nats;
@@ -85,6 +86,18 @@ fn in_memory<S>(case: &str, run: Case<S>, counts: bool, decorated: impl FnOnce(M
     runtime.block_on(async {
         let store = decorated(Memory::new(env.clone()), env.clone());
         run(Fixture { env, store, prefix: case.to_owned(), replicas: 3, leaps: true, counts }).await;
+    });
+}
+
+/// Three simulated brokers without faults. Requests take time, and followers apply writes later.
+pub(crate) fn simulated(case: &str, run: Case<Link>) {
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
+    runtime.block_on(async {
+        let env = Env::simulated(1, Env::system().wall());
+        let brokers = Brokers::new(2, 3, env.wall());
+        let store = Link::new(&brokers, case, env.clone(), None);
+        let _running = engine::tasks::spawn(brokers.run(env.clone()));
+        run(Fixture { env, store, prefix: case.to_owned(), replicas: 3, leaps: false, counts: true }).await;
     });
 }
 

@@ -11,7 +11,7 @@ const ENGINE: [&[&str]; 7] = [
     &["broker", "jetstream"],
     &["broadcast", "metrics"],
     &["store"],
-    &["lease", "slots"],
+    &["lease", "sim", "slots"],
     &["coordination"],
 ];
 
@@ -33,6 +33,9 @@ const NODE: [&[&str]; 14] = [
     &["cli"],
 ];
 
+/// Only tests compile it, and the seams that lead to it.
+const SIMULATION: &str = "engine/node/src/sim/";
+
 /// Keeps the released paths of modules that are in a higher layer.
 const RELEASED_PATHS: &str = "engine/node/src/inbox/released.rs";
 
@@ -40,7 +43,10 @@ const RELEASED_PATHS: &str = "engine/node/src/inbox/released.rs";
 fn sources(root: &str) -> Vec<(String, String)> {
     let source = |file: tree::File| {
         let path = file.path.strip_prefix(root)?.strip_prefix("/src/")?;
-        let is_test = path.ends_with("tests.rs") || path.contains("/tests/") || path == "testing.rs";
+        let is_test = path.ends_with("tests.rs")
+            || path.contains("/tests/")
+            || path == "testing.rs"
+            || file.path.starts_with(SIMULATION);
         let code = file.text.split("#[cfg(test)]\nmod tests {").next()?;
         let code = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
         (!is_test && file.path != RELEASED_PATHS).then(|| (path.to_owned(), code.collect()))
@@ -55,7 +61,7 @@ fn imports(root: &str) -> BTreeMap<(String, String), String> {
         let from = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
         for rest in code.split("crate::").skip(1).filter(|_| !["lib", "main", "bin"].contains(&from)) {
             let to = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            if !to.is_empty() && to != from {
+            if !to.is_empty() && to != from && (root, to) != ("engine/node", "sim") {
                 found.entry((from.to_owned(), to.to_owned())).or_insert_with(|| format!("{root}/src/{path}"));
             }
         }

@@ -24,7 +24,7 @@ mod tests;
 
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock, mpsc};
+use std::sync::{Arc, OnceLock};
 
 use engine::env::Env;
 use engine::tasks;
@@ -43,7 +43,7 @@ pub(crate) use self::custody::{Batch, OUTBOX_MAX, newest};
 pub(crate) use self::fetched::{Completeness, SharedPage};
 use self::file::Check;
 pub(crate) use self::file::is_of_first_release;
-use self::owner::{Access, Message, Owner};
+use self::owner::{Access, Message, Owner, Sender};
 use self::recent::Recent;
 pub(crate) use self::records::{LOCAL_TYPES, TRIGGER_SKIPPED};
 
@@ -53,7 +53,7 @@ pub struct Local(Arc<Shared>);
 
 struct Shared {
     path: PathBuf,
-    messages: mpsc::Sender<Message>,
+    send: Sender,
     fault: watch::Receiver<Option<Fault>>,
     /// Signals each change that a cursor can show: a new event, a sweep, a fault or its end.
     arrivals: watch::Sender<()>,
@@ -74,7 +74,6 @@ impl Local {
     /// Why the file cannot be used.
     pub async fn open(path: &Path, env: Env) -> Result<Local, LocalError> {
         let path = std::path::absolute(path).map_err(|error| Fault::from(error).at(path))?;
-        let (messages, inbox) = mpsc::channel();
         let (fault, state) = watch::channel(None);
         let opened = {
             let path = path.clone();
@@ -87,9 +86,9 @@ impl Local {
         let (heal_at, connection, arrivals) = (env.now(), Some(connection), watch::Sender::new(()));
         let owner =
             Owner { path: path.clone(), env, connection, fault, arrivals: arrivals.clone(), heal_at, _lock: lock };
-        tasks::thread("local-store", move || owner.run(&inbox)).map_err(|error| Fault::from(error).at(&path))?;
+        let send = owner.start().map_err(|error| Fault::from(error).at(&path))?;
         let (recent, outbox, completeness, fetch_again) = Default::default();
-        let shared = Shared { path, messages, fault: state, arrivals, recent, outbox, completeness, fetch_again };
+        let shared = Shared { path, send, fault: state, arrivals, recent, outbox, completeness, fetch_again };
         Ok(Local(Arc::new(shared)))
     }
 
@@ -101,10 +100,9 @@ impl Local {
     /// Waits for the calls before it, and closes the file. Later calls fail with [`Fault::Closed`].
     pub async fn close(&self) {
         let (closed, done) = oneshot::channel();
-        if self.0.messages.send(Message::Close(closed)).is_ok() {
-            // An error means that the thread has ended, and closed the file.
-            let _ended = wait(done).await;
-        }
+        (self.0.send)(Message::Close(closed));
+        // An error means that the thread has ended, and closed the file.
+        let _ended = wait(done).await;
     }
 
     async fn read<T: Send + 'static>(
@@ -131,12 +129,8 @@ impl Local {
             // A caller that stopped waiting does not undo the call.
             let _unheard = reply.send(owner.perform(access, work));
         };
-        let sent = self.0.messages.send(Message::Call(Box::new(call)));
-        let done = match sent {
-            Ok(()) => wait(answer).await.unwrap_or(Err(Fault::Closed)),
-            Err(_) => Err(Fault::Closed),
-        };
-        done.map_err(|fault| fault.at(&self.0.path))
+        (self.0.send)(Message::Call(Box::new(call)));
+        wait(answer).await.unwrap_or(Err(Fault::Closed)).map_err(|fault| fault.at(&self.0.path))
     }
 }
 
@@ -148,6 +142,10 @@ async fn wait<T>(answer: oneshot::Receiver<T>) -> Result<T, oneshot::error::Recv
 /// A paused clock stands still only while blocking work runs.
 #[cfg(test)]
 async fn wait<T: Send + 'static>(answer: oneshot::Receiver<T>) -> Result<T, oneshot::error::RecvError> {
+    #[cfg(target_os = "linux")]
+    if crate::sim::is_running() {
+        return tokio::join!(answer, tasks::blocking(|| ())).0;
+    }
     tasks::blocking(move || answer.blocking_recv()).await
 }
 

@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use engine::env::{Env, Instant};
@@ -25,6 +25,9 @@ pub(super) enum Message {
     Call(Box<dyn FnOnce(&mut Owner) + Send>),
     Close(oneshot::Sender<()>),
 }
+
+/// Passes a message on, or drops it if the database is closed.
+pub(super) type Sender = Box<dyn Fn(Message) + Send + Sync>;
 
 /// Whether a call writes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,8 +51,30 @@ pub(super) struct Owner {
 }
 
 impl Owner {
+    pub(super) fn start(self) -> std::io::Result<Sender> {
+        #[cfg(all(test, target_os = "linux"))]
+        if crate::sim::is_running() {
+            return Ok(self.inline());
+        }
+        let (messages, inbox) = mpsc::channel();
+        engine::tasks::thread("local-store", move || self.run(&inbox))?;
+        Ok(Box::new(move |message| drop(messages.send(message))))
+    }
+
+    /// Runs each call on its caller's thread, without a sync. The file closes when the simulated process ends.
+    #[cfg(all(test, target_os = "linux"))]
+    fn inline(self) -> Sender {
+        self.connection.iter().for_each(|file| file.execute_batch("PRAGMA synchronous = OFF").expect("it is open"));
+        let owner = crate::sim::keep(parking_lot::Mutex::new(Some(self)));
+        Box::new(move |message| match (owner.upgrade(), message) {
+            (Some(owner), Message::Call(call)) => owner.lock().as_mut().map_or((), call),
+            (Some(owner), Message::Close(_)) => *owner.lock() = None,
+            (None, _) => {}
+        })
+    }
+
     /// Runs until every handle is dropped, or one closes the database.
-    pub(super) fn run(mut self, messages: &Receiver<Message>) {
+    fn run(mut self, messages: &Receiver<Message>) {
         loop {
             let next = if self.fault.borrow().is_some() {
                 messages.recv_timeout(self.heal_at.since(self.env.now()))

@@ -274,7 +274,7 @@ async fn read_only_file_is_named_and_heals() {
     let local = disk.open().await.unwrap();
     local.read(|db| Ok(db.execute_batch("PRAGMA query_only = ON")?)).await.unwrap();
     assert_eq!(local.record_event(&event("e1", "turn", "n1", 1)).await.unwrap_err().fault, Fault::ReadOnly);
-    local.0.messages.send(Message::Call(Box::new(Owner::heal))).unwrap();
+    (local.0.send)(Message::Call(Box::new(Owner::heal)));
     assert_eq!(local.revisions(9, 0).await.unwrap(), [], "reads go on, also after an attempt to heal");
     assert_eq!(local.fault(), Some(Fault::ReadOnly));
     local.read(|db| Ok(db.execute_batch("PRAGMA query_only = OFF")?)).await.unwrap();

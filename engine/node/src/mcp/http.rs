@@ -20,6 +20,7 @@ use rmcp::transport::streamable_http_client::{StreamableHttpClient, StreamableHt
 
 use super::client::Changes;
 use super::spec::{Endpoint, Spec};
+use crate::support::outbound;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
@@ -31,7 +32,7 @@ const RESERVED: [&str; 3] = ["accept", "last-event-id", "mcp-session-id"];
 
 /// One for all servers, because it loads the root certificates.
 static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
-    let client = crate::support::outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
+    let client = outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
     // A call on an idle connection that has died would have an unknown outcome.
     let client = client.pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN);
     client.build().map_err(|error| format!("HTTPS does not work on this node: {error}"))
@@ -117,7 +118,7 @@ impl Http {
         let request = request.header(ACCEPT, "text/event-stream, application/json");
         let request = request.headers(self.with(headers).into_iter().collect());
         let request = session.into_iter().fold(request, |request, id| request.header(HEADER_SESSION_ID, id));
-        request.send().await.map_err(|error| self.broken(error))
+        outbound::send(request).await.map_err(|error| self.broken(error))
     }
 
     fn failed(&self, fault: Fault) -> Failed {

@@ -99,7 +99,7 @@ impl Fleet<'_> {
     }
 
     /// Connects again while the broker is away, until the time is over.
-    async fn retry<T>(
+    pub(crate) async fn retry<T>(
         &self,
         mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
         waits: impl Fn(&engine::Error),

@@ -104,11 +104,20 @@ impl Watchdog {
     pub fn start(beat: Beat, most: Duration) -> io::Result<Watchdog> {
         let (disarm, disarmed) = mpsc::channel::<()>();
         let mut looked = beat.since_start();
+        let (every, mut look) = (LOOK_EVERY.min(most / 5), move || {
+            let now = beat.since_start();
+            judge(beat.last(), std::mem::replace(&mut looked, now), now, most)
+        });
+        #[cfg(all(test, target_os = "linux"))]
+        if crate::sim::is_running() {
+            let is_armed = move || disarmed.try_recv() == Err(mpsc::TryRecvError::Empty);
+            crate::sim::end_when(every, move || is_armed() && matches!(look(), Verdict::End(_)));
+            return Ok(Watchdog { disarm: Some(disarm), thread: None });
+        }
         let watch = move || {
-            while disarmed.recv_timeout(LOOK_EVERY.min(most / 5)) == Err(RecvTimeoutError::Timeout) {
-                let now = beat.since_start();
-                match judge(beat.last(), looked, now, most) {
-                    Verdict::Watch => looked = now,
+            while disarmed.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
+                match look() {
+                    Verdict::Watch => {}
                     Verdict::StandDown => return tracing::info!("watchdog_stood_down"),
                     Verdict::End(lag) => end(lag, most),
                 }

@@ -51,6 +51,8 @@ pub(super) async fn work<S: Store>(
     lease: Lease<S>,
     seat: Seat,
 ) -> Ended {
+    #[cfg(all(test, target_os = "linux"))]
+    crate::sim::holds(&seat, lease.handle());
     // A task of its own, so that a busy worker does not delay the fence.
     let mut working = Box::pin(tasks::spawn(Priority::Work.run((options.worker)(seat.clone()))).join());
     let overdue = async {

@@ -3,7 +3,7 @@
 //! HTTPS to another machine uses a proxy, through a tunnel. A proxy reads a plain request, so only providers get one for that.
 //! Its loopback is not this machine's. Uses `reqwest`. Tests: `engine/node/tests/node/access/proxy.rs`.
 
-use reqwest::{ClientBuilder, NoProxy, Proxy};
+use reqwest::{ClientBuilder, NoProxy, Proxy, RequestBuilder, Response};
 
 /// The hosts that mean this machine, as in `NO_PROXY`.
 const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ffff:127.0.0.0/104";
@@ -12,6 +12,11 @@ const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ff
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
+    #[cfg(all(test, target_os = "linux"))]
+    if crate::sim::is_running() {
+        // The certificates of the machine must not change a run.
+        return reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    }
     let setting = "HTTPS_PROXY or ALL_PROXY";
     let url =
         first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]).inspect(|url| _ = check_scheme(setting, url));
@@ -23,6 +28,15 @@ pub(crate) fn provider_client() -> ClientBuilder {
     let setting = "HTTP_PROXY or ALL_PROXY";
     let url = first(&["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"]).filter(|url| check_scheme(setting, url));
     with_proxy(client(), setting, url.map(Proxy::http))
+}
+
+/// Sends a request of a node. A simulation answers it instead.
+pub(crate) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
+    #[cfg(all(test, target_os = "linux"))]
+    if crate::sim::is_running() {
+        return Ok(Box::pin(crate::sim::answer(request.build()?)).await);
+    }
+    request.send().await
 }
 
 fn with_proxy(direct: ClientBuilder, setting: &str, proxy: Option<reqwest::Result<Proxy>>) -> ClientBuilder {

@@ -170,7 +170,7 @@ impl Client {
         let post = http.post(provider.url.as_str()).headers(headers).body(request.clone());
         let (sent_at, mut has_status) = (self.env.now(), false);
         let exchange = async {
-            let (mut reply, mut body) = (post.send().await?, Vec::new());
+            let (mut reply, mut body) = (outbound::send(post).await?, Vec::new());
             has_status = true;
             while body.len() <= ANSWER_BYTES_MAX
                 && let Some(more) = reply.chunk().await?

@@ -17,6 +17,7 @@ use tokio::sync::OnceCell;
 
 use super::Surface;
 use super::wanted::Wanted;
+use crate::support::outbound;
 
 /// How long one request may take, with its reply.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
@@ -161,7 +162,7 @@ impl Hooks {
     async fn send(&self, wanted: &Wanted, method: Method, url: Url, body: Option<&Value>) -> Result<Reply, Finding> {
         let lost = |what: &str| Finding::new(UNREACHABLE, format!("{method}: {what}"));
         // A redirect could carry the credentials and the signing secret to another host.
-        let build = || crate::support::outbound::client().redirect(Policy::none()).user_agent("crewlet").build();
+        let build = || outbound::client().redirect(Policy::none()).user_agent("crewlet").build();
         let client = self.client.get_or_try_init(|| tasks::blocking(build)).await;
         let client = client.map_err(|error| lost(&format!("HTTPS does not work on this node: {error}")))?;
         let request = client.request(method.clone(), url).header(ACCEPT, "application/json");
@@ -174,7 +175,7 @@ impl Hooks {
             false => lost("the connection ended before the reply did"),
         };
         let exchange = async {
-            let mut response = request.headers(wanted.headers.clone()).send().await.map_err(failed)?;
+            let mut response = outbound::send(request.headers(wanted.headers.clone())).await.map_err(failed)?;
             let mut body = Vec::new();
             while let Some(chunk) = response.chunk().await.map_err(failed)? {
                 if body.len() + chunk.len() > REPLY_BYTES_MAX {

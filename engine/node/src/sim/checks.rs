@@ -1,0 +1,249 @@
+//! The promises, checked against the brokers' commits and what the provider and the tool have seen.
+//!
+//! The first word of a failure names its check. Tests: `batch`, and the planted bugs of `.ci/planted`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use coordproto::key::Key;
+use coordproto::record::budget::BudgetRecord;
+use coordproto::record::history::{EXCHANGES_MAX, Exchange, History};
+use coordproto::record::lease::LeaseRecord;
+use coordproto::record::ledger::LedgerRecord;
+use engine::lease::LeaseState;
+use engine::sim::{Brokers, Change, Commit};
+use engine::store::Write;
+use engine::store::sealing::{self, Sealer};
+
+use super::outside::{ROUND, ids};
+use super::process::Process;
+use super::world::NODES;
+use crate::seal::Keyring;
+use crate::seats::Seat;
+
+/// Marks a failed check in the trace.
+pub(super) const WRONG: &str = " WRONG ";
+
+pub(super) struct Checks {
+    brokers: Brokers,
+    keyring: Keyring,
+    ttl: Duration,
+    has_passed: bool,
+    pub(super) seen: Seen,
+}
+
+#[derive(Default)]
+pub(super) struct Seen {
+    pub(super) seats: BTreeMap<String, OfSeat>,
+    /// The ids of the messages that a node has accepted, and of those with an outcome or a dead letter.
+    pub(super) accepted: BTreeSet<String>,
+    pub(super) ended: BTreeSet<String>,
+    done: BTreeSet<String>,
+    pub(super) calls: BTreeSet<String>,
+    /// The epoch of the last confirmed activation, and the one that each node has applied.
+    pub(super) activated: u64,
+    pub(super) applied: [u64; NODES],
+    /// The month's spend of each scope.
+    spent: BTreeMap<String, u64>,
+    /// By process and seat.
+    bills: BTreeMap<(String, String), Bill>,
+}
+
+#[derive(Default)]
+pub(super) struct OfSeat {
+    /// The owner in its lease's record, and when that ends.
+    lease: Option<(String, Duration)>,
+    token: u64,
+    history: History,
+    remembered: BTreeSet<String>,
+    pub(super) is_paused: bool,
+    /// Under a confirmed pause: how many turns may still send their first request.
+    pub(super) turns_left: Option<u32>,
+    pub(super) is_braked: bool,
+}
+
+#[derive(Default)]
+struct Bill {
+    tokens: u64,
+    /// What the process may have left uncharged, if it has ended.
+    unsure: u64,
+}
+
+impl Checks {
+    pub(super) fn new(brokers: &Brokers, keyring: Keyring, ttl: Duration) -> Checks {
+        Checks { brokers: brokers.clone(), keyring, ttl, has_passed: true, seen: Seen::default() }
+    }
+
+    pub(super) fn has_passed(&self) -> bool {
+        self.has_passed
+    }
+
+    pub(super) fn expect(&mut self, holds: bool, failure: fmt::Arguments<'_>) {
+        if !holds {
+            self.has_passed = false;
+            self.brokers.net().note(format_args!("{WRONG}{failure}"));
+        }
+    }
+
+    pub(super) fn seat(&mut self, handle: &str) -> &mut OfSeat {
+        self.seen.seats.entry(handle.to_owned()).or_default()
+    }
+
+    pub(super) fn committed(&mut self, Commit { bucket, change, proposed }: Commit) {
+        let Change::Put(key, write) = change else { return };
+        let value = if let Write::Value(value) = &write { Some(&value[..]) } else { None };
+        let names = if key == Key::barrier() { Vec::new() } else { Vec::from_iter(key.segments()) };
+        match (&bucket["crewlet_".len()..], &names[..], value) {
+            ("leases", [class, seat], value) if class == "seat" => {
+                let owner = value.and_then(|value| LeaseRecord::decode(value).unwrap().owner);
+                self.seat(seat).lease = owner.map(|owner| (owner, proposed + self.ttl));
+            }
+            ("positions", [class, seat], value) if class == "seat_pause" => {
+                self.seat(seat).is_paused = value.is_some();
+                self.seat(seat).turns_left.take_if(|_| value.is_none());
+            }
+            ("histories", [_], Some(value)) => {
+                let open = |sealed| Sealer::open(&self.keyring, &format!("record:histories:{key}:"), sealed).unwrap();
+                let opened = sealing::split(value).1.map(open);
+                self.history(serde_json::from_slice(opened.as_deref().unwrap_or(value)).unwrap());
+            }
+            ("ledger", [pair], Some(value)) => {
+                let (seat, id) = pair.split_once('|').unwrap();
+                self.outcome(seat, id, &LedgerRecord::decode(sealing::split(value).0).unwrap().detail);
+            }
+            ("inbox", [class, _, id], Some(_)) if class == "dead" => drop(self.seen.ended.insert(id.clone())),
+            ("budgets", [scope], Some(value)) => {
+                let spent = BudgetRecord::decode(value).unwrap().slots.month.spent;
+                let before = self.seen.spent.insert(scope.clone(), spent).unwrap_or(0);
+                let billed: u64 = self.bills(scope).map(|(_, bill)| bill.tokens).sum();
+                let failure = format_args!("spend: {scope} went from {before} to {spent}, of {billed} billed");
+                self.expect((before..=billed).contains(&spent), failure);
+            }
+            _ => {}
+        }
+    }
+
+    fn history(&mut self, new: History) {
+        let (seat, said) = (new.handle.clone(), |all: &[Exchange]| -> Vec<String> {
+            all.iter().flat_map(|exchange| ids(&exchange.asked)).map(str::to_owned).collect()
+        });
+        let (now, token) = (said(&new.exchanges), new.token);
+        let old = std::mem::replace(&mut self.seat(&seat).history, new);
+        self.expect(token >= old.token, format_args!("late: token {token} wrote {seat}'s history after {}", old.token));
+        for id in said(&old.exchanges[usize::from(old.exchanges.len() == EXCHANGES_MAX)..]) {
+            let times = now.iter().filter(|other| **other == id).count();
+            // The ledger fails open, so a turn without tools may run again.
+            let is_right = times == 1 || times > 1 && id.starts_with('p') || !self.seen.done.contains(&id);
+            self.expect(is_right, format_args!("history: {seat} has the finished {id} {times} times"));
+        }
+        self.seat(&seat).remembered.extend(now);
+    }
+
+    fn outcome(&mut self, seat: &str, id: &str, end: &str) {
+        // Asks and answers have ids of the node's making.
+        if id[1..].bytes().all(|byte| byte.is_ascii_digit()) {
+            let (is_first, is_remembered) =
+                (self.seen.done.insert(id.to_owned()), self.seat(seat).remembered.contains(id));
+            self.expect(
+                is_first && end == "done",
+                format_args!("outcomes: {id} is {end}, for the first time: {is_first}"),
+            );
+            self.expect(is_remembered, format_args!("history: {seat} lacks the finished {id}"));
+            self.seen.ended.insert(id.to_owned());
+        }
+    }
+
+    pub(super) fn claimed(&mut self, seat: &Seat) {
+        let (handle, token) = (seat.handle(), seat.token());
+        let before = std::mem::replace(&mut self.seat(handle).token, token);
+        self.expect(token > before, format_args!("tokens: {handle} got {token} after {before}"));
+    }
+
+    /// A process may rely on a seat only while the committed record gives it that seat. So no seat has two holders.
+    pub(super) fn holders(&mut self, process: &Process) {
+        let (_inside, now, mut seats) =
+            (process.life.runtime.enter(), self.brokers.net().now(), process.seats.borrow_mut());
+        seats.retain(|(seat, _)| !seat.is_fenced());
+        for (seat, lease) in &*seats {
+            let left = match lease.state(&process.env) {
+                // The monotonic clock may have missed a suspension.
+                LeaseState::Valid { .. } if process.woke.get().is_some_and(|(_, at)| lease.confirmed() <= at) => {
+                    Duration::ZERO
+                }
+                LeaseState::Valid { until } => until.since(process.env.now()),
+                _ if process.has_just_woken(now) => continue,
+                _ => Duration::ZERO,
+            };
+            let (name, handle, record) = (&process.name, seat.handle(), self.seat(seat.handle()).lease.clone());
+            let is_granted = record.as_ref().is_some_and(|(owner, ends)| owner == lease.owner() && now + left <= *ends);
+            self.expect(is_granted, format_args!("holder: {name} relies on {handle} for {left:?}, against {record:?}"));
+        }
+    }
+
+    pub(super) fn call_began(&mut self, id: &str) {
+        let is_first = self.seen.calls.insert(id.to_owned());
+        self.expect(is_first, format_args!("calls: the call for {id} began twice"));
+    }
+
+    pub(super) fn turn_began(&mut self, process: &Process, seat: &str) {
+        let (left, now) = (self.seat(seat).turns_left, self.brokers.net().now());
+        if !process.has_just_woken(now) {
+            self.seat(seat).turns_left = left.map(|left| left.saturating_sub(1));
+            self.expect(left != Some(0), format_args!("pause: {} began a turn of {seat}", process.name));
+        }
+    }
+
+    pub(super) fn billed(&mut self, process: &Process, seat: &str, tokens: u64) {
+        self.bill(process, seat).tokens += tokens;
+    }
+
+    fn bill(&mut self, process: &Process, seat: &str) -> &mut Bill {
+        self.seen.bills.entry((process.name.clone(), seat.to_owned())).or_insert(Bill { tokens: 0, unsure: ROUND })
+    }
+
+    fn bills(&self, scope: &str) -> impl Iterator<Item = (&String, &Bill)> {
+        let of_scope = self
+            .seen
+            .bills
+            .iter()
+            .filter(move |((_, seat), _)| scope.strip_prefix("seat:").is_none_or(|own| own == seat));
+        of_scope.map(|((process, _), bill)| (process, bill))
+    }
+
+    pub(super) fn logged(&mut self, process: &Process, event: &str, fields: &BTreeMap<&str, String>) {
+        match event {
+            "config_applied" => {
+                let epoch = fields["epoch"].parse().unwrap();
+                let before = std::mem::replace(&mut self.seen.applied[process.host], epoch);
+                self.expect(epoch >= before, format_args!("company: {} went from {before} to {epoch}", process.name));
+            }
+            "provider_answer_lost" => {
+                let (bill, tokens) = (self.bill(process, &fields["seat"]), fields["tokens"].parse::<u64>().unwrap());
+                // A whole round was billed with its answer.
+                bill.tokens += if tokens == ROUND { 0 } else { tokens };
+                bill.unsure += tokens;
+            }
+            // The next turn may begin while the charge of an interrupted one still waits.
+            "inbox_unavailable" | "seat_claimed" => self.bill(process, &fields["seat"]).unsure += ROUND,
+            "node_draining" => process.drains.set(true),
+            "seat_braked" => self.seat(&fields["seat"]).is_braked = true,
+            _ => {}
+        }
+    }
+
+    /// The checks of a fleet at rest. The `sound` processes have had the time to charge everything.
+    pub(super) fn at_rest(&mut self, sound: &[String]) {
+        let lost = Vec::from_iter(self.seen.accepted.difference(&self.seen.ended).cloned());
+        self.expect(lost.is_empty(), format_args!("lost: {lost:?} have no outcome"));
+        let scopes = self.seen.seats.keys().map(|seat| format!("seat:{seat}")).chain(["org".to_owned()]);
+        for scope in Vec::from_iter(scopes) {
+            let sure = |(process, bill): (&String, &Bill)| {
+                bill.tokens.saturating_sub(if sound.contains(process) { 0 } else { bill.unsure })
+            };
+            let (least, spent) =
+                (self.bills(&scope).map(sure).sum::<u64>(), self.seen.spent.get(&scope).map_or(0, |it| *it));
+            self.expect(spent >= least, format_args!("spend: {scope} has {spent} of at least {least}"));
+        }
+    }
+}

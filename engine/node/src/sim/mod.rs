@@ -1,0 +1,23 @@
+//! Three whole nodes in one thread, on simulated time. A seed draws the faults, and repeats its run exactly.
+//!
+//! `docs/internals/simulation.md` explains it. Uses [`crate::run::work`] and [`engine::sim`]. Tests: `batch` and `scripts`.
+
+#![expect(clippy::unwrap_used, reason = "a run that meets an error ends with it")]
+
+mod batch;
+mod checks;
+mod clients;
+mod drawn;
+mod outside;
+mod process;
+mod scripts;
+mod seams;
+mod world;
+
+use std::time::Duration;
+
+pub(crate) use self::outside::answer;
+pub(crate) use self::seams::{end_when, holds, is_running, keep};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MS: Duration = Duration::from_millis(1);

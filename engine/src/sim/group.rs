@@ -1,0 +1,297 @@
+//! One bucket's log and replicas: commits, elections, deposed leaders, and replicas that catch up.
+//!
+//! It has Raft's effects without Raft. Uses the records of the in-memory store. Tests: as for [`super`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::Cause;
+use coordproto::attempt::Trail;
+use jiff::Timestamp;
+
+use super::link::Reply;
+use super::scan::Consumer;
+use super::{Change, Commit, Health, Net};
+use crate::store::memory::State;
+use crate::store::{BucketSpec, Condition, Refusal, Sent};
+
+pub(super) struct Group {
+    pub(super) name: Arc<str>,
+    log: Vec<Entry>,
+    pub(super) replicas: Vec<Replica>,
+    /// The winner of the last election.
+    leader: usize,
+    election_ends: Option<Duration>,
+    pub(super) consumers: Vec<Consumer>,
+}
+
+#[derive(Default)]
+pub(super) struct Replica {
+    pub(super) state: State,
+    /// How many entries of the log it has applied.
+    pub(super) applied: usize,
+    /// Since when it believes that it leads.
+    pub(super) leads_since: Option<Timestamp>,
+    steps_down: Option<Duration>,
+    /// Until then it has lost its peers in this bucket, but not its clients.
+    apart_until: Duration,
+    was_away: bool,
+    proposed: VecDeque<Proposal>,
+}
+
+#[derive(Clone)]
+struct Entry {
+    change: Change,
+    trail: Trail,
+    written: Timestamp,
+}
+
+struct Proposal {
+    entry: Entry,
+    at: Duration,
+    /// Whether it left for the followers. Only then can another leader commit it.
+    is_shared: bool,
+    reply: Option<Written>,
+}
+
+/// Takes the revision of a write, or the count of a purge.
+pub(super) type Written = Reply<Result<Sent, Cause>>;
+
+impl Net {
+    /// Finds a bucket, or creates it with a leader.
+    pub(super) fn open(&mut self, spec: &BucketSpec) -> usize {
+        self.group(&spec.name).unwrap_or_else(|| {
+            let (name, leader) = (spec.name.as_str().into(), self.below(self.health.len()));
+            let replica = |member| {
+                let leads_since = (member == leader).then(|| self.clock(member));
+                Replica { state: State::new(spec), leads_since, ..Replica::default() }
+            };
+            let replicas = (0..self.health.len()).map(replica).collect();
+            self.groups.push(Group {
+                name,
+                log: Vec::new(),
+                replicas,
+                leader,
+                election_ends: None,
+                consumers: Vec::new(),
+            });
+            self.groups.len() - 1
+        })
+    }
+
+    /// The bucket's leader loses its peers for a while. If it `notices`, it is silent; otherwise it goes on answering.
+    pub fn depose(&mut self, bucket: &str, notices: bool) {
+        let Some(group) = self.group(bucket) else { return };
+        let (leader, until) = (self.groups[group].leader, self.now + self.between(10_000, 25_000));
+        self.note(format_args!("m{leader} is deposed in {bucket}, and notices: {notices}"));
+        let replica = &mut self.groups[group].replicas[leader];
+        replica.apart_until = until;
+        replica.leads_since.take_if(|_| notices);
+    }
+
+    /// The member that has won a bucket's last election.
+    pub fn leader(&self, bucket: &str) -> Option<usize> {
+        Some(self.groups[self.group(bucket)?].leader)
+    }
+
+    /// Whether every bucket takes writes, and no wire holds messages back.
+    pub fn is_whole(&self) -> bool {
+        let is_led = |group: usize| self.can_commit(group, self.groups[group].leader);
+        let soon = self.now + Duration::from_secs(1);
+        (0..self.groups.len()).all(is_led) && self.wires.iter().flat_map(|wire| wire.arrives).all(|at| at < soon)
+    }
+
+    pub(super) fn clock(&self, member: usize) -> Timestamp {
+        self.dates[member] + self.now
+    }
+
+    /// A replica, after it has expired records by its own clock.
+    pub(super) fn replica(&mut self, group: usize, member: usize) -> &mut Replica {
+        let clock = self.clock(member);
+        let replica = &mut self.groups[group].replicas[member];
+        replica.state.expire(clock);
+        replica
+    }
+
+    /// The members that believe they lead, and that get a request from `from`.
+    pub(super) fn leaders(&self, group: usize, from: usize) -> Vec<usize> {
+        let leads = |member: &usize| self.groups[group].replicas[*member].leads_since.is_some();
+        (0..self.health.len()).filter(|member| leads(member) && self.reaches(from, *member)).collect()
+    }
+
+    pub(super) fn is_behind(&self, group: usize, member: usize) -> bool {
+        self.groups[group].replicas[member].applied < self.groups[group].log.len()
+    }
+
+    fn has_peers(&self, group: usize, member: usize) -> bool {
+        self.health[member] == Health::Up && self.now >= self.groups[group].replicas[member].apart_until
+    }
+
+    /// The members that can vote. Empty without a majority.
+    fn majority(&self, group: usize) -> Vec<usize> {
+        let voters: Vec<_> = (0..self.health.len()).filter(|member| self.has_peers(group, *member)).collect();
+        if voters.len() * 2 > self.health.len() { voters } else { Vec::new() }
+    }
+
+    fn can_commit(&self, group: usize, member: usize) -> bool {
+        let Group { leader, replicas, .. } = &self.groups[group];
+        *leader == member && replicas[member].leads_since.is_some() && self.majority(group).contains(&member)
+    }
+
+    /// Gives a write to every member that believes it leads. The process takes the first reply.
+    pub(super) fn propose(
+        &mut self,
+        group: usize,
+        from: usize,
+        change: &Change,
+        condition: Option<&Condition>,
+        reply: &Written,
+    ) {
+        if self.groups[group].replicas.iter().all(|replica| replica.leads_since.is_none()) {
+            return reply.send(self, from, "no responders", Err(Cause::NoResponders));
+        }
+        let (mut is_refused, mut is_taken) = (false, false);
+        for member in self.leaders(group, from) {
+            let (at, written, is_shared) = (self.now, self.clock(member), self.can_commit(group, member));
+            let Replica { state, proposed, .. } = self.replica(group, member);
+            let in_process =
+                |key| proposed.iter().any(|it| matches!(&it.entry.change, Change::Put(own, _) if own == key));
+            let admitted = match change {
+                Change::Put(key, _) if condition.is_some() && in_process(key) => Err(Refusal::Doubtful),
+                Change::Put(key, _) => state.admit(key, condition.cloned()),
+                Change::Purge(..) | Change::PurgeAll(..) => Ok(Trail::default()),
+            };
+            match admitted {
+                Ok(trail) => {
+                    let entry = Entry { change: change.clone(), trail, written };
+                    proposed.push_back(Proposal { entry, at, is_shared, reply: Some(reply.clone()) });
+                    self.at(self.hop() + Duration::from_millis(1), move |net| net.commit(group, member));
+                    is_taken |= is_shared;
+                }
+                Err(refusal) => {
+                    reply.send(self, member, format_args!("{refusal:?}"), Ok(Sent::Refused(refusal)));
+                    is_refused = true;
+                }
+            }
+        }
+        if is_refused && is_taken {
+            self.reach("refused_though_stored");
+        }
+    }
+
+    fn commit(&mut self, group: usize, leader: usize) {
+        while !self.groups[group].replicas[leader].proposed.is_empty()
+            && self.can_commit(group, leader)
+            && let Some(Proposal { entry, at, reply, .. }) = self.groups[group].replicas[leader].proposed.pop_front()
+        {
+            if self.now > at + Duration::from_secs(5) {
+                self.reach("late_commit");
+            }
+            if self.trace.is_some() {
+                let bucket = self.groups[group].name.clone();
+                self.commits.push(Commit { bucket, change: entry.change.clone(), proposed: at });
+            }
+            self.groups[group].log.push(entry);
+            let through = self.groups[group].log.len();
+            let result = self.apply(group, leader, through);
+            if let Some(reply) = reply {
+                reply.send(self, leader, format_args!("stored {result}"), Ok(Sent::Stored(result)));
+            }
+            for follower in (0..self.health.len()).filter(|member| *member != leader) {
+                self.at(self.hop(), move |net| {
+                    if net.has_peers(group, follower) && !net.groups[group].replicas[follower].was_away {
+                        net.apply(group, follower, through);
+                    } else {
+                        net.groups[group].replicas[follower].was_away = true;
+                    }
+                });
+            }
+        }
+    }
+
+    /// Applies the log up to a length, and returns the result of the last entry.
+    fn apply(&mut self, group: usize, member: usize, through: usize) -> u64 {
+        let Group { log, replicas, .. } = &mut self.groups[group];
+        let (Replica { state, applied, .. }, mut result) = (&mut replicas[member], 0);
+        while *applied < through {
+            let Entry { change, trail, written } = log[*applied].clone();
+            match change {
+                Change::Put(key, write) => result = state.write(&key, write, trail, written),
+                Change::Purge(key, through) => result = state.purge(&key, through),
+                Change::PurgeAll(filter, through) => state.purge_all(&filter, through),
+            }
+            *applied += 1;
+        }
+        self.feed_scans(group, member);
+        result
+    }
+
+    /// The members notice what has changed.
+    pub(super) fn tick(&mut self, group: usize) {
+        let (leader, now) = (self.groups[group].leader, self.now);
+        let is_led = self.can_commit(group, leader);
+        for member in 0..self.health.len() {
+            let (has_peers, is_dead) = (self.has_peers(group, member), self.health[member] == Health::Dead);
+            let Replica { leads_since, steps_down, was_away, .. } = self.groups[group].replicas[member];
+            let steps_down = (leads_since.is_some() && !(is_led && member == leader))
+                .then(|| steps_down.unwrap_or_else(|| now + self.between(10_000, 20_000)));
+            let replica = &mut self.groups[group].replicas[member];
+            replica.steps_down = steps_down;
+            if steps_down.is_some_and(|at| at <= now || is_dead || is_led && has_peers) {
+                replica.leads_since = None;
+            }
+            if was_away && has_peers && is_led {
+                self.catch_up(group, member);
+            }
+        }
+        self.end_scans(group);
+        let voters = if is_led { Vec::new() } else { self.majority(group) };
+        self.groups[group].election_ends = match (self.pick(&voters), self.groups[group].election_ends) {
+            (None, _) => None,
+            (Some(winner), ends) if voters.len() == 1 || ends.is_some_and(|ends| ends <= now && self.below(5) > 0) => {
+                self.elect(group, winner);
+                None
+            }
+            (_, ends) => ends.filter(|ends| *ends > now).or_else(|| Some(now + self.between(4_000, 9_000))),
+        };
+        self.commit(group, self.groups[group].leader);
+    }
+
+    fn elect(&mut self, group: usize, winner: usize) {
+        let (before, name) =
+            (std::mem::replace(&mut self.groups[group].leader, winner), self.groups[group].name.clone());
+        let mut kept = VecDeque::new();
+        let inherits = self.below(2) == 0;
+        // The writes that the last leader has kept commit late, or vanish.
+        let proposed = &mut self.groups[group].replicas[before].proposed;
+        while let Some(first) = proposed.pop_front_if(|first| before == winner || inherits && first.is_shared) {
+            kept.push_back(Proposal { reply: None, ..first });
+        }
+        if !proposed.is_empty() {
+            self.reach("vanished_write");
+        }
+        self.note(format_args!("m{winner} leads {name}, and commits {} late", kept.len()));
+        self.apply(group, winner, self.groups[group].log.len());
+        let since = Some(self.clock(winner));
+        let replica = &mut self.groups[group].replicas[winner];
+        (replica.proposed, replica.leads_since, replica.steps_down, replica.was_away) = (kept, since, None, false);
+    }
+
+    /// One step from a snapshot. The replica drops replaced values before it has the new ones.
+    fn catch_up(&mut self, group: usize, member: usize) {
+        let applied = self.groups[group].replicas[member].applied;
+        self.apply(group, member, applied + self.below(self.groups[group].log.len() - applied + 1));
+        let Group { log, replicas, .. } = &mut self.groups[group];
+        let (Replica { state, applied, was_away, .. }, mut holes) = (&mut replicas[member], 0);
+        *was_away = *applied < log.len();
+        for entry in &log[*applied..] {
+            if let Change::Put(key, _) = &entry.change {
+                holes += state.purge(key, u64::MAX);
+            }
+        }
+        if holes > 0 {
+            self.reach("replica_with_holes");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! A process's connection to the simulated brokers: requests with deadlines and resends, and broadcasts.
+//!
+//! Uses `net`. Tests: as for [`super`].
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use coordproto::answer::{Cause, Unknown};
+use coordproto::api::verdict::StreamWatermark;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, watch};
+
+use super::bucket::SimBucket;
+use super::net::Wire;
+use super::{Brokers, Health, Net};
+use crate::broadcast::{Broadcast, Carrier, Message};
+use crate::bursts::Bursts;
+use crate::clocks::Clocks;
+use crate::env::{Env, Instant};
+use crate::store::{BucketSpec, OpenError, Store};
+
+/// The store of one process. Clones share the connection.
+#[derive(Clone)]
+pub struct Link {
+    pub(super) brokers: Brokers,
+    pub(super) wire: usize,
+    pub(super) env: Env,
+    bursts: Bursts,
+    pub(super) marks: Arc<Mutex<BTreeMap<usize, StreamWatermark>>>,
+    /// Takes the readings of the members' clocks, once it is set.
+    pub clocks: Arc<OnceLock<Clocks>>,
+}
+
+/// Where the replies to a request go.
+pub(super) struct Reply<T> {
+    pub(super) wire: usize,
+    number: u64,
+    pub(super) sender: mpsc::UnboundedSender<T>,
+}
+
+impl<T> Clone for Reply<T> {
+    fn clone(&self) -> Reply<T> {
+        Reply { sender: self.sender.clone(), ..*self }
+    }
+}
+
+impl<T: Send + 'static> Reply<T> {
+    pub(super) fn send(&self, net: &mut Net, member: usize, what: impl Display, value: T) {
+        let sender = self.sender.clone();
+        if net.reaches(member, net.wires[self.wire].member) {
+            net.deliver(self.wire, format!("#{} m{member} {what}", self.number), move || drop(sender.send(value)));
+        }
+    }
+}
+
+/// The replies to a request, until the connection is lost.
+pub(super) struct Pending<T> {
+    replies: mpsc::UnboundedReceiver<T>,
+    losses: watch::Receiver<u64>,
+}
+
+impl<T> Pending<T> {
+    pub(super) async fn next(&mut self, env: &Env, by: Instant) -> Result<T, Cause> {
+        tokio::select! {
+            biased;
+            Some(reply) = self.replies.recv() => Ok(reply),
+            _ = self.losses.changed() => Err(Cause::Disconnected),
+            () = env.sleep_until(by) => Err(Cause::Timeout),
+        }
+    }
+}
+
+impl Link {
+    /// Connects a process to its own member, or else to any that lives.
+    pub fn new(brokers: &Brokers, name: &str, env: Env, own: Option<usize>) -> Link {
+        let mut net = brokers.net();
+        let (wire, member) = (net.wires.len(), own.unwrap_or_else(|| net.below(net.health.len())));
+        let is_down = net.health[member] == Health::Dead;
+        net.wires.push(Wire { name: name.to_owned(), member, roams: own.is_none(), is_down, ..Wire::default() });
+        let (bursts, (marks, clocks)) = (Bursts::on_wall_clock(env.clone()), Default::default());
+        Link { brokers: brokers.clone(), wire, env, bursts, marks, clocks }
+    }
+
+    /// Cuts the link for good. What it has sent still arrives.
+    pub fn end(&self) {
+        let mut net = self.brokers.net();
+        net.disconnect(self.wire);
+        net.wires[self.wire].has_ended = true;
+    }
+
+    /// Whether it was cut for good, perhaps by a trap.
+    pub fn has_ended(&self) -> bool {
+        self.brokers.net().wires[self.wire].has_ended
+    }
+
+    /// Holds back what it sends and what it receives, each for its time.
+    pub fn stall(&self, sends: Duration, receives: Duration) {
+        let net = &mut *self.brokers.net();
+        for (arrives, time) in net.wires[self.wire].arrives.iter_mut().zip([sends, receives]) {
+            *arrives = (net.now + time).max(*arrives);
+        }
+    }
+
+    /// How many requests it has sent, without resends.
+    pub fn requests(&self) -> u64 {
+        self.brokers.net().wires[self.wire].requests
+    }
+
+    /// Begins a request. After an error, nothing was sent.
+    pub(super) fn request<T>(&self, what: &str) -> Result<(Reply<T>, Pending<T>), Cause> {
+        let mut net = self.brokers.net();
+        let wire = &mut net.wires[self.wire];
+        if wire.is_down {
+            return Err(Cause::Disconnected);
+        }
+        wire.requests += 1;
+        let (name, number, losses) = (wire.name.clone(), wire.requests, wire.losses.subscribe());
+        net.note(format_args!("{name} > #{number} {what}"));
+        let (sender, replies) = mpsc::unbounded_channel();
+        Ok((Reply { wire: self.wire, number, sender }, Pending { replies, losses }))
+    }
+
+    /// Counts a request that has ended without a reply.
+    pub(super) fn failed(&self, cause: Cause) -> Cause {
+        self.brokers.net().wires[self.wire].timeouts += u64::from(cause == Cause::Timeout);
+        cause
+    }
+
+    /// Sends a request again and again, until `admit` takes a reply.
+    pub(super) async fn repeat<T: Send + 'static>(
+        &self,
+        what: &str,
+        by: Instant,
+        serve: impl Fn(&mut Net, usize, &Reply<T>) + Send + Sync + 'static,
+        admit: impl Fn(&T) -> Result<(), Cause>,
+    ) -> Result<T, Cause> {
+        let ((reply, mut pending), serve, mut cause) = (self.request(what)?, Arc::new(serve), Cause::Timeout);
+        loop {
+            let (reply, serve) = (reply.clone(), serve.clone());
+            self.brokers.net().send(self.wire, move |net, member| serve(net, member, &reply));
+            let again = by.min(self.env.now() + Duration::from_millis(100 + self.env.below(200)));
+            loop {
+                match pending.next(&self.env, again).await {
+                    Ok(found) => match admit(&found) {
+                        Ok(()) => return Ok(found),
+                        Err(stale) => cause = stale,
+                    },
+                    Err(Cause::Timeout) if again < by => break,
+                    Err(Cause::Timeout) => return Err(self.failed(cause)),
+                    Err(cause) => return Err(cause),
+                }
+            }
+        }
+    }
+}
+
+impl Store for Link {
+    type Bucket = SimBucket;
+
+    async fn open(&self, spec: &BucketSpec) -> Result<SimBucket, OpenError> {
+        Box::pin(SimBucket::open(self.clone(), spec)).await
+    }
+
+    fn broadcast(&self) -> Broadcast {
+        Broadcast::simulated(self.brokers.net().wires[self.wire].listeners.clone(), Arc::new(self.clone()))
+    }
+
+    fn bursts(&self) -> Bursts {
+        self.bursts.clone()
+    }
+}
+
+impl Carrier for Link {
+    fn is_connected(&self) -> bool {
+        !self.brokers.net().wires[self.wire].is_down
+    }
+
+    fn losses(&self) -> u64 {
+        *self.brokers.net().wires[self.wire].losses.borrow()
+    }
+
+    fn timeouts(&self) -> u64 {
+        self.brokers.net().wires[self.wire].timeouts
+    }
+
+    fn carry(&self, subject: String, message: Message) -> Result<(), Unknown> {
+        if !self.is_connected() {
+            return Err(Unknown::settled("send", subject, Cause::Disconnected));
+        }
+        self.brokers.net().send(self.wire, move |net, from| {
+            for wire in 0..net.wires.len() {
+                if net.reaches(from, net.wires[wire].member) && !net.is_noisy() {
+                    let (listeners, subject, message) =
+                        (net.wires[wire].listeners.clone(), subject.clone(), message.clone());
+                    net.deliver(wire, subject.clone(), move || listeners.deliver(&subject, &message));
+                }
+            }
+        });
+        Ok(())
+    }
+}

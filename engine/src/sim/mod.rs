@@ -1,0 +1,104 @@
+//! Simulated brokers: a queue of events with the effects of Raft, and a [`Link`] to them for each process.
+//!
+//! `docs/internals/simulation.md` has the model. Tests: `tests/tests/contract.rs`, and the node's `sim`.
+
+mod bucket;
+mod group;
+mod link;
+mod net;
+mod scan;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::key::{Filter, Key};
+use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
+
+pub use self::link::Link;
+pub use self::net::Net;
+use crate::env::Env;
+use crate::store::Write;
+
+/// Makes this thread that of a simulation: blocking work runs inline after a drawn delay, and no thread may start.
+pub fn enter(draws: Env) {
+    crate::tasks::SIMULATED.set(Some(draws));
+}
+
+/// What a member can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// Everything.
+    Up,
+    /// Nothing. It keeps its disk.
+    Dead,
+    /// It reaches only its own clients.
+    Cut,
+}
+
+/// What happens at a chosen write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trap {
+    /// Its link ends for good before it leaves.
+    EndBefore,
+    /// Its link ends for good after it has left.
+    EndAfter,
+    /// Its connection breaks after it has left, and comes back.
+    LoseReply,
+    /// It arrives this much later, with all that its link sends after it.
+    Delay(Duration),
+    /// Its reply arrives this much later, with all that its link receives after it.
+    DelayReply(Duration),
+    /// The bucket's leader is deposed before it arrives.
+    Depose,
+}
+
+/// An entry of a bucket's log.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// A value or a removal marker.
+    Put(Key, Write),
+    /// Erases a key up to a revision.
+    Purge(Key, u64),
+    /// Erases what a filter selects, up to a revision.
+    PurgeAll(Filter, u64),
+}
+
+/// A change that a majority has stored.
+pub struct Commit {
+    /// The bucket's name.
+    pub bucket: Arc<str>,
+    /// The change.
+    pub change: Change,
+    /// When its leader received it, in simulated time.
+    pub proposed: Duration,
+}
+
+/// The members and their network. Clones share them.
+#[derive(Clone)]
+pub struct Brokers(Arc<Mutex<Net>>);
+
+impl Brokers {
+    /// Members whose clocks show about `date` at the simulated time zero.
+    pub fn new(seed: u64, members: usize, date: Timestamp) -> Brokers {
+        Brokers(Arc::new(Mutex::new(Net::new(Env::seeded(seed), members, date))))
+    }
+
+    /// Their state, for faults and checks. Release it before any process runs.
+    pub fn net(&self) -> MutexGuard<'_, Net> {
+        self.0.lock()
+    }
+
+    /// Runs them on the clock of one runtime, for a test without a driver. It never ends.
+    pub async fn run(self, env: Env) {
+        let (began, sent) = (env.now(), self.net().sent.clone());
+        loop {
+            let next = self.net().next_event();
+            tokio::select! {
+                () = sent.notified() => {}
+                () = env.sleep_until(began + next.unwrap_or_default()), if next.is_some() => {}
+            }
+            self.net().advance(env.now().since(began));
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! A scan of one simulated replica: its records in order, and then its new writes.
+//!
+//! Uses `link`. Tests: as for [`super`].
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::{Cause, Unknown};
+use coordproto::key::Filter;
+
+use super::bucket::SimBucket;
+use super::link::{Pending, Reply};
+use super::{Health, Net};
+use crate::env::Instant;
+use crate::store::memory::selects;
+use crate::store::{Bucket, Delivery, KeyScan, Values};
+
+/// After this time without a heartbeat, a scan has lost its consumer.
+const SILENCE: Duration = Duration::from_secs(3);
+
+/// The broker's side of a scan. It sends `None` when the process misses its heartbeats.
+pub(super) struct Consumer {
+    member: usize,
+    filter: Filter,
+    cursor: u64,
+    reply: Reply<Option<Delivery>>,
+}
+
+/// A scan of a [`SimBucket`].
+pub struct Scan {
+    bucket: SimBucket,
+    values: Values,
+    to_deliver: u64,
+    deliveries: Pending<Option<Delivery>>,
+}
+
+impl Net {
+    /// Delivers a replica's new records.
+    pub(super) fn feed_scans(&mut self, group: usize, member: usize) {
+        self.end_scans(group);
+        let mut consumers = std::mem::take(&mut self.groups[group].consumers);
+        for consumer in consumers.iter_mut().filter(|consumer| consumer.member == member) {
+            self.feed(group, consumer);
+        }
+        self.groups[group].consumers = consumers;
+    }
+
+    fn feed(&mut self, group: usize, Consumer { member, filter, cursor, reply }: &mut Consumer) -> u64 {
+        let state = &self.replica(group, *member).state;
+        let new = state.by_revision.range(*cursor + 1..).filter(|(_, key)| selects(filter, key));
+        let new: Vec<_> = new.map(|(_, key)| (key.clone(), state.records[key].clone())).collect();
+        let count = new.len() as u64;
+        for ((key, version), pending) in new.into_iter().zip((0..count).rev()) {
+            *cursor = version.revision;
+            reply.send(self, *member, key.clone(), Some(Delivery { key: Some(key), version, pending }));
+        }
+        count
+    }
+
+    /// Ends the consumers whose heartbeats do not arrive.
+    pub(super) fn end_scans(&mut self, group: usize) {
+        for consumer in std::mem::take(&mut self.groups[group].consumers) {
+            let (wire, silent) = (&self.wires[consumer.reply.wire], self.now + SILENCE);
+            if !self.reaches(consumer.member, wire.member) || wire.is_down || wire.arrives[1] > silent {
+                self.at(silent, move |_| drop(consumer.reply.sender.send(None)));
+            } else if !consumer.reply.sender.is_closed() {
+                self.groups[group].consumers.push(consumer);
+            }
+        }
+    }
+}
+
+impl Scan {
+    pub(super) async fn open(bucket: SimBucket, filter: Filter, values: Values, by: Instant) -> Result<Scan, Cause> {
+        let (reply, deliveries) = bucket.link.request(&format!("scan {} {filter}", bucket.name()))?;
+        let (group, created) = (bucket.group, std::sync::OnceLock::new());
+        let create = move |net: &mut Net, own, opened: &Reply<u64>| {
+            let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == Health::Up).collect();
+            // A majority decides on a consumer.
+            let Some(member) = net.pick(&up).filter(|_| up.contains(&own) && up.len() * 2 > net.health.len()) else {
+                return;
+            };
+            let to_deliver = *created.get_or_init(|| {
+                let mut consumer = Consumer { member, filter: filter.clone(), cursor: 0, reply: reply.clone() };
+                let count = net.feed(group, &mut consumer);
+                net.groups[group].consumers.push(consumer);
+                count
+            });
+            opened.send(net, member, "created", to_deliver);
+        };
+        let to_deliver = bucket.link.repeat("create consumer", by, create, |_| Ok(())).await?;
+        Ok(Scan { bucket, values, to_deliver, deliveries })
+    }
+}
+
+impl KeyScan for Scan {
+    fn to_deliver(&self) -> u64 {
+        self.to_deliver
+    }
+
+    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+        let next = self.deliveries.next(self.bucket.env(), by).await.and_then(|next| next.ok_or(Cause::Timeout));
+        let mut delivery = next.map_err(|cause| Unknown::settled("pass", self.bucket.name(), cause))?;
+        self.bucket.saw(delivery.version.revision);
+        if self.values == Values::Without {
+            delivery.version.value = delivery.version.value.map(|_| Bytes::new());
+        }
+        Ok(delivery)
+    }
+
+    async fn end(self, _by: Instant) -> Result<(), Unknown> {
+        Ok(())
+    }
+}

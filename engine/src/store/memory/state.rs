@@ -1,0 +1,160 @@
+//! The records of one bucket in memory, and what a broker does with them.
+//!
+//! The in-memory store has one for each bucket, and a simulation one for each replica. Tests: `tests/tests/contract.rs`.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::Cause;
+use coordproto::attempt::Trail;
+use coordproto::key::{Filter, Key};
+use coordproto::listing::{Head, Index, Origin, StreamState, Tail, Version, is_whole};
+use jiff::{SignedDuration, Timestamp};
+use tokio::sync::watch;
+
+use crate::store::{BucketSpec, Condition, Copy, Last, OpenError, Refusal, ReplicaSnapshot, Write};
+
+/// The most keys in one copy, as in a batched direct get.
+pub(super) const COPY_KEYS: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) age: Option<Duration>,
+    pub(crate) replicas: u8,
+    pub(crate) records: BTreeMap<Key, Version>,
+    pub(super) trails: BTreeMap<Key, Trail>,
+    pub(crate) by_revision: BTreeMap<u64, Key>,
+    /// The last sequence. Scans wait for it to change.
+    pub(super) last: watch::Sender<u64>,
+}
+
+impl State {
+    pub(crate) fn new(spec: &BucketSpec) -> State {
+        State { age: spec.age, replicas: spec.replicas, ..State::default() }
+    }
+
+    /// Checks a specification against the bucket, and raises the age if it asks for that.
+    pub(crate) fn adopt(&mut self, spec: &BucketSpec) -> Result<(), OpenError> {
+        self.age = spec.check_existing(usize::from(self.replicas), self.age)?.or(self.age);
+        Ok(())
+    }
+
+    pub(crate) fn standing(&self, clock: Timestamp) -> StreamState {
+        StreamState { clock, last_seq: *self.last.borrow(), records: self.records.len() as u64 }
+    }
+
+    pub(crate) fn expire(&mut self, now: Timestamp) {
+        let Some(age) = self.age else { return };
+        let age = SignedDuration::try_from(age).unwrap_or(SignedDuration::MAX);
+        // The oldest record expires first.
+        while let Some(oldest) = self.by_revision.first_entry()
+            && self.records[oldest.get()].written.duration_until(now) >= age
+        {
+            let key = oldest.remove();
+            self.records.remove(&key);
+            self.trails.remove(&key);
+        }
+    }
+
+    pub(crate) fn find(&self, key: &Key) -> Option<Last> {
+        let version = self.records.get(key)?.clone();
+        Some(Last { version, trail: self.trails.get(key).cloned().unwrap_or_default() })
+    }
+
+    /// Compares a write's condition, and returns the trail to store with it.
+    pub(crate) fn admit(&self, key: &Key, condition: Option<Condition>) -> Result<Trail, Refusal> {
+        let stands = self.records.get(key).map_or(0, |version| version.revision);
+        match condition {
+            Some(condition) if condition.over < stands => Err(Refusal::Newer(stands)),
+            Some(condition) if condition.over > stands => Err(Refusal::Doubtful),
+            Some(condition) => Ok(Trail { over: Some(stands), text: condition.attempt.map(Into::into) }),
+            None => Ok(Trail::default()),
+        }
+    }
+
+    pub(crate) fn write(&mut self, key: &Key, write: Write, trail: Trail, now: Timestamp) -> u64 {
+        self.trails.insert(key.clone(), trail);
+        let value = match write {
+            Write::Value(value) => Some(value),
+            Write::Removal => None,
+        };
+        let revision = *self.last.borrow() + 1;
+        let version = Version { revision, written: now, value };
+        if let Some(replaced) = self.records.insert(key.clone(), version) {
+            self.by_revision.remove(&replaced.revision);
+        }
+        self.by_revision.insert(revision, key.clone());
+        self.last.send_replace(revision);
+        revision
+    }
+
+    pub(crate) fn purge(&mut self, key: &Key, through: u64) -> u64 {
+        match self.records.get(key) {
+            Some(version) if version.revision <= through => {
+                self.by_revision.remove(&version.revision);
+                self.records.remove(key);
+                self.trails.remove(key);
+                1
+            }
+            _ => 0,
+        }
+    }
+
+    pub(crate) fn purge_all(&mut self, filter: &Filter, through: u64) {
+        let State { records, trails, by_revision, last, .. } = self;
+        for (_, key) in by_revision.extract_if(..=through, |_, key| filter.selects(key.as_str())) {
+            records.remove(&key);
+            trails.remove(&key);
+        }
+        if *filter == Filter::every() {
+            last.send_modify(|last| *last = through.max(*last));
+        }
+    }
+
+    pub(crate) fn index(&self, filter: &Filter, clock: Timestamp) -> Result<Index, Cause> {
+        let keys: Vec<Key> = self.records.keys().filter(|key| selects(filter, key)).cloned().collect();
+        // The limit of the broker's index, which a fleet would reach.
+        is_whole(keys.len() as u64, keys.len())?;
+        Ok(Index::of_keys(keys, self.standing(clock)))
+    }
+
+    pub(crate) fn copy(&self, names: &[impl AsRef<str>]) -> Copy {
+        let mut held = BTreeMap::new();
+        for name in names.iter().map(AsRef::as_ref) {
+            match name.strip_suffix('>') {
+                Some(prefix) => {
+                    let from = self.records.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+                    held.extend(from.take_while(|(key, _)| key.as_str().starts_with(prefix)));
+                }
+                None => held.extend(self.records.get_key_value(name)),
+            }
+        }
+        if held.len() > COPY_KEYS {
+            return Copy::TooMuch;
+        }
+        let last_seq = (!held.is_empty()).then(|| *self.last.borrow());
+        let entries = held.into_iter().map(|(key, version)| (key.clone(), version.clone())).collect();
+        Copy::Whole(ReplicaSnapshot { entries, last_seq })
+    }
+
+    pub(crate) fn head(&self, clock: Timestamp, origin: Origin) -> Head {
+        let stream = self.standing(clock);
+        let first_seq = self.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
+        let size = |(key, version): (&Key, &Version)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
+        Head::new(stream, first_seq, self.records.iter().map(size).sum::<usize>() as u64, origin)
+    }
+
+    pub(crate) fn tail(&self, filter: &Filter, after: u64, most: usize) -> Tail {
+        let later = self.by_revision.range((Bound::Excluded(after), Bound::Unbounded));
+        let mut keys = later.map(|(_, key)| key).filter(|key| filter.selects(key.as_str()));
+        let entries = keys.by_ref().take(most.clamp(1, COPY_KEYS)).map(|key| (key.clone(), self.records[key].clone()));
+        Tail::new(entries.collect(), 0, keys.count() as u64)
+    }
+}
+
+/// Listings skip the barrier's key.
+pub(crate) fn selects(filter: &Filter, key: &Key) -> bool {
+    *key != Key::barrier() && filter.selects(key.as_str())
+}

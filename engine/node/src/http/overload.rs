@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use coordproto::answer::{Cause, Unknown};
 use engine::env::{Elapsed, Env, Instant};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::ApiError;
 
@@ -23,20 +24,33 @@ const DOUBLINGS: u64 = 4;
 /// A delivery that takes this long meanwhile sets the limit back.
 const SLOW: Duration = Duration::from_secs(1);
 
+/// While deliveries take this long, those beyond this number wait in the node, for [`USUAL_WAIT`] at most. An overload takes
+/// seconds to show, and the deliveries of those seconds on a hundred nodes would cost the brokers their quorum.
+const LATE: Duration = Duration::from_millis(250);
+const LATE_AT_ONCE: usize = 4;
+
 /// A delivery waits this long for the brokers in any case. Only an election justifies a longer wait.
 const USUAL_WAIT: Duration = Duration::from_secs(5);
 
 /// The deliveries that one route is storing.
 #[derive(Default)]
-pub(super) struct Storing(Mutex<State>);
+pub(super) struct Storing(Mutex<State>, Notify);
 
 #[derive(Default)]
 struct State {
-    count: usize,
+    /// When each began, the oldest first.
+    began: Vec<Instant>,
+    was_late: bool,
     overloaded_at: Option<Instant>,
 }
 
 impl State {
+    /// Whether a delivery waits in the node. After an overload the limit refuses it instead.
+    fn holds_back(&self, now: Instant) -> bool {
+        let is_late = self.was_late || self.began.first().is_some_and(|oldest| now.since(*oldest) >= LATE);
+        is_late && self.began.len() >= LATE_AT_ONCE && self.limit(now).is_none()
+    }
+
     fn limit(&self, now: Instant) -> Option<usize> {
         let doublings = now.since(self.overloaded_at?).as_secs() / DOUBLES_EVERY.as_secs();
         (doublings <= DOUBLINGS).then(|| AT_ONCE << doublings)
@@ -58,6 +72,14 @@ impl Storing {
         is_overloaded: impl Fn() -> bool,
         work: impl Future<Output = T>,
     ) -> Result<T, ApiError> {
+        let held_until = env.now() + USUAL_WAIT;
+        loop {
+            let one_ends = self.1.notified();
+            let is_held = self.0.lock().holds_back(env.now()) && !is_overloaded();
+            if !is_held || env.within(held_until, one_ends).await == Err(Elapsed) {
+                break;
+            }
+        }
         let admitted = self.admit(env, is_overloaded())?;
         let (mut work, mut by) = (pin!(work), admitted.at + USUAL_WAIT);
         loop {
@@ -76,13 +98,13 @@ impl Storing {
         if is_overloaded {
             state.overloaded_at = Some(now);
         }
-        if state.limit(now).is_some_and(|limit| state.count >= limit) {
+        if state.limit(now).is_some_and(|limit| state.began.len() >= limit) {
             let refusal = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded");
             return Err(refusal
                 .detail("the brokers are overloaded, and nothing was stored")
                 .hint("send it again later"));
         }
-        state.count += 1;
+        state.began.push(now);
         Ok(Admitted { storing: self, env, at: now })
     }
 }
@@ -90,7 +112,9 @@ impl Storing {
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let (mut state, now) = (self.storing.0.lock(), self.env.now());
-        state.count -= 1;
+        state.began.extract_if(.., |began| *began == self.at).next();
+        state.was_late = now.since(self.at) >= LATE;
+        self.storing.1.notify_waiters();
         if now.since(self.at) >= SLOW && state.limit(now).is_some() {
             state.overloaded_at = Some(now);
         }
@@ -102,6 +126,23 @@ mod tests {
     use axum::response::IntoResponse;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn deliveries_behind_late_ones_wait_in_the_node_for_a_time() {
+        // How long each takes, and the most at once of 16 that come 100 ms apart.
+        for (takes, expected) in [(SLOW, LATE_AT_ONCE), (USUAL_WAIT * 3, 16)] {
+            let (env, storing) = (&Env::seeded(1), &Storing::default());
+            let deliver = async |number| {
+                env.sleep(SLOW / 10 * number).await;
+                let work = async {
+                    env.sleep(takes).await;
+                    storing.0.lock().began.len()
+                };
+                storing.run(env, || false, work).await.ok().unwrap()
+            };
+            assert_eq!(futures_util::future::join_all((0..16).map(deliver)).await.into_iter().max(), Some(expected));
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn wait_for_a_leader_ends_when_an_overload_shows() {

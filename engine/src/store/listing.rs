@@ -26,6 +26,7 @@ use super::mirror::{self, Request};
 use super::{
     Barrier, Bucket, Copy, Expect, KeyScan, Listing, Put, ReadConsistency, ReplicaSnapshot, Values, Write, full_scan,
 };
+use crate::backoff::Backoff;
 use crate::env::Instant;
 use crate::priority::Priority;
 
@@ -138,7 +139,7 @@ pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrie
         (sent, bucket.put(&Key::barrier(), Write::Value(Bytes::new()), Expect::Any).await)
     };
     // A repeated or late barrier is harmless, so it is sent again like a read. On a slow store an earlier one still counts.
-    let (mut writes, mut again, mut doubt) = (FuturesUnordered::new(), env.now(), Cause::Timeout);
+    let (mut writes, mut again, mut doubt, mut failures) = (FuturesUnordered::new(), env.now(), Cause::Timeout, 0);
     while env.now() < by {
         if env.now() >= again {
             writes.push(write());
@@ -150,7 +151,8 @@ pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrie
             }
             Ok(Some((_, Ok(Put::Conflict(_))))) => unreachable!("it has no condition"),
             Ok(Some((_, Err(Error::Unknown(unknown))))) => {
-                (doubt, again) = (unknown.cause, again.min(env.now() + CATCH_UP * 10 + env.jitter(CATCH_UP * 10)));
+                let wait = Backoff::new(CATCH_UP * 20, BARRIER_WITHIN).after(failures, env);
+                (doubt, again, failures) = (unknown.cause, again.min(env.now() + wait), failures + 1);
             }
             // The headers alone exceed the broker's limit, so a retry cannot help.
             Ok(Some((_, Err(Error::BadArgument(error))))) => {

@@ -10,11 +10,11 @@ use coordproto::tally::{Ceilings, Usage};
 use coordproto::wait::Reason;
 use coordproto::window::{Period, Windows};
 use engine::env::{Env, Instant};
-use engine::slots::budgets::{Caps, FailsClosed, Round};
+use engine::slots::budgets::{Caps, Charge, ChargeError, FailsClosed, Round};
 use engine::{election, tasks};
+use futures_util::future::{BoxFuture, FutureExt};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 use super::{Stop, waits};
 use crate::plane::{Plane, SETTLE_WITHIN, on};
@@ -86,20 +86,13 @@ impl Budget<'_> {
         let (plane, seat, caps) = (self.plane.clone(), self.seat.to_owned(), self.caps);
         let charge =
             async move { on!(&plane, store => store.budgets().charge(&seat, tokens, &windows, &caps, now).await) };
-        let mut charge = Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge));
-        let charge = match self.env.within(self.env.now() + SLOW, &mut charge).await {
-            Ok(charge) => charge,
-            Err(_) => {
-                self.doubts.note(self.seat, false, self.env.now());
-                // The tokens are spent, so the charge goes on without its turn.
-                let (result, counted) = oneshot::channel();
-                tasks::detach(async move { drop(result.send(charge.await)) });
-                match self.env.within(self.env.now() + election::OVER_WITHIN, counted).await {
-                    Ok(Ok(charge)) => charge,
-                    Ok(Err(_)) | Err(_) => Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()),
-                }
-            }
-        };
+        let mut goes_on = GoesOn(Some(Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
+        let mut charge = goes_on.within(self.env, SLOW).await;
+        if charge.is_none() {
+            self.doubts.note(self.seat, false, self.env.now());
+            charge = goes_on.within(self.env, election::OVER_WITHIN).await;
+        }
+        let charge = charge.unwrap_or_else(|| Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()));
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
         let left_room = matches!(&round, Round::GoesOn(counters)
             if has_room(&counters.org, &self.caps.org) && has_room(&counters.seat, &self.caps.seat));
@@ -109,6 +102,25 @@ impl Budget<'_> {
             Round::GoesOn(_) => Ok(()),
             Round::OutOfBudget(refused) => Err(Stop::NoBudget(Box::new(refused))),
             Round::Outage(error) => Err(waits(Reason::Store, error)),
+        }
+    }
+}
+
+/// A charge without a result yet. The tokens are spent, so it goes on when its turn drops this.
+struct GoesOn(Option<BoxFuture<'static, Result<Charge, ChargeError>>>);
+
+impl GoesOn {
+    async fn within(&mut self, env: &Env, time: Duration) -> Option<Result<Charge, ChargeError>> {
+        let result = env.within(env.now() + time, self.0.as_mut()?).await.ok()?;
+        self.0 = None;
+        Some(result)
+    }
+}
+
+impl Drop for GoesOn {
+    fn drop(&mut self) {
+        if let Some(charge) = self.0.take() {
+            tasks::detach(charge.map(drop));
         }
     }
 }

@@ -92,17 +92,17 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                         return Err(none.into());
                     }
                 };
+                // The node may lose the seat before the charge.
+                let mut uncharged = Unanswered { budget: &budget, tokens: answer.tokens };
                 is_held(seat)?;
                 let (tokens, missing) = (answer.tokens, tools.missing.iter().map(|missing| missing.server.clone()));
                 let mut round = Round::new(env.wall(), provider.name(), answer, is_last, missing.collect());
                 let has_calls = round.end.is_none();
                 if !has_calls {
-                    // The node may lose the seat while it waits.
-                    let mut uncharged = Unanswered { budget: &budget, tokens };
                     // The next seat's check of the company's ceiling must see this charge.
                     pace.until_burst(company.budget == Ceilings::default()).await;
-                    uncharged.tokens = 0;
                 }
+                uncharged.tokens = 0;
                 // The charge comes first, so that a round in the journal is never charged again.
                 let charged = budget.charge(tokens).await;
                 round.at = env.wall();

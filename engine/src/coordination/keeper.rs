@@ -30,6 +30,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often the clocks are compared. After a suspend, the process notices within this time that its leases may have
 /// expired.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
+/// How long the brokers get to confirm a lease after a leap of the wall clock.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
 /// Renewals that were sent together, for an observer that measures them.
 pub struct Burst {
@@ -125,6 +127,8 @@ struct Entry {
     due: Instant,
     is_retry: bool,
     under_way: bool,
+    /// When its renewal is overdue, until one succeeds.
+    overdue_at: Option<Instant>,
     lost: watch::Sender<bool>,
 }
 
@@ -179,7 +183,8 @@ impl<S: Store> Keeper<S> {
         let id = kept.last_id;
         let beat = self.shared.beat_after(handle.confirmed(), ttl);
         let due = first.map_or(beat, |first| first.min(beat));
-        let entry = Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, lost };
+        let entry =
+            Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, overdue_at: None, lost };
         kept.leases.insert(id, entry);
         // A check reads every lease, so a burst of claims must not start one each.
         let is_sooner = kept.checks_at.is_some_and(|at| due < at);
@@ -231,15 +236,26 @@ impl<S: Store> Shared<S> {
     fn due(&self) -> (Vec<Due>, Instant) {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
-        let mut due = Vec::new();
+        let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
         let mut kept = self.kept.lock();
         for (id, entry) in &mut kept.leases {
+            match (entry.handle.earlier_bound(now, wall), entry.overdue_at) {
+                (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => {
+                    lapsed.push(*id);
+                    continue;
+                }
+                (Some(bound), Some(overdue_at)) => next = next.min(bound.max(overdue_at)),
+                // The planned renewal would come too late.
+                (Some(bound), None) if bound < entry.due + entry.ttl / 6 => entry.due = entry.due.min(now),
+                _ => {}
+            }
             if entry.under_way {
                 continue;
             }
             let is_doubtful = entry.handle.state(&self.env) == LeaseState::Doubtful;
             if entry.due <= now || is_doubtful {
                 entry.under_way = true;
+                entry.overdue_at.get_or_insert(now + if is_doubtful { CONFIRM_WITHIN } else { RETRY });
                 let Entry { ttl, is_retry, .. } = *entry;
                 due.push(Due {
                     id: *id,
@@ -253,6 +269,7 @@ impl<S: Store> Shared<S> {
                 next = next.min(entry.due);
             }
         }
+        lapsed.into_iter().for_each(|id| _ = kept.end(id, true));
         kept.checks_at = Some(next);
         drop(kept);
         // The presence goes last, so that a node that shows as alive has sent the renewals of its seats.
@@ -287,7 +304,8 @@ impl<S: Store> Shared<S> {
             };
             match (next, kept.leases.get_mut(&due.id)) {
                 (Some(at), Some(entry)) => {
-                    (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false)
+                    (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false);
+                    entry.overdue_at.take_if(|_| !entry.is_retry);
                 }
                 _ => _ = kept.end(due.id, true),
             }
@@ -366,7 +384,7 @@ impl<S: Store> Lease<S> {
     }
 
     /// Completes when the lease is lost: another node holds it, or it expired without a reply from the brokers. It
-    /// completes before another node can get the lease.
+    /// completes before another node can get the lease, or within 6 s after a suspension of the machine.
     pub async fn lost(&self) {
         let (env, mut is_lost) = (&self.keeper.shared.env, self.is_lost.clone());
         loop {

@@ -146,6 +146,13 @@ impl Lease {
         }
     }
 
+    /// The holder's bound by the wall clock, if that is clearly earlier. The monotonic clock may have missed a suspension.
+    pub(crate) fn earlier_bound(&self, now: Instant, wall: Timestamp) -> Option<Instant> {
+        let last = self.0.last.lock();
+        let by_wall = Duration::try_from(last.sent.wall.duration_until(wall)).unwrap_or_default();
+        (by_wall > now.since(last.sent.at) + MARGIN_MAX / 5).then(|| now + last.lasts().saturating_sub(by_wall))
+    }
+
     /// Ends the tenure for every handle. A later claim of the same owner gets a new token.
     pub(super) fn end(&self) {
         self.0.over.store(true, Ordering::Release);

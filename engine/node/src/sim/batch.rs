@@ -18,7 +18,7 @@ use super::world::{Plan, World};
 use super::{MS, SECOND, drawn, seams};
 
 /// The seeds of every test run.
-const FIXED: Range<u64> = 1..25;
+const FIXED: Range<u64> = 1..41;
 
 /// A batch of that size must reach each of these paths.
 const RARE: [&str; 9] = [

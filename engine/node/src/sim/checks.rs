@@ -40,6 +40,8 @@ pub(super) struct Seen {
     pub(super) accepted: BTreeSet<String>,
     pub(super) ended: BTreeSet<String>,
     done: BTreeSet<String>,
+    /// Those that a history has, or has dropped for its limit.
+    remembered: BTreeSet<String>,
     pub(super) calls: BTreeSet<String>,
     /// The epoch of the last confirmed activation, and the one that each node has applied.
     pub(super) activated: u64,
@@ -56,7 +58,6 @@ pub(super) struct OfSeat {
     lease: Option<(String, Duration)>,
     token: u64,
     history: History,
-    remembered: BTreeSet<String>,
     pub(super) is_paused: bool,
     /// Under a confirmed pause: how many turns may still send their first request.
     pub(super) turns_left: Option<u32>,
@@ -109,8 +110,8 @@ impl Checks {
                 self.history(serde_json::from_slice(opened.as_deref().unwrap_or(value)).unwrap());
             }
             ("ledger", [pair], Some(value)) => {
-                let (seat, id) = pair.split_once('|').unwrap();
-                self.outcome(seat, id, &LedgerRecord::decode(sealing::split(value).0).unwrap().detail);
+                let (_, id) = pair.split_once('|').unwrap();
+                self.outcome(id, &LedgerRecord::decode(sealing::split(value).0).unwrap().detail);
             }
             ("inbox", [class, _, id], Some(_)) if class == "dead" => drop(self.seen.ended.insert(id.clone())),
             ("budgets", [scope], Some(value)) => {
@@ -133,23 +134,23 @@ impl Checks {
         self.expect(token >= old.token, format_args!("late: token {token} wrote {seat}'s history after {}", old.token));
         for id in said(&old.exchanges[usize::from(old.exchanges.len() == EXCHANGES_MAX)..]) {
             let times = now.iter().filter(|other| **other == id).count();
+            self.seen.remembered.remove(&id);
             // The ledger fails open, so a turn without tools may run again.
             let is_right = times == 1 || times > 1 && id.starts_with('p') || !self.seen.done.contains(&id);
             self.expect(is_right, format_args!("history: {seat} has the finished {id} {times} times"));
         }
-        self.seat(&seat).remembered.extend(now);
+        self.seen.remembered.extend(now);
     }
 
-    fn outcome(&mut self, seat: &str, id: &str, end: &str) {
+    fn outcome(&mut self, id: &str, end: &str) {
         // Asks and answers have ids of the node's making.
         if id[1..].bytes().all(|byte| byte.is_ascii_digit()) {
-            let (is_first, is_remembered) =
-                (self.seen.done.insert(id.to_owned()), self.seat(seat).remembered.contains(id));
+            let is_first = self.seen.done.insert(id.to_owned());
             self.expect(
                 is_first && end == "done",
                 format_args!("outcomes: {id} is {end}, for the first time: {is_first}"),
             );
-            self.expect(is_remembered, format_args!("history: {seat} lacks the finished {id}"));
+
             self.seen.ended.insert(id.to_owned());
         }
     }
@@ -236,6 +237,8 @@ impl Checks {
     pub(super) fn at_rest(&mut self, sound: &[String]) {
         let lost = Vec::from_iter(self.seen.accepted.difference(&self.seen.ended).cloned());
         self.expect(lost.is_empty(), format_args!("lost: {lost:?} have no outcome"));
+        let forgotten = Vec::from_iter(self.seen.done.difference(&self.seen.remembered).cloned());
+        self.expect(forgotten.is_empty(), format_args!("history: the finished {forgotten:?} are in none"));
         let scopes = self.seen.seats.keys().map(|seat| format!("seat:{seat}")).chain(["org".to_owned()]);
         for scope in Vec::from_iter(scopes) {
             let sure = |(process, bill): (&String, &Bill)| {

@@ -1,3 +1,71 @@
 //! Scripted runs. Any commit changes what a seed means, so each bug that a seed has found gets one here.
 //!
 //! Uses `clients`, under the checks of every run. Tests: in this file.
+
+use engine::env::Env;
+use engine::sim::Trap;
+use futures_util::future::join_all;
+
+use super::SECOND;
+use super::batch::{self, Run};
+use super::world::{Plan, World};
+
+const SEATS: usize = 9;
+
+fn plan(_: &Env, replicas: u8) -> Plan {
+    let date = "2027-03-10T12:00:00Z".parse().unwrap();
+    Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seats: SEATS, date }
+}
+
+/// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function.
+fn play(test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
+    batch::serve(plan, async |world| {
+        world.bring_up().await;
+        script(world).await;
+        world.finish(&[0, 1, 2]).await;
+    });
+    let run = Run::of(&format!("sim::scripts::{test}"), 1, 3);
+    assert_eq!(run.failure, None, "{}", run.keep(test));
+}
+
+#[test]
+fn barrier_without_a_leader_is_sent_ever_more_seldom() {
+    play("barrier_without_a_leader_is_sent_ever_more_seldom", async |world| {
+        world.brokers.net().depose("crewlet_positions", true);
+        // The node misses the heartbeats of its watch, and opens it again.
+        world.process(0).unwrap().link.stall(SECOND * 4, SECOND * 4);
+        world.hosts[..2].iter().for_each(|host| host.member_dead_until.set(world.now() + SECOND * 30));
+        world.sleep(SECOND * 30).await;
+        let barriers = |line: &&str| line.contains(" n0.1 > ") && line.contains("put crewlet_positions =");
+        let sent = world.brokers.net().trace.as_ref().unwrap().lines().filter(barriers).count();
+        assert!((10..150).contains(&sent), "{sent} barriers in 30 s");
+    });
+}
+
+#[test]
+fn charge_behind_another_is_counted_after_its_turn_was_stopped() {
+    play("charge_behind_another_is_counted_after_its_turn_was_stopped", async |world| {
+        for round in 0..5 {
+            world.brokers.net().traps.push(("crewlet_budgets org".to_owned(), Trap::Delay(SECOND * 3)));
+            join_all((0..SEATS).map(async |seat| world.send(seat, &format!("p{round}{seat}")).await)).await;
+            world.sleep(SECOND).await;
+            join_all((0..SEATS).map(async |seat| world.pause(&format!("s{seat}"), true).await)).await;
+            world.until_worked(&[0, 1, 2]).await;
+            world.until_held().await;
+        }
+    });
+}
+
+#[test]
+fn seat_without_a_store_after_a_suspension_ends_by_the_wall_clock() {
+    play("seat_without_a_store_after_a_suspension_ends_by_the_wall_clock", async |world| {
+        for seconds in [3, 20, 32, 60] {
+            let holder = world.holder(0).unwrap();
+            world.hosts[holder].is_suspended.set(true);
+            world.hosts[holder].stands_until.set(world.now() + SECOND * seconds);
+            world.process(holder).unwrap().link.stall(SECOND * 80, SECOND * 80);
+            world.sleep(SECOND * 100).await;
+            world.until_held().await;
+        }
+    });
+}

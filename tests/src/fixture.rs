@@ -1,6 +1,6 @@
 //! The environment of a case: a store, its own bucket prefix, and a clock.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
 use std::future::Future;
 use std::mem::take;
@@ -136,13 +136,27 @@ pub(crate) fn behind_once() -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
     move |call| if call.verb == Verb::Copy && take(&mut behind) { Fault::Stale } else { Fault::None }
 }
 
+thread_local! {
+    /// Makes a simulated store deliver what is under way, while its runtime stands still. Returns whether there was anything.
+    pub static DELIVER: RefCell<Option<Box<dyn Fn() -> bool>>> = const { RefCell::new(None) };
+}
+
 /// Runs `work` between two steps of the code under test, in the same order on every machine.
 pub(crate) fn before_it_goes_on<T>(work: impl Future<Output = T>) -> T {
     let runtime = Handle::current();
     match runtime.runtime_flavor() {
         RuntimeFlavor::CurrentThread => {
             AT_ONCE.set(true);
-            let done = work.now_or_never().expect("answered at once");
+            let mut work = std::pin::pin!(tokio::task::unconstrained(work));
+            let done = loop {
+                match (&mut work).now_or_never() {
+                    Some(done) => break done,
+                    None => assert!(
+                        DELIVER.with_borrow(|deliver| deliver.as_ref().is_some_and(|it| it())),
+                        "answered at once"
+                    ),
+                }
+            };
             AT_ONCE.set(false);
             done
         }

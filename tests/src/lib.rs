@@ -1,7 +1,7 @@
 //! The contract test suites and their environments.
 //!
 //! A case is a generic async function over a [`Fixture`]. The contract binary runs every case as its own test: on the
-//! in-memory store, on one that refuses stored writes, on one broker and on three.
+//! in-memory store, on one that refuses stored writes, on simulated brokers, on one broker and on three.
 
 #![expect(clippy::unwrap_used, reason = "a case that meets an error ends with it")]
 
@@ -16,7 +16,7 @@ mod watched;
 
 pub use brokers::Brokers;
 pub use fixture::{
-    Fixture, GATE_CLEAR_FOR, answers_at_once, class, eventually, held, list, refused, resource, terms, watch,
+    DELIVER, Fixture, GATE_CLEAR_FOR, answers_at_once, class, eventually, held, list, refused, resource, terms, watch,
 };
 pub(crate) use fixture::{before_it_goes_on, behind_once};
 pub use links::Links;

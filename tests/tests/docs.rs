@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 17] = [
+const FOREIGN_FLAGS: [&str; 18] = [
+    "--lib",
     "--data-binary",
     "--foreground",
     "--git",
@@ -112,7 +113,9 @@ fn is_snake(name: &str) -> bool {
 fn sources() -> String {
     let all = tree::files(&[".rs", "report.schema.json"]);
     all.into_iter()
-        .filter(|file| !file.path.starts_with("tests/tests/") || file.path == "tests/tests/contract.rs")
+        .filter(|file| {
+            file.path.strip_prefix("tests/tests/").is_none_or(|it| it == "contract.rs" || it.starts_with("cluster/"))
+        })
         .map(|file| file.text)
         .collect()
 }

@@ -96,7 +96,16 @@ pub(crate) fn simulated(case: &str, run: Case<Link>) {
         let env = Env::simulated(1, Env::system().wall());
         let brokers = Brokers::new(2, 3, env.wall());
         let store = Link::new(&brokers, case, env.clone(), None);
-        let _running = engine::tasks::spawn(brokers.run(env.clone()));
+        let _running = engine::tasks::spawn(brokers.clone().run(env.clone()));
+        tests::DELIVER.set(Some(Box::new(move || {
+            let mut net = brokers.net();
+            let (now, is_under_way) = (net.now(), net.next_event().is_some());
+            while let Some(due) = net.next_event() {
+                net.advance(due);
+            }
+            net.skip_to(now);
+            is_under_way
+        })));
         run(Fixture { env, store, prefix: case.to_owned(), replicas: 3, leaps: false, counts: true }).await;
     });
 }

@@ -130,10 +130,11 @@ fn seeds_keep_every_promise() {
     const TEST: &str = "sim::batch::seeds_keep_every_promise";
     serve(drawn::plan, drawn::run);
     let (env, setting) = (Env::system(), |name| variable(name).map(|text| number(name, &text)));
-    let until = setting("SIM_MINUTES").map(|minutes| env.now() + SECOND * 60 * minutes as u32);
+    let until =
+        setting("SIM_MINUTES").map(|minutes| env.now() + SECOND * 60 * u32::try_from(minutes).expect("SIM_MINUTES"));
     let seeds = match variable("SIM_SEED") {
         Some(text) => {
-            let (first, last) = text.split_once('-').unwrap_or((&text, &text));
+            let (first, last) = text.split_once('-').filter(|(first, _)| !first.is_empty()).unwrap_or((&text, &text));
             number("SIM_SEED", first)..number("SIM_SEED", last).saturating_add(1)
         }
         None if until.is_some() => env.random() >> 24..u64::MAX,

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coordproto::key::Key;
 use coordproto::record::budget::BudgetRecord;
+use coordproto::record::chain::MessageId;
 use coordproto::record::history::{EXCHANGES_MAX, Exchange, History};
 use coordproto::record::lease::LeaseRecord;
 use coordproto::record::ledger::LedgerRecord;
@@ -36,7 +37,7 @@ pub(super) struct Checks {
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) seats: BTreeMap<String, OfSeat>,
-    /// The ids of the messages that a node has accepted, and of those with an outcome or a dead letter.
+    /// The ids of the messages that were accepted, stored or are owed as answers, and of those with an outcome or a dead letter.
     pub(super) accepted: BTreeSet<String>,
     pub(super) ended: BTreeSet<String>,
     done: BTreeSet<String>,
@@ -113,7 +114,16 @@ impl Checks {
                 let (_, id) = pair.split_once('|').unwrap();
                 self.outcome(id, &LedgerRecord::decode(sealing::split(value).0).unwrap().detail);
             }
-            ("inbox", [class, _, id], Some(_)) if class == "dead" => drop(self.seen.ended.insert(id.clone())),
+            ("inbox", [class, _, id], Some(_)) if class == "wait" => {
+                let answer = MessageId::parse(id).map(|ask| ask.answer().to_string());
+                self.seen.accepted.extend([id.clone()].into_iter().chain(answer));
+            }
+            ("inbox", [class, seat, id], Some(_)) if class == "dead" => {
+                // No turn fails by itself here, so only the end of two holders explains it.
+                let is_explained = self.seat(seat).token > 2;
+                self.expect(is_explained, format_args!("outcomes: {id} is a dead letter"));
+                self.seen.ended.insert(id.clone());
+            }
             ("budgets", [scope], Some(value)) => {
                 let spent = BudgetRecord::decode(value).unwrap().slots.month.spent;
                 let before = self.seen.spent.insert(scope.clone(), spent).unwrap_or(0);
@@ -143,16 +153,9 @@ impl Checks {
     }
 
     fn outcome(&mut self, id: &str, end: &str) {
-        // Asks and answers have ids of the node's making.
-        if id[1..].bytes().all(|byte| byte.is_ascii_digit()) {
-            let is_first = self.seen.done.insert(id.to_owned());
-            self.expect(
-                is_first && end == "done",
-                format_args!("outcomes: {id} is {end}, for the first time: {is_first}"),
-            );
-
-            self.seen.ended.insert(id.to_owned());
-        }
+        let is_first = self.seen.done.insert(id.to_owned());
+        self.expect(is_first && end == "done", format_args!("outcomes: {id} is {end}, for the first time: {is_first}"));
+        self.seen.ended.insert(id.to_owned());
     }
 
     pub(super) fn claimed(&mut self, seat: &Seat) {
@@ -237,7 +240,9 @@ impl Checks {
     pub(super) fn at_rest(&mut self, sound: &[String]) {
         let lost = Vec::from_iter(self.seen.accepted.difference(&self.seen.ended).cloned());
         self.expect(lost.is_empty(), format_args!("lost: {lost:?} have no outcome"));
-        let forgotten = Vec::from_iter(self.seen.done.difference(&self.seen.remembered).cloned());
+        // The texts of asks and answers do not have their ids.
+        let forgotten = self.seen.done.difference(&self.seen.remembered).filter(|id| MessageId::parse(id).is_none());
+        let forgotten = Vec::from_iter(forgotten.cloned());
         self.expect(forgotten.is_empty(), format_args!("history: the finished {forgotten:?} are in none"));
         let scopes = self.seen.seats.keys().map(|seat| format!("seat:{seat}")).chain(["org".to_owned()]);
         for scope in Vec::from_iter(scopes) {

@@ -138,17 +138,22 @@ async fn cause(world: &World, fault: Fault) {
     let (node, member) = (world.below(NODES), world.below(world.plan.replicas.into()));
     let time = world.up_to([SECOND * 5, SECOND * 25, world.plan.ttl * 3][world.below(3)]);
     let (host, until, aim) = (&world.hosts[node], world.now() + time, AIMS[world.below(AIMS.len())]);
-    world.note(format_args!("fault: {fault:?}, with n{node}, m{member}, {time:?}, {aim}"));
-    let trap = |trap| world.brokers.net().traps.push((format!("crewlet_{aim}"), trap));
+    let note = |what: std::fmt::Arguments<'_>| world.note(format_args!("fault: {fault:?} {what}"));
+    let trap = |trap| {
+        note(format_args!("waits for a write to {aim}"));
+        world.brokers.net().traps.push((format!("crewlet_{aim}"), trap));
+    };
     let either = world.below(2) == 0;
     match (fault, world.below(4)) {
         (Fault::Kill, 0) => world.outside.call_kills.set(Some(either)),
         (Fault::Kill, 1) => trap(if either { Trap::EndBefore } else { Trap::EndAfter }),
         (Fault::Kill, _) => {
+            note(format_args!("n{node} for {time:?}"));
             host.down_until.set(until);
             world.kill(node);
         }
         (Fault::Freeze | Fault::Suspend, _) => {
+            note(format_args!("n{node} for {time:?}"));
             host.stands_until.set(until);
             host.is_suspended.set(fault == Fault::Suspend);
             if world.plan.is_embedded && either {
@@ -161,7 +166,10 @@ async fn cause(world: &World, fault: Fault) {
         (Fault::Delay, _) => trap(if either { Trap::Delay(time) } else { Trap::DelayReply(time) }),
         (Fault::LoseReply, _) => trap(Trap::LoseReply),
         (Fault::KillMember, _) => world.hosts[member].member_dead_until.set(until),
-        (Fault::Provider, _) => world.outside.provider_down_until.set(until),
+        (Fault::Provider, _) => {
+            note(format_args!("is down for {time:?}"));
+            world.outside.provider_down_until.set(until);
+        }
         (Fault::Cut, _) => world.hosts[member].member_cut_until.set(until),
         (Fault::Leader, 0) => trap(Trap::Depose),
         (Fault::Leader, _) => {
@@ -189,7 +197,6 @@ async fn heal(world: &World) -> Vec<usize> {
         }
     }
     let broken = world.below(NODES * 3);
-    world.note(format_args!("the faults end, except on n{broken}"));
     match world.hosts.get(broken) {
         Some(host) if world.plan.is_embedded && world.below(2) == 0 => host.member_cut_until.set(Duration::MAX),
         Some(host) => {
@@ -199,6 +206,7 @@ async fn heal(world: &World) -> Vec<usize> {
         None => {}
     }
     let sound = Vec::from_iter((0..NODES).filter(|host| *host != broken));
+    world.note(format_args!("the faults end on the nodes {sound:?}"));
     // A watchdog or a drain may still end a process.
     world.sleep(SECOND * 2).await;
     let runs = |host: &usize| world.process(*host).is_some_and(|process| !process.drains.get());

@@ -88,6 +88,7 @@ fn tool(world: &World, process: &Process, request: &Value) -> (u16, Value) {
                 world.checks().call_began(id);
             }
             if kills.is_some() {
+                world.note(format_args!("fault: Kill at a tool call"));
                 process.link.end();
             }
             json!({"content": [{"type": "text", "text": "Ordered."}]})

@@ -122,6 +122,7 @@ impl Process {
         if !missed.is_zero() {
             self.life.runtime.block_on(async {
                 self.woke.set(Some((from, self.env.now())));
+                // All timers that were due fire together, as after SIGCONT.
                 if was_suspended { self.env.set_forward(missed) } else { tokio::time::advance(missed).await }
             });
         }

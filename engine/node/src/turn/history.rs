@@ -9,6 +9,7 @@ use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
 
+use super::{Reason, Stop, waits};
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
 
@@ -24,6 +25,18 @@ pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, 
     Ok(row.unwrap_or_else(|| empty(seat)))
 }
 
+/// Reads the history, unless a later holder wrote it. If the lease still has this token, the fencing counters went back instead.
+async fn read_as_holder(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Stop> {
+    let row = read(plane, seat).await?;
+    if row.record.history.token > seat.token() {
+        let lease = on!(plane, store => store.holder(&format!("seat:{}", seat.handle())).await);
+        if lease.map_err(|error| waits(Reason::Store, error))?.is_none_or(|lease| lease.epoch != seat.token()) {
+            return Err(Stop::Fenced);
+        }
+    }
+    Ok(row)
+}
+
 /// The histories that this node wrote last. A seat's holder is their only writer, so its next turn needs no read.
 #[derive(Default)]
 pub(super) struct Histories(Mutex<Kept>);
@@ -36,11 +49,11 @@ struct Kept {
 
 impl Histories {
     /// The history of a seat for a turn. Only [`Histories::append`] keeps it again.
-    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Error> {
+    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Stop> {
         let kept = self.0.lock().remove(seat.handle());
         match kept {
             Some((at, row)) if row.record.history.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
-            Some(_) | None => read(plane, seat).await,
+            Some(_) | None => read_as_holder(plane, seat).await,
         }
     }
 
@@ -127,6 +140,22 @@ mod tests {
             Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, (None, &said("three"))).await.unwrap()
         );
         assert_eq!(histories.take(&fleet.env, &plane, &seat(4)).await.unwrap().record.history.exchanges.len(), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn history_with_a_higher_token_is_taken_only_by_the_holder_of_the_lease() {
+        let (fleet, histories) = (Fleet::new(), Histories::default());
+        let plane = fleet.plane("n1").await;
+        let seat = |token| Seat::new("ada", token, []);
+        let said = Exchange { at: Timestamp::UNIX_EPOCH, asked: "a".into(), replied: "b".into() };
+        assert!(histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4)), (None, &said)).await.unwrap());
+        let take = async |token| histories.take(&fleet.env, &plane, &seat(token)).await;
+        assert!(matches!(take(1).await, Err(Stop::Fenced)));
+        on!(&plane, store => {
+            let _with_token_1 = store.acquire("seat:ada", store.lease_ttl()).await.unwrap();
+            assert!(matches!(take(3).await, Err(Stop::Fenced)));
+            assert_eq!(take(1).await.unwrap().record.history.exchanges.len(), 1);
+        });
     }
 
     #[tokio::test]

@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// How often the clocks are compared. After a suspend, the process notices within this time that its leases may have
 /// expired.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
-/// How long the brokers get to confirm a lease after a leap of the wall clock.
+/// How long the brokers get to confirm a lease after a leap of the wall clock. A renewal from before it gets [`RETRY`].
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
 /// Renewals that were sent together, for an observer that measures them.

@@ -134,9 +134,10 @@ impl Timetable {
 
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.
 async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
-    let (parts, now) = (parts.clone(), parts.plane.time(&parts.env));
-    let claim = async { on!(&parts.plane, store => store.fires().claim_fire(fire, now).await) };
-    match election::wait(&parts.env, claim).await {
+    let (env, plane, local) = (parts.env.clone(), parts.plane.clone(), parts.local.clone());
+    let now = plane.time(&env);
+    let claim = async { on!(&plane, store => store.fires().claim_fire(fire, now).await) };
+    match election::wait(&env, claim).await {
         Ok(Fire::Claimed) => {}
         Ok(Fire::Taken) => return true,
         // If the claim was stored, the message is missing. That is better than work that is done twice.
@@ -147,16 +148,16 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
     }
     let (id, from) = (delivery_id(due.schedule, due.at), format!("schedule:{}", due.schedule));
     let delivery = Delivery { id, from, text: due.message.to_owned(), at: now };
-    let (seat, fire, until) = (due.seat.to_owned(), fire.to_owned(), parts.env.now() + SEND_WITHIN);
+    let (seat, fire, until) = (due.seat.to_owned(), fire.to_owned(), env.now() + SEND_WITHIN);
     let (schedule, due_at) = (due.schedule.to_owned(), due.at);
     // No other node sends it, so this one does even if it loses the duty.
     tasks::detach(async move {
         let mut retry = Backoff::default();
-        while parts.env.now() < until {
-            match crate::mail::post::send(&parts.plane, &seat, &delivery).await {
+        while env.now() < until {
+            match crate::mail::post::send(&plane, &seat, &delivery).await {
                 Ok(_) => {
-                    let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: parts.env.wall() };
-                    if let Err(error) = parts.local.record_run(&run).await {
+                    let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: env.wall() };
+                    if let Err(error) = local.record_run(&run).await {
                         tracing::warn!(fire = run.id, %error, "scheduled_run_not_recorded");
                     }
                     return;
@@ -164,7 +165,7 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
                 Err(Error::BadArgument(error)) => return tracing::warn!(fire, %error, "scheduled_message_refused"),
                 Err(Error::Unknown(unknown)) => tracing::warn!(fire, %unknown, "scheduled_message_waits"),
             }
-            retry.wait(&parts.env).await;
+            retry.wait(&env).await;
         }
     });
     true

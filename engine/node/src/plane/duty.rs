@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use engine::env::Env;
+use engine::env::{Elapsed, Env};
 use engine::store::Store;
 use engine::{Acquire, Coordination};
 use tokio::sync::watch;
@@ -50,8 +50,10 @@ pub(crate) async fn take<S: Store>(
         match Box::pin(store.acquire(duty, ttl)).await {
             Ok(Acquire::Held(lease)) => {
                 unless(stop.changed(), unless(lease.lost(), Box::pin(rule.work()))).await;
-                if !matches!(env.within(env.now() + RELEASE_WITHIN, Box::pin(lease.release())).await, Ok(Ok(_))) {
-                    tracing::debug!(duty, "duty_not_released");
+                match env.within(env.now() + RELEASE_WITHIN, Box::pin(lease.release())).await {
+                    Ok(Ok(_)) => {}
+                    Ok(Err(unknown)) => tracing::debug!(duty, %unknown, "duty_not_released"),
+                    Err(Elapsed) => tracing::debug!(duty, "duty_not_released"),
                 }
                 rule.released().await;
             }

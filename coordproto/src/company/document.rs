@@ -41,6 +41,11 @@ pub struct Company {
     /// The seats, by handle.
     #[serde(default)]
     pub roles: BTreeMap<String, Role>,
+    #[serde(skip)]
+    pub(super) templates: BTreeMap<String, Role>,
+    /// The name of each role's template, by handle.
+    #[serde(skip)]
+    pub(super) template_names: BTreeMap<String, String>,
     /// Only the roles that differ from the default.
     #[serde(skip)]
     pub(super) agents: BTreeMap<String, Agent>,
@@ -170,7 +175,7 @@ pub struct Register {
 pub struct Role {
     /// What people call it.
     pub title: Option<String>,
-    /// What the agent is to do.
+    /// What the agent is to do. [`Company::instructions`] also has those of its template.
     pub instructions: Option<String>,
     /// The provider's name; [`Company::provider`] knows the default.
     pub provider: Option<String>,
@@ -250,7 +255,11 @@ impl Company {
     /// Decodes the parts of a document that keep the rules of their fields.
     pub(super) fn typed(sound: &Value) -> Result<Company, serde_json::Error> {
         let mut company = Company::deserialize(sound)?;
+        for (name, template) in sound["templates"].as_object().into_iter().flatten() {
+            company.templates.insert(name.clone(), Role::deserialize(template)?);
+        }
         for (handle, role) in sound["roles"].as_object().into_iter().flatten() {
+            company.inherit(handle, role);
             let agent = Agent::deserialize(role)?;
             if agent != Agent::default() {
                 company.agents.insert(handle.clone(), agent);
@@ -262,6 +271,29 @@ impl Company {
             }
         }
         Ok(company)
+    }
+
+    /// Gives a role the small fields of its template that it has not `written` itself.
+    fn inherit(&mut self, handle: &str, written: &Value) {
+        let Some(name) = written["template"].as_str() else { return };
+        self.template_names.insert(handle.to_owned(), name.to_owned());
+        let Some((role, template)) = self.roles.get_mut(handle).zip(self.templates.get(name)) else { return };
+        role.provider = role.provider.take().or_else(|| template.provider.clone());
+        if written.get("max_rounds").is_none() {
+            role.max_rounds = template.max_rounds;
+        }
+        if written.get("budget").is_none() {
+            role.budget = template.budget;
+        }
+    }
+
+    pub(super) fn template(&self, handle: &str) -> Option<&Role> {
+        self.templates.get(self.template_names.get(handle)?)
+    }
+
+    /// What a seat's agent is to do: the instructions of its template, and then its own.
+    pub fn instructions(&self, handle: &str) -> impl Iterator<Item = &str> {
+        [self.template(handle), self.roles.get(handle)].into_iter().filter_map(|role| role?.instructions.as_deref())
     }
 
     /// The `register.body` of an integration.

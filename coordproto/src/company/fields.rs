@@ -9,7 +9,7 @@ use super::shape::{COUNT_MAX, Shape, field};
 
 /// The most seats, and the most integrations.
 pub(super) const SEATS_MAX: usize = 100_000;
-/// The most providers, the most MCP servers, and the most tools that a seat names.
+/// The most providers, MCP servers or templates, and the most tools that a seat names.
 const PARTS_MAX: usize = 10_000;
 /// The most keys, arguments, variables, headers or labels, and the most schedules or own servers of a seat.
 const ITEMS_MAX: usize = 1_000;
@@ -55,6 +55,9 @@ pub(crate) const COMPANY: Shape = Shape::Fields(&[
         "The senders of webhooks, by name. Each posts to /webhooks/NAME.",
     )
     .most(SEATS_MAX),
+    field("templates", Shape::Named(Format::Name, &SEAT_TEMPLATE), "What seats share, by name. Each is stored once.")
+        .most(PARTS_MAX)
+        .since(3),
     field("roles", Shape::Named(Format::Name, &ROLE), "The seats, by handle.").most(SEATS_MAX),
 ]);
 
@@ -140,7 +143,16 @@ const REGISTER: Shape = Shape::Fields(&[
     .since(2),
 ]);
 
+const SEAT_TEMPLATE: Shape = Shape::Fields(&[
+    field("instructions", FREE, "What its agents are to do. A seat's own instructions follow these.")
+        .most(INSTRUCTIONS_CHARS_MAX),
+    field("provider", NAME, "The provider of each seat that names none."),
+    field("max_rounds", Shape::Count(1, 1000), "The max_rounds of each seat that states none."),
+    field("budget", BUDGET, "The ceilings of each seat that states no budget. Each seat has its own count."),
+]);
+
 const ROLE: Shape = Shape::Fields(&[
+    field("template", NAME, "The template whose instructions and defaults it gets.").since(3),
     field("title", FREE, "What people call it.").most(LINE_CHARS_MAX),
     field("instructions", FREE, "What the agent is to do. It is passed on verbatim.").most(INSTRUCTIONS_CHARS_MAX),
     field("provider", NAME, "The provider. The only one by default."),

@@ -21,11 +21,25 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     let readable = |path: &str| !broken.contains(path);
     let (providers, servers, roles) = (readable("providers"), readable("mcp_servers"), readable("roles"));
     let mut found = Vec::new();
-    let all_roles = At::Root.key("roles");
+    let (all_roles, templates) = (At::Root.key("roles"), At::Root.key("templates"));
+    for (name, template) in company.templates.iter().filter(|_| providers) {
+        if let Some(provider) = &template.provider {
+            check_name(&mut found, &templates.key(name).key("provider"), "provider", &company.providers, provider);
+        }
+    }
     for (handle, role) in &company.roles {
         let at = all_roles.key(handle);
         let at_provider = at.key("provider");
+        let (named, template) = (company.template_names.get(handle), company.template(handle));
+        if let Some(name) = named
+            .filter(|name| template.is_none() && readable("templates") && readable(&templates.key(name).to_string()))
+        {
+            check_name(&mut found, &at.key("template"), "entry in templates", &company.templates, name);
+        }
         match &role.provider {
+            // The problem is the template's, and stands there once.
+            Some(_) if template.is_some_and(|template| template.provider == role.provider) => {}
+            None if named.is_some() && template.is_none() => {}
             Some(name) if providers => check_name(&mut found, &at_provider, "provider", &company.providers, name),
             None if company.providers.len() > 1 && readable(&at_provider.to_string()) => {
                 let names: Vec<&str> = company.providers.keys().take(LISTED_MAX).map(String::as_str).collect();

@@ -81,6 +81,13 @@ impl Found {
 fn seats(company: &Company, found: &mut Found) {
     let roles = At::Root.key("roles");
     budget(&company.budget, None, &At::Root.key("budget"), found);
+    let (templates, named) = (At::Root.key("templates"), BTreeSet::from_iter(company.template_names.values()));
+    for (name, template) in &company.templates {
+        budget(&template.budget, Some(&company.budget), &templates.key(name).key("budget"), found);
+        if !named.contains(name) {
+            found.add(&templates.key(name), "no seat names it as its template, so it has no effect");
+        }
+    }
     for (handle, role) in &company.roles {
         let at = roles.key(handle);
         if company.provider(role).is_none() {
@@ -90,7 +97,9 @@ fn seats(company: &Company, found: &mut Found) {
         for (map, name) in own_servers.chain(role.provider.iter().map(|name| ("providers", name))) {
             found.used.extend(is_note(name).then(|| At::Root.key(map).key(name).to_string()));
         }
-        budget(&role.budget, Some(&company.budget), &at.key("budget"), found);
+        if company.template(handle).is_none_or(|template| template.budget != role.budget) {
+            budget(&role.budget, Some(&company.budget), &at.key("budget"), found);
+        }
         let Some(tools) = &company.agent(handle).tools else { continue };
         let used: BTreeSet<&str> = tools.iter().filter_map(|tool| tool.split('/').next()).collect();
         for name in role.mcp_servers.keys().filter(|name| !used.contains(name.as_str())) {
@@ -174,7 +183,7 @@ fn template_key(map: &At, key: &str, found: &mut Found) {
     }
     let becomes = match map {
         // A seat's list can only name a server that exists.
-        At::Key(At::Key(..), "mcp_servers") => return,
+        At::Key(At::Key(..), "mcp_servers") | At::Key(_, "templates") => return,
         At::Key(_, "roles") => "a seat, which can spend tokens",
         At::Key(_, "mcp_servers") => "an MCP server, which nodes start",
         At::Key(_, "providers") => "a provider",

@@ -33,7 +33,7 @@ fn with_all() -> Value {
 
 #[test]
 fn each_addition_raises_the_version() {
-    assert_eq!((version(&acme()), version(&with_all())), (1, VERSION));
+    assert_eq!((version(&acme()), version(&with_all())), (1, 2));
     for (object, name, addition) in additions() {
         let mut value = acme();
         value.pointer_mut(object).unwrap()[name] = addition;

@@ -70,10 +70,7 @@ fn message(role: &str, content: String) -> Value {
 pub(super) fn instructions(company: &Company, handle: &str, role: &Role) -> String {
     let title = role.title.as_deref().unwrap_or(handle);
     let about = format!("You are {title} of {}. Your handle is {handle}.", company.name);
-    match &role.instructions {
-        Some(instructions) => format!("{about}\n\n{instructions}"),
-        None => about,
-    }
+    company.instructions(handle).fold(about, |all, more| all + "\n\n" + more)
 }
 
 /// The deliveries as one message, with at most `bytes` of each text.

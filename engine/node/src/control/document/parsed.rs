@@ -75,7 +75,12 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
         Syntax::Yaml => from_yaml::build(&text),
         Syntax::Toml => from_toml::build(&text),
     };
-    let Builder { tree, mut flaws, .. } = built.map_err(|flaw| places::findings(&text, vec![flaw]).remove(0))?;
+    let Builder { tree, mut flaws, .. } = built.map_err(|mut flaw| {
+        if flaw.too_large && (kind, syntax) == (Kind::Company, Syntax::Yaml) {
+            flaw.rule += ". State shared instructions once, under templates.NAME, and give each seat template: NAME";
+        }
+        places::findings(&text, vec![flaw]).remove(0)
+    })?;
     let is_malformed = !flaws.is_empty() || tree.root.is_none();
     let typing::Typed { mut value, flaws: unclear, warnings } = typing::value(&tree, &kind.expected());
     flaws.extend(unclear);

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::answer::BadArgument;
 use crate::key::{Class, Resource};
 use crate::record::check_depth;
-use crate::record::lease::LeaseRecord;
+use crate::record::lease::{LeaseRecord, Under};
 use crate::slot::DUTY_TTL_MAX;
 
 /// The lease protocol that this build speaks.
@@ -163,6 +163,32 @@ impl LeaseRecord {
     #[must_use]
     pub fn released(self) -> LeaseRecord {
         LeaseRecord { owner: None, claim: None, acquired_at: None, ..self }
+    }
+}
+
+/// What a version of a presence's key says about a seat that is bound to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Bond {
+    /// Nothing, because the version is stale. The seat counts as held, as it does without any version.
+    Unproved,
+    /// The seat is held.
+    Held,
+    /// The seat is free, but a renewal may still land. A claimer must first write a release over this version.
+    Expired,
+    /// The seat is free for good.
+    Ended,
+}
+
+impl Under {
+    /// Judges a seat of `owner` by a version of its presence's key. A removal marker has no record.
+    pub fn judge(&self, owner: &str, revision: u64, record: Option<&LeaseRecord>, is_live: bool) -> Bond {
+        match record.is_some_and(|record| record.is_tenure(owner, self.epoch)) {
+            _ if revision < self.since => Bond::Unproved,
+            true if is_live => Bond::Held,
+            true => Bond::Expired,
+            false => Bond::Ended,
+        }
     }
 }
 

@@ -91,6 +91,8 @@ presence! {
     faults: Vec<Fault>,
     /// Whether it can offer free seats to other nodes. Releases before 0.3.0 lack the field.
     places: bool,
+    /// Whether its build knows bound seats. Releases before 0.3.0 lack the field.
+    binds: bool,
     /// The version of its build. Releases before 0.3.0 lack the field: use [`Presence::release`].
     version: String,
 }

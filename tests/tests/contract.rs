@@ -145,6 +145,18 @@ contract! {
         lease_after_a_leap_of_the_clock_is_doubtful_until_it_is_renewed
         meta_nested_too_deep_is_refused
     }
+    lease_bound {
+        binding_raises_the_age_and_keeps_the_lease_ttl
+        bound_seat_ends_with_its_presence
+        stale_presence_frees_no_seat
+        late_renewal_or_close_is_stored_and_never_both
+        bind_without_a_reply_keeps_the_short_deadline_and_is_released
+        seat_whose_own_writes_fail_stops_before_its_record_ends
+        seats_of_a_lost_presence_stay_lost_under_the_next
+        release_under_a_live_presence_is_repeated_until_it_is_stored
+        conflict_and_new_status_keep_the_seat_bound
+        claims_after_a_look_ahead_read_no_seat
+    }
     lease_two_writes {
         seat_has_its_epoch_in_the_counter_until_its_next_write
         claim_guesses_what_the_last_one_found
@@ -512,6 +524,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("lease_claim", include_str!("../src/cases/lease_claim.rs")),
         ("lease_delegated", include_str!("../src/cases/lease_delegated.rs")),
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
+        ("lease_bound", include_str!("../src/cases/lease_bound.rs")),
         ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),
         ("version_gate", include_str!("../src/cases/version_gate.rs")),
         ("opening", include_str!("../src/cases/opening.rs")),

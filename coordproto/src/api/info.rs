@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use jiff::Timestamp;
 
+use super::ages::Ages;
 use super::requests::StreamConfig;
 use super::scan::Scan;
 use super::{Garbage, Reply, reply};
@@ -130,6 +131,11 @@ impl Info {
         let reply: Reply = serde_json::from_slice(&self.reply).map_err(|_| Garbage("a group that cannot be read"))?;
         let leader = ReplicaState { name: leader.to_string(), current: true, offline: false, lag: 0 };
         Ok(std::iter::once(leader).chain(reply.cluster.into_iter().flat_map(|group| group.replicas)).collect())
+    }
+
+    /// The two durations of a bucket whose seats are bound.
+    pub fn ages(&self) -> Option<Ages> {
+        Ages::read(&self.reply[self.config.clone()])
     }
 
     /// The configuration in force.

@@ -6,6 +6,7 @@
 //!
 //! Source: ADR-2 (API), ADR-8 (key-value), ADR-31 (direct get), and nats-server 2.15.1. Tests: in each file.
 
+pub mod ages;
 pub mod direct;
 pub mod info;
 pub mod lasting;

@@ -52,6 +52,11 @@ const COORDINATION: Shape = Shape::Fields(&[
         Shape::Count(5, 3600),
         "How long the lease of a seat or a node lasts without a renewal. 45 by default.",
     ),
+    field(
+        "seat_ttl_seconds",
+        Shape::Count(20, 86_400),
+        "Binds the fleet's seats to their nodes, so that a heartbeat is one write. 900 is advised, and four lease TTLs are the least.",
+    ),
 ]);
 
 const STREAM: Shape = Shape::Fields(&[

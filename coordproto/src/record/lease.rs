@@ -77,7 +77,51 @@ struct WithCounter<'a> {
     counter: u64,
 }
 
+/// The tenure of a presence with which a bound seat ends. Both have one owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Under {
+    /// The node's name.
+    pub node: String,
+    /// The fencing token of its presence.
+    pub epoch: u64,
+    /// An acknowledged revision of that tenure.
+    pub since: u64,
+}
+
+impl Under {
+    /// The tenure at `epoch`, which has written the revision `since`.
+    pub fn new(node: &str, epoch: u64, since: u64) -> Under {
+        Under { node: node.to_owned(), epoch, since }
+    }
+}
+
 impl LeaseRecord {
+    /// Writes a bound seat. `counter` is as in [`LeaseRecord::encode_with_counter`].
+    pub fn encode_under(&self, under: &Under, counter: Option<u64>) -> Bytes {
+        #[derive(Serialize)]
+        struct Bound<'a> {
+            #[serde(flatten)]
+            record: &'a LeaseRecord,
+            under: &'a Under,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            counter: Option<u64>,
+        }
+        super::encode(&Bound { record: self, under, counter })
+    }
+
+    /// The presence that [`LeaseRecord::encode_under`] wrote into a value.
+    ///
+    /// # Errors
+    /// A value that does not decode.
+    pub fn under_in(value: &[u8]) -> Result<Option<Under>, Cause> {
+        #[derive(Deserialize)]
+        struct Named {
+            under: Option<Under>,
+        }
+        decode(value).map(|named: Named| named.under)
+    }
+
     /// Writes a released record with the revision of its counter. At that revision the counter must have this record's epoch
     /// and hint, and no field of a newer build. The next claim then need not read it.
     pub fn encode_with_counter(&self, counter: u64) -> Bytes {

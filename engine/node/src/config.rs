@@ -17,6 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use coordproto::api::ages::Ages;
 use coordproto::company::Problem;
 use coordproto::input::{log_filter, trimmed};
 use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
@@ -73,6 +74,8 @@ pub(crate) struct Additions {
     pub(crate) previous_secret: Option<Secret>,
     /// Whether the leases end with the process: `coordination.type = "local"`.
     pub(crate) local_leases: bool,
+    /// The TTL with which the node binds the fleet's seats.
+    pub(crate) seat_ttl: Option<Duration>,
     /// The API's certificate. `None`: plain HTTP.
     pub(crate) certificate: Option<Certificate>,
     /// Whether the log is JSON.
@@ -266,6 +269,7 @@ impl<'a> Resolver<'a> {
         let broker = self.broker(&file, &node, &store);
         let keyring = self.keyring(&file.secrets, &broker, &store);
         self.log_format();
+        self.seat_ttl(file.coordination.lease_ttl_seconds);
         Settings {
             broker,
             replicas: file.stream.replicas,
@@ -277,6 +281,16 @@ impl<'a> Resolver<'a> {
             about: file.node,
             node,
         }
+    }
+
+    fn seat_ttl(&mut self, lease_ttl_seconds: u64) {
+        let (key, least) = ("coordination.seat_ttl_seconds", lease_ttl_seconds * u64::from(Ages::FACTOR_MIN));
+        // The table of fields has checked that it is whole. A file may write it as 900.0.
+        let Some(seconds) = self.added::<f64>(key).map(|seconds| seconds as u64) else { return };
+        if seconds < least {
+            self.refuse(key, format!("at least {least}: four times coordination.lease_ttl_seconds"));
+        }
+        self.additions.seat_ttl = Some(Duration::from_secs(seconds));
     }
 
     fn node_id(&mut self, written: Option<&str>) -> String {

@@ -3,6 +3,7 @@
 //! `boot` waits for the store, and `running` starts and stops the roles. The API's probes answer throughout.
 //! Uses every other part. Tests: `engine/node/tests/node/run.rs`.
 
+mod binding;
 mod boot;
 mod earlier;
 mod grow;

@@ -3,7 +3,7 @@
 //! Uses [`crate::lease`]. Tests: in this file, and `tests/src/cases/coordination.rs`.
 //!
 //! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in one burst. Every
-//! process starts its bursts at a random time, so that a fleet spreads them over the interval.
+//! process starts its bursts at a random time, so that a fleet spreads them over the interval. `beats` has the times.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,6 +16,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use super::beats::Beats;
+use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::Meter;
 use crate::lease::{Lease as Handle, LeaseState, Leases, Release, Renew, Renewal};
@@ -23,8 +25,6 @@ use crate::metrics::{ByClass, class_index};
 use crate::store::Store;
 use crate::tasks::{self, Task};
 
-/// How often a lease is renewed within its TTL.
-const BEATS: u32 = 3;
 /// The longest wait before an unanswered renewal is sent again.
 const RETRY: Duration = Duration::from_secs(1);
 /// How often the clocks are compared. After a suspend, the process notices within this time that its leases may have
@@ -82,8 +82,7 @@ impl<S: Store> Clone for Keeper<S> {
 struct Shared<S: Store> {
     env: Env,
     leases: Leases<S>,
-    /// The first beat of every lease.
-    first: Instant,
+    beats: Beats,
     kept: Mutex<Kept>,
     /// The names that tasks of this process hold or request.
     names: Mutex<HashSet<String>>,
@@ -111,6 +110,12 @@ impl Kept {
         let Some(entry) = self.leases.remove(&id) else { return false };
         if is_loss {
             self.count_loss(&entry.handle);
+        }
+        if entry.handle.has_seats() {
+            // Its seats never return, so the tenure must not either.
+            entry.handle.end();
+            let ended = self.leases.iter().filter(|(_, seat)| seat.handle.presence().is_some_and(Handle::is_over));
+            Vec::from_iter(ended.map(|(id, _)| *id)).into_iter().for_each(|id| _ = self.end(id, true));
         }
         entry.lost.send_replace(true);
         !is_loss
@@ -140,10 +145,19 @@ impl<S: Store> Keeper<S> {
         first: Instant,
         observer: Option<mpsc::UnboundedSender<Burst>>,
     ) -> Keeper<S> {
+        Keeper::with(env, leases, Beats { first, bursts: Bursts::none() }, observer)
+    }
+
+    pub(super) fn with(
+        env: Env,
+        leases: Leases<S>,
+        beats: Beats,
+        observer: Option<mpsc::UnboundedSender<Burst>>,
+    ) -> Keeper<S> {
         let shared = Shared {
             env,
             leases,
-            first,
+            beats,
             kept: Mutex::default(),
             names: Mutex::default(),
             sooner: Notify::new(),
@@ -181,7 +195,7 @@ impl<S: Store> Keeper<S> {
         let mut kept = self.shared.kept.lock();
         kept.last_id += 1;
         let id = kept.last_id;
-        let beat = self.shared.beat_after(handle.confirmed(), ttl);
+        let beat = self.shared.beats.next((id, &handle), ttl, handle.confirmed(), self.shared.env.now());
         let due = first.map_or(beat, |first| first.min(beat));
         let entry =
             Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, overdue_at: None, lost };
@@ -221,24 +235,23 @@ impl<S: Store> Shared<S> {
         Ok(release)
     }
 
-    /// The first burst that is at least a quarter of the interval after `at`. A lease that was just granted needs no
-    /// renewal.
-    fn beat_after(&self, at: Instant, ttl: Duration) -> Instant {
-        let interval = (ttl / BEATS).as_nanos().max(1);
-        let from = at + ttl / BEATS / 4;
-        let (since, until) =
-            (from.since(self.first).as_nanos() % interval, self.first.since(from).as_nanos() % interval);
-        let wait = if since > 0 { interval - since } else { until };
-        from + Duration::from_nanos(u64::try_from(wait).unwrap_or(u64::MAX))
-    }
-
     /// The renewals that are due, and the time of the next check.
     fn due(&self) -> (Vec<Due>, Instant) {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
         let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
-        let mut kept = self.kept.lock();
+        let (seat_ttl, mut kept) = (self.leases.seat_ttl(), self.kept.lock());
         for (id, entry) in &mut kept.leases {
+            if let Some(presence) = entry.handle.presence() {
+                // With a lower age, the broker deletes the record before its holder stops.
+                if presence.is_over() || entry.handle.seat_ttl() > seat_ttl {
+                    lapsed.push(*id);
+                    continue;
+                }
+                if !entry.is_retry && entry.handle.needs_rewrite() {
+                    entry.due = entry.due.min(now);
+                }
+            }
             match (entry.handle.earlier_bound(now, wall), entry.overdue_at) {
                 (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => {
                     lapsed.push(*id);
@@ -252,7 +265,7 @@ impl<S: Store> Shared<S> {
             if entry.under_way {
                 continue;
             }
-            let is_doubtful = entry.handle.state(&self.env) == LeaseState::Doubtful;
+            let is_doubtful = entry.handle.own_state(&self.env) == LeaseState::Doubtful;
             if entry.due <= now || is_doubtful {
                 entry.under_way = true;
                 entry.overdue_at.get_or_insert(now + if is_doubtful { CONFIRM_WITHIN } else { RETRY });
@@ -288,15 +301,15 @@ impl<S: Store> Shared<S> {
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra = cost.requests.saturating_sub(handles.len() as u64);
         // Retries stay one burst, which the brokers store with one sync.
-        let mut retry_at = HashMap::new();
+        let (mut retry_at, now) = (HashMap::new(), self.env.now());
         let mut kept = self.kept.lock();
         let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
             let next = match &renewal.answer {
-                Ok(Renew::Extended) => Some(self.beat_after(sent, due.ttl)),
+                Ok(Renew::Extended) => Some(self.beats.next((due.id, &due.lease), due.ttl, sent, now)),
                 Ok(Renew::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
-                    let half = RETRY.min(due.ttl / 12) / 2;
+                    let half = due.lease.seat_ttl().map_or(RETRY.min(due.ttl / 12), |ttl| ttl / 60) / 2;
                     let at = *retry_at.entry(half).or_insert_with(|| self.env.now() + half + self.env.jitter(half));
                     // By the clocks the lease may have expired, and the broker does not confirm it.
                     (!due.is_doubtful && due.lease.state(&self.env) != LeaseState::Expired).then_some(at)
@@ -318,10 +331,10 @@ impl<S: Store> Shared<S> {
 async fn run<S: Store>(shared: Arc<Shared<S>>) {
     let mut bursts = FuturesUnordered::new();
     loop {
-        let (due, next) = shared.due();
-        if !due.is_empty() {
-            bursts.push(shared.renew(due));
-        }
+        let (mut due, next) = shared.due();
+        // Every bound seat depends on its presence, which therefore waits for no other renewal.
+        let presences = Vec::from_iter(due.extract_if(.., |due| due.lease.has_seats()));
+        bursts.extend([presences, due].into_iter().filter(|due| !due.is_empty()).map(|due| shared.renew(due)));
         let burst = async {
             if bursts.next().await.is_none() {
                 pending::<()>().await
@@ -448,8 +461,10 @@ impl<S: Store> Drop for Lease<S> {
             Released::No if was_lost => {
                 // The renewal may still be applied, and keep a record that no work stands behind.
                 let is_abandoned = self.id <= shared.kept.lock().abandoned;
-                if handle.is_in_doubt() && !is_abandoned {
+                if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
                     shared.leases.release_later(handle);
+                } else if handle.presence().is_some() {
+                    handle.end();
                 }
                 return;
             }

@@ -3,6 +3,8 @@
 //! Uses [`crate::lease`], [`crate::slots`] and [`crate::broker`]. Tests: `tests/src/cases/coordination.rs`,
 //! `engine/examples`.
 
+mod beats;
+mod bound;
 mod connect;
 pub mod keeper;
 mod metrics;
@@ -33,7 +35,7 @@ use crate::bursts::Bursts;
 use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
 use crate::jetstream::{ConnectError, Jetstream};
-use crate::lease::{Claim, Config, Family, LeaseView, Leases, Refusal};
+use crate::lease::{Claim, Config, Family, Lease as Handle, LeaseView, Leases, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::slots::Settings;
@@ -154,6 +156,7 @@ struct Inner<S: Store> {
     leases: Leases<S>,
     keeper: Keeper<S>,
     named: Mutex<Option<Named>>,
+    announced: Mutex<Option<Handle>>,
     slots: Slots<S>,
     store: S,
     /// Stops when the last handle is dropped.
@@ -279,7 +282,7 @@ impl<S: Store> Coordination<Buckets<S>> {
         let leases = Leases::open(env.clone(), &store, &config).await?;
         let slots = Box::pin(Slots::open(&store, &settings)).await?;
         let first = env.now() + env.jitter(leases.lease_ttl() / 3);
-        let keeper = Keeper::start(env.clone(), leases.clone(), first, None);
+        let keeper = Keeper::with(env.clone(), leases.clone(), beats::Beats { first, bursts: store.bursts() }, None);
         // A restarted node is a new owner, and does not own its old leases.
         let owner = format!("{node}:{:016x}", env.random());
         Ok(Coordination(Arc::new(Inner {
@@ -293,6 +296,7 @@ impl<S: Store> Coordination<Buckets<S>> {
             leases,
             keeper,
             named: Mutex::default(),
+            announced: Mutex::default(),
             slots,
             store,
             embedded,
@@ -378,6 +382,10 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// As [`Coordination::acquire`].
     pub async fn acquire_as(&self, request: Request) -> Result<Acquire<S>, Error> {
+        self.claim(None, request).await
+    }
+
+    async fn claim(&self, presence: Option<&Handle>, request: Request) -> Result<Acquire<S>, Error> {
         let Request { name, ttl, preferred, status } = request;
         let terms =
             LeaseRequest { preferred, meta: status, ..LeaseRequest::new(Resource::parse(&name)?, &*self.0.owner, ttl) };
@@ -385,7 +393,11 @@ impl<S: Store> Coordination<S> {
             self.0.leases.count_unsent(Family::Claim, Answer::No);
             return Ok(Acquire::Refused(Refusal::Held { by: self.0.owner.clone(), epoch: None }));
         };
-        Ok(match Box::pin(self.0.leases.claim(&terms)).await? {
+        let claim = match presence {
+            Some(presence) => Box::pin(self.0.leases.claim_under(presence, &terms)).await,
+            None => Box::pin(self.0.leases.claim(&terms)).await,
+        };
+        Ok(match claim? {
             Claim::Held(lease) => {
                 let is_seat = lease.resource().class() == "seat";
                 let first = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SHOWN_WITHIN));
@@ -417,7 +429,11 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire`].
     pub async fn announce(&self, status: Value) -> Result<Acquire<S>, Error> {
         let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
-        Priority::Renewal.run(self.acquire_as(request)).await
+        let answer = Priority::Renewal.run(self.acquire_as(request)).await?;
+        if let Acquire::Held(presence) = &answer {
+            *self.0.announced.lock() = Some(presence.handle().clone());
+        }
+        Ok(answer)
     }
 
     /// The same leases, for holders outside this process, such as the clients of a node's API.

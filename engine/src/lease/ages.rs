@@ -42,7 +42,7 @@ impl<B: Bucket> Inner<B> {
         if std::mem::replace(&mut state.restarts, restarts) != restarts {
             (state.overdue, state.last_seq) = (None, 0);
         }
-        let (mut steps, ended) = (state.steps, now + self.lease_ttl + self.lease_ttl / DRIFT);
+        let (mut steps, after) = (state.steps, |time| now + time + time / DRIFT);
         let step = steps.see(reading);
         if step.is_negative() && last_seq <= state.last_seq {
             // The reply may be stale. A new leader soon has a later sequence.
@@ -53,7 +53,10 @@ impl<B: Bucket> Inner<B> {
         let has_slept = || self.leases.replicas() == 1 && reading.at(now).is_within(MARGIN, Span::at(self.env.wall()));
         if step.is_positive() && !has_slept() {
             tracing::warn!(ahead_s = step.as_secs_f64(), "broker_clock_jumped");
-            state.early_until = Some(ended);
+            self.deadlines_of("node").jumped(reading.clock);
+            // A bound seat whose record the jump has deleted had at most the jump's length left.
+            let early = after(step.unsigned_abs().max(self.lease_ttl).min(self.age()));
+            state.early_until = state.early_until.max(Some(early));
         }
         let is_future = |written| {
             let ahead = Span::at(written).ahead_of(reading.at(now));
@@ -69,7 +72,7 @@ impl<B: Bucket> Inner<B> {
                 }
             });
         } else if step.is_negative() || written.is_some_and(is_future) {
-            state.overdue.get_or_insert((last_seq, ended));
+            state.overdue.get_or_insert((last_seq, after(self.age())));
         }
     }
 }

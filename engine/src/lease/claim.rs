@@ -89,7 +89,7 @@ impl<S: Store> Leases<S> {
     /// Claims a resource.
     ///
     /// A repeated claim by the holder returns the same epoch with a new deadline. Dropping the future early rolls back its
-    /// writes.
+    /// writes. A [bound seat](Leases::claim_under) is refused to its holder too.
     ///
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the writes are then rolled back in the background.
@@ -208,6 +208,9 @@ impl<B: Bucket> Attempt<'_, B> {
                 };
                 found.take_epoch(resource, counter.as_ref().map(|last| &last.version))?;
             }
+            if found.live && found.under.is_some() {
+                found.live = !Box::pin(inner.has_closed(found)).await?;
+            }
         }
         let found = seen.found.as_ref();
         let next = step(found.and_then(|f| f.record.as_ref()), found.is_some_and(|f| f.live), &self.terms.owner);
@@ -221,6 +224,11 @@ impl<B: Bucket> Attempt<'_, B> {
             }
             // The broker has not yet removed the expired record. Its holder has stopped, so a new tenure gets a new token.
             Step::Extend { epoch } if inner.tenures.is_over(resource, epoch, &inner.env) => {}
+            // A shorter record could be stored without a reply, while its holder trusts the long one.
+            Step::Extend { epoch } if found.is_some_and(|found| found.under.is_some()) => {
+                let by = self.terms.owner.to_string();
+                return Ok(Round::Done(Claim::Refused(Refusal::Held { by, epoch: Some(epoch) })));
+            }
             Step::Extend { epoch } => return self.extend(seen.found, epoch).await,
             Step::ConcurrentOwnClaim => {
                 let (revision, now) = (found.map_or(0, |f| f.revision), inner.env.now());
@@ -256,9 +264,15 @@ impl<B: Bucket> Attempt<'_, B> {
     }
 
     /// The current record. A version from a conflict saves the read.
-    async fn look(&mut self, stands: Option<Version>) -> Result<Seen, Unknown> {
+    async fn look(&mut self, stands: Option<Version>) -> Result<Seen, Error> {
         if self.passage.is_none() {
-            return self.look_beside_the_gate().await;
+            if let Some(version) = self.inner.seen_ahead(&self.terms.resource)
+                && let Some(found) = Box::pin(self.if_free(version)).await?
+            {
+                self.passage = Some(Passage::TwoWrites);
+                return Ok(Seen { found: Some(found), counter: None });
+            }
+            return Ok(self.look_beside_the_gate().await?);
         }
         self.guess = Guess::Recorded;
         let found = match stands {
@@ -266,6 +280,16 @@ impl<B: Bucket> Attempt<'_, B> {
             None => self.inner.look(&self.terms.resource).await?,
         };
         Ok(Seen { found, counter: None })
+    }
+
+    /// A version that may be stale, if a claim in two writes can replace it. Such a version is no reason for a refusal.
+    async fn if_free(&self, version: Version) -> Result<Option<Found>, Error> {
+        let (inner, written) = (self.inner, version.written);
+        let Some(mut found) = inner.judge(&self.terms.resource, Some(version), Some(written)).await? else {
+            return Ok(None);
+        };
+        found.live = found.live && !inner.has_closed(&found).await?;
+        Ok((!found.live && inner.passage().await? == Passage::TwoWrites).then_some(found))
     }
 
     /// Checks the gate, and reads what the guess leaves open.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::clock::MARGIN;
+use coordproto::lease::ends_by_age;
 use coordproto::listing::Origin;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -20,7 +21,7 @@ use crate::store::Bucket;
 /// At this number, the marks are thinned out to gaps of a sixteenth of their age.
 const MARKS_MAX: usize = 512;
 
-/// What the readings of the bucket `duties` prove.
+/// What the readings of one bucket prove.
 #[derive(Default)]
 pub(super) struct Deadlines(Mutex<State>);
 
@@ -58,6 +59,19 @@ impl Deadlines {
         (state.origin, state.last) = (origin, Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock)))));
     }
 
+    /// Notes that another reply has shown a jump of the leader's clock, to this time.
+    pub(super) fn jumped(&self, clock: Timestamp) {
+        self.0.lock().steady_since = Some(clock);
+    }
+
+    /// Notes a sequence that the bucket has reached by now.
+    pub(super) fn reached(&self, last_seq: u64, now: Instant) {
+        let state = &mut *self.0.lock();
+        if state.marks.last().is_some_and(|(known, _)| *known < last_seq) {
+            state.mark(last_seq, now);
+        }
+    }
+
     /// Whether a record had certainly outlived its TTL when the leader's clock showed `clock`.
     pub(super) fn has_ended(&self, (revision, written): (u64, Timestamp), ttl: Duration, clock: Timestamp) -> bool {
         let state = self.0.lock();
@@ -81,17 +95,27 @@ impl State {
 }
 
 impl<B: Bucket> Inner<B> {
-    /// Reads the clock of the leader of `duties`, in one request.
-    pub(super) async fn duties_clock(&self) -> Result<Timestamp, Unknown> {
-        let (asked, by) = (self.env.now(), self.duties.deadline());
-        let (stream, origin) = match self.duties.head(by).await? {
+    pub(super) fn deadlines_of(&self, class: &str) -> &Deadlines {
+        &self.deadlines[usize::from(ends_by_age(class))]
+    }
+
+    /// Reads the clock of the leader of a class's bucket, in one request.
+    pub(super) async fn clock_of(&self, class: &str) -> Result<Timestamp, Unknown> {
+        let bucket = self.bucket_of(class);
+        let (asked, by) = (self.env.now(), bucket.deadline());
+        let (stream, origin) = match bucket.head(by).await? {
             Some(head) => (head.stream, head.origin),
             None => {
-                let stream = self.duties.standing(by).await?;
-                (stream, Origin::new(Timestamp::UNIX_EPOCH, None, self.duties.notes().restarts()))
+                let stream = bucket.standing(by).await?;
+                (stream, Origin::new(Timestamp::UNIX_EPOCH, None, bucket.notes().restarts()))
             }
         };
-        self.deadlines.read(origin, stream.last_seq, Reading::new(stream.clock, asked, &self.env), self.env.wall());
+        self.deadlines_of(class).read(
+            origin,
+            stream.last_seq,
+            Reading::new(stream.clock, asked, &self.env),
+            self.env.wall(),
+        );
         Ok(stream.clock)
     }
 }

@@ -160,7 +160,8 @@ impl<B: Bucket> Inner<B> {
                 (found, is_current) = (self.by_quorum(resource).await?, true);
                 continue;
             };
-            let (is_live, lasts) = (self.may_be_live(&record, revision, written).await?, lasts(record.ttl()));
+            let (is_live, lasts) =
+                (self.may_be_live(resource.class(), &record, revision, written).await?, lasts(record.ttl()));
             let next = if is_live && act == Act::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
@@ -185,6 +186,7 @@ impl<B: Bucket> Inner<B> {
     /// Whether a record may still be live. It asks only if the last reading of the broker's clock leaves a doubt.
     async fn may_be_live(
         &self,
+        class: &str,
         record: &LeaseRecord,
         revision: u64,
         written: jiff::Timestamp,
@@ -193,9 +195,9 @@ impl<B: Bucket> Inner<B> {
             return Ok(true);
         }
         let asked = Sent::now(&self.env);
-        let clock = self.duties_clock().await?;
+        let clock = self.clock_of(class).await?;
         self.clock.read(clock, asked);
-        Ok(!self.deadlines.has_ended((revision, written), record.ttl(), clock))
+        Ok(!self.deadlines_of(class).has_ended((revision, written), record.ttl(), clock))
     }
 
     /// The record's version after a barrier. A deposed leader cannot supply it.

@@ -6,8 +6,8 @@
 //! and a listing would miss a live node. Tests: in this file.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use coordproto::key::Resource;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
+use super::bound::Tie;
 use crate::env::{Env, Instant};
 
 /// How long before its end a lease is no longer renewed. It is several times the duration of a write, and exceeds the
@@ -35,6 +36,9 @@ pub(super) struct Held {
     pub(super) epoch: u64,
     last: Mutex<LastWrite>,
     over: AtomicBool,
+    pub(super) tie: OnceLock<Box<Tie>>,
+    /// Of a presence: how many seats that may still work are bound to it.
+    pub(super) seats: AtomicUsize,
 }
 
 /// The last stored write of a tenure.
@@ -101,7 +105,8 @@ impl Lease {
     /// A tenure that shares its state with no other handle yet.
     pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
         let (resource, owner) = (resource.clone(), owner.clone());
-        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over: AtomicBool::new(false) }))
+        let (over, tie, seats) = Default::default();
+        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over, tie, seats }))
     }
 
     /// The leased resource.
@@ -120,18 +125,43 @@ impl Lease {
     }
 
     /// The holder's own bound on the monotonic clock: when the last successful request was sent, plus the TTL, less a margin.
-    /// The broker's deadline is later. See [`Lease::state`] for the wall clock.
+    /// The broker's deadline is later. See [`Lease::state`] for the wall clock. A bound seat also ends with its presence.
     pub fn good_until(&self) -> Instant {
-        self.0.last.lock().good_until()
+        let own = self.0.last.lock().good_until();
+        self.presence().map_or(own, |presence| own.min(presence.good_until()))
     }
 
-    /// When the last successful request was sent.
+    /// When the last successful request was sent. For a bound seat, that of its presence.
     pub fn confirmed(&self) -> Instant {
+        match self.presence() {
+            Some(presence) if self.seat_ttl().is_some() => presence.written(),
+            Some(presence) => presence.written().min(self.written()),
+            None => self.written(),
+        }
+    }
+
+    /// When the last successful write of this record was sent.
+    pub(super) fn written(&self) -> Instant {
         self.0.last.lock().sent.at
+    }
+
+    pub(super) fn ttl(&self) -> Duration {
+        self.0.last.lock().ttl
     }
 
     /// What the holder may do now.
     pub fn state(&self, env: &Env) -> LeaseState {
+        use LeaseState::{Doubtful, Expired, Valid};
+        match (self.own_state(env), self.presence().map(|presence| presence.own_state(env))) {
+            (own, None) => own,
+            (Valid { until }, Some(Valid { until: other })) => Valid { until: until.min(other) },
+            (Expired, _) | (_, Some(Expired)) => Expired,
+            _ => Doubtful,
+        }
+    }
+
+    /// The state of this record, without that of a presence.
+    pub(crate) fn own_state(&self, env: &Env) -> LeaseState {
         let (until, lasts, sent_wall) = {
             let last = self.0.last.lock();
             (last.good_until(), last.lasts(), last.sent.wall)
@@ -154,12 +184,15 @@ impl Lease {
     }
 
     /// Ends the tenure for every handle. A later claim of the same owner gets a new token.
-    pub(super) fn end(&self) {
-        self.0.over.store(true, Ordering::Release);
+    pub(crate) fn end(&self) {
+        self.0.over.store(true, Ordering::SeqCst);
+        if let Some(tie) = self.0.tie.get() {
+            tie.loosen();
+        }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.0.over.load(Ordering::Acquire)
+    pub(crate) fn is_over(&self) -> bool {
+        self.0.over.load(Ordering::SeqCst)
     }
 
     pub(super) fn last(&self) -> LastWrite {

@@ -57,7 +57,7 @@ impl<B: Bucket> Inner<B> {
         let mut waiting = self.leftovers.0.lock();
         let is_first = waiting.is_none();
         let all = waiting.get_or_insert_default();
-        if all.len() < WAITING_MAX {
+        if all.len() < WAITING_MAX || leftover.needs_release() {
             all.push((leftover, 0));
         }
         drop(waiting);
@@ -92,7 +92,7 @@ impl<B: Bucket> Inner<B> {
     async fn try_once(&self, mut leftover: Leftover, tries: u32) -> Option<(Leftover, u32)> {
         let error = self.release_leftover(&mut leftover).await.err()?;
         tracing::debug!(resource = %leftover.resource(), %error, "lapsed_lease_not_released");
-        (tries + 1 < TRIES).then_some((leftover, tries + 1))
+        (tries + 1 < TRIES || leftover.needs_release()).then_some((leftover, TRIES.min(tries + 1)))
     }
 
     pub(super) async fn release_leftover(&self, leftover: &mut Leftover) -> Result<(), Error> {
@@ -112,6 +112,10 @@ impl<B: Bucket> Inner<B> {
 }
 
 impl Leftover {
+    fn needs_release(&self) -> bool {
+        matches!(self, Leftover::Tenure(lease) if lease.needs_release())
+    }
+
     fn resource(&self) -> &Resource {
         match self {
             Leftover::Tenure(lease) => lease.resource(),

@@ -9,6 +9,7 @@
 //! Requests of each operation: `docs/internals/costs.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
 mod ages;
+mod bound;
 mod claim;
 mod clock;
 mod counter;
@@ -19,6 +20,7 @@ mod guess;
 mod held;
 mod leftovers;
 mod operation;
+mod presences;
 mod renew;
 mod rollback;
 mod two_writes;
@@ -34,7 +36,7 @@ use coordproto::answer::{Cause, Unknown};
 use coordproto::key::{Class, Key, Resource};
 use coordproto::lease::{Expiry, PROTOCOL, ends_by_age};
 use coordproto::listing::Version;
-use coordproto::record::lease::{EpochRecord, LeaseRecord};
+use coordproto::record::lease::{EpochRecord, LeaseRecord, Under};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use futures_util::future::{try_join, try_join3};
 use jiff::Timestamp;
@@ -87,7 +89,7 @@ struct Inner<B> {
     leases: B,
     duties: B,
     epochs: B,
-    /// The age in force of `leases`.
+    /// The lease TTL in force of `leases`. It is the age, unless seats are bound.
     lease_ttl: Duration,
     gate: version_gate::Gate,
     guesses: guess::Guesses,
@@ -96,7 +98,9 @@ struct Inner<B> {
     counters: Box<operation::Counters>,
     clock: clock::BrokerClock,
     ages: ages::Ages,
-    deadlines: deadlines::Deadlines,
+    /// Of `duties`, and of `leases`.
+    deadlines: [deadlines::Deadlines; 2],
+    presences: presences::Presences,
     /// How often the store had gone back to an older copy when the counters were last raised.
     raised: AtomicU64,
 }
@@ -140,6 +144,7 @@ impl<S: Store> Leases<S> {
         let [leases, duties, epochs] = specs.each_ref().map(|(slot, spec)| store.open_or_create(slot, spec));
         let (leases, duties, epochs) = try_join3(leases, duties, epochs).await?;
         let age = leases.age().ok_or_else(|| OpenError::Endless { bucket: leases.name().to_owned() })?;
+        let age = leases.notes().ages().map_or(age, |ages| ages.lease_ttl);
         // A TTL is a whole number of milliseconds, and an age may be finer.
         let lease_ttl = Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let gate = version_gate::Gate::new(config.protocol);
@@ -160,14 +165,15 @@ impl<S: Store> Leases<S> {
             counters,
             clock,
             ages: ages::Ages::default(),
-            deadlines: deadlines::Deadlines::default(),
+            deadlines: Default::default(),
+            presences: presences::Presences::default(),
             raised,
         };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
     }
 
-    /// The TTL of seats and presence: the age in force of their bucket, which may differ from this node's setting.
+    /// The TTL of a presence and of an unbound seat. Their bucket sets it, so it may differ from this node's setting.
     pub fn lease_ttl(&self) -> Duration {
         self.inner.lease_ttl
     }
@@ -189,6 +195,9 @@ impl<S: Store> Leases<S> {
                 let counter = inner.epochs.get(resource.key()).await.map_err(told)?;
                 found.take_epoch(resource, counter.as_ref()).map_err(told)?;
             }
+            if let Some(found) = found.as_mut().filter(|found| found.live && found.under.is_some()) {
+                Box::pin(inner.follow_presence(found)).await.map_err(told)?;
+            }
             Ok(found
                 .and_then(|found| if found.live { found.view(resource.clone(), inner.expiry(resource)) } else { None }))
         })
@@ -206,13 +215,16 @@ impl<S: Store> Leases<S> {
             let by = self.inner.env.now() + LIST_WITHIN;
             let mut views = self.inner.list(class, certified, by).await?;
             self.inner.take_epochs(class, &mut views, certified, by).await?;
+            if views.iter().any(|listed| listed.found.under.is_some()) {
+                Box::pin(self.inner.follow_presences(&mut views, certified, by)).await?;
+            }
             Ok(views.into_iter().filter_map(|found| found.found.view(found.resource, found.expiry)).collect())
         })
         .await
     }
 
     /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that ended less
-    /// than their bucket's age ago.
+    /// than their bucket's age ago. While seats are bound, the names of ended presences are left out, which can take further requests.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
@@ -225,6 +237,11 @@ impl<S: Store> Leases<S> {
             self.inner.clock.read(index.clock, asked);
             if ends_by_age(class.as_str()) {
                 self.inner.follow_ages(Reading::new(index.clock, asked.at, &self.inner.env), index.last_seq, None);
+            }
+            if class.as_str() == "node" && self.inner.seat_ttl().is_some() {
+                return Box::pin(self.inner.live_names(&index))
+                    .await
+                    .map_err(|unknown| unknown.during("names", "node"));
             }
             let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
             Ok(resources.map(|resource| resource.name().to_owned()).collect())
@@ -266,26 +283,30 @@ impl<S: Store> Leases<S> {
 
     /// The placement hints of these resources, from any replica.
     pub(crate) async fn hints_of(&self, resources: &[Resource]) -> Result<Vec<(Resource, String)>, Unknown> {
-        let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
-        let mut hints = Vec::new();
-        // A bucket without a head may allow no direct get.
-        let has_batches = !resources.is_empty() && epochs.head(by).await?.is_some();
-        for part in resources.chunks(HINTS_AT_ONCE) {
-            let names: Vec<&str> = part.iter().map(|resource| resource.key().as_str()).collect();
-            if has_batches && let crate::store::Copy::Whole(copy) = epochs.copy(&names, by).await? {
-                hints.extend(copy.entries.into_iter().filter_map(hint));
-                continue;
-            }
-            let reads: Vec<_> = part.iter().map(|resource| epochs.read(resource.key(), by)).collect();
-            let read = part.iter().zip(futures_util::future::try_join_all(reads).await?);
-            hints.extend(read.filter_map(|(resource, version)| hint((resource.key().clone(), version?))));
-        }
-        Ok(hints)
+        Ok(from_any_replica(&self.inner.epochs, resources).await?.into_iter().filter_map(hint).collect())
     }
 }
 
-/// The keys of one request for hints.
-const HINTS_AT_ONCE: usize = 1000;
+/// The versions of these resources, with one request for many. Some may be stale or missing.
+async fn from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Result<Vec<(Key, Version)>, Unknown> {
+    let (by, mut found) = (bucket.env().now() + LIST_WITHIN, Vec::new());
+    // A bucket without a head may allow no direct get.
+    let has_batches = !resources.is_empty() && bucket.head(by).await?.is_some();
+    for part in resources.chunks(KEYS_AT_ONCE) {
+        let names: Vec<&str> = part.iter().map(|resource| resource.key().as_str()).collect();
+        if has_batches && let crate::store::Copy::Whole(copy) = bucket.copy(&names, by).await? {
+            found.extend(copy.entries);
+            continue;
+        }
+        let reads: Vec<_> = part.iter().map(|resource| bucket.read(resource.key(), by)).collect();
+        let read = part.iter().zip(futures_util::future::try_join_all(reads).await?);
+        found.extend(read.filter_map(|(resource, version)| Some((resource.key().clone(), version?))));
+    }
+    Ok(found)
+}
+
+/// The keys of one batched read.
+const KEYS_AT_ONCE: usize = 1000;
 
 /// The placement hint in a counter.
 fn hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
@@ -304,16 +325,20 @@ struct Found {
     written: Timestamp,
     /// `None` for a removal marker. It reads as absent, but has a revision to write over.
     record: Option<LeaseRecord>,
-    /// The bytes of a released record, which may name its counter.
+    /// The bytes of a released or bound record, which may name its counter.
     value: Option<Bytes>,
+    /// For a bound seat, this is about its own record until its presence was read.
     live: bool,
+    under: Option<Box<Under>>,
+    /// The deadline of that presence, once it is known.
+    ends_by: Timestamp,
 }
 
 impl Found {
     /// The lease that readers see, if the tenure has its epoch.
     fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
         let record = self.record?;
-        let deadline = record.deadline(self.written, expiry);
+        let deadline = record.deadline(self.written, expiry).min(self.ends_by);
         Some(LeaseView {
             resource,
             deadline,
@@ -343,8 +368,23 @@ impl<B: Bucket> Inner<B> {
         if ends_by_age(class) { &self.leases } else { &self.duties }
     }
 
+    /// How long a bound seat lasts. `None` while seats are not bound.
+    fn seat_ttl(&self) -> Option<Duration> {
+        self.leases.notes().ages().map(|ages| ages.seat_ttl)
+    }
+
+    /// The age in force of `leases`.
+    fn age(&self) -> Duration {
+        self.seat_ttl().unwrap_or(self.lease_ttl)
+    }
+
+    /// Whether a record ends by the rules of [`deadlines`], which allow for a wrong clock.
+    fn has_deadline(&self, record: &LeaseRecord, expiry: Expiry) -> bool {
+        record.needs_clock(expiry) && (expiry == Expiry::ByDeadline || self.seat_ttl().is_some())
+    }
+
     fn expiry(&self, resource: &Resource) -> Expiry {
-        if ends_by_age(resource.class()) { Expiry::ByAge(self.lease_ttl) } else { Expiry::ByDeadline }
+        if ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
     }
 
     /// Reads a resource's record, and the broker's clock if only that can tell whether it is live.
@@ -354,7 +394,7 @@ impl<B: Bucket> Inner<B> {
             let version = bucket.get(resource.key()).await?;
             self.judge(resource, version, None).await
         } else {
-            let (version, clock) = try_join(bucket.get(resource.key()), self.duties_clock()).await?;
+            let (version, clock) = try_join(bucket.get(resource.key()), self.clock_of(resource.class())).await?;
             self.judge(resource, version, Some(clock)).await
         }
     }
@@ -367,30 +407,39 @@ impl<B: Bucket> Inner<B> {
         clock: Option<Timestamp>,
     ) -> Result<Option<Found>, Unknown> {
         let Some(Version { revision, written, value }) = version else { return Ok(None) };
-        let Some(value) = value else {
-            return Ok(Some(Found { revision, written, record: None, value: None, live: false }));
-        };
-        let record = LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
-        let expiry = self.expiry(resource);
+        let found =
+            Found { revision, written, record: None, value: None, live: false, under: None, ends_by: Timestamp::MAX };
+        let Some(value) = value else { return Ok(Some(found)) };
+        let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
+        let (record, expiry) = (LeaseRecord::decode(&value).map_err(unreadable)?, self.expiry(resource));
+        let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
         let now = match clock {
             Some(now) => now,
-            None if record.owner.is_some() && expiry == Expiry::ByDeadline => self.duties_clock().await?,
+            None if has_deadline => self.clock_of(resource.class()).await?,
             None if record.owner.is_some() && record.needs_clock(expiry) => self.bucket(resource).clock().await?,
             // It is released, or the bucket's age ends it, so no clock changes the result.
             None => written,
         };
-        let live = match expiry {
-            Expiry::ByDeadline => {
-                record.owner.is_some() && !self.deadlines.has_ended((revision, written), record.ttl(), now)
-            }
-            Expiry::ByAge(_) => record.is_live(written, expiry, now),
+        let live = if has_deadline {
+            !self.deadlines_of(resource.class()).has_ended((revision, written), record.ttl(), now)
+        } else {
+            record.is_live(written, expiry, now)
         };
-        let value = record.owner.is_none().then_some(value);
-        Ok(Some(Found { revision, written, record: Some(record), value, live }))
+        let may_be_bound = record.owner.is_some() && record.ttl() > self.lease_ttl && resource.class() == "seat";
+        let under = if may_be_bound { LeaseRecord::under_in(&value).map_err(unreadable)?.map(Box::new) } else { None };
+        let value = (record.owner.is_none() || under.is_some()).then_some(value);
+        Ok(Some(Found { record: Some(record), value, live, under, ..found }))
     }
 
     /// Every live record of a class in key order, claims under way included.
     async fn list(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
+        let mut listed = self.list_all(class, certified, by).await?;
+        listed.retain(|listed| listed.found.live);
+        Ok(listed)
+    }
+
+    /// Every record of a class in key order, live or not.
+    async fn list_all(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
         let asked = held::Sent::now(&self.env);
         let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
@@ -402,29 +451,50 @@ impl<B: Bucket> Inner<B> {
                 self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
             }
         }
-        let mut live = Vec::with_capacity(listing.entries.len());
-        for (key, version) in listing.entries {
+        self.judge_all(class, listing.entries, listing.clock).await
+    }
+
+    /// Decides which of these versions were live at `clock`.
+    async fn judge_all(
+        &self,
+        class: &Class,
+        entries: Vec<(Key, Version)>,
+        clock: Timestamp,
+    ) -> Result<Vec<Listed>, Unknown> {
+        let mut listed = Vec::with_capacity(entries.len());
+        for (key, version) in entries {
             // A key that names no resource belongs to another writer's record.
             let Some(resource) = Resource::from_key(&key).ok() else { continue };
-            let found = self.judged(&resource, Some(version), Some(listing.clock)).await?;
-            live.extend(self.listed(resource, found));
+            let found = self.judged(&resource, Some(version), Some(clock)).await?;
+            listed.extend(found.map(|found| Listed { expiry: self.expiry(&resource), resource, found }));
         }
-        if !ends_by_age(class.as_str()) {
-            Box::pin(self.drop_ended(&mut live, listing.clock))
+        if !ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
+            Box::pin(self.mark_ended(class.as_str(), &mut listed, clock))
                 .await
                 .map_err(|unknown| unknown.during("list", class.as_str()))?;
         }
-        Ok(live)
+        Ok(listed)
     }
 
-    /// Reads the leader's state if a listed lease may have ended at `clock`, and drops those for which it proves that.
-    async fn drop_ended(&self, listed: &mut Vec<Listed>, clock: Timestamp) -> Result<(), Unknown> {
-        let ttl = |found: &Found| found.record.as_ref().map_or(Duration::ZERO, LeaseRecord::ttl);
-        if listed.iter().any(|Listed { found, .. }| found.written.duration_until(clock).unsigned_abs() >= ttl(found)) {
-            self.duties_clock().await?;
-            listed.retain(|Listed { found, .. }| {
-                !self.deadlines.has_ended((found.revision, found.written), ttl(found), clock)
-            });
+    /// Reads the leader's state if a listed lease may have ended at `clock`, and marks those for which it proves that.
+    async fn mark_ended(&self, class: &str, listed: &mut [Listed], clock: Timestamp) -> Result<(), Unknown> {
+        let ttl = |Listed { found, expiry, .. }: &Listed| {
+            found
+                .record
+                .as_ref()
+                .filter(|record| found.live && self.has_deadline(record, *expiry))
+                .map(LeaseRecord::ttl)
+        };
+        let is_due = |listed: &Listed| {
+            ttl(listed).is_some_and(|ttl| listed.found.written.duration_until(clock).unsigned_abs() >= ttl)
+        };
+        if listed.iter().any(is_due) {
+            self.clock_of(class).await?;
+            for listed in listed {
+                let version = (listed.found.revision, listed.found.written);
+                listed.found.live &=
+                    ttl(listed).is_none_or(|ttl| !self.deadlines_of(class).has_ended(version, ttl, clock));
+            }
         }
         Ok(())
     }
@@ -440,11 +510,6 @@ impl<B: Bucket> Inner<B> {
             Cause::Undecodable(_) => unknown.during("list", resource.name()),
             _ => unknown.during("list", resource.class()),
         })
-    }
-
-    fn listed(&self, resource: Resource, found: Option<Found>) -> Option<Listed> {
-        let found = found.filter(|found| found.live)?;
-        Some(Listed { expiry: self.expiry(&resource), resource, found })
     }
 
     /// Waits before round `round` of a contended loop: jittered, 1 ms doubling to 32 ms.

@@ -140,7 +140,7 @@ impl<S: Store> Leases<S> {
             let own = leases
                 .iter()
                 .filter(|lease| !lease.is_over() && inner.bucket(lease.resource()).name() == bucket.name());
-            own.map(Lease::confirmed).max().is_some_and(|confirmed| confirmed < sent)
+            own.map(Lease::written).max().is_some_and(|confirmed| confirmed < sent)
         };
         loop {
             inner.env.sleep(SILENT_FOR).await;
@@ -174,7 +174,7 @@ impl<S: Store> Leases<S> {
         renewals.into_iter().map(|(_, renewal)| renewal).collect()
     }
 
-    /// Ends a lease. Its counter and placement hint stay.
+    /// Ends a lease. Its counter and placement hint stay. A presence whose bound seats are not released ends at its deadline.
     ///
     /// # Errors
     /// Unknown. The lease then ends at its deadline.
@@ -222,13 +222,16 @@ impl<B: Bucket> Inner<B> {
         }
         let mut last = lease.last();
         for _ in 0..ROUNDS {
-            if lease.is_over() {
+            if lease.is_over()
+                || lease.presence().is_some_and(|presence| presence.state(&self.env) == LeaseState::Expired)
+            {
                 return Ok(Renew::Lost);
             }
             let sent = Sent::now(&self.env);
             if let Some(meta) = meta {
                 last.value = with_meta(&last.value, meta)?;
             }
+            self.bind(lease, &mut last)?;
             let write = Write::Value(last.value.clone());
             let first = lease.sends_over(last.revision, sent);
             let put = self.bucket(lease.resource()).put(lease.resource().key(), write, Expect::At(last.revision));
@@ -257,7 +260,7 @@ impl<B: Bucket> Inner<B> {
 
     async fn release(&self, lease: &Lease) -> Result<Release, Error> {
         let state = lease.state(&self.env);
-        let held = state != LeaseState::Expired || self.is_live(lease).await?;
+        let held = state != LeaseState::Expired || lease.presence().is_none() && self.is_live(lease).await?;
         lease.end();
         let released = match self.write_released(lease, true).await? {
             Left::Released => held,
@@ -271,6 +274,10 @@ impl<B: Bucket> Inner<B> {
     /// Writes a released record over this tenure's record, and returns what it left. Without `all`, it skips a record that
     /// another process of this owner wrote.
     pub(super) async fn write_released(&self, lease: &Lease, all: bool) -> Result<Left, Error> {
+        // The release of a presence would free seats that still work, so it expires instead. A seat ends with its presence anyway.
+        if lease.has_seats() || lease.presence().is_some_and(Lease::is_over) {
+            return Ok(Left::Released);
+        }
         let mut last = lease.last();
         for _ in 0..ROUNDS {
             // The tenure has ended, and a later one has replaced it.
@@ -309,7 +316,7 @@ impl<B: Bucket> Inner<B> {
 
 /// What stands after a release.
 pub(super) enum Left {
-    /// The released record.
+    /// The released record, or one that ends with a presence.
     Released,
     /// The record of another tenure.
     Taken,

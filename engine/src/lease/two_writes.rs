@@ -82,10 +82,10 @@ impl<B: Bucket> Attempt<'_, B> {
     }
 }
 
-/// The counter as the last holder left it, if its release names the revision.
+/// The counter as the last holder left it, if its release or its bound record names the revision.
 fn named_counter(found: &Found) -> Result<Option<Last>, Cause> {
     let (Some(record), Some(value)) = (&found.record, &found.value) else { return Ok(None) };
-    let (None, Some(epoch)) = (&record.owner, record.epoch) else { return Ok(None) };
+    let Some(epoch) = record.epoch else { return Ok(None) };
     Ok(LeaseRecord::counter_in(value)?.map(|revision| {
         let (resource, preferred) = (record.resource.as_str().into(), record.preferred.clone());
         let value = Some(EpochRecord { resource, epoch, preferred, newer: serde_json::Map::new() }.encode());

@@ -189,7 +189,7 @@ impl<B: Bucket> Inner<B> {
 
     /// A key that was written before this instant is old enough to be retired.
     fn retire_before(&self, clock: Timestamp) -> Timestamp {
-        let grace = SignedDuration::try_from(self.lease_ttl.saturating_mul(2)).unwrap_or(SignedDuration::MAX);
+        let grace = SignedDuration::try_from(self.age().saturating_mul(2)).unwrap_or(SignedDuration::MAX);
         clock.saturating_sub(grace).unwrap_or(Timestamp::MIN)
     }
 
@@ -204,7 +204,7 @@ impl<B: Bucket> Inner<B> {
         if oldest_beside(self.gate.protocol) < self.gate.protocol {
             let is_clear = recorded(&names).all(|protocol| protocol >= self.gate.protocol);
             *self.gate.clear.lock() = is_clear.then_some(Clear { indexed: asked, checked: asked });
-            let first_try = self.gate.since.get().map(|since| *since + self.lease_ttl.saturating_mul(2));
+            let first_try = self.gate.since.get().map(|since| *since + self.age().saturating_mul(2));
             let is_recorded = recorded(&names).any(|protocol| protocol == THREE_WRITES_PROTOCOL);
             let mut retire_at = self.gate.retire_at.lock();
             *retire_at = retire_at.or(first_try).filter(|_| is_recorded);
@@ -212,10 +212,10 @@ impl<B: Bucket> Inner<B> {
         Ok(names)
     }
 
-    /// Records that this build's protocol is in use, unless that was done or found unnecessary within the last lease TTL.
+    /// Records that this build's protocol is in use, unless that was done or found unnecessary within the age of `leases`.
     pub(super) async fn declare_protocol(&self) -> Result<(), Unknown> {
         let now = self.env.now();
-        let due = self.gate.declared.lock().is_none_or(|last| now.since(last) >= self.lease_ttl);
+        let due = self.gate.declared.lock().is_none_or(|last| now.since(last) >= self.age());
         if !due {
             return Ok(());
         }
@@ -270,7 +270,7 @@ impl<B: Bucket> Inner<B> {
 
     /// Lists the leases for the lowest protocol below this build's, and retires the keys of protocols without a lease.
     async fn search(&self, below: &[u32], clock: Timestamp) -> Result<Option<OlderLease>, Unknown> {
-        let two_ttls = self.lease_ttl.saturating_mul(2);
+        let two_ttls = self.age().saturating_mul(2);
         let may_retire = self.gate.since.get().is_some_and(|since| self.env.now().since(*since) >= two_ttls);
         let mut keys = Vec::with_capacity(below.len());
         for protocol in below {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version};
 use futures_util::future::{BoxFuture, FutureExt};
@@ -114,6 +115,7 @@ impl SimBucket {
         let (found, member, stream) = self.look(("info", about), (By::Leader, by), look, admit).await?;
         self.saw(stream.last_seq);
         self.notes.counted(stream.records);
+        self.notes.set_ages(self.link.brokers.net().groups[self.group].replicas[member].state.ages);
         if let Some(clocks) = self.link.clocks.get() {
             clocks.note(&format!("m{member}"), Reading::new(stream.clock, asked, self.env()));
         }
@@ -226,6 +228,12 @@ impl Bucket for SimBucket {
 
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
         self.erase(Change::PurgeAll(filter.clone(), through)).await.map(drop)
+    }
+
+    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+        let mut net = self.link.brokers.net();
+        (0..net.health.len()).for_each(|member| net.replica(self.group, member).state.raise_age(ages));
+        Ok(())
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {

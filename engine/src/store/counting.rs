@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
+use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
 use futures_util::stream::BoxStream;
@@ -183,6 +184,10 @@ impl<B: Bucket> Bucket for Counting<B> {
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
         self.counters.purge.fetch_add(1, Ordering::Relaxed);
         self.below.purge_all(filter, through).await
+    }
+
+    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+        self.below.raise_age(ages).await
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
+use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
 use futures_util::stream::BoxStream;
@@ -407,6 +408,10 @@ impl<B: Bucket> Bucket for Faulty<B> {
         let (about, purge) = (filter.as_str(), self.below.purge_all(filter, through));
         let purged = self.ask(self.fault(Verb::Purge, about), "purge", about, purge).await;
         purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
+    }
+
+    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+        self.below.raise_age(ages).await
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {

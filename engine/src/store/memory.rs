@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, goes_on};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -113,10 +114,11 @@ impl Store for Memory {
         let (state, processes) = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
         let mut bucket = state.lock();
         bucket.adopt(spec)?;
-        let (age, replicas, records) = (bucket.age, bucket.replicas, bucket.records.len() as u64);
+        let (age, ages, replicas, records) = (bucket.age, bucket.ages, bucket.replicas, bucket.records.len() as u64);
         drop(bucket);
         let (clock, notes) = (self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
         notes.counted(records);
+        notes.set_ages(ages);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
     }
 }
@@ -138,6 +140,7 @@ impl MemoryBucket {
         let mut state = self.state.lock();
         let now = self.clock.now();
         state.expire(now);
+        self.notes.set_ages(state.ages);
         work(&mut state, now)
     }
 }
@@ -187,6 +190,11 @@ impl Bucket for MemoryBucket {
 
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
         self.with(|state, _| state.purge_all(filter, through));
+        Ok(())
+    }
+
+    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+        self.with(|state, _| state.raise_age(ages));
         Ok(())
     }
 

@@ -35,6 +35,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 pub use coordproto::api::Refusal;
+use coordproto::api::ages::Ages;
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
@@ -269,6 +270,14 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
     fn purge_all(&self, _filter: &Filter, _through: u64) -> impl Future<Output = Result<(), Unknown>> + Send {
         std::future::ready(Err(Unknown::settled("purge", self.name(), Cause::NoResponders)))
+    }
+
+    /// Raises the bucket's age to the seat TTL, and stores the lease TTL beside it. A bucket that is at least as old stays as it is.
+    ///
+    /// # Errors
+    /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
+    fn raise_age(&self, _ages: Ages) -> impl Future<Output = Result<(), Unknown>> + Send {
+        std::future::ready(Err(Unknown::settled("raise age", self.name(), Cause::NoResponders)))
     }
 
     /// The leader's index of a filter: one request, without values.

@@ -13,6 +13,7 @@ use async_nats::Subject;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::api;
+use coordproto::api::ages::Ages;
 use coordproto::api::info::ReplicaState;
 use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
@@ -85,9 +86,9 @@ impl Nats {
         self.jetstream.delete_stream(&stream_of(bucket), self.jetstream.deadline()).await
     }
 
-    /// The configuration of a bucket's stream, which is created if it does not exist, and its number of records. Writes from
+    /// The configuration of a bucket's stream, which is created if it does not exist, and its description. Writes from
     /// this connection reach it by then.
-    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, u64), OpenError> {
+    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::Info), OpenError> {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
@@ -97,7 +98,7 @@ impl Nats {
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
                 Ok(Some(info)) => match self.reaches(&spec.name, js.deadline().min(until)).await {
                     Ok(()) => {
-                        let found = info.config().map(|config| (config, info.messages));
+                        let found = info.config().map(|config| (config, info));
                         return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()).into());
                     }
                     Err(unknown) => Some(unknown),
@@ -189,7 +190,7 @@ impl Store for Nats {
 
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         spec.check()?;
-        let (mut config, records) = self.open_or_create_stream(spec).await?;
+        let (mut config, info) = self.open_or_create_stream(spec).await?;
         check_stream(&spec.name, &config, self.storage)?;
         self.raise_size(&spec.name, &mut config).await?;
         let age = |config: &StreamConfig| (!config.max_age.is_zero()).then_some(config.max_age);
@@ -201,7 +202,8 @@ impl Store for Nats {
             (config, _) = self.open_or_create_stream(spec).await?;
         }
         let notes = Notes::new(self.jetstream.env());
-        notes.counted(records);
+        notes.counted(info.messages);
+        notes.set_ages(info.ages());
         Ok(NatsBucket {
             jetstream: self.jetstream.clone(),
             name: spec.name.as_str().into(),
@@ -295,6 +297,7 @@ impl NatsBucket {
                 Err(unknown) if self.asks_again(&unknown, by).await => {}
                 Ok(Some(info)) => {
                     self.notes.counted(info.messages);
+                    self.notes.set_ages(info.ages());
                     return Ok(Some(info));
                 }
                 answer => return answer,
@@ -429,6 +432,19 @@ impl Bucket for NatsBucket {
         // Only with a bare wildcard does the server move the sequence.
         let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
         self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await.map(drop)
+    }
+
+    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+        const OP: &str = "raise age";
+        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.gone(OP))?;
+        let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;
+        if config.max_age < ages.seat_ttl {
+            let from = config.max_age;
+            ages.set(&mut config);
+            self.jetstream.update_stream(&config, self.deadline()).await?;
+            tracing::info!(bucket = &*self.name, ?from, to = ?ages.seat_ttl, "bucket_age_raised");
+        }
+        Ok(())
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {

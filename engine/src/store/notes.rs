@@ -6,6 +6,7 @@
 //! - Its own conditional writes without a reply, see [`coordproto::attempt`].
 //! - Which listings use a full scan, and the bucket's mirror.
 //! - What seals its values.
+//! - Whether its seats are bound.
 //! - The counts of its operations.
 //!
 //! Tests: in this file.
@@ -16,6 +17,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use coordproto::api::ages::Ages;
 use coordproto::attempt::AttemptId;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::StreamState;
@@ -46,6 +48,7 @@ pub struct Notes {
     pub(crate) counters: Box<Counters>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
+    ages: Mutex<Option<Ages>>,
     /// By the key's hash.
     revisions: Mutex<HashMap<u64, Noted, Hasher>>,
     newest: AtomicU64,
@@ -81,6 +84,7 @@ impl Notes {
             sealing: OnceLock::new(),
             counters: Box::default(),
             records: AtomicU64::new(0),
+            ages: Mutex::default(),
             revisions: Mutex::default(),
             newest: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
@@ -105,6 +109,16 @@ impl Notes {
     /// Records how many records the bucket has.
     pub(crate) fn counted(&self, records: u64) {
         self.records.store(records, Ordering::Relaxed);
+    }
+
+    /// Records what a description of the stream says about bound seats.
+    pub(crate) fn set_ages(&self, ages: Option<Ages>) {
+        *self.ages.lock() = ages;
+    }
+
+    /// The two durations of a bucket whose seats are bound, at the last look.
+    pub(crate) fn ages(&self) -> Option<Ages> {
+        *self.ages.lock()
     }
 
     /// How many records the bucket had at the last look.

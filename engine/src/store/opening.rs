@@ -164,7 +164,8 @@ pub(super) async fn open_or_create<S: Store>(
     spec: &BucketSpec,
 ) -> Result<S::Bucket, OpenError> {
     let bucket = store.open(spec).await?;
-    let (name, in_force, configured) = (bucket.name(), bucket.age(), spec.age);
+    let (name, configured) = (bucket.name(), spec.age);
+    let in_force = bucket.notes().ages().map(|ages| ages.lease_ttl).or(bucket.age());
     match slot.judge(configured, in_force) {
         Difference::Nothing => {}
         Difference::Endless => return Err(OpenError::Endless { bucket: name.to_owned() }),

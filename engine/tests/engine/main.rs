@@ -1,6 +1,7 @@
 //! The engine from outside: its brokers, its requests, its metrics and its examples.
 #![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 
+mod bound;
 mod broker;
 mod broker_access;
 mod broker_binary;

@@ -21,6 +21,7 @@ pub mod inbox;
 pub mod integrations;
 pub mod journal;
 pub mod keys;
+pub mod lease_bound;
 pub mod lease_claim;
 pub mod lease_delegated;
 pub mod lease_faults;

@@ -2,6 +2,7 @@
 //!
 //! Tests without broker faults share one cluster. A test with faults has its own brokers. At most two tests run at once.
 
+mod bound;
 mod cleanup;
 mod counting_node;
 mod deposed_leader;

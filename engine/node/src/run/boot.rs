@@ -9,7 +9,7 @@ use engine::broker::NodeBroker;
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
 
-use super::{BOOT_WITHIN, Fleet, RunError, earlier, presence, wait_for};
+use super::{BOOT_WITHIN, Fleet, RunError, binding, earlier, presence, wait_for};
 use crate::cluster::backup::{Site, gate};
 use crate::cluster::members::Members;
 use crate::cluster::monitor::{self, Joined, Monitor};
@@ -41,7 +41,7 @@ pub(super) struct Booted {
 
 pub(super) async fn boot(
     env: &Env,
-    (settings, Additions { previous_secret, local_leases, .. }): (Settings, Additions),
+    (settings, Additions { previous_secret, local_leases, seat_ttl, .. }): (Settings, Additions),
     api: &Api,
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
@@ -82,6 +82,7 @@ pub(super) async fn boot(
     Box::pin(gate::wait(&site, &store, faults)).await;
     wait_for(api, "the leases of its earlier process");
     Box::pin(earlier::release(env, &deps.plane, &store)).await;
+    tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
     let announced = presence::announced(env, &about, &brokers, replicas);
     Ok(Booted { node, about, announced, has_api, by, deps, site, members, tasks, server, monitor })
 }

@@ -71,7 +71,7 @@ pub(super) fn announced(env: &Env, file: &node_file::Node, brokers: &[String], r
     let mut about = Presence::default();
     (about.roles, about.labels) = (Some(file.roles.clone()), Some(file.labels.clone()));
     (about.max_concurrent, about.started_at) = (Some(file.max_concurrent), Some(env.wall()));
-    about.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    (about.version, about.binds) = (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(true));
     (about.company_version, about.event_protocol) = (Some(company::VERSION), Some(events::PROTOCOL));
     (about.brokers, about.replicas) = (Some(brokers.iter().cloned().collect()), replicas);
     about

@@ -33,6 +33,8 @@ pub(super) struct Claims {
     pub(super) under_way: BTreeMap<String, u64>,
     /// The offered seats that are claimed next.
     queue: VecDeque<String>,
+    /// Whether no look ahead has begun for them.
+    is_unread: bool,
     /// The number of the last claim.
     last: u64,
     /// The granted claims since the host last had no room.
@@ -74,7 +76,17 @@ impl<S: Store> Host<S> {
                 self.reports.returned.push(seat);
             }
         }
+        self.claims.is_unread = true;
         self.advance();
+    }
+
+    /// Reads the records of the offer's other seats together, once.
+    fn look_ahead(&mut self) {
+        if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
+            let (fleet, names) =
+                (self.fleet.clone(), Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}"))));
+            self.work.push(Box::pin(async move { Event::LookedAhead(fleet.look_ahead(&names).await) }));
+        }
     }
 
     /// Returns the seats that are not claimed yet, because the shares have changed.
@@ -118,7 +130,13 @@ impl<S: Store> Host<S> {
             let fleet = self.fleet.clone();
             let (ttl, preferred) = (fleet.lease_ttl(), Some(fleet.node().to_owned()));
             let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
-            self.work.push(Box::pin(async move { Event::Claimed(handle, fleet.acquire_as(request).await) }));
+            self.work.push(Box::pin(async move {
+                let answer = match fleet.presence() {
+                    Some(presence) => fleet.acquire_under(&presence, request).await,
+                    None => fleet.acquire_as(request).await,
+                };
+                Event::Claimed(handle, answer)
+            }));
         }
     }
 
@@ -127,6 +145,10 @@ impl<S: Store> Host<S> {
         match answer {
             Ok(Acquire::Held(lease)) => {
                 self.claims.granted += 1;
+                // Fresh seats need no read at all.
+                if lease.token() > 1 {
+                    self.look_ahead();
+                }
                 self.start(handle, number, lease);
             }
             Ok(Acquire::Refused(refusal @ Refusal::OlderProtocol { .. })) => {

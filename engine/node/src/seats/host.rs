@@ -189,6 +189,7 @@ pub(super) enum Event<S: Store> {
     /// A message of this host to itself.
     Own(Message),
     Aligned(Result<(), Error>),
+    LookedAhead(Result<(), Error>),
 }
 
 impl<S: Store> Host<S> {
@@ -316,7 +317,8 @@ impl<S: Store> Host<S> {
             Event::Ended(handle, ended) => self.ended(handle, ended),
             Event::Sent => self.sending -= 1,
             Event::Own(message) => drop(self.hear(message)),
-            Event::Aligned(Ok(())) => {}
+            Event::Aligned(Ok(())) | Event::LookedAhead(Ok(())) => {}
+            Event::LookedAhead(Err(error)) => tracing::debug!(%error, "offered_seats_unread"),
             Event::Aligned(Err(error)) => tracing::debug!(%error, "watches_not_aligned"),
         }
     }

@@ -85,7 +85,7 @@ impl Placer {
         }
     }
 
-    /// Frees the seats of a node whose presence has ended. It renewed them before its presence, so they have ended too.
+    /// Frees the seats of a node whose presence has ended. They were bound to it or renewed before it, so they have ended too.
     pub(super) fn node_gone(&mut self, node: &str) {
         self.clients.remove(node);
         let seats = self.map.as_ref().map(|map| map.held_by(node)).unwrap_or_default();

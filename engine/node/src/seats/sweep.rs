@@ -21,6 +21,9 @@ use super::share::Plan;
 /// The longest time between two sweeps.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
+/// With bound seats, a sweep also follows this long after a presence may have ended. Every ten nodes spread it by as much.
+const AFTER_AN_END: Duration = Duration::from_millis(500);
+
 /// How often a node lists the nodes although it knows all their names, on average. A message may be lost.
 const LIST_EVERY: Duration = Duration::from_secs(60);
 
@@ -96,6 +99,11 @@ impl<S: Store> Host<S> {
         self.settling = is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + wait }));
         self.keep_nodes(|id, _| names.contains(id));
         self.names = names;
+        if let Some(ends) = self.fleet.first_presence_ends() {
+            self.sweep_at = self
+                .sweep_at
+                .min(ends.max(now) + AFTER_AN_END + self.deps.env.jitter(AFTER_AN_END / 10 * self.names.len() as u32));
+        }
         if self.knows_all() && now < self.nodes_at {
             return self.balance();
         }

@@ -1,5 +1,6 @@
 //! Several hosts on one store in memory, on a clock that runs only while they wait.
 
+mod bound;
 mod brokers;
 mod bursts;
 mod counted;

@@ -21,7 +21,8 @@ use super::{MS, SECOND, drawn, seams};
 const FIXED: Range<u64> = 1..41;
 
 /// A batch of that size must reach each of these paths.
-const RARE: [&str; 9] = [
+const RARE: [&str; 10] = [
+    "bound_seat",
     "confirmed_pause",
     "earlier_leases_released",
     "inbox_unavailable",

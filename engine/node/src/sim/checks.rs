@@ -10,7 +10,7 @@ use coordproto::key::Key;
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::chain::MessageId;
 use coordproto::record::history::{EXCHANGES_MAX, Exchange, History};
-use coordproto::record::lease::LeaseRecord;
+use coordproto::record::lease::{LeaseRecord, Under};
 use coordproto::record::ledger::LedgerRecord;
 use engine::lease::LeaseState;
 use engine::sim::{Brokers, Change, Commit};
@@ -29,7 +29,6 @@ pub(super) const WRONG: &str = " WRONG ";
 pub(super) struct Checks {
     brokers: Brokers,
     keyring: Keyring,
-    ttl: Duration,
     has_passed: bool,
     pub(super) seen: Seen,
 }
@@ -41,6 +40,8 @@ pub(super) struct Seen {
     pub(super) accepted: BTreeSet<String>,
     pub(super) ended: BTreeSet<String>,
     done: BTreeSet<String>,
+    /// The record of each node's presence, and when that ends.
+    presences: BTreeMap<String, (LeaseRecord, Duration)>,
     /// Those that a history has, or has dropped for its limit.
     remembered: BTreeSet<String>,
     pub(super) calls: BTreeSet<String>,
@@ -57,6 +58,7 @@ pub(super) struct Seen {
 pub(super) struct OfSeat {
     /// The owner in its lease's record, and when that ends.
     lease: Option<(String, Duration)>,
+    under: Option<Under>,
     token: u64,
     history: History,
     pub(super) is_paused: bool,
@@ -73,8 +75,8 @@ struct Bill {
 }
 
 impl Checks {
-    pub(super) fn new(brokers: &Brokers, keyring: Keyring, ttl: Duration) -> Checks {
-        Checks { brokers: brokers.clone(), keyring, ttl, has_passed: true, seen: Seen::default() }
+    pub(super) fn new(brokers: &Brokers, keyring: Keyring) -> Checks {
+        Checks { brokers: brokers.clone(), keyring, has_passed: true, seen: Seen::default() }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -98,8 +100,18 @@ impl Checks {
         let names = if key == Key::barrier() { Vec::new() } else { Vec::from_iter(key.segments()) };
         match (&bucket["crewlet_".len()..], &names[..], value) {
             ("leases", [class, seat], value) if class == "seat" => {
-                let owner = value.and_then(|value| LeaseRecord::decode(value).unwrap().owner);
-                self.seat(seat).lease = owner.map(|owner| (owner, proposed + self.ttl));
+                let record = value.map(|value| LeaseRecord::decode(value).unwrap());
+                let under = value.and_then(|value| LeaseRecord::under_in(value).unwrap());
+                if under.is_some() {
+                    self.brokers.net().reach("bound_seat");
+                }
+                self.seat(seat).under = under;
+                self.seat(seat).lease =
+                    record.and_then(|record| Some((record.owner.clone()?, proposed + record.ttl())));
+            }
+            ("leases", [class, node], Some(value)) if class == "node" => {
+                let record = LeaseRecord::decode(value).unwrap();
+                self.seen.presences.insert(node.clone(), (record.clone(), proposed + record.ttl()));
             }
             ("positions", [class, seat], value) if class == "seat_pause" => {
                 self.seat(seat).is_paused = value.is_some();
@@ -179,10 +191,19 @@ impl Checks {
                 _ if process.has_just_woken(now) => continue,
                 _ => Duration::ZERO,
             };
-            let (name, handle, record) = (&process.name, seat.handle(), self.seat(seat.handle()).lease.clone());
+            let (name, handle, record) = (&process.name, seat.handle(), self.grant(seat.handle()));
             let is_granted = record.as_ref().is_some_and(|(owner, ends)| owner == lease.owner() && now + left <= *ends);
             self.expect(is_granted, format_args!("holder: {name} relies on {handle} for {left:?}, against {record:?}"));
         }
+    }
+
+    /// The holder of a seat by the committed records, and until when.
+    fn grant(&self, handle: &str) -> Option<(String, Duration)> {
+        let seat = self.seen.seats.get(handle)?;
+        let (owner, ends) = seat.lease.clone()?;
+        let Some(under) = &seat.under else { return Some((owner, ends)) };
+        let (presence, until) = &self.seen.presences[&under.node];
+        presence.is_tenure(&owner, under.epoch).then(|| (owner, ends.min(*until)))
     }
 
     pub(super) fn call_began(&mut self, id: &str) {

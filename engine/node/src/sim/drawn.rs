@@ -67,6 +67,8 @@ pub(super) fn plan(draws: &Env, replicas: u8) -> Plan {
         is_embedded: replicas > 1 && draws.below(2) == 0,
         is_sealed: draws.below(4) == 0,
         ttl,
+        seat_ttl: (draws.below(2) == 0)
+            .then(|| (ttl * [4, 20][draws.below(2) as usize], 1 + u32::from(draws.below(4) == 0))),
         seats,
         date,
     }

@@ -92,6 +92,8 @@ impl Process {
         };
         let (prefix, replicas, lease_ttl) = ("crewlet".to_owned(), plan.replicas, plan.ttl);
         let options = coordination::Options { node: Some(node), prefix, replicas, lease_ttl };
+        let mut additions = Additions::default();
+        additions.seat_ttl = plan.seat_ttl.filter(|(_, from)| number >= *from).map(|(ttl, _)| ttl);
         let (own, store, router) = (env.clone(), link.clone(), api.router());
         life.begin(async move {
             let join = async |fleet: &Fleet<'_>, _| {
@@ -100,16 +102,7 @@ impl Process {
                 store.clocks.get_or_init(|| joined.clocks().clone());
                 Ok((None, Plane::Simulated(joined)))
             };
-            Box::pin(run::work(
-                &own,
-                (settings, Additions::default()),
-                None,
-                &api,
-                join,
-                |_| {},
-                std::future::pending(),
-            ))
-            .await
+            Box::pin(run::work(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await
         });
         drop(inside);
         let (reached, (woke, drains, seats, kept)) = (world.now().into(), Default::default());

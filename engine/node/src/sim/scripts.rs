@@ -14,7 +14,7 @@ const SEATS: usize = 9;
 
 fn plan(_: &Env, replicas: u8) -> Plan {
     let date = "2027-03-10T12:00:00Z".parse().unwrap();
-    Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seats: SEATS, date }
+    Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seat_ttl: None, seats: SEATS, date }
 }
 
 /// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Cause;
+use coordproto::api::ages::Ages;
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Head, Index, Origin, StreamState, Tail, Version, is_whole};
@@ -22,6 +23,7 @@ pub(super) const COPY_KEYS: usize = 1024;
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) age: Option<Duration>,
+    pub(crate) ages: Option<Ages>,
     pub(crate) replicas: u8,
     pub(crate) records: BTreeMap<Key, Version>,
     pub(super) trails: BTreeMap<Key, Trail>,
@@ -39,6 +41,12 @@ impl State {
     pub(crate) fn adopt(&mut self, spec: &BucketSpec) -> Result<(), OpenError> {
         self.age = spec.check_existing(usize::from(self.replicas), self.age)?.or(self.age);
         Ok(())
+    }
+
+    pub(crate) fn raise_age(&mut self, ages: Ages) {
+        if self.age < Some(ages.seat_ttl) {
+            (self.age, self.ages) = (Some(ages.seat_ttl), Some(ages));
+        }
     }
 
     pub(crate) fn standing(&self, clock: Timestamp) -> StreamState {

@@ -139,8 +139,17 @@ async fn node_that_restarts_after_a_kill_takes_its_seat_back_with_a_new_token() 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: twenty elections"]
 async fn twenty_frozen_leaders_end_no_seat_with_the_least_sound_ttl() {
+    tokio::join!(Box::pin(twenty_frozen_leaders(None)), Box::pin(twenty_frozen_leaders(Some(80))));
+}
+
+async fn twenty_frozen_leaders(seat_ttl: Option<u64>) {
     let (dir, ttl) = (tempfile::tempdir().unwrap(), coordproto::lease::SOUND_TTL_MIN);
-    let nodes = seats_on_the_first(dir.path(), ttl.as_secs()).start_all().await;
+    let mut fleet = seats_on_the_first(dir.path(), ttl.as_secs());
+    if let Some(seconds) = seat_ttl {
+        fleet.files[0]["coordination"]["seat_ttl_seconds"] = seconds.into();
+    }
+    let nodes = fleet.start_all().await;
+    nodes[0].logged("seats_bound", seat_ttl.iter().len()).await;
     let (_provider, env) = (answering(&nodes).await, &nodes[0].env);
     for leader in nodes[1..].iter().cycle().take(20) {
         lead(leader, &["leases", "epochs"]).await;

@@ -53,10 +53,9 @@ async fn frozen_broker_is_named_by_its_node_and_by_the_others() {
 }
 
 /// Two nodes on a NATS with this many servers, which runs elsewhere.
-async fn on_external_nats(dir: &Path, servers: u8, lease_ttl: u64) -> (engine::broker::Cluster, Vec<Node>) {
+async fn on_external_nats(mut fleet: Fleet, servers: u8) -> (engine::broker::Cluster, Vec<Node>) {
     let settings = engine::broker::Settings::new(servers);
     let nats = engine::broker::Cluster::start(settings, engine::env::Env::system()).await.unwrap();
-    let mut fleet = fleet(dir, 2, lease_ttl);
     let urls = nats.access().exposed();
     for file in &mut fleet.files {
         file["stream"] = json!({"type": "nats", "urls": urls.split(',').collect::<Vec<_>>()});
@@ -69,8 +68,17 @@ async fn on_external_nats(dir: &Path, servers: u8, lease_ttl: u64) -> (engine::b
 /// A node is frozen for most of its lease TTL, and then for longer.
 #[tokio::test]
 async fn frozen_node_is_shown_with_the_time_of_its_silence() {
+    tokio::join!(Box::pin(frozen_node_is_shown(false)), Box::pin(frozen_node_is_shown(true)));
+}
+
+async fn frozen_node_is_shown(is_bound: bool) {
     let dir = tempfile::tempdir().unwrap();
-    let (_nats, nodes) = on_external_nats(dir.path(), 1, 15).await;
+    let mut fleet = fleet(dir.path(), 2, 15);
+    if is_bound {
+        fleet.files[1]["coordination"]["seat_ttl_seconds"] = 900.into();
+    }
+    let (_nats, nodes) = on_external_nats(fleet, 1).await;
+    nodes[1].logged("seats_bound seat_ttl_s=900", is_bound.into()).await;
     well(&nodes[1]).await;
     until_told(&nodes[0], &["fleet"], "", |_, told| told.matches(" serve ").count() == 2).await;
     nodes[1].signal(Signal::STOP);
@@ -85,13 +93,14 @@ async fn frozen_node_is_shown_with_the_time_of_its_silence() {
         fault(health, "node_silent").unwrap()["detail"].as_str().unwrap().contains("is not in the fleet's list")
     };
     nodes[0].until("it names n2 after its presence has ended", ROUTED, is_kept).await;
+    fleet_says(&nodes[0], "its lease ended").await;
 }
 
 /// The three servers of an external NATS are killed one after the other, and started again. Then one is stopped in order.
 #[tokio::test]
 async fn external_nats_names_a_lost_server_a_lost_quorum_and_a_lost_connection() {
     let dir = tempfile::tempdir().unwrap();
-    let (nats, nodes) = on_external_nats(dir.path(), 3, 15).await;
+    let (nats, nodes) = on_external_nats(fleet(dir.path(), 2, 15), 3).await;
     fleet_says(&nodes[0], "1 more of 3 members may fail.").await;
     for (server, kind) in nats.members().iter().zip(["replica_behind", "no_quorum", "broker_down"]) {
         server.kill().await.unwrap();

@@ -1,0 +1,77 @@
+//! The two durations of a bucket `leases` whose seats are bound, as its stream's metadata has them.
+//!
+//! Uses [`StreamConfig`]. Tests: in this file.
+
+use std::time::Duration;
+
+use serde::Deserialize;
+
+use super::requests::StreamConfig;
+
+/// The key in the metadata. Its value is `<lease TTL>/<age>`, both in milliseconds.
+const KEY: &str = "crewlet.lease_ttl";
+
+/// A bucket that keeps its records for longer than the lease TTL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ages {
+    /// How long a presence lasts without a renewal.
+    pub lease_ttl: Duration,
+    /// How long a bound seat lasts without one: the bucket's age.
+    pub seat_ttl: Duration,
+}
+
+impl Ages {
+    /// The least seat TTL, in lease TTLs. One of them is the seat's margin.
+    pub const FACTOR_MIN: u32 = 4;
+
+    /// `None` if the seat TTL is too short, or a TTL is zero or finer than a millisecond.
+    pub fn new(lease_ttl: Duration, seat_ttl: Duration) -> Option<Ages> {
+        let is_whole = |ttl: Duration| !ttl.is_zero() && ttl.subsec_nanos().is_multiple_of(1_000_000);
+        (is_whole(lease_ttl) && is_whole(seat_ttl) && seat_ttl / Ages::FACTOR_MIN >= lease_ttl)
+            .then_some(Ages { lease_ttl, seat_ttl })
+    }
+
+    /// Sets the age and the metadata of a stream, for one update.
+    pub fn set(self, config: &mut StreamConfig) {
+        config.max_age = self.seat_ttl;
+        let mut metadata = config.rest.get("metadata").and_then(|found| found.as_object().cloned()).unwrap_or_default();
+        metadata.insert(KEY.to_owned(), format!("{}/{}", self.lease_ttl.as_millis(), self.seat_ttl.as_millis()).into());
+        config.rest.insert("metadata".to_owned(), metadata.into());
+    }
+
+    /// Reads the JSON of a stream's configuration. Metadata that names another age does not count: an operator has set that one.
+    pub(super) fn read(config: &[u8]) -> Option<Ages> {
+        #[derive(Deserialize)]
+        struct Config {
+            max_age: u64,
+            metadata: serde_json::Value,
+        }
+        // Every reply about a stream comes here, and few have the key.
+        let text = std::str::from_utf8(config).ok().filter(|text| text.contains(KEY))?;
+        let Config { max_age, metadata } = serde_json::from_str(text).ok()?;
+        let (lease_ttl, seat_ttl) = metadata[KEY].as_str()?.split_once('/')?;
+        let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
+        Ages::new(millis(lease_ttl)?, millis(seat_ttl)?).filter(|ages| ages.seat_ttl == Duration::from_nanos(max_age))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::requests::{Storage, stream_config};
+    use super::*;
+
+    #[test]
+    fn metadata_counts_only_beside_its_own_age() {
+        let ttl = Duration::from_secs(45);
+        let (mut config, ages) = (StreamConfig::bucket("b", ttl, Storage::File, 3), Ages::new(ttl, ttl * 4).unwrap());
+        config.rest.insert("metadata".to_owned(), serde_json::json!({"team": "a"}));
+        assert_eq!(Ages::read(&stream_config(&config)), None);
+        ages.set(&mut config);
+        assert_eq!(config.rest["metadata"], serde_json::json!({"team": "a", "crewlet.lease_ttl": "45000/180000"}));
+        assert_eq!(Ages::read(&stream_config(&config)), Some(ages));
+        config.max_age = ttl;
+        assert_eq!(Ages::read(&stream_config(&config)), None);
+        assert_eq!(Ages::new(ttl, ttl * 4 - Duration::from_millis(1)), None);
+    }
+}

@@ -1,0 +1,70 @@
+//! Many seats at a low cost: seats that end with their node's presence, and claims without a read.
+//!
+//! Uses [`crate::lease`]. Tests: `tests/src/cases/lease_bound.rs`.
+
+use std::time::Duration;
+
+use coordproto::key::Resource;
+
+use super::{Acquire, Coordination, Error, Request};
+use crate::env::Instant;
+use crate::lease::Lease;
+use crate::store::Store;
+
+impl<S: Store> Coordination<S> {
+    /// Lets the whole fleet bind its seats: see [`Leases::bind_seats`](crate::lease::Leases::bind_seats). 15 minutes are advised.
+    ///
+    /// # Errors
+    /// Less than four lease TTLs, or unknown: call it again.
+    pub async fn bind_seats(&self, seat_ttl: Duration) -> Result<(), Error> {
+        Ok(Box::pin(self.0.leases.bind_seats(seat_ttl)).await?)
+    }
+
+    /// The TTL of the fleet's bound seats. `None` while it binds none.
+    pub fn seat_ttl(&self) -> Option<Duration> {
+        self.0.leases.seat_ttl()
+    }
+
+    /// The lease of the last [announcement](Coordination::announce). It may have ended.
+    pub fn presence(&self) -> Option<Lease> {
+        self.0.announced.lock().clone()
+    }
+
+    /// When the first of the last [names](Coordination::names) of the class `node` may end. `None` while no seats are bound.
+    pub fn first_presence_ends(&self) -> Option<Instant> {
+        self.0.leases.first_presence_ends()
+    }
+
+    /// As [`Coordination::acquire_as`], for a seat. In a fleet that [binds its seats](Coordination::bind_seats), it ends with
+    /// `presence`, and a heartbeat is one write for all such seats.
+    ///
+    /// The seat is bound within two seconds. If the presence ends before that, it stays a lease of its own.
+    ///
+    /// ```no_run
+    /// # use engine::{Acquire, Request};
+    /// # async fn hold(fleet: engine::Coordination) -> Result<(), engine::Error> {
+    /// fleet.bind_seats(std::time::Duration::from_secs(900)).await?;
+    /// if let Acquire::Held(presence) = fleet.announce("ready".into()).await?
+    ///     && let Acquire::Held(seat) = fleet.acquire_under(presence.handle(), Request::new("seat:ada")).await?
+    /// {
+    ///     seat.lost().await;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Coordination::acquire`], a name that is no seat, or a lease that is no presence of this process.
+    pub async fn acquire_under(&self, presence: &Lease, request: Request) -> Result<Acquire<S>, Error> {
+        self.claim(Some(presence), request).await
+    }
+
+    /// Saves the next claims of these seats their reads: see [`Leases::look_ahead`](crate::lease::Leases::look_ahead).
+    ///
+    /// # Errors
+    /// An invalid name, or unknown. The claims then read for themselves.
+    pub async fn look_ahead(&self, names: &[String]) -> Result<(), Error> {
+        let seats: Vec<Resource> = names.iter().map(|name| Resource::parse(name)).collect::<Result<_, _>>()?;
+        Ok(Box::pin(self.0.leases.look_ahead(&seats)).await?)
+    }
+}

@@ -1,0 +1,175 @@
+//! Reads the presences that seats are bound to, and closes one that has expired.
+//!
+//! Uses [`coordproto::lease::Bond`]. Proof: `docs/internals/bound-seats.md`. Tests: `tests/src/cases/lease_bound.rs`.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::key::{Class, Key, Resource};
+use coordproto::lease::{Bond, Expiry};
+use coordproto::listing::Index;
+use coordproto::record::lease::Under;
+use futures_util::future::try_join;
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+use super::{Found, Inner, Leases, Listed, ROUNDS, contended};
+use crate::env::Instant;
+use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+
+/// For how many tenures a process remembers a check. At the limit it forgets them all.
+const CHECKS_MAX: usize = 4096;
+
+/// The last check of a tenure: its number, and whether the tenure has ended. The claim that makes a check holds the lock.
+type Check = Arc<tokio::sync::Mutex<Option<(u64, Result<bool, Error>)>>>;
+
+/// What a process knows about the presences of its fleet.
+#[derive(Default)]
+pub(super) struct Presences {
+    /// By owner and fencing token.
+    checks: Mutex<HashMap<(String, u64), Check>>,
+    /// How many checks have begun.
+    begun: AtomicU64,
+    /// The live ones, each with the instant at which it may have ended.
+    live: Mutex<BTreeMap<Key, Instant>>,
+}
+
+impl Found {
+    /// The presence and the owner of a bound seat.
+    fn bound(&self) -> Option<(&Under, &str)> {
+        self.under.as_deref().zip(self.record.as_ref()?.owner.as_deref())
+    }
+
+    /// What this version of a presence says about a seat.
+    fn bond(&self, (under, owner): (&Under, &str)) -> Bond {
+        under.judge(owner, self.revision, self.record.as_ref(), self.live)
+    }
+
+    fn own_deadline(&self) -> Timestamp {
+        self.record.as_ref().map_or(self.written, |record| record.deadline(self.written, Expiry::ByDeadline))
+    }
+
+    /// Lets a bound seat end with its presence.
+    fn follow(&mut self, presence: &Found) {
+        match self.bound().map(|seat| presence.bond(seat)) {
+            Some(Bond::Held) => self.ends_by = presence.own_deadline(),
+            Some(Bond::Expired | Bond::Ended) => self.live = false,
+            _ => {}
+        }
+    }
+}
+
+fn resource_of(under: &Under) -> Result<Resource, Unknown> {
+    let name = format!("node:{}", under.node);
+    Resource::parse(&name).map_err(|error| Unknown::settled("read", name, Cause::Undecodable(error.to_string().into())))
+}
+
+impl<S: Store> Leases<S> {
+    pub(crate) fn first_presence_ends(&self) -> Option<Instant> {
+        self.inner.seat_ttl().and(self.inner.presences.live.lock().values().min().copied())
+    }
+}
+
+impl<B: Bucket> Inner<B> {
+    /// The reading of the clock also shows a process that seats have been bound since it opened the bucket.
+    async fn presence(&self, resource: &Resource) -> Result<Option<Found>, Unknown> {
+        let (version, clock) = try_join(self.leases.get(resource.key()), self.clock_of(resource.class())).await?;
+        self.judge(resource, version, Some(clock)).await
+    }
+
+    /// Judges a bound seat for a reader.
+    pub(super) async fn follow_presence(&self, seat: &mut Found) -> Result<(), Unknown> {
+        if let Some(under) = &seat.under
+            && let Some(presence) = self.presence(&resource_of(under)?).await?
+        {
+            seat.follow(&presence);
+        }
+        Ok(())
+    }
+
+    /// Lists the presences, and drops the seats that have ended with theirs.
+    pub(super) async fn follow_presences(
+        &self,
+        seats: &mut Vec<Listed>,
+        certified: &ReadConsistency,
+        by: Instant,
+    ) -> Result<(), Unknown> {
+        let listed = self.list_all(&Class::node(), certified, by).await?;
+        let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
+        let presences: HashMap<&str, &Found> = by_node.collect();
+        seats.retain_mut(|Listed { found, .. }| {
+            if let Some(presence) = found.under.as_ref().and_then(|under| presences.get(&*under.node)) {
+                found.follow(presence);
+            }
+            found.live
+        });
+        Ok(())
+    }
+
+    /// Whether the presence of a bound seat has ended for good. Concurrent calls share one check, which begins after them.
+    pub(super) async fn has_closed(&self, seat: &Found) -> Result<bool, Error> {
+        let Some((under, owner)) = seat.bound() else { return Ok(false) };
+        let Presences { checks, begun, .. } = &self.presences;
+        let (before, check) = (begun.load(Ordering::SeqCst), {
+            let mut checks = checks.lock();
+            if checks.len() >= CHECKS_MAX {
+                checks.clear();
+            }
+            checks.entry((owner.to_owned(), under.epoch)).or_default().clone()
+        });
+        let mut last = check.lock().await;
+        if let Some((number, has_ended)) = &*last
+            && (*number > before || matches!(has_ended, Ok(true)))
+        {
+            return has_ended.clone();
+        }
+        let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
+        last.insert((number, self.close((under, owner)).await)).1.clone()
+    }
+
+    /// Writes a release over the presence if it has expired. A late renewal expects the same revision, so only one is stored.
+    async fn close(&self, seat: (&Under, &str)) -> Result<bool, Error> {
+        let resource = resource_of(seat.0)?;
+        let mut found = self.presence(&resource).await?;
+        for _ in 0..ROUNDS {
+            let Some(presence) = found else { return Ok(false) };
+            let bond = presence.bond(seat);
+            let Some(record) = presence.record.filter(|_| bond == Bond::Expired) else {
+                return Ok(bond == Bond::Ended);
+            };
+            let release = Write::Value(record.released().encode());
+            found = match self.leases.put(resource.key(), release, Expect::At(presence.revision)).await? {
+                Put::Stored(_) => return Ok(true),
+                Put::Conflict(other) => self.judge(&resource, other, None).await?,
+            };
+        }
+        Err(contended("close", &resource).into())
+    }
+
+    /// The names of the live presences in an index. It reads the records that were not live, and all once one may have ended.
+    pub(super) async fn live_names(&self, index: &Index) -> Result<BTreeSet<String>, Unknown> {
+        let (class, now, mut known) = (Class::node(), self.env.now(), self.presences.live.lock().clone());
+        self.deadlines_of(class.as_str()).reached(index.last_seq, now);
+        if known.values().min().is_none_or(|first| *first <= now) {
+            known.clear();
+            self.clock_of(class.as_str()).await?;
+        }
+        let (mut live, mut open) = (BTreeMap::new(), Vec::new());
+        for key in index.keys() {
+            match known.get(&key) {
+                Some(until) => drop(live.insert(key, *until)),
+                None => open.push(key),
+            }
+        }
+        let read = self.leases.since(&class.filter(), &open, index.last_seq, self.leases.deadline()).await?;
+        for Listed { resource, found, .. } in self.judge_all(&class, read, index.clock).await? {
+            let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
+            live.extend(found.live.then(|| (resource.key().clone(), now + self.lease_ttl.min(left))));
+        }
+        let names = live.keys().flat_map(Resource::from_key).map(|resource| resource.name().to_owned()).collect();
+        *self.presences.live.lock() = live;
+        Ok(names)
+    }
+}

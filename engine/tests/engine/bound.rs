@@ -1,0 +1,96 @@
+//! Bound seats that renew themselves, on a store in memory: their writes, their ends, and wrong clocks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use coordproto::key::Filter;
+use engine::jiff::SignedDuration;
+use engine::slots::buckets::Buckets;
+use engine::store::Bucket;
+use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::memory::Memory;
+use engine::{Acquire, Request};
+use futures_util::future::join_all;
+
+use crate::elections::{Pair, SECOND, TTL, hold, pair};
+
+type Lease = engine::Lease<Buckets<Faulty<Memory>>>;
+
+/// A pair whose first node has a presence, and this many seats under it.
+async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
+    let pair = pair().await;
+    let node = &pair.nodes[0];
+    node.bind_seats(TTL * 20).await.unwrap();
+    let presence = hold(node, "node:n1").await;
+    let acquire =
+        async |number| match node.acquire_under(presence.handle(), Request::new(format!("seat:{number}"))).await {
+            Ok(Acquire::Held(seat)) => seat,
+            _ => panic!("it is free"),
+        };
+    let seats = join_all((0..seats).map(acquire)).await;
+    pair.env.sleep(SECOND * 3).await;
+    (pair, presence, seats)
+}
+
+#[tokio::test(start_paused = true)]
+async fn bound_seats_are_written_three_times_in_their_ttl() {
+    let ((pair, _presence, seats), writes) = (Box::pin(bound(100)).await, Arc::new(AtomicU32::new(0)));
+    pair.env.sleep(TTL * 20).await;
+    let counted = writes.clone();
+    pair.links[0].choose(move |call| {
+        counted.fetch_add((call.verb == Verb::Put).into(), Ordering::Relaxed);
+        Fault::None
+    });
+    pair.env.sleep(TTL * 20).await;
+    // The seats, the presence, and the protocol's key. A lease for each seat would take 6,080.
+    assert_eq!(writes.load(Ordering::Relaxed), 300 + 60 + 1);
+    assert!(seats.iter().all(Lease::is_held));
+}
+
+#[tokio::test(start_paused = true)]
+async fn purge_of_the_bucket_ends_every_seat_within_a_beat() {
+    let (Pair { env, nodes, .. }, _presence, seats) = Box::pin(bound(3)).await;
+    let (_, leases) = nodes[1].buckets().iter().find(|(slot, _)| slot.name == "leases").unwrap();
+    leases.purge_all(&Filter::every(), 1000).await.unwrap();
+    env.within(env.now() + TTL / 3, join_all(seats.iter().map(Lease::lost))).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn presence_is_released_only_after_its_seats() {
+    for still_works in [true, false] {
+        let (Pair { env, nodes, .. }, presence, mut seats) = Box::pin(bound(1)).await;
+        if !still_works {
+            seats.remove(0).release().await.unwrap();
+        }
+        assert!(presence.release().await.unwrap());
+        env.within(env.now() + SECOND / 10, join_all(seats.iter().map(Lease::lost))).await.unwrap();
+        for name in ["seat:0", "node:n1"] {
+            assert_eq!(nodes[1].holder(name).await.unwrap().is_some(), still_works, "{name}");
+        }
+        env.sleep(TTL).await;
+        drop(hold(&nodes[1], "seat:0").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_clock_of_the_leader_gives_a_bound_seat_no_second_holder() {
+    for change in [Memory::elect, Memory::set_clock] {
+        // An hour ahead deletes the records, and a claim then waits for the seat TTL.
+        for (seconds, within) in [(20, TTL), (300, TTL), (-3600, TTL), (3600, TTL * 20)] {
+            let (Pair { env, memory, links, nodes: [_holder, rival] }, _presence, seats) = Box::pin(bound(1)).await;
+            links[0].choose(|_| Fault::DropRequest);
+            rival.names("node").await.unwrap();
+            change(&memory, SignedDuration::from_secs(seconds));
+            let by = env.now() + within + SECOND * 4;
+            loop {
+                rival.names("node").await.unwrap();
+                if let Ok(Acquire::Held(_)) = rival.acquire("seat:0", TTL).await {
+                    break assert!(!seats[0].is_held(), "two holders at {seconds} s");
+                }
+                assert!(env.now() < by, "it stays held at {seconds} s");
+                env.sleep(SECOND).await;
+                env.set_forward(SECOND);
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Bound seats whose store goes back to an older copy, or gets a lower age.
+
+use std::path::Path;
+use std::time::Duration;
+
+use engine::coordination::keeper::{Keeper, Lease};
+use engine::lease::{Claim, Leases};
+use engine::store::nats::Nats;
+use tests::{Brokers, class, eventually, held, terms};
+
+use crate::restored_store::{run, while_stopped};
+use crate::{definite, with_own_brokers};
+
+/// No renewal is due by itself during a test.
+const TTL: Duration = Duration::from_secs(3600);
+
+struct Holder {
+    leases: Leases<Nats>,
+    keeper: Keeper<Nats>,
+    presence: engine::lease::Lease,
+}
+
+impl Holder {
+    async fn start(brokers: &Brokers) -> Holder {
+        let leases = brokers.leases(&brokers.store().await, &brokers.config("bound", TTL)).await;
+        leases.bind_seats(TTL * 4).await.unwrap();
+        let keeper = Keeper::start(brokers.env.clone(), leases.clone(), brokers.env.now(), None);
+        Holder { presence: held(&leases, &terms(&leases, "node:n1", "n1:1")).await, leases, keeper }
+    }
+
+    async fn bind(&self, name: &str) -> Lease<Nats> {
+        let claim = Box::pin(self.leases.claim_under(&self.presence, &terms(&self.leases, name, "n1:1"))).await;
+        let Claim::Held(seat) = claim.unwrap() else { panic!("{name} is held") };
+        let _extended = self.leases.renew(&seat).await.unwrap();
+        self.keeper.keep(seat, TTL)
+    }
+}
+
+#[test]
+fn one_beat_after_the_store_went_back_rewrites_or_ends_each_seat() {
+    with_own_brokers(1, async |brokers| {
+        let (holder, copy) = (Holder::start(brokers).await, |of: &Path| of.with_extension("copy"));
+        let (kept, leases) = (holder.bind("seat:kept").await, &holder.leases);
+        let revision =
+            async || definite(brokers, async || leases.get(kept.handle().resource()).await).await.unwrap().revision;
+        while_stopped(brokers, |directory| run("cp", &[directory, &copy(directory)])).await;
+        let (before, later) = (revision().await, holder.bind("seat:later").await);
+        while_stopped(brokers, |directory| {
+            run("rm", &[directory]);
+            run("cp", &[&copy(directory), directory]);
+        })
+        .await;
+        let _extended = definite(brokers, async || leases.renew(&holder.presence).await).await;
+        let has_followed = || async { (!later.is_held() && revision().await > before).then_some(()) };
+        eventually(&brokers.env, "the seats follow", has_followed).await;
+        assert!(kept.is_held());
+    });
+}
+
+#[test]
+fn holder_that_sees_a_lower_age_gives_its_bound_seats_up() {
+    with_own_brokers(1, async |brokers| {
+        let (holder, store) = (Holder::start(brokers).await, brokers.store().await);
+        let (seat, jetstream) = (holder.bind("seat:a").await, store.jetstream());
+        let mut config =
+            jetstream.info("KV_bound_leases", None, jetstream.deadline()).await.unwrap().unwrap().config().unwrap();
+        config.max_age = TTL;
+        jetstream.update_stream(&config, jetstream.deadline()).await.unwrap();
+        holder.leases.names(&class("node")).await.unwrap();
+        eventually(&brokers.env, "the seat ends", || async { (!seat.is_held()).then_some(()) }).await;
+        assert_eq!(holder.bind("seat:b").await.handle().seat_ttl(), None);
+    });
+}

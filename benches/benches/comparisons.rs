@@ -10,6 +10,7 @@ use coordproto::api::info;
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::lease::LeaseRecord;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use serde_json::{Value, json};
 
 /// simd-json parses in place and needs a copy of the input. The copy is not measured.
 fn records(c: &mut Criterion) {
@@ -55,5 +56,23 @@ fn indexes(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(name = comparisons; config = brief::criterion(); targets = records, indexes);
+/// The largest JSON that a node reads as a tree.
+fn documents(c: &mut Criterion) {
+    let mut group = c.benchmark_group("documents");
+    let roles = Value::from_iter((0..100_000).map(|seat| (format!("seat-{seat}"), json!({"template": "agent"}))));
+    let answer =
+        json!({"choices": [{"message": {"role": "assistant", "content": "One line of a long answer.\n".repeat(400)}}]});
+    for (name, text) in [("company", json!({"roles": roles}).to_string()), ("answer", answer.to_string())] {
+        let copy = || text.clone().into_bytes();
+        group.bench_function(format!("{name}, serde_json"), |b| {
+            b.iter_batched_ref(copy, |text| serde_json::from_slice::<Value>(text), BatchSize::PerIteration);
+        });
+        group.bench_function(format!("{name}, simd-json"), |b| {
+            b.iter_batched_ref(copy, |text| simd_json::serde::from_slice::<Value>(text), BatchSize::PerIteration);
+        });
+    }
+    group.finish();
+}
+
+criterion_group!(name = comparisons; config = brief::criterion(); targets = records, indexes, documents);
 criterion_main!(comparisons);

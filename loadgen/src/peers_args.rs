@@ -9,6 +9,10 @@ use serde::Serialize;
 
 use crate::duration::{self, count};
 
+/// The seat TTL of `--bound`, in lease TTLs: 15 minutes beside the default of 45 s.
+#[cfg(any(feature = "peers", feature = "rollout"))]
+pub(crate) const SEAT_TTL_FACTOR: u32 = 20;
+
 const EXAMPLES: &str = "\
 Examples:
   loadgen peers
@@ -43,10 +47,14 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, failover; defaults to all but the last.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover; defaults to all but the last three.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
+    /// Binds the engine's seats to their nodes, and lets the nodes of all designs renew on whole seconds.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) bound: bool,
 }
 
 /// A design that is measured beside the engine.
@@ -76,5 +84,7 @@ pub(crate) enum Work {
     ListResting,
     ListFirst,
     ListChanged,
+    ReclaimOffered,
+    ClaimUsed,
     Failover,
 }

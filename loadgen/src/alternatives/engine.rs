@@ -10,8 +10,9 @@ use engine::lease::{self, Claim, Lease, LeaseRequest, LeaseView, Release, Renew}
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Listing, Put, ReadConsistency, Store, Write};
 
-use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed, unknown};
 use super::records::Records;
+use crate::peers_args::SEAT_TTL_FACTOR;
 use crate::target::Unavailable;
 
 /// The prefix of the plain records' keys.
@@ -20,9 +21,33 @@ const RECORDS: &str = "record.";
 /// How long a listing of the plain records may take.
 const LIST_WITHIN: Duration = Duration::from_secs(30);
 
-/// The engine, with one connection for each node.
+/// The engine, with one connection for each node. With bound seats, each node also has its presence.
 #[derive(Clone)]
-pub(super) struct Engine(pub(super) Vec<lease::Leases<Nats>>);
+pub(super) struct Engine(Vec<lease::Leases<Nats>>, Vec<Lease>);
+
+impl Engine {
+    pub(super) async fn open(nodes: Vec<lease::Leases<Nats>>, is_bound: bool) -> Result<Engine, Failed> {
+        let mut engine = Engine(nodes, Vec::new());
+        for node in (0..engine.0.len()).filter(|_| is_bound) {
+            let leases = &engine.0[node];
+            leases.bind_seats(leases.lease_ttl() * SEAT_TTL_FACTOR).await.map_err(failed)?;
+            match Box::pin(leases.claim(&engine.request(node, &format!("node:n{node}"))?)).await.map_err(failed)? {
+                Claim::Held(presence) => engine.1.push(presence),
+                Claim::Refused(refusal) => return Err(failed(refusal)),
+            }
+        }
+        Ok(engine)
+    }
+
+    fn request(&self, node: usize, name: &str) -> Result<LeaseRequest, Failed> {
+        Ok(LeaseRequest::new(Resource::parse(name).map_err(failed)?, format!("n{node}:0"), self.0[node].lease_ttl()))
+    }
+
+    async fn renew_all(&self, node: usize, leases: &[Lease]) -> Vec<Answer> {
+        let renewals = self.0[node].renew_all(leases).await.into_iter();
+        renewals.map(|renewal| Ok(renewal.answer.map_err(failed)? == Renew::Extended)).collect()
+    }
+}
 
 impl Leases for Engine {
     type Lease = Lease;
@@ -31,10 +56,12 @@ impl Leases for Engine {
     const RENEWS_APART: bool = false;
 
     async fn claim(&self, node: usize, seat: &str) -> Claimed<Lease> {
-        let leases = &self.0[node];
-        let resource = Resource::parse(&format!("seat:{seat}")).map_err(failed)?;
-        let request = LeaseRequest::new(resource, format!("n{node}:0"), leases.lease_ttl());
-        match leases.claim(&request).await.map_err(failed)? {
+        let (leases, request) = (&self.0[node], self.request(node, &format!("seat:{seat}"))?);
+        let claim = match self.1.get(node) {
+            Some(presence) => leases.claim_under(presence, &request).await,
+            None => leases.claim(&request).await,
+        };
+        match claim.map_err(failed)? {
             Claim::Held(lease) => {
                 let token = lease.epoch();
                 Ok(Some((lease, token)))
@@ -43,9 +70,20 @@ impl Leases for Engine {
         }
     }
 
+    async fn offer(&self, node: usize, seats: Vec<String>) {
+        let seats = Vec::from_iter(seats.iter().flat_map(|seat| Resource::parse(&format!("seat:{seat}"))));
+        if let Err(error) = self.0[node].look_ahead(&seats).await {
+            unknown(failed(error));
+        }
+    }
+
+    /// A node renews its bound seats in one of 20 heartbeats. So in the one that is measured, one of 20 nodes does.
     async fn renew(&self, node: usize, leases: &mut [Lease], _cheapest: bool) -> Vec<Answer> {
-        let renewals = self.0[node].renew_all(leases).await.into_iter();
-        renewals.map(|renewal| Ok(renewal.answer.map_err(failed)? == Renew::Extended)).collect()
+        let Some(presence) = self.1.get(node..=node) else { return self.renew_all(node, leases).await };
+        let answer = self.renew_all(node, presence).await.remove(0);
+        let are_due =
+            node.is_multiple_of(SEAT_TTL_FACTOR as usize) || leases.iter().any(|seat| seat.seat_ttl().is_none());
+        if are_due && answer == Ok(true) { self.renew_all(node, leases).await } else { vec![answer; leases.len()] }
     }
 
     async fn release(&self, node: usize, lease: Lease) -> Answer {

@@ -42,7 +42,7 @@ async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
     let leader = Members::connect(&run.env, system).await.map_err(failed)?.leader(members.len(), &stream).await;
     let leader = members.iter().find(|member| Some(member.name()) == leader.as_deref()).ok_or("no leader")?;
     leader.kill().await.map_err(failed)?;
-    let outage = until_granted(run, &Engine(vec![leases]), 0).await;
+    let outage = until_granted(run, &Engine::open(vec![leases], false).await?, 0).await;
     target.stop().await.map_err(failed)?;
     outage
 }

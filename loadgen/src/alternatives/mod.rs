@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ::engine::env::Instant;
+use ::engine::store::OpenError;
 use ::engine::store::nats::Nats;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -92,11 +93,11 @@ impl Scenario for Alternatives {
     }
 
     async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
-        let mut designs = Box::pin(self.open(target, first)).await?;
+        let designs = Box::pin(self.open(target, first)).await?;
         self.run.recorder.measure_from(self.run.env.now());
         self.run.enter("turns");
         tokio::select! {
-            () = Box::pin(self.rounds(&mut designs)) => {}
+            ended = Box::pin(self.rounds(designs, target, first)) => ended?,
             // Dropping the rounds ends all requests in flight.
             () = self.run.over() => {}
         }
@@ -162,7 +163,8 @@ impl Alternatives {
         }
         if has("claim/engine") {
             let engine = target.connect(args.nodes, first, async |_, store| Ok(run.leases(&store, ttl).await?));
-            designs.engine = Some(Fleet::new(run, args, Engine(engine.await?)));
+            let engine = Engine::open(engine.await?, args.bound).await.map_err(Unavailable::Client)?;
+            designs.engine = Some(Fleet::new(run, args, engine));
         }
         if has("claim/kv") {
             designs.kv = Some(Fleet::new(run, args, Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?));
@@ -177,7 +179,8 @@ impl Alternatives {
         }
         let Some(cluster) = &designs.cluster else { return Ok(designs) };
         cluster.processes().for_each(|(name, pid)| run.sampler.set_pid(&name, pid));
-        self.etcd.set(cluster.version().await?).expect("a run is opened once");
+        let version = cluster.version().await?;
+        self.etcd.get_or_init(|| version);
         if has("claim/etcd") {
             designs.etcd = Some(Fleet::new(run, args, Etcd::open(cluster, args.nodes, ttl).await?));
         }
@@ -191,8 +194,17 @@ impl Alternatives {
         Ok(designs)
     }
 
-    async fn rounds(&self, designs: &mut Designs) {
+    /// Each round has new buckets and a new etcd. Both sides get slower with what earlier rounds have written.
+    async fn rounds(&self, mut designs: Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
         for round in 0..self.args.rounds {
+            if round > 0 {
+                self.run.enter("new_stores");
+                drop(designs);
+                for bucket in Self::buckets() {
+                    first.delete(&self.run.bucket(bucket).name).await.map_err(OpenError::from)?;
+                }
+                designs = Box::pin(self.open(target, first)).await?;
+            }
             for mut turns in self.args.round() {
                 turns.retain(|turn| designs.cluster.is_some() || !turn.contains("/etcd"));
                 // Another design begins in each round, so that none always has the same place.
@@ -200,13 +212,14 @@ impl Alternatives {
                 turns.rotate_left(first);
                 for turn in turns {
                     self.run.enter(turn);
-                    let figure = Box::pin(self.turn(designs, turn, round)).await;
+                    let figure = Box::pin(self.turn(&mut designs, turn, round)).await;
                     if !matches!(parts(turn).0, "held" | "clear") {
                         self.add_figure(turn.to_owned(), figure);
                     }
                 }
             }
         }
+        Ok(())
     }
 
     fn add_figure(&self, name: String, figure: Option<f64>) {
@@ -240,7 +253,7 @@ impl Alternatives {
                 return self.servers_cpu(design.starts_with("etcd"), from);
             }
             "held" => fleet.settle(turn).await,
-            "claim" | "reclaim" => fleet.claim(turn, round, operation == "reclaim").await,
+            "claim" | "claim_used" | "reclaim" | "reclaim_offered" => fleet.claim(turn, round).await,
             _ => drop(fleet.work(turn).await),
         }
         Some((answered() - before) as f64 / run.env.now().since(from).as_secs_f64())
@@ -278,11 +291,12 @@ impl Alternatives {
             operations.iter().map(of).sum()
         };
         let mut found = self.run.found.lock();
-        found.winners_told_not_held += count(&["claim"], Outcome::Refused);
+        found.winners_told_not_held += count(&["claim", "claim_used"], Outcome::Refused);
         // After an unknown answer, a seat may still have its first holder.
-        let in_doubt = count(&["claim", "release", "clear"], Outcome::Unknown);
-        found.winners_told_not_held += count(&["reclaim"], Outcome::Refused).saturating_sub(in_doubt);
-        found.epochs_reused += count(&["claim", "reclaim"], Outcome::Error);
+        let in_doubt = count(&["claim", "reclaim", "release", "clear"], Outcome::Unknown);
+        found.winners_told_not_held +=
+            count(&["reclaim", "reclaim_offered"], Outcome::Refused).saturating_sub(in_doubt);
+        found.epochs_reused += count(&["claim", "claim_used", "reclaim", "reclaim_offered"], Outcome::Error);
         found.live_leases_lost += count(&["renew", "renew_burst", "release", "clear"], Outcome::Refused);
         found.listing_short += count(&["held", "list"], Outcome::Refused);
         found.listing_double += count(&["held", "list"], Outcome::Error);

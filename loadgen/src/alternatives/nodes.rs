@@ -5,6 +5,7 @@
 use std::collections::HashSet;
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::env::Instant;
 use engine::tasks::{self, Task};
@@ -12,6 +13,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 use super::PeersArgs;
+use super::plan::parts;
 use crate::recorder::Outcome;
 use crate::run::Run;
 
@@ -47,6 +49,11 @@ pub(super) trait Leases: Clone + Send + Sync + 'static {
 
     /// Claims a free seat.
     fn claim(&self, node: usize, seat: &str) -> impl Future<Output = Claimed<Self::Lease>> + Send;
+
+    /// Tells a node which seats it will claim, as the offer of a placer does.
+    fn offer(&self, _node: usize, _seats: Vec<String>) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
 
     /// Renews these leases at once, in the usual way or in the cheapest way. The answers are in their order.
     fn renew(&self, node: usize, leases: &mut [Self::Lease], cheap: bool) -> impl Future<Output = Vec<Answer>> + Send;
@@ -94,17 +101,29 @@ impl<L: Leases> Fleet<L> {
     }
 
     /// Claims all seats of a round. Each claimer makes one claim after another, over the connection of the seat's node.
-    /// With `again`, the seats were released, and each goes to the next node. Its token must then be higher.
-    pub(super) async fn claim(&mut self, turn: &'static str, round: usize, again: bool) {
+    /// A seat that was released goes to the next node. Its token must then be higher.
+    pub(super) async fn claim(&mut self, turn: &'static str, round: usize) {
         let Node { run, args, design, .. } = &self.nodes[0];
         let (seats, nodes, claimers) = (args.seats, args.nodes, args.claimers.unwrap_or(args.nodes));
-        let before: Arc<[u64]> = if again { self.tokens.as_slice().into() } else { vec![0; seats].into() };
+        let (kind, moves) = match parts(turn).0 {
+            "reclaim" => ('s', 1),
+            "reclaim_offered" => ('s', 2),
+            "claim_used" => ('u', 0),
+            _ => ('s', 0),
+        };
+        let place = move |number: usize| ((number + moves) % nodes, format!("r{round}{kind}{number}"));
+        if parts(turn).0 == "reclaim_offered" {
+            let mut offers = vec![Vec::new(); nodes];
+            (0..seats).map(place).for_each(|(node, seat)| offers[node].push(seat));
+            join_all(offers.into_iter().enumerate().map(|(node, seats)| design.offer(node, seats))).await;
+        }
+        let before: Arc<[u64]> = if moves > 0 { self.tokens.as_slice().into() } else { vec![0; seats].into() };
         let tasks = (0..claimers).map(|claimer| {
             let (run, design, before) = (run.clone(), design.clone(), before.clone());
             tasks::spawn(async move {
                 let mut claimed = Vec::new();
                 for number in (claimer..seats).step_by(claimers) {
-                    let (node, seat) = ((number + usize::from(again)) % nodes, format!("r{round}s{number}"));
+                    let (node, seat) = place(number);
                     let sent = run.env.now();
                     let outcome = match design.claim(node, &seat).await {
                         Ok(Some((lease, token))) => {
@@ -188,9 +207,10 @@ impl<L: Leases> Node<L> {
                 let at_once = if L::RENEWS_APART { 1 } else { leases.len().max(1) };
                 let bursts = leases.len().div_ceil(at_once) as f64;
                 // The nodes spread their renewals evenly over the heartbeat.
-                let offset = number as f64 / args.nodes as f64;
+                let (offset, is_aligned) = (number as f64 / args.nodes as f64, args.bound);
                 let renewals = leases.chunks_mut(at_once).enumerate().map(|(place, leases)| async move {
-                    let due = began + heartbeat.mul_f64((place as f64 + offset) / bursts);
+                    let after = heartbeat.mul_f64((place as f64 + offset) / bursts);
+                    let due = began + if is_aligned { Duration::from_secs(after.as_secs()) } else { after };
                     run.env.sleep_until(due).await;
                     let sent = run.env.now();
                     let answers = design.renew(number, leases, false).await;

@@ -14,13 +14,15 @@ const HELD: &str = "held/engine held/kv held/etcd held/etcd_node";
 const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 10] = [
+const TURNS: [(Work, &str); 12] = [
     (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
     (Work::List, "list/engine list/kv list/etcd list/etcd_node list/baseline"),
     (Work::Release, "release/engine release/kv release/etcd release/etcd_node"),
     (Work::Reclaim, "reclaim/engine reclaim/kv reclaim/etcd reclaim/etcd_node"),
+    (Work::ReclaimOffered, "reclaim_offered/engine reclaim_offered/kv reclaim_offered/etcd reclaim_offered/etcd_node"),
+    (Work::ClaimUsed, "claim_used/engine claim_used/kv claim_used/etcd claim_used/etcd_node"),
     (Work::ListResting, "list_resting/engine list_resting/etcd"),
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
@@ -29,6 +31,9 @@ const TURNS: [(Work, &str); 10] = [
 
 /// The operations that need no claimed seats.
 const WITHOUT_SEATS: [Work; 4] = [Work::Failover, Work::ListResting, Work::ListFirst, Work::ListChanged];
+
+/// The operations that only `--work` chooses.
+const ON_REQUEST: [Work; 3] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -48,14 +53,16 @@ pub(super) fn is_of_records(turn: &str) -> bool {
 impl PeersArgs {
     /// The turns of a round: a list for each operation, with the designs that do it.
     pub(super) fn round(&self) -> Vec<Vec<&'static str>> {
-        let does = |work: Work| self.work.contains(&work) || self.work.is_empty() && work != Work::Failover;
+        let does = |work: Work| self.work.contains(&work) || self.work.is_empty() && !ON_REQUEST.contains(&work);
         let has_seats = TURNS.iter().any(|(work, _)| does(*work) && !WITHOUT_SEATS.contains(work));
         let mut round = Vec::new();
         for (work, turns) in TURNS {
             match work {
                 Work::Claim if has_seats => round.extend([turns, HELD]),
                 Work::Release if has_seats && !does(work) => round.push(CLEAR),
-                Work::Reclaim if does(work) => round.extend([turns, HELD, CLEAR]),
+                Work::Reclaim | Work::ReclaimOffered | Work::ClaimUsed if does(work) => {
+                    round.extend([turns, HELD, CLEAR])
+                }
                 _ if does(work) => round.push(turns),
                 _ => {}
             }
@@ -98,8 +105,8 @@ mod tests {
     }
 
     #[test]
-    fn round_without_flags_has_every_turn() {
-        let round = round("");
+    fn round_without_flags_has_every_turn_but_those_on_request() {
+        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover");
         assert!(all().all(|turn| round.split(' ').any(|chosen| chosen == turn)), "{round}");
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use coordproto::api::ages::Ages;
 use engine::env::Instant;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -164,6 +165,12 @@ impl Cluster {
     /// Sets the program of a node's next process. `None` is this program.
     pub(super) fn install(&self, place: usize, program: Option<&Path>) {
         self.members.lock()[place].node.program = program.map(Path::to_owned);
+    }
+
+    /// Lets a node's next process bind the seats. The least seat TTL puts many renewals of seats into a run.
+    pub(super) fn bind(&self, place: usize) -> io::Result<()> {
+        self.members.lock()[place].node.seat_ttl = Some(self.lease_ttl * Ages::FACTOR_MIN);
+        self.write_file(place)
     }
 
     /// Sends a signal to a member's node, its broker, or both. Returns whether all of them run.

@@ -81,6 +81,10 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::whole_seconds)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
+    /// Binds the seats to their nodes, with a seat TTL of four lease TTLs. With --previous, each node gets the setting at its upgrade.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    bound: bool,
     /// The run fails if the fleet is not whole this long after a fault, or if a step such as a backup fails for this long.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration::parse)]
     #[serde(serialize_with = "duration::serialize")]

@@ -101,6 +101,9 @@ impl Trial<'_> {
     pub(super) async fn upgrade(&self, places: &[usize]) -> Result<(), Failure> {
         for place in places {
             self.cluster.install(*place, self.chaos.args.crewlet.as_deref());
+            if self.chaos.args.bound {
+                self.cluster.bind(*place)?;
+            }
             self.restart(*place).await?;
         }
         self.has_tools.store(true, Ordering::Relaxed);

@@ -89,6 +89,9 @@ impl<'a> Trial<'a> {
         let (calls, program) = (dir.join("calls"), args.previous.as_deref().or(args.crewlet.as_deref()));
         *load.calls.lock() = Calls::create(&calls)?;
         let cluster = Cluster::new(run.clone(), dir, (args.lease_ttl, &load.token), program)?;
+        if args.bound && args.previous.is_none() {
+            cluster.places().into_iter().try_for_each(|place| cluster.bind(place))?;
+        }
         if args.faults.contains(&Kind::Clock) {
             let missing = || Unavailable::Client("--faults clock needs libfaketime: install that package".to_owned());
             cluster.fake_clocks(&faketime::library().ok_or_else(missing)?)?;

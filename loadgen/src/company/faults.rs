@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::account::Interruption;
 use super::node::Node;
 use super::tenures::Left;
-use super::{Company, PATIENCE};
+use super::{Company, LOOK_EVERY, PATIENCE};
 use crate::histogram::nanos;
 use crate::report::Fault;
 use crate::target::{Target, Unavailable};
@@ -30,6 +30,9 @@ impl Company {
     ) -> Result<(), Unavailable> {
         let (env, sampler) = (&self.run.env, &self.run.sampler);
         let node = &mut nodes[0];
+        if self.args.kill {
+            return Ok(self.kill(fleet, node).await?);
+        }
         let from = self.begin(fleet, node, "kill", Left::CutOff).await?;
         self.note("kill", &node.name, "killed");
         self.stop(node, Signal::KILL, -1).await;
@@ -67,6 +70,26 @@ impl Company {
         self.interrupted(None, from);
         target.sampled_by(sampler);
         self.note("start", &format!("broker {}", broker.name()), "started again");
+        self.settle(fleet).await;
+        Ok(())
+    }
+
+    /// Kills a node, and starts it again when the others hold its seats.
+    async fn kill(&self, fleet: &Coordination, node: &mut Node) -> io::Result<()> {
+        let env = &self.run.env;
+        env.sleep(self.run.duration / 4).await;
+        if let Some(owner) = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name)) {
+            self.tenures.lock().kill(owner, env.now());
+        }
+        let (from, by) = (env.now(), env.now() + fleet.lease_ttl() + PATIENCE);
+        self.note("kill", &node.name, "killed");
+        self.stop(node, Signal::KILL, -1).await;
+        self.interrupted(Some(node), from);
+        while self.args.nodes > 1 && self.tenures.lock().held() < self.args.seats && env.now() < by {
+            env.sleep(LOOK_EVERY).await;
+        }
+        node.start(&self.run.sampler)?;
+        self.note("start", &node.name, "started again");
         self.settle(fleet).await;
         Ok(())
     }

@@ -25,6 +25,8 @@ pub(super) struct Figures {
     seats_held_ns: Option<u64>,
     /// The median from a message's scheduled send to its first call of the provider.
     deliver_p50_ns: Option<u64>,
+    /// The most resident memory of one node, in the whole run.
+    node_rss_bytes_max: Option<u64>,
 }
 
 impl Figures {
@@ -38,6 +40,7 @@ impl Figures {
             brokers_cpu_ns_per_message: cpu.and_then(each),
             seats_held_ns: seats_held.map(nanos),
             deliver_p50_ns: deliver.map(nanos),
+            node_rss_bytes_max: run.sampler.node_rss_bytes_max(),
         }
     }
 

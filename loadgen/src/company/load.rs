@@ -32,8 +32,8 @@ const RESEND_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration
 /// How often the tool calls are read while a fault waits for one. It is short beside a call.
 const AIM_EVERY: Duration = Duration::from_millis(10);
 
-/// How many outcomes are read at once.
-const READS: usize = 32;
+/// How many outcomes or histories are read at once.
+pub(super) const READS: usize = 32;
 
 /// The offset of a clock that a run has set. Every time from another process is read without it.
 pub(crate) const YEAR_DAYS: i64 = 365;

@@ -25,9 +25,11 @@ use coordproto::record::budget::Scope;
 use coordproto::record::outcome::Outcome as Ended;
 use coordproto::tally;
 use coordproto::window::{Windows, Zone};
+use crewlet::seal::{Key, Keyring};
 use engine::Coordination;
 use engine::store::nats::Nats;
 use futures_util::future::{join_all, select_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use reqwest::Client;
@@ -43,6 +45,7 @@ use self::node::Node;
 pub use self::node::is_node;
 use self::tenures::Tenures;
 use crate::duration::{self, count};
+use crate::peers_args::SEAT_TTL_FACTOR;
 use crate::provider::Answers;
 use crate::rate::Rate;
 use crate::report::{Fault, Report};
@@ -53,6 +56,9 @@ use crate::units::plural;
 
 /// How often the seats' leases are listed.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// More seats than these are listed less often, so that the listings stay a small part of the load.
+const LISTED_AT_ONCE: u32 = 4_000;
+
 /// The longest time between two sweeps of a node, with which it finds free seats.
 const SWEEP: Duration = Duration::from_secs(5);
 /// How long nodes may take to claim a seat that they know to be free.
@@ -85,6 +91,26 @@ pub(crate) struct CompanyArgs {
     /// Gives every turn two tool calls. Kills a node, freezes one, restarts all in turn, and kills a broker. The run then takes about three minutes or more, even with a shorter --duration.
     #[arg(long)]
     faults: bool,
+    /// Kills one node after a quarter of the duration, and starts it again when the others hold its seats.
+    #[arg(long, conflicts_with = "faults")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    kill: bool,
+    /// Binds the seats to their nodes, with a seat TTL of 20 lease TTLs.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    bound: bool,
+    /// Characters of instructions that all seats share through a template; defaults to none.
+    #[arg(long, value_name = "N", value_parser = count::<1, 500_000>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prompt: Option<usize>,
+    /// Gives the company and each seat a ceiling that the run does not reach.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ceilings: bool,
+    /// Gives the nodes a key, so that they seal messages, outcomes and histories.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    sealed: bool,
     /// The program to start as the nodes, such as the crewlet or loadgen of another release; defaults to this program.
     #[arg(long, value_name = "PATH", value_parser = node::other_program)]
     // Left out of the settings, so that two runs of different builds are comparable.
@@ -93,6 +119,32 @@ pub(crate) struct CompanyArgs {
     #[command(flatten)]
     #[serde(flatten)]
     answers: Answers,
+}
+
+impl CompanyArgs {
+    /// Adds the prompt and the ceilings to a company.
+    fn complete(&self, mut company: Value) -> Value {
+        let mut role = json!({});
+        if self.ceilings {
+            company["budget"] = json!({"month": 1_000_000_000_000_u64});
+            role["budget"] = company["budget"].clone();
+        }
+        if let Some(characters) = self.prompt {
+            role["instructions"] = String::from_iter("Answer briefly. ".chars().cycle().take(characters)).into();
+            company["templates"] = json!({"agent": std::mem::replace(&mut role, json!({"template": "agent"}))});
+        }
+        company["roles"].as_object_mut().into_iter().flatten().for_each(|(_, plain)| plain.clone_from(&role));
+        company
+    }
+}
+
+/// Makes a key for the nodes, with which `fleet` then opens their records.
+fn seal(fleet: &Coordination) -> String {
+    // Hexadecimal digits are Base64 too. The last character has two unused bits.
+    let material = format!("{}{:.10}A=", load::secret(), load::secret());
+    let key = Key { id: node::KEY_ID.to_owned(), material: material.clone().into() };
+    fleet.conversations().seal_with(&(Arc::new(Keyring::new(&[key], None).expect("it has 32 bytes")) as _));
+    material
 }
 
 pub(crate) struct Company {
@@ -114,16 +166,18 @@ impl Company {
     async fn watch(&self, fleet: &Coordination) -> Infallible {
         let env = &self.run.env;
         loop {
-            let asked = env.now();
+            let (asked, clock) = (env.now(), Clock::of(&self.run));
             match fleet.list("seat").await {
                 Ok(leases) => {
-                    let seats =
-                        leases.into_iter().map(|lease| (lease.resource.name().to_owned(), lease.owner, lease.epoch));
-                    self.tenures.lock().see((asked, env.now()), seats.collect());
+                    let began = |at: Option<Timestamp>| at.map_or(env.now(), |at| clock.instant(at));
+                    let seats = leases.into_iter().map(|lease| {
+                        (lease.resource.name().to_owned(), lease.owner, lease.epoch, began(lease.acquired_at))
+                    });
+                    self.tenures.lock().see(asked, seats.collect());
                 }
                 Err(error) => tracing::debug!(%error, "seats_unknown"),
             }
-            env.sleep(LOOK_EVERY).await;
+            env.sleep(LOOK_EVERY.max(LOOK_EVERY * self.args.seats as u32 / LISTED_AT_ONCE)).await;
         }
     }
 
@@ -175,7 +229,7 @@ impl Company {
         self.run.enter(figures::LOAD);
         let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
         let until_over = async {
-            if self.args.faults {
+            if self.args.faults || self.args.kill {
                 tokio::select! {
                     injected = self.inject(fleet, nodes, target) => injected?,
                     () = self.run.over() => {}
@@ -230,10 +284,11 @@ impl Company {
             is_over |= used.month.window != month;
         }
         records.spent = (!is_over).then_some(spent);
-        for seat in 0..self.args.seats {
+        let history = |seat| async move {
             let exchanges = fleet.histories().get(&handle(seat)).await?.map(|row| row.record.exchanges);
-            records.histories.push(answers(exchanges.iter().flatten().map(|exchange| &*exchange.replied)));
-        }
+            Ok::<_, engine::Error>(answers(exchanges.iter().flatten().map(|exchange| &*exchange.replied)))
+        };
+        records.histories = stream::iter(0..self.args.seats).map(history).buffered(load::READS).try_collect().await?;
         Ok(records)
     }
 
@@ -272,7 +327,8 @@ impl Scenario for Company {
     }
 
     fn warnings(args: &CompanyArgs) -> Option<String> {
-        args.answers.warning()
+        let alone = (args.kill && args.nodes == 1).then(|| "--kill: a lone node starts again at once".to_owned());
+        args.answers.warning().or(alone)
     }
 
     fn clients(args: &CompanyArgs) -> usize {
@@ -307,13 +363,15 @@ impl Scenario for Company {
         let calls = dir.path().join("calls");
         *self.load.calls.lock() = Calls::create(&calls)?;
         let tools = args.faults.then(|| tool_server(&calls, args.crewlet.is_none())).transpose()?;
-        let company = self.load.document(&provider.url, "scripted", tools);
+        let company = args.complete(self.load.document(&provider.url, "scripted", tools));
         std::fs::write(dir.path().join("company.json"), company.to_string())?;
-        let http = node::client()?;
+        let (http, key) = (node::client()?, args.sealed.then(|| seal(&fleet)));
         let mut nodes = Vec::new();
         for number in 1..=args.nodes {
             let (name, brokers) = (format!("node-{number}"), target.access.exposed());
-            let mut node = Node::new(dir.path(), name, brokers, (args.lease_ttl, &self.load.token))?;
+            let mut node = Node::without_file(dir.path(), name)?;
+            (node.seat_ttl, node.key) = (args.bound.then(|| args.lease_ttl * SEAT_TTL_FACTOR), key.clone());
+            let mut node = node.on(brokers, (args.lease_ttl, &self.load.token))?;
             node.program.clone_from(&args.crewlet);
             node.start(&self.run.sampler)?;
             nodes.push(node);

@@ -26,6 +26,9 @@ const CREWLET: &str = "crewlet";
 /// The line in a node's log before the first line of a process. The name of the process follows.
 pub(crate) const LOG_MARK: &str = "loadgen starts ";
 
+/// The id of the key of a run that seals.
+pub(super) const KEY_ID: &str = "loadgen";
+
 /// How long a process may take to end: longer than a drain with a running turn.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -106,6 +109,10 @@ pub(crate) struct Node {
     pub(crate) home: PathBuf,
     /// Further variables of its processes.
     pub(crate) variables: Vec<(&'static str, std::ffi::OsString)>,
+    /// The TTL with which its next file binds the seats.
+    pub(crate) seat_ttl: Option<Duration>,
+    /// The key of its next file.
+    pub(crate) key: Option<String>,
     /// The URLs of the run's brokers, with the password. `None` for a node with its own broker.
     brokers: Option<String>,
     port: Port,
@@ -117,7 +124,12 @@ pub(crate) struct Node {
 impl Node {
     /// A node on the brokers of the run. `brokers` are their URLs, with the password.
     pub(crate) fn new(dir: &Path, name: String, brokers: String, settings: (Duration, &str)) -> io::Result<Node> {
-        let node = Node { brokers: Some(brokers), ..Node::without_file(dir, name)? };
+        Node::without_file(dir, name)?.on(brokers, settings)
+    }
+
+    /// Writes its file for the brokers of the run.
+    pub(crate) fn on(self, brokers: String, settings: (Duration, &str)) -> io::Result<Node> {
+        let node = Node { brokers: Some(brokers), ..self };
         node.write_file(&json!({"type": "nats", "urls": ["${BROKERS}"]}), settings)?;
         Ok(node)
     }
@@ -132,6 +144,8 @@ impl Node {
             program: None,
             home,
             variables: Vec::new(),
+            seat_ttl: None,
+            key: None,
             brokers: None,
             port,
             processes: 0,
@@ -148,13 +162,19 @@ impl Node {
     /// Writes the file for the next process, with this section `stream`. The database is in the directory `data`.
     pub(crate) fn write_file(&self, stream: &Value, (lease_ttl, token): (Duration, &str)) -> io::Result<()> {
         fs::create_dir_all(self.home.join("data"))?;
-        let file = json!({
+        let mut file = json!({
             "node": {"id": self.name},
             "coordination": {"lease_ttl_seconds": lease_ttl.as_secs()},
             "stream": stream,
             "store": {"path": "data/node.db"},
             "api": {"port": self.port.number, "auth": {"tokens": [{"id": "loadgen", "token": token}]}},
         });
+        if let Some(ttl) = self.seat_ttl {
+            file["coordination"]["seat_ttl_seconds"] = ttl.as_secs().into();
+        }
+        if let Some(material) = &self.key {
+            file["secrets"] = json!({"keys": [{"id": KEY_ID, "material": material}]});
+        }
         fs::write(self.home.join("node.yaml"), file.to_string())
     }
 

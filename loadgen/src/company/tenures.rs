@@ -35,10 +35,10 @@ pub(super) struct Tenures {
 }
 
 impl Tenures {
-    /// Adds a listing: each seat with its owner and epoch. Both ends of a gap are rounded up to a listing.
-    pub(super) fn see(&mut self, (asked, answered): (Instant, Instant), seats: Vec<(String, String, u64)>) {
+    /// Adds a listing: each seat with its owner, its epoch, and the time of its claim. A gap begins with a listing or a fault.
+    pub(super) fn see(&mut self, asked: Instant, seats: Vec<(String, String, u64, Instant)>) {
         self.listed = Some(asked);
-        for (seat, owner, epoch) in seats {
+        for (seat, owner, epoch, claimed) in seats {
             if self.left.get(&owner) == Some(&Left::CutOff) {
                 continue;
             }
@@ -46,9 +46,16 @@ impl Tenures {
             if let Some(before) = before.filter(|before| before.epoch != epoch) {
                 let drained = self.left.get(&before.owner) == Some(&Left::Drains);
                 let longest = &mut self.longest[usize::from(!drained)];
-                *longest = answered.since(before.seen).max(*longest);
+                *longest = claimed.since(before.seen).max(*longest);
             }
         }
+    }
+
+    /// Notes that a process is killed now. It has held the seats of the last listing until then.
+    pub(super) fn kill(&mut self, owner: String, now: Instant) {
+        let own = self.seats.values_mut().filter(|tenure| tenure.owner == owner && Some(tenure.seen) == self.listed);
+        own.for_each(|tenure| tenure.seen = now);
+        self.left.insert(owner, Left::CutOff);
     }
 
     /// How many seats had a living holder in the last listing.

@@ -132,7 +132,7 @@ fn slow_hand_over_is_a_figure_and_a_dark_seat_an_anomaly() {
     let (now, mut tenures) = (Env::seeded(1).now(), Tenures::default());
     tenures.left.insert("n1:a".to_owned(), Left::Drains);
     let mut see = |second: u32, owner: &str, epoch| {
-        tenures.see((now + S * second, now + S * second), vec![("seat:a".to_owned(), owner.to_owned(), epoch)]);
+        tenures.see(now + S * second, vec![("seat:a".to_owned(), owner.to_owned(), epoch, now + S * second)]);
         tenures.judge(S * 52).map(|check| (check.name, check.wrong, check.figure))
     };
     see(0, "n1:a", 1);
@@ -145,7 +145,7 @@ fn seat_is_dark_from_the_end_of_its_holder_to_the_next_epoch() {
     let (now, mut tenures) = (Env::seeded(1).now(), Tenures::default());
     let mut see = |second: u32, owner: &str, epoch, left: Option<Left>| {
         let at = now + S * second;
-        tenures.see((at, at), vec![("seat:a".to_owned(), owner.to_owned(), epoch)]);
+        tenures.see(at, vec![("seat:a".to_owned(), owner.to_owned(), epoch, at)]);
         if let Some(left) = left {
             tenures.left.insert(owner.to_owned(), left);
         }

@@ -15,6 +15,12 @@ impl Sampler {
         self.state.lock().nodes.entry(name.to_owned()).or_default().set_pid(pid, at);
     }
 
+    /// The most resident memory that one node had in a sample, without its children.
+    #[cfg(feature = "rollout")]
+    pub(crate) fn node_rss_bytes_max(&self) -> Option<u64> {
+        self.state.lock().nodes.values().filter_map(|node| node.rss_bytes_max).max()
+    }
+
     /// The mean CPU of all nodes together between `from` and `to`; 100 is one fully used core. `None` without samples.
     pub(crate) fn nodes_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
         let (from, to) = (from.since(self.origin), to.since(self.origin));

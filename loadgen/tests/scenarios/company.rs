@@ -41,6 +41,18 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
 }
 
 #[test]
+fn company_with_bound_seats_and_a_template_goes_on_after_a_kill() {
+    let args = "--bound --kill --sealed --ceilings --prompt 2000 --nodes 2 --seats 40 --rate 5/s --lease-ttl 8s --brokers 1 --duration 16s";
+    let ended = Running::scenario("company", args).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    assert_eq!(report["faults"][0]["kind"], "kill");
+    assert_eq!(report["ops"]["deliver"]["ok"], report["ops"]["send"]["started"]);
+}
+
+#[test]
 fn company_whose_node_ends_at_its_start_reports_the_status_and_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let program = dir.path().join("program");

@@ -108,3 +108,16 @@ fn failover_kills_a_leader_and_has_the_time_to_the_next_claim() {
     assert_eq!(report["ops"]["failover/engine"]["ok"], 1, "{}", ended.stderr);
     assert_eq!(report["params"]["ratios"]["failover"].is_object(), report["params"]["etcd"].is_string());
 }
+
+#[test]
+fn bound_seats_are_claimed_renewed_and_offered_in_each_round() {
+    let args = "--bound --work renew,reclaim_offered,claim_used --against kv --seats 40 --nodes 2 --rounds 2 --heartbeat 1s --brokers 1";
+    let ended = Running::scenario("peers", args).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    for turn in ["claim/engine", "renew/engine", "reclaim_offered/engine", "claim_used/engine"] {
+        assert_eq!(report["ops"][turn]["ok"], 80, "{turn}");
+    }
+}

@@ -156,6 +156,7 @@ contract! {
         release_under_a_live_presence_is_repeated_until_it_is_stored
         conflict_and_new_status_keep_the_seat_bound
         claims_after_a_look_ahead_read_no_seat
+        process_from_before_the_binding_sees_a_lease_end_at_its_ttl
     }
     lease_two_writes {
         seat_has_its_epoch_in_the_counter_until_its_next_write

@@ -242,16 +242,16 @@ impl<S: Store> Shared<S> {
         let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
         let (seat_ttl, mut kept) = (self.leases.seat_ttl(), self.kept.lock());
         for (id, entry) in &mut kept.leases {
-            if let Some(presence) = entry.handle.presence() {
-                // With a lower age, the broker deletes the record before its holder stops.
-                if presence.is_over() || entry.handle.seat_ttl() > seat_ttl {
-                    lapsed.push(*id);
-                    continue;
-                }
-                if !entry.is_retry && entry.handle.needs_rewrite() {
-                    entry.due = entry.due.min(now);
-                }
+            // The `lost` of a seat may wait for a later time than its presence has.
+            let presence_ends = entry.handle.has_seats().then(|| entry.handle.good_until());
+            // With a lower age, the broker deletes a seat's record before its holder stops.
+            let is_unsupported =
+                entry.handle.presence().is_some_and(Handle::is_over) || entry.handle.seat_ttl() > seat_ttl;
+            if is_unsupported || presence_ends.is_some_and(|ends| ends <= now) {
+                lapsed.push(*id);
+                continue;
             }
+            next = presence_ends.map_or(next, |ends| next.min(ends));
             match (entry.handle.earlier_bound(now, wall), entry.overdue_at) {
                 (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => {
                     lapsed.push(*id);
@@ -309,7 +309,7 @@ impl<S: Store> Shared<S> {
                 Ok(Renew::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
-                    let half = due.lease.seat_ttl().map_or(RETRY.min(due.ttl / 12), |ttl| ttl / 60) / 2;
+                    let half = due.lease.seat_ttl().map_or_else(|| RETRY.min(due.ttl / 12), |ttl| ttl / 60) / 2;
                     let at = *retry_at.entry(half).or_insert_with(|| self.env.now() + half + self.env.jitter(half));
                     // By the clocks the lease may have expired, and the broker does not confirm it.
                     (!due.is_doubtful && due.lease.state(&self.env) != LeaseState::Expired).then_some(at)

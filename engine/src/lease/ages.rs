@@ -72,7 +72,7 @@ impl<B: Bucket> Inner<B> {
                 }
             });
         } else if step.is_negative() || written.is_some_and(is_future) {
-            state.overdue.get_or_insert((last_seq, after(self.age())));
+            state.overdue.get_or_insert_with(|| (last_seq, after(self.age())));
         }
     }
 }

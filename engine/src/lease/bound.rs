@@ -2,6 +2,7 @@
 //!
 //! Uses `held`. Proof: `docs/internals/bound-seats.md`. Tests: `tests/src/cases/lease_bound.rs`.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -9,7 +10,6 @@ use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::record::lease::{LeaseRecord, Under};
 use coordproto::slot::broken_rule;
-use parking_lot::Mutex;
 
 use super::held::LastWrite;
 use super::{Claim, Inner, Lease, LeaseRequest, LeaseState, Leases};
@@ -20,7 +20,7 @@ use crate::store::{Bucket, Store};
 pub(super) struct Tie {
     presence: Lease,
     /// Set before the first write that binds the seat is sent.
-    terms: Mutex<Option<Terms>>,
+    terms: OnceLock<Terms>,
     /// Whether the presence counts this seat as one that may still work.
     is_counted: AtomicBool,
 }
@@ -28,9 +28,8 @@ pub(super) struct Tie {
 #[derive(Clone, Copy, Debug)]
 struct Terms {
     ages: Ages,
-    /// A revision of the presence, and how often the store had gone back to an older copy by then.
+    /// A revision of the presence.
     since: u64,
-    restarts: u64,
 }
 
 impl Tie {
@@ -51,12 +50,12 @@ impl Terms {
 
 impl Lease {
     fn terms(&self) -> Option<Terms> {
-        *self.0.tie.get()?.terms.lock()
+        self.0.tie.get()?.terms.get().copied()
     }
 
     /// The presence with which this seat ends, from the moment at which its record may name it.
     pub(crate) fn presence(&self) -> Option<&Lease> {
-        self.terms().and(self.0.tie.get()).map(|tie| &tie.presence)
+        self.0.tie.get().filter(|tie| tie.terms.get().is_some()).map(|tie| &tie.presence)
     }
 
     /// The TTL of a seat that is bound to a presence. `None` until the broker has acknowledged that.
@@ -69,11 +68,6 @@ impl Lease {
         self.presence().is_some_and(|presence| !presence.is_over())
     }
 
-    /// Whether the presence of this seat has outlived a return of the store to an older copy, which may lack the seat.
-    pub(crate) fn needs_rewrite(&self) -> bool {
-        self.terms().zip(self.presence()).is_some_and(|(terms, presence)| terms.restarts != presence.last().restarts)
-    }
-
     /// Whether seats that may still work are bound to this presence.
     pub(crate) fn has_seats(&self) -> bool {
         self.0.seats.load(Ordering::SeqCst) > 0
@@ -83,7 +77,7 @@ impl Lease {
 impl<S: Store> Leases<S> {
     /// Lets the fleet bind its seats, by raising the age of their bucket to `seat_ttl`. It never lowers the age.
     ///
-    /// Other processes notice it with their next listing. Those of releases 0.1.0 and 0.2.0 stay safe, but their leases then outlive
+    /// Other processes notice it with their next listing, or at an expired record. Those of releases 0.1.0 and 0.2.0 stay safe, but their leases then outlive
     /// a crash by `seat_ttl`.
     ///
     /// # Errors
@@ -94,7 +88,7 @@ impl<S: Store> Leases<S> {
         let least = || refuse(format!("whole milliseconds, and at least four times the lease TTL of {lease_ttl:?}"));
         let ages = Ages::new(lease_ttl, seat_ttl).ok_or_else(least)?;
         if let Some(rule) = broken_rule(seat_ttl) {
-            return Err(refuse(rule.to_string()).into());
+            return Err(refuse(rule).into());
         }
         leases.raise_age(ages).await?;
         // Only a description of the stream tells this process what is in force.
@@ -123,7 +117,7 @@ impl<S: Store> Leases<S> {
         }
         let claim = self.claim(terms).await?;
         if let Claim::Held(seat) = &claim {
-            let tie = || Tie { presence: presence.clone(), terms: Mutex::default(), is_counted: false.into() };
+            let tie = || Tie { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };
             seat.0.tie.get_or_init(|| Box::new(tie()));
         }
         Ok(claim)
@@ -146,22 +140,26 @@ impl<B: Bucket> Inner<B> {
 
     /// The terms stay the same, so that a renewal recognises an earlier one whose reply was lost.
     fn terms_of(&self, tie: &Tie) -> Option<Terms> {
-        let (mut terms, LastWrite { revision: since, restarts, .. }) = (tie.terms.lock(), tie.presence.last());
-        let ages = match *terms {
-            Some(known) if known.restarts == restarts => return Some(known),
-            Some(known) => known.ages,
-            None => {
-                let ages = self.leases.notes().ages()?;
-                // The count comes first: a release of the presence ends it, and then reads the count.
-                tie.presence.0.seats.fetch_add(1, Ordering::SeqCst);
-                tie.is_counted.store(true, Ordering::SeqCst);
-                if !matches!(tie.presence.state(&self.env), LeaseState::Valid { .. }) {
-                    tie.loosen();
-                    return None;
-                }
-                ages
-            }
-        };
-        Some(*terms.insert(Terms { ages, since, restarts }))
+        if let Some(terms) = tie.terms.get() {
+            return Some(*terms);
+        }
+        let (ages, presence) = (self.leases.notes().ages()?, &tie.presence);
+        // The count comes first: a release of the presence ends it, and then reads the count.
+        if !tie.is_counted.swap(true, Ordering::SeqCst) {
+            presence.0.seats.fetch_add(1, Ordering::SeqCst);
+        }
+        let LastWrite { revision: since, restarts, .. } = presence.last();
+        presence.0.bound_at_restarts.get_or_init(|| restarts);
+        if self.has_gone_back(presence) || !matches!(presence.state(&self.env), LeaseState::Valid { .. }) {
+            tie.loosen();
+            return None;
+        }
+        Some(*tie.terms.get_or_init(|| Terms { ages, since }))
+    }
+
+    /// Whether the store went back to an older copy since seats were bound to this presence. That copy may lack held seats and have
+    /// released ones, so the presence must end.
+    pub(super) fn has_gone_back(&self, presence: &Lease) -> bool {
+        presence.0.bound_at_restarts.get().is_some_and(|restarts| *restarts != self.leases.notes().restarts())
     }
 }

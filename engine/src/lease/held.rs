@@ -39,6 +39,8 @@ pub(super) struct Held {
     pub(super) tie: OnceLock<Box<Tie>>,
     /// Of a presence: how many seats that may still work are bound to it.
     pub(super) seats: AtomicUsize,
+    /// Of a presence: how often the store had gone back to an older copy when its first seat was bound.
+    pub(super) bound_at_restarts: OnceLock<u64>,
 }
 
 /// The last stored write of a tenure.
@@ -105,8 +107,8 @@ impl Lease {
     /// A tenure that shares its state with no other handle yet.
     pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
         let (resource, owner) = (resource.clone(), owner.clone());
-        let (over, tie, seats) = Default::default();
-        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over, tie, seats }))
+        let (over, tie, seats, bound_at_restarts) = Default::default();
+        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over, tie, seats, bound_at_restarts }))
     }
 
     /// The leased resource.

@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
+use coordproto::clock::MARGIN;
 use coordproto::key::{Class, Key, Resource};
 use coordproto::lease::{Expiry, PROTOCOL, ends_by_age};
 use coordproto::listing::Version;
@@ -224,7 +225,7 @@ impl<S: Store> Leases<S> {
     }
 
     /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that ended less
-    /// than their bucket's age ago. While seats are bound, the names of ended presences are left out, which can take further requests.
+    /// than their bucket's age ago. While seats are bound, an ended presence is left out within a lease TTL, which takes further requests.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
@@ -378,6 +379,12 @@ impl<B: Bucket> Inner<B> {
         self.seat_ttl().unwrap_or(self.lease_ttl)
     }
 
+    /// Whether the broker should have deleted a record a while ago, by this machine's clock.
+    fn outlives_its_age(&self, resource: &Resource, written: Timestamp) -> bool {
+        ends_by_age(resource.class())
+            && Duration::try_from(written.duration_until(self.env.wall())).is_ok_and(|old| old > self.age() + MARGIN)
+    }
+
     /// Whether a record ends by the rules of [`deadlines`], which allow for a wrong clock.
     fn has_deadline(&self, record: &LeaseRecord, expiry: Expiry) -> bool {
         record.needs_clock(expiry) && (expiry == Expiry::ByDeadline || self.seat_ttl().is_some())
@@ -411,7 +418,12 @@ impl<B: Bucket> Inner<B> {
             Found { revision, written, record: None, value: None, live: false, under: None, ends_by: Timestamp::MAX };
         let Some(value) = value else { return Ok(Some(found)) };
         let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
-        let (record, expiry) = (LeaseRecord::decode(&value).map_err(unreadable)?, self.expiry(resource));
+        let record = LeaseRecord::decode(&value).map_err(unreadable)?;
+        if clock.is_none() && record.owner.is_some() && self.outlives_its_age(resource, written) {
+            // The reply shows whether another process has raised the age.
+            Box::pin(self.clock_of(resource.class())).await?;
+        }
+        let expiry = self.expiry(resource);
         let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
         let now = match clock {
             Some(now) => now,

@@ -68,7 +68,7 @@ fn resource_of(under: &Under) -> Result<Resource, Unknown> {
 
 impl<S: Store> Leases<S> {
     pub(crate) fn first_presence_ends(&self) -> Option<Instant> {
-        self.inner.seat_ttl().and(self.inner.presences.live.lock().values().min().copied())
+        self.inner.seat_ttl().and_then(|_| self.inner.presences.live.lock().values().min().copied())
     }
 }
 

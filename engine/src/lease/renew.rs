@@ -198,8 +198,9 @@ fn too_large(op: &'static str, lease: &Lease, error: &BadArgument) -> Unknown {
 impl<B: Bucket> Inner<B> {
     async fn renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
         let renewed = Priority::Renewal.run(self.try_renew(lease, meta)).await?;
-        if renewed == Renew::Lost {
+        if renewed == Renew::Lost || self.has_gone_back(lease) {
             lease.end();
+            return Ok(Renew::Lost);
         }
         Ok(renewed)
     }
@@ -274,8 +275,9 @@ impl<B: Bucket> Inner<B> {
     /// Writes a released record over this tenure's record, and returns what it left. Without `all`, it skips a record that
     /// another process of this owner wrote.
     pub(super) async fn write_released(&self, lease: &Lease, all: bool) -> Result<Left, Error> {
-        // The release of a presence would free seats that still work, so it expires instead. A seat ends with its presence anyway.
-        if lease.has_seats() || lease.presence().is_some_and(Lease::is_over) {
+        // The release of a presence would free seats that still work, so it expires instead. Its seats are then free anyway.
+        let has_expired = |presence: &Lease| presence.is_over() && presence.good_until() <= self.env.now();
+        if lease.has_seats() || lease.presence().is_some_and(has_expired) {
             return Ok(Left::Released);
         }
         let mut last = lease.last();

@@ -115,7 +115,7 @@ impl SimBucket {
         let (found, member, stream) = self.look(("info", about), (By::Leader, by), look, admit).await?;
         self.saw(stream.last_seq);
         self.notes.counted(stream.records);
-        self.notes.set_ages(self.link.brokers.net().groups[self.group].replicas[member].state.ages);
+        self.notes.set_ages(self.link.brokers.net().groups[self.group].replicas[member].state.ages, stream.last_seq);
         if let Some(clocks) = self.link.clocks.get() {
             clocks.note(&format!("m{member}"), Reading::new(stream.clock, asked, self.env()));
         }

@@ -118,7 +118,7 @@ impl Store for Memory {
         drop(bucket);
         let (clock, notes) = (self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
         notes.counted(records);
-        notes.set_ages(ages);
+        notes.set_ages(ages, 0);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
     }
 }
@@ -140,7 +140,7 @@ impl MemoryBucket {
         let mut state = self.state.lock();
         let now = self.clock.now();
         state.expire(now);
-        self.notes.set_ages(state.ages);
+        self.notes.set_ages(state.ages, 0);
         work(&mut state, now)
     }
 }

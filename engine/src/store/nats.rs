@@ -203,7 +203,7 @@ impl Store for Nats {
         }
         let notes = Notes::new(self.jetstream.env());
         notes.counted(info.messages);
-        notes.set_ages(info.ages());
+        notes.set_ages(info.ages(), info.last_seq);
         Ok(NatsBucket {
             jetstream: self.jetstream.clone(),
             name: spec.name.as_str().into(),
@@ -297,7 +297,7 @@ impl NatsBucket {
                 Err(unknown) if self.asks_again(&unknown, by).await => {}
                 Ok(Some(info)) => {
                     self.notes.counted(info.messages);
-                    self.notes.set_ages(info.ages());
+                    self.notes.set_ages(info.ages(), info.last_seq);
                     return Ok(Some(info));
                 }
                 answer => return answer,

@@ -48,7 +48,8 @@ pub struct Notes {
     pub(crate) counters: Box<Counters>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
-    ages: Mutex<Option<Ages>>,
+    /// With the stream's last sequence when they were first seen.
+    ages: Mutex<(Option<Ages>, u64)>,
     /// By the key's hash.
     revisions: Mutex<HashMap<u64, Noted, Hasher>>,
     newest: AtomicU64,
@@ -98,6 +99,7 @@ impl Notes {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
             self.revisions.lock().clear();
+            self.ages.lock().1 = 0;
         }
     }
 
@@ -111,14 +113,17 @@ impl Notes {
         self.records.store(records, Ordering::Relaxed);
     }
 
-    /// Records what a description of the stream says about bound seats.
-    pub(crate) fn set_ages(&self, ages: Option<Ages>) {
-        *self.ages.lock() = ages;
+    /// Records what a description of the stream says about bound seats. A lower age without a later write may be stale.
+    pub(crate) fn set_ages(&self, ages: Option<Ages>, last_seq: u64) {
+        let (mut known, age) = (self.ages.lock(), |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl));
+        if age(ages) > age(known.0) || ages != known.0 && last_seq > known.1 {
+            *known = (ages, last_seq);
+        }
     }
 
     /// The two durations of a bucket whose seats are bound, at the last look.
     pub(crate) fn ages(&self) -> Option<Ages> {
-        *self.ages.lock()
+        self.ages.lock().0
     }
 
     /// How many records the bucket had at the last look.
@@ -212,6 +217,15 @@ fn hash(of: &impl std::hash::Hash) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lower_age_counts_only_after_a_later_write() {
+        let (notes, raised) = (Notes::new(&Env::seeded(1)), Ages::new(NOTED_FOR, NOTED_FOR * 4));
+        for (ages, last_seq, known) in [(raised, 7, raised), (None, 7, raised), (raised, 9, raised), (None, 9, None)] {
+            notes.set_ages(ages, last_seq);
+            assert_eq!(notes.ages(), known);
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn newest_revision_of_a_key_is_noted() {

@@ -165,7 +165,7 @@ pub(super) async fn open_or_create<S: Store>(
 ) -> Result<S::Bucket, OpenError> {
     let bucket = store.open(spec).await?;
     let (name, configured) = (bucket.name(), spec.age);
-    let in_force = bucket.notes().ages().map(|ages| ages.lease_ttl).or(bucket.age());
+    let in_force = bucket.notes().ages().map(|ages| ages.lease_ttl).or_else(|| bucket.age());
     match slot.judge(configured, in_force) {
         Difference::Nothing => {}
         Difference::Endless => return Err(OpenError::Endless { bucket: name.to_owned() }),

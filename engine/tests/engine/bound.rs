@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use coordproto::key::Filter;
+use engine::coordination::keeper::release_all;
 use engine::jiff::SignedDuration;
 use engine::slots::buckets::Buckets;
 use engine::store::Bucket;
@@ -67,7 +68,7 @@ async fn presence_is_released_only_after_its_seats() {
         for name in ["seat:0", "node:n1"] {
             assert_eq!(nodes[1].holder(name).await.unwrap().is_some(), still_works, "{name}");
         }
-        env.sleep(TTL).await;
+        release_all(seats).await;
         drop(hold(&nodes[1], "seat:0").await);
     }
 }
@@ -93,4 +94,16 @@ async fn wrong_clock_of_the_leader_gives_a_bound_seat_no_second_holder() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_that_began_before_the_bind_ends_with_the_presence() {
+    let (Pair { env, links, nodes, .. }, presence, _) = Box::pin(bound(0)).await;
+    links[0].choose(|call| if call.about == "node.n1" { Fault::Delay(TTL * 2) } else { Fault::None });
+    env.sleep(TTL / 2).await;
+    let Ok(Acquire::Held(seat)) = nodes[0].acquire_under(presence.handle(), Request::new("seat:a")).await else {
+        panic!("it is free")
+    };
+    seat.lost().await;
+    assert_eq!(env.now(), presence.handle().good_until());
 }

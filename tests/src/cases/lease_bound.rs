@@ -274,3 +274,15 @@ pub async fn claims_after_a_look_ahead_read_no_seat<S: Store>(t: Fixture<S>) {
     assert!(!t.counts || made.put == 43 && made.read <= 3, "{made:?}");
     refused(&rival, &requests[0]).await;
 }
+
+/// It never lists, so only the record's age tells it that the bucket has changed.
+pub async fn process_from_before_the_binding_sees_a_lease_end_at_its_ttl<S: Store>(t: Fixture<S>) {
+    let early = t.leases_of(SHORT).await;
+    t.leases().await.bind_seats(LONG).await.unwrap();
+    let lease = held(&early, &terms(&early, "seat:a", "n1:1")).await;
+    if t.leaps {
+        t.env.set_forward(SHORT * 2);
+    }
+    eventually(&t.env, "it ends", || async { early.get(lease.resource()).await.unwrap().is_none().then_some(()) })
+        .await;
+}

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use engine::coordination::keeper::{Keeper, Lease};
-use engine::lease::{Claim, Leases};
+use engine::lease::{Claim, Leases, Renew};
 use engine::store::nats::Nats;
 use tests::{Brokers, class, eventually, held, terms};
 
@@ -23,37 +23,36 @@ struct Holder {
 impl Holder {
     async fn start(brokers: &Brokers) -> Holder {
         let leases = brokers.leases(&brokers.store().await, &brokers.config("bound", TTL)).await;
-        leases.bind_seats(TTL * 4).await.unwrap();
+        leases.bind_seats(TTL * 4).await.expect("a definite answer");
         let keeper = Keeper::start(brokers.env.clone(), leases.clone(), brokers.env.now(), None);
         Holder { presence: held(&leases, &terms(&leases, "node:n1", "n1:1")).await, leases, keeper }
     }
 
     async fn bind(&self, name: &str) -> Lease<Nats> {
         let claim = Box::pin(self.leases.claim_under(&self.presence, &terms(&self.leases, name, "n1:1"))).await;
-        let Claim::Held(seat) = claim.unwrap() else { panic!("{name} is held") };
-        let _extended = self.leases.renew(&seat).await.unwrap();
+        let Claim::Held(seat) = claim.expect("a definite answer") else { panic!("{name} is held") };
+        let _extended = self.leases.renew(&seat).await.expect("a definite answer");
         self.keeper.keep(seat, TTL)
     }
 }
 
 #[test]
-fn one_beat_after_the_store_went_back_rewrites_or_ends_each_seat() {
+fn one_beat_after_the_store_went_back_ends_the_presence_and_frees_its_seats() {
     with_own_brokers(1, async |brokers| {
         let (holder, copy) = (Holder::start(brokers).await, |of: &Path| of.with_extension("copy"));
-        let (kept, leases) = (holder.bind("seat:kept").await, &holder.leases);
-        let revision =
-            async || definite(brokers, async || leases.get(kept.handle().resource()).await).await.unwrap().revision;
+        let (released, leases) = (holder.bind("seat:released").await, &holder.leases);
         while_stopped(brokers, |directory| run("cp", &[directory, &copy(directory)])).await;
-        let (before, later) = (revision().await, holder.bind("seat:later").await);
+        let _released = definite(brokers, async || leases.release(released.handle()).await).await;
+        let later = holder.bind("seat:later").await;
         while_stopped(brokers, |directory| {
             run("rm", &[directory]);
             run("cp", &[&copy(directory), directory]);
         })
         .await;
-        let _extended = definite(brokers, async || leases.renew(&holder.presence).await).await;
-        let has_followed = || async { (!later.is_held() && revision().await > before).then_some(()) };
-        eventually(&brokers.env, "the seats follow", has_followed).await;
-        assert!(kept.is_held());
+        assert_eq!(definite(brokers, async || leases.renew(&holder.presence).await).await, Renew::Lost);
+        assert!(!later.is_held());
+        held(leases, &terms(leases, "node:n1", "n1:1")).await;
+        held(leases, &terms(leases, "seat:released", "n2:1")).await;
     });
 }
 

@@ -14,10 +14,11 @@ use crate::plane::{Plane, node_of, on};
 /// Ends when the seats are bound, or the fleet's lease TTL forbids it.
 pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
     let (mut retry, mut logged) = (Backoff::new(Duration::from_secs(1), Duration::from_secs(60)), Vec::new());
-    while on!(&plane, store => store.seat_ttl()) < Some(seat_ttl) {
+    let in_force = || on!(&plane, store => store.seat_ttl());
+    while in_force() < Some(seat_ttl) {
         match Box::pin(try_once(&plane, seat_ttl)).await {
-            Ok(nodes) if nodes.is_empty() => break,
-            Ok(nodes) if nodes == logged => {}
+            Ok(_) if in_force() >= Some(seat_ttl) => break,
+            Ok(nodes) if nodes.is_empty() || nodes == logged => {}
             Ok(nodes) => {
                 tracing::warn!(?nodes, error = "these nodes run a release without bound seats", "seats_not_bound");
                 logged = nodes;
@@ -31,8 +32,7 @@ pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
         }
         retry.wait(&env).await;
     }
-    let in_force = on!(&plane, store => store.seat_ttl());
-    tracing::info!(seat_ttl_s = in_force.map(|ttl| ttl.as_secs()), "seats_bound");
+    tracing::info!(seat_ttl_s = in_force().map(|ttl| ttl.as_secs()), "seats_bound");
 }
 
 /// Returns the nodes that prevent it.

@@ -169,11 +169,6 @@ impl Alternatives {
         if has("claim/kv") {
             designs.kv = Some(Fleet::new(run, args, Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?));
         }
-        if args.has(is_of_records) {
-            let records = EngineRecords::open(run.bucket(RECORDS), &target.store(args.nodes).await?, first).await?;
-            let records = Box::pin(Class::fill(run, records, args.seats)).await;
-            designs.engine_records = Some(records.map_err(Unavailable::Client)?);
-        }
         if args.has(|turn| turn.contains("/etcd")) {
             designs.cluster = Box::pin(Cluster::start(&run.env, run.replicas.into())).await?;
         }
@@ -187,14 +182,24 @@ impl Alternatives {
         if has("claim/etcd_node") {
             designs.etcd_node = Some(Fleet::new(run, args, EtcdNode::open(cluster, args.nodes).await?));
         }
-        if has("list_resting/etcd") {
-            let records = Box::pin(Class::fill(run, EtcdRecords::open(cluster).await?, args.seats)).await;
-            designs.etcd_records = Some(records.map_err(etcd::unavailable)?);
-        }
         Ok(designs)
     }
 
-    /// Each round has new buckets and a new etcd. Both sides get slower with what earlier rounds have written.
+    /// Writes the plain records. That follows the work on seats, because etcd claims more slowly once it has them.
+    async fn fill(&self, designs: &mut Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+        let (run, args) = (&self.run, &self.args);
+        run.enter("fill");
+        let records = EngineRecords::open(run.bucket(RECORDS), &target.store(args.nodes).await?, first).await?;
+        let records = Box::pin(Class::fill(run, records, args.seats)).await;
+        designs.engine_records = Some(records.map_err(Unavailable::Client)?);
+        if let Some(cluster) = designs.cluster.as_ref().filter(|_| args.has(|turn| turn == "list_resting/etcd")) {
+            let records = Box::pin(Class::fill(run, EtcdRecords::open(cluster).await?, args.seats)).await;
+            designs.etcd_records = Some(records.map_err(etcd::unavailable)?);
+        }
+        Ok(())
+    }
+
+    /// Each round has new buckets and a new etcd, so that no round pays for the writes of another.
     async fn rounds(&self, mut designs: Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
         for round in 0..self.args.rounds {
             if round > 0 {
@@ -206,6 +211,9 @@ impl Alternatives {
                 designs = Box::pin(self.open(target, first)).await?;
             }
             for mut turns in self.args.round() {
+                if is_of_records(turns[0]) && designs.engine_records.is_none() {
+                    Box::pin(self.fill(&mut designs, target, first)).await?;
+                }
                 turns.retain(|turn| designs.cluster.is_some() || !turn.contains("/etcd"));
                 // Another design begins in each round, so that none always has the same place.
                 let first = round % turns.len();
@@ -244,6 +252,10 @@ impl Alternatives {
     async fn lease_turn<L: Leases>(&self, fleet: &mut Fleet<L>, turn: &'static str, round: usize) -> Option<f64> {
         let (run, (operation, design)) = (&self.run, parts(turn));
         let answered = || run.recorder.op(turn).counts().of(Outcome::Ok);
+        if operation == "renew" && self.args.bound {
+            // A connection's pings follow its last reply, so they fall on whole seconds only after one heartbeat.
+            fleet.work(turn).await;
+        }
         let (from, before) = (run.env.now(), answered());
         match operation {
             "list" => return median(&fleet.list(turn).await),

@@ -169,7 +169,7 @@ impl Company {
             let (asked, clock) = (env.now(), Clock::of(&self.run));
             match fleet.list("seat").await {
                 Ok(leases) => {
-                    let began = |at: Option<Timestamp>| at.map_or(env.now(), |at| clock.instant(at));
+                    let began = |at: Option<Timestamp>| at.map_or_else(|| env.now(), |at| clock.instant(at));
                     let seats = leases.into_iter().map(|lease| {
                         (lease.resource.name().to_owned(), lease.owner, lease.epoch, began(lease.acquired_at))
                     });

@@ -117,7 +117,8 @@ fn bound_seats_are_claimed_renewed_and_offered_in_each_round() {
     let report = ended.report();
     valid(&report);
     no_anomaly(&report);
-    for turn in ["claim/engine", "renew/engine", "reclaim_offered/engine", "claim_used/engine"] {
+    for turn in ["claim/engine", "reclaim_offered/engine", "claim_used/engine"] {
         assert_eq!(report["ops"][turn]["ok"], 80, "{turn}");
     }
+    assert_eq!(report["ops"]["renew/engine"]["ok"], 160);
 }

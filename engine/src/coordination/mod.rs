@@ -6,6 +6,7 @@
 mod beats;
 mod bound;
 mod connect;
+mod error;
 pub mod keeper;
 mod metrics;
 #[cfg(test)]
@@ -27,20 +28,21 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub use self::connect::{Connect, connect, connect_to, embedded};
+pub use self::error::Error;
 use self::keeper::{Keeper, Lease};
 pub use self::watch::Watch;
 use crate::broadcast::Broadcast;
-use crate::broker::{AccessError, BrokerError, Cluster};
+use crate::broker::Cluster;
 use crate::bursts::Bursts;
 use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
-use crate::jetstream::{ConnectError, Jetstream};
+use crate::jetstream::Jetstream;
 use crate::lease::{Claim, Config, Family, Lease as Handle, LeaseView, Leases, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::slots::Settings;
 use crate::slots::brakes::Brakes;
-use crate::slots::buckets::{BootError, Buckets};
+use crate::slots::buckets::Buckets;
 use crate::slots::budgets::Budgets;
 use crate::slots::changes::Journals;
 use crate::slots::channels::Channels;
@@ -67,65 +69,6 @@ use crate::slots::secrets::Secrets;
 use crate::slots::status::Statuses;
 use crate::store::nats::Nats;
 use crate::store::{Bucket, OpenError, ReadConsistency, Store, sweep};
-
-/// Why a call failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The store gave no trustworthy answer. The unknown says whether a write may still be applied.
-    #[error(transparent)]
-    Unknown(#[from] Unknown),
-    /// An argument breaks a rule. The engine sent nothing.
-    #[error(transparent)]
-    BadArgument(#[from] BadArgument),
-    /// No broker answers, or it refuses the credentials.
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
-    /// The server is too old, or its version cannot be read.
-    #[error("nats-server {version}: version 2.15.1 or newer is needed, because earlier ones lose acknowledged writes")]
-    ServerVersion {
-        /// The server's version.
-        version: String,
-    },
-    /// The credentials or certificates cannot be read.
-    #[error(transparent)]
-    Access(#[from] AccessError),
-    /// The embedded broker did not start.
-    #[error(transparent)]
-    Broker(#[from] BrokerError),
-    /// Some buckets cannot be used.
-    #[error(transparent)]
-    Buckets(#[from] BootError),
-}
-
-impl Error {
-    /// Whether a retry may succeed without any other change: the broker did not answer, or has no quorum.
-    pub fn is_retriable(&self) -> bool {
-        match self {
-            Error::Unknown(_) | Error::Connect(ConnectError::Unreachable { .. }) => true,
-            Error::Buckets(error) => error.is_retriable(),
-            Error::BadArgument(_)
-            | Error::Connect(_)
-            | Error::ServerVersion { .. }
-            | Error::Access(_)
-            | Error::Broker(_) => false,
-        }
-    }
-}
-
-impl From<coordproto::answer::Error> for Error {
-    fn from(error: coordproto::answer::Error) -> Error {
-        match error {
-            coordproto::answer::Error::Unknown(unknown) => Error::Unknown(unknown),
-            coordproto::answer::Error::BadArgument(error) => Error::BadArgument(error),
-        }
-    }
-}
-
-impl From<OpenError> for Error {
-    fn from(error: OpenError) -> Error {
-        Error::Buckets(BootError { failed: vec![error] })
-    }
-}
 
 /// The answer to [`Coordination::acquire`].
 #[must_use = "a lease that is dropped is released"]

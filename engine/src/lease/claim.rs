@@ -9,7 +9,7 @@
 //! A seat's claim checks the protocol gate, and usually takes [two writes](super::two_writes). A lease with its own deadline
 //! reads the broker's clock. A claim that fails or is dropped takes its writes back; see [`rollback`](super::rollback).
 //!
-//! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/lease_claim.rs`.
+//! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: `claim/tests.rs`, `tests/src/cases/lease_claim.rs`.
 
 use std::io;
 use std::sync::Arc;
@@ -498,109 +498,4 @@ impl io::Write for Counted {
 }
 
 #[cfg(test)]
-mod tests {
-    use coordproto::answer::Cause;
-    use coordproto::key::Resource;
-    use coordproto::lease::PROTOCOL;
-    use futures_util::future::join;
-    use parking_lot::Mutex;
-
-    use super::*;
-    use crate::env::Env;
-    use crate::lease::{Config, Renew};
-    use crate::store::faulty::{Fault, Faulty, Verb};
-    use crate::store::memory::Memory;
-
-    #[test]
-    fn a_record_is_as_long_as_what_is_written_of_it() {
-        let bare = LeaseRecord {
-            resource: "seat:\u{e4}\"".into(),
-            owner: Some("n1:9f".into()),
-            epoch: None,
-            claim: None,
-            ttl_ms: 45_000,
-            protocol: PROTOCOL,
-            preferred: None,
-            meta: None,
-            acquired_at: None,
-        };
-        let full = LeaseRecord {
-            epoch: Some(u64::MAX),
-            claim: Some("0123456789abcdef".into()),
-            preferred: Some("n1".into()),
-            meta: Some(serde_json::json!({"said": ["\n", 1.5, null]})),
-            acquired_at: Some("2026-01-02T03:04:05.678Z".parse().unwrap()),
-            ..bare.clone()
-        };
-        for record in [bare, full] {
-            assert_eq!(encoded_len(&record), record.encode().len());
-        }
-    }
-
-    /// Without a leader, the record of a lapsed lease is neither released nor removed. The next tenure needs a token of its own,
-    /// because work under the last one may still write.
-    #[tokio::test(start_paused = true)]
-    async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
-        let env = Env::seeded(1);
-        let away = Arc::new(Mutex::new(false));
-        let is_away = away.clone();
-        let faults = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| match call.verb {
-            Verb::Put if *is_away.lock() => Fault::DropRequest,
-            _ => Fault::None,
-        });
-        let config = Config { replicas: 1, ..Config::default() };
-        let leases = Leases::open(env.clone(), &faults, &config).await.unwrap();
-        let ask = LeaseRequest::new(Resource::parse("seat:a").unwrap(), "n1:1", config.lease_ttl);
-        let Claim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is free") };
-        let epoch = lease.epoch();
-        *away.lock() = true;
-        env.sleep_until(lease.good_until()).await;
-        assert_eq!(leases.renew(&lease).await, Ok(Renew::Lost));
-        drop(lease);
-        *away.lock() = false;
-        assert!(leases.get(&ask.resource).await.unwrap().is_some(), "the record is still there");
-        let Claim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is the same owner's") };
-        assert_eq!(lease.epoch(), epoch + 1);
-    }
-
-    /// Slow followers can keep another write in process for longer than all rounds take.
-    #[tokio::test(start_paused = true)]
-    async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
-        let env = Env::seeded(1);
-        let (store, under_way) = (Memory::new(env.clone()), Arc::new(Mutex::new(0)));
-        let left = under_way.clone();
-        let faults = Faulty::new(store.clone(), env.clone(), move |call| {
-            let mut left = left.lock();
-            if call.verb != Verb::Put || !call.bucket.ends_with("leases") || *left == 0 {
-                return Fault::None;
-            }
-            *left -= 1;
-            Fault::InProcess
-        });
-        let config = Config { replicas: 1, ..Config::default() };
-        let rival = Leases::open(env.clone(), &store, &config).await.unwrap();
-        let leases = Leases::open(env.clone(), &faults, &config).await.unwrap();
-        let terms =
-            |name: &str, owner: &str| LeaseRequest::new(Resource::parse(name).unwrap(), owner, config.lease_ttl);
-
-        *under_way.lock() = 12;
-        assert!(matches!(leases.claim(&terms("seat:a", "n1:1")).await.unwrap(), Claim::Held(_)), "the rival gave up");
-        *under_way.lock() = 10_000;
-        let ask = terms("seat:b", "n2:1");
-        let later = async {
-            env.sleep(Duration::from_secs(4)).await;
-            rival.claim(&ask).await.unwrap()
-        };
-        let (told, won) = join(Box::pin(leases.claim(&terms("seat:b", "n1:1"))), later).await;
-        let Claim::Held(won) = won else { panic!("nobody holds it") };
-        let Claim::Refused(Refusal::Held { by, epoch }) = told.unwrap() else { panic!("the rival holds it") };
-        assert_eq!((by, epoch), ("n2:1".to_owned(), Some(won.epoch())));
-        let ask = terms("seat:c", "n1:1");
-        let by = leases.inner.bucket(&ask.resource).deadline();
-        let unknown = leases.claim(&ask).await.unwrap_err().unknown().cloned().expect("unknown");
-        assert_eq!(unknown.cause, Cause::Refused);
-        let late = env.now().since(by);
-        assert!(env.now() >= by && late < Duration::from_secs(1), "{late:?} past the deadline");
-        assert!(rival.get(&ask.resource).await.unwrap().is_none());
-    }
-}
+mod tests;

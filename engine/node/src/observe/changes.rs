@@ -244,8 +244,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn node_lost_after_a_quiet_hour_has_the_time_of_its_end() {
+        for is_bound in [false, true] {
+            Box::pin(node_is_lost(is_bound)).await;
+        }
+    }
+
+    async fn node_is_lost(is_bound: bool) {
         let store = Memory::new(Env::seeded(1));
         let (n1, n2) = (node(&store, "n1", 1).await, node(&store, "n2", 2).await);
+        if is_bound {
+            on!(&n1.0.plane, store => store.bind_seats(Duration::from_secs(900)).await).unwrap();
+        }
         let join = async |changes: &Changes, resource: &str| {
             on!(&changes.0.plane, store => match store.acquire(resource, Duration::from_secs(45)).await.unwrap() {
                 engine::Acquire::Held(lease) => Box::new(lease) as Box<dyn Send>,

@@ -82,3 +82,17 @@ pub(super) fn ask(deliveries: &[Delivery], bytes: usize) -> String {
     }
     parts.concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instructions_of_a_template_come_before_those_of_the_seat() {
+        let (desk, ada) =
+            (json!({"instructions": "Be kind."}), json!({"template": "desk", "instructions": "Be brief."}));
+        let company =
+            Company::read(&json!({"name": "Acme", "templates": {"desk": desk}, "roles": {"ada": ada}})).unwrap();
+        assert!(instructions(&company, "ada", &company.roles["ada"]).ends_with("is ada.\n\nBe kind.\n\nBe brief."));
+    }
+}

@@ -34,6 +34,16 @@ impl Files {
 }
 
 #[test]
+fn seat_ttl_below_four_lease_ttls_is_refused() {
+    let files = Files::new();
+    for (seconds, is_short) in [(179, true), (180, false)] {
+        files.write("a.toml", &format!("coordination.seat_ttl_seconds = {seconds}\n"));
+        let mistake = files.load(Some("a.toml")).err().unwrap_or_default();
+        assert_eq!(mistake.contains("at least 180: four times"), is_short, "{mistake}");
+    }
+}
+
+#[test]
 fn each_mistake_has_its_message() {
     let files = Files::new();
     files.write("empty", "\n");

@@ -76,7 +76,7 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
         Syntax::Toml => from_toml::build(&text),
     };
     let Builder { tree, mut flaws, .. } = built.map_err(|mut flaw| {
-        if flaw.too_large && (kind, syntax) == (Kind::Company, Syntax::Yaml) {
+        if flaw.too_large && (kind, syntax) == (Kind::Company, Syntax::Yaml) && text.contains("instructions") {
             flaw.rule += ". State shared instructions once, under templates.NAME, and give each seat template: NAME";
         }
         places::findings(&text, vec![flaw]).remove(0)

@@ -46,6 +46,16 @@ fn aliases_expand_up_to_the_limit_and_a_bomb_is_refused() {
     }
 }
 
+#[test]
+fn instructions_that_an_anchor_repeats_too_often_are_sent_to_a_template() {
+    let company = |seat: &str| {
+        let seats: String = (0..3000).map(|n| format!("  s{n}: {seat}\n")).collect();
+        format!("name: a\ntemplates:\n  desk: &desk {{instructions: {}}}\nroles:\n{seats}", "a".repeat(2000))
+    };
+    assert!(refusal(&company("*desk"), Format::Yaml).ends_with("give each seat template: NAME"));
+    assert_eq!(yaml(&company("{template: desk}"))["roles"]["s2999"], json!({"template": "desk"}));
+}
+
 /// Keys that are merged and then overridden add nothing to the size, and still cost time.
 #[test]
 fn merges_are_read_up_to_their_limit() {

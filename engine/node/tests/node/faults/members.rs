@@ -93,7 +93,6 @@ async fn frozen_node_is_shown(is_bound: bool) {
         fault(health, "node_silent").unwrap()["detail"].as_str().unwrap().contains("is not in the fleet's list")
     };
     nodes[0].until("it names n2 after its presence has ended", ROUTED, is_kept).await;
-    fleet_says(&nodes[0], "its lease ended").await;
 }
 
 /// The three servers of an external NATS are killed one after the other, and started again. Then one is stopped in order.

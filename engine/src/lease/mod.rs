@@ -225,7 +225,9 @@ impl<S: Store> Leases<S> {
     }
 
     /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that ended less
-    /// than their bucket's age ago. While seats are bound, an ended presence is left out within a lease TTL, which takes further requests.
+    /// than their bucket's age ago.
+    ///
+    /// While seats are bound, an ended presence is left out within a lease TTL. That takes further reads, and a write for an expired one.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.

@@ -18,9 +18,13 @@ use parking_lot::Mutex;
 use super::{Found, Inner, Leases, Listed, ROUNDS, contended};
 use crate::env::Instant;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+use crate::tasks;
 
 /// For how many tenures a process remembers a check. At the limit it forgets them all.
 const CHECKS_MAX: usize = 4096;
+
+/// How many presences one read of the names closes. After an outage, every node finds all of them expired.
+const CLOSES_MAX: usize = 2;
 
 /// The last check of a tenure: its number, and whether the tenure has ended. The claim that makes a check holds the lock.
 type Check = Arc<tokio::sync::Mutex<Option<(u64, Result<bool, Error>)>>>;
@@ -148,6 +152,21 @@ impl<B: Bucket> Inner<B> {
         Err(contended("close", &resource).into())
     }
 
+    /// Closes expired presences in the background. After an election, a new process would take them as live for another TTL.
+    fn close_some(&self, listed: &[Listed]) {
+        let expired = listed.iter().filter(|it| !it.found.live).filter_map(|it| Some((it, it.found.record.clone()?)));
+        for (Listed { resource, found, .. }, record) in
+            expired.filter(|(_, record)| record.owner.is_some()).take(CLOSES_MAX)
+        {
+            let (leases, resource, over) = (self.leases.clone(), resource.clone(), Expect::At(found.revision));
+            tasks::detach(async move {
+                if let Err(error) = leases.put(resource.key(), Write::Value(record.released().encode()), over).await {
+                    tracing::debug!(%resource, %error, "lapsed_lease_not_released");
+                }
+            });
+        }
+    }
+
     /// The names of the live presences in an index. It reads the records that were not live, and all once one may have ended.
     pub(super) async fn live_names(&self, index: &Index) -> Result<BTreeSet<String>, Unknown> {
         let (class, now, mut known) = (Class::node(), self.env.now(), self.presences.live.lock().clone());
@@ -164,7 +183,9 @@ impl<B: Bucket> Inner<B> {
             }
         }
         let read = self.leases.since(&class.filter(), &open, index.last_seq, self.leases.deadline()).await?;
-        for Listed { resource, found, .. } in self.judge_all(&class, read, index.clock).await? {
+        let listed = self.judge_all(&class, read, index.clock).await?;
+        self.close_some(&listed);
+        for Listed { resource, found, .. } in listed {
             let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
             live.extend(found.live.then(|| (resource.key().clone(), now + self.lease_ttl.min(left))));
         }

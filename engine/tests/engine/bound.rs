@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use coordproto::key::Filter;
+use coordproto::key::{Class, Filter};
 use engine::coordination::keeper::release_all;
 use engine::jiff::SignedDuration;
+use engine::lease::{Config, Leases};
 use engine::slots::buckets::Buckets;
 use engine::store::Bucket;
 use engine::store::faulty::{Fault, Faulty, Verb};
@@ -106,4 +107,16 @@ async fn wait_that_began_before_the_bind_ends_with_the_presence() {
     };
     seat.lost().await;
     assert_eq!(env.now(), presence.handle().good_until());
+}
+
+#[tokio::test(start_paused = true)]
+async fn presence_that_one_node_has_seen_expire_stays_ended_after_an_election() {
+    let (Pair { env, memory, links, nodes }, _presence, _) = Box::pin(bound(0)).await;
+    links[0].choose(|_| Fault::DropRequest);
+    env.sleep(TTL).await;
+    assert!(nodes[1].names("node").await.unwrap().is_empty());
+    env.sleep(SECOND).await;
+    memory.elect(SignedDuration::ZERO);
+    let new = Leases::open(env, &memory, &Config { prefix: "t".to_owned(), ..Config::default() }).await.unwrap();
+    assert!(new.names(&Class::node()).await.unwrap().is_empty());
 }

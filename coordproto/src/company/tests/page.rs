@@ -20,10 +20,12 @@ One document describes a company to every node: its seats, providers, MCP server
 - `${NAME}` in a value stands for a secret or an environment variable. Every revision keeps it verbatim, and a node resolves it
   where the value is used. `$${` stands for `${` itself.
 - An unknown key is refused. Keys that begin with `x-` are free for notes and YAML anchors, beside the fields of an object. In a map of
-  names, such as `roles`, an `x-` key is an ordinary name. Put templates at the top of the document.
+  names, such as `roles`, an `x-` key is an ordinary name. Put anchors at the top of the document.
+- Seats share long instructions through [`templates`](../operating/large-fleets.md#share-instructions-through-a-template).
 - The limits in the tables hold for a new document. A stored revision stays valid. [Limits](limits.md) has the others.
 - The API masks secrets in its replies. If a new document contains the mask, the secret stays unchanged.
-- A field of version 2 needs nodes newer than release 0.1.0. A fleet with an older node refuses the document, and names the node.
+- A field of version 2 needs nodes newer than release 0.1.0, and one of version 3 newer than 0.2.0. A fleet with an older node
+  refuses the document, and names the node.
 
 ## Example
 ";

@@ -18,7 +18,7 @@ use crate::control::Dependencies;
 use crate::http::Api;
 use crate::http::services::Services;
 use crate::local::Local;
-use crate::plane::Plane;
+use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seal::keeper::{self, Keeper};
 
@@ -82,6 +82,8 @@ pub(super) async fn boot(
     Box::pin(gate::wait(&site, &store, faults)).await;
     wait_for(api, "the leases of its earlier process");
     Box::pin(earlier::release(env, &deps.plane, &store)).await;
+    // A node without the setting logs the fleet's.
+    let seat_ttl = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl()));
     tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
     let announced = presence::announced(env, &about, &brokers, replicas);
     Ok(Booted { node, about, announced, has_api, by, deps, site, members, tasks, server, monitor })

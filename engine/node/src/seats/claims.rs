@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use engine::backoff::Backoff;
 use engine::env::Instant;
-use engine::lease::Refusal;
+use engine::lease::{LeaseState, Refusal};
 use engine::store::Store;
 use engine::{Acquire, Error, Lease, Request, tasks};
 
@@ -56,7 +56,10 @@ impl Claims {
 
 impl<S: Store> Host<S> {
     pub(super) fn may_claim(&self) -> bool {
-        self.has_settled() && !self.is_withdrawn() && !self.claims.is_halted
+        // A seat that is claimed under an ended presence is never bound.
+        let has_ended = |presence: engine::lease::Lease| presence.state(&self.deps.env) == LeaseState::Expired;
+        let is_absent = self.fleet.seat_ttl().is_some() && self.fleet.presence().is_some_and(has_ended);
+        self.has_settled() && !self.is_withdrawn() && !self.claims.is_halted && !is_absent
     }
 
     /// Claims the offered seats that fit this node's share, and returns the others.

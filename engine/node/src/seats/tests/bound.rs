@@ -50,3 +50,17 @@ async fn most_seats_of_a_dead_node_are_claimed_without_a_read() {
     fleet.shared(&[("n1", 600)], TTL + SWEEP).await;
     assert!(reads.lock().len() < 50, "{} reads for 300 seats", reads.lock().len());
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_whose_presence_has_ended_claims_no_seat_although_it_is_listed() {
+    let fleet = Fleet::new(1);
+    let n1 = fleet.start("n1").await;
+    on!(&n1.plane, store => store.bind_seats(TTL * 20).await).unwrap();
+    fleet.env.sleep(TTL).await;
+    // Its seat still works, so the record of the presence stays.
+    drop(n1.running.leave);
+    n1.running.presence.join().await;
+    fleet.apply(2);
+    fleet.env.sleep(TTL).await;
+    assert_eq!(fleet.work.begun.load(Ordering::Relaxed), 1);
+}

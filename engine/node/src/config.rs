@@ -285,7 +285,7 @@ impl<'a> Resolver<'a> {
 
     fn seat_ttl(&mut self, lease_ttl_seconds: u64) {
         let (key, least) = ("coordination.seat_ttl_seconds", lease_ttl_seconds * u64::from(Ages::FACTOR_MIN));
-        // The table of fields has checked that it is whole. A file may write it as 900.0.
+        // The table of fields allows only a whole number, also in the form 900.0.
         let Some(seconds) = self.added::<f64>(key).map(|seconds| seconds as u64) else { return };
         if seconds < least {
             self.refuse(key, format!("at least {least}: four times coordination.lease_ttl_seconds"));

@@ -92,7 +92,7 @@ async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
         rival.claim(&ask).await.unwrap()
     };
     let (told, won) = join(Box::pin(leases.claim(&terms("seat:b", "n1:1"))), later).await;
-    let Claim::Held(won) = won else { panic!("nobody holds it") };
+    let Claim::Held(won) = won else { panic!("the seat is free") };
     let Claim::Refused(Refusal::Held { by, epoch }) = told.unwrap() else { panic!("the rival holds it") };
     assert_eq!((by, epoch), ("n2:1".to_owned(), Some(won.epoch())));
     let ask = terms("seat:c", "n1:1");

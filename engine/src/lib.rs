@@ -67,6 +67,7 @@ mod meter;
 pub mod metrics;
 mod priority;
 pub mod safe_default;
+mod shared_check;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod sim;

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Class, Key, Resource};
@@ -17,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::{Found, Inner, Leases, Listed, ROUNDS, contended};
 use crate::env::Instant;
+use crate::shared_check::SharedCheck;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 use crate::tasks;
 
@@ -26,16 +26,14 @@ const CHECKS_MAX: usize = 4096;
 /// How many presences one read of the names closes. After an outage, every node finds all of them expired.
 const CLOSES_MAX: usize = 2;
 
-/// The last check of a tenure: its number, and whether the tenure has ended. The claim that makes a check holds the lock.
-type Check = Arc<tokio::sync::Mutex<Option<(u64, Result<bool, Error>)>>>;
+/// Whether a tenure has ended.
+type Check = Arc<SharedCheck<Result<bool, Error>>>;
 
 /// What a process knows about the presences of its fleet.
 #[derive(Default)]
 pub(super) struct Presences {
     /// By owner and fencing token.
     checks: Mutex<HashMap<(String, u64), Check>>,
-    /// How many checks have begun.
-    begun: AtomicU64,
     /// The live ones, each with the instant at which it may have ended.
     live: Mutex<BTreeMap<Key, Instant>>,
 }
@@ -115,22 +113,14 @@ impl<B: Bucket> Inner<B> {
     /// Whether the presence of a bound seat has ended for good. Concurrent calls share one check, which begins after them.
     pub(super) async fn has_closed(&self, seat: &Found) -> Result<bool, Error> {
         let Some((under, owner)) = seat.bound() else { return Ok(false) };
-        let Presences { checks, begun, .. } = &self.presences;
-        let (before, check) = (begun.load(Ordering::SeqCst), {
-            let mut checks = checks.lock();
+        let check = {
+            let mut checks = self.presences.checks.lock();
             if checks.len() >= CHECKS_MAX {
                 checks.clear();
             }
             checks.entry((owner.to_owned(), under.epoch)).or_default().clone()
-        });
-        let mut last = check.lock().await;
-        if let Some((number, has_ended)) = &*last
-            && (*number > before || matches!(has_ended, Ok(true)))
-        {
-            return has_ended.clone();
-        }
-        let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
-        last.insert((number, self.close((under, owner)).await)).1.clone()
+        };
+        check.run(|has_ended| matches!(has_ended, Ok(true)), || self.close((under, owner))).await
     }
 
     /// Writes a release over the presence if it has expired. A late renewal expects the same revision, so only one is stored.

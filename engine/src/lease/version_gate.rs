@@ -5,7 +5,6 @@
 //!
 //! Proof that no lease is missed: "The protocol gate" in `docs/internals/architecture.md`. Tests: `tests/src/cases/version_gate.rs`.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::{Inner, Leases};
 use crate::env::Instant;
+use crate::shared_check::SharedCheck;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 use crate::tasks;
@@ -64,10 +64,7 @@ pub(super) struct Gate {
     clear: Mutex<Option<Clear>>,
     /// When to try to retire `three_writes`, while that key is known to exist.
     retire_at: Mutex<Option<Instant>>,
-    /// How many checks have begun.
-    checks: AtomicU64,
-    /// The last check, with its number. The claim that makes a check holds the lock.
-    checked: tokio::sync::Mutex<Option<(u64, Result<Passage, Unknown>)>>,
+    check: SharedCheck<Result<Passage, Unknown>>,
 }
 
 /// When the requests were sent that found no older protocol.
@@ -90,8 +87,7 @@ impl Gate {
             three_writes: key_of(THREE_WRITES_PROTOCOL),
             clear: Mutex::new(None),
             retire_at: Mutex::new(None),
-            checks: AtomicU64::new(0),
-            checked: tokio::sync::Mutex::new(None),
+            check: SharedCheck::default(),
         }
     }
 }
@@ -125,17 +121,7 @@ impl<B: Bucket> Inner<B> {
         if self.gate.clear.lock().is_some_and(|clear| self.env.now().since(clear.checked) < CLEAR_FOR) {
             return Ok(Passage::TwoWrites);
         }
-        let before = self.gate.checks.load(Ordering::SeqCst);
-        let mut checked = self.gate.checked.lock().await;
-        if let Some((number, passage)) = &*checked
-            && *number > before
-        {
-            return passage.clone();
-        }
-        let number = self.gate.checks.fetch_add(1, Ordering::SeqCst) + 1;
-        let passage = self.check().await;
-        *checked = Some((number, passage.clone()));
-        passage
+        self.gate.check.run(|_| false, || self.check()).await
     }
 
     async fn check(self: &Arc<Self>) -> Result<Passage, Unknown> {

@@ -6,7 +6,7 @@ use super::tree;
 
 /// The modules of the engine, lowest layer first. Modules of one layer do not import each other.
 const ENGINE: [&[&str]; 7] = [
-    &["env", "input", "meter", "priority", "safe_default"],
+    &["env", "input", "meter", "priority", "safe_default", "shared_check"],
     &["backoff", "bursts", "clocks", "election", "tasks"],
     &["broker", "jetstream"],
     &["broadcast", "metrics"],

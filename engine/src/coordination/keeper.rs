@@ -240,7 +240,7 @@ impl<S: Store> Shared<S> {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
         let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
-        let (seat_ttl, mut kept) = (self.leases.seat_ttl(), self.kept.lock());
+        let (seat_ttl, jumped, mut kept) = (self.leases.seat_ttl(), self.leases.clock_jumped(), self.kept.lock());
         for (id, entry) in &mut kept.leases {
             // The `lost` of a seat may wait for a later time than its presence has.
             let presence_ends = entry.handle.has_seats().then(|| entry.handle.good_until());
@@ -264,6 +264,12 @@ impl<S: Store> Shared<S> {
             }
             if entry.under_way {
                 continue;
+            }
+            // The jump may have deleted a bound seat's record, and its planned renewal is minutes away.
+            if jumped.is_some_and(|seen| {
+                !entry.is_retry && entry.handle.presence().is_some() && entry.handle.written() < seen
+            }) {
+                entry.due = entry.due.min(now);
             }
             let is_doubtful = entry.handle.own_state(&self.env) == LeaseState::Doubtful;
             if entry.due <= now || is_doubtful {

@@ -34,7 +34,7 @@ pub use self::watch::Watch;
 use crate::broadcast::Broadcast;
 use crate::broker::Cluster;
 use crate::bursts::Bursts;
-use crate::clocks::Clocks;
+use crate::clocks::{Clocks, DRIFT};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
 use crate::lease::{Claim, Config, Family, Lease as Handle, LeaseView, Leases, Refusal};
@@ -458,7 +458,8 @@ impl<S: Store> Coordination<S> {
 
     /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a holder.
     pub fn seats_may_expire_early(&self) -> bool {
-        self.0.leases.may_expire_early()
+        let (now, ttl) = (self.0.env.now(), self.lease_ttl());
+        self.0.leases.clock_jumped().is_some_and(|seen| now.since(seen) < ttl + ttl / DRIFT)
     }
 
     /// Releases the leases of a class that another [owner](Coordination::owner) holds, and returns their number.

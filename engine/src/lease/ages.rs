@@ -8,11 +8,11 @@ use coordproto::key::Filter;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::Inner;
 use super::clock::Steps;
+use super::{Inner, Leases};
 use crate::clocks::{DRIFT, Reading};
 use crate::env::Instant;
-use crate::store::Bucket;
+use crate::store::{Bucket, Store};
 use crate::tasks;
 
 /// What the readings of the bucket `leases` have shown.
@@ -26,8 +26,17 @@ struct State {
     restarts: u64,
     /// Until when a holder may still work although its record is gone.
     early_until: Option<Instant>,
+    /// When the last jump ahead was seen.
+    jumped: Option<Instant>,
     /// The records up to this sequence have ended at this instant, and the broker may keep them.
     overdue: Option<(u64, Instant)>,
+}
+
+impl<S: Store> Leases<S> {
+    /// When this process last saw the leader's clock jump ahead.
+    pub(crate) fn clock_jumped(&self) -> Option<Instant> {
+        self.inner.ages.0.lock().jumped
+    }
 }
 
 impl<B: Bucket> Inner<B> {
@@ -56,7 +65,7 @@ impl<B: Bucket> Inner<B> {
             self.deadlines_of("node").jumped(reading.clock);
             // A bound seat whose record the jump has deleted had at most the jump's length left.
             let early = after(step.unsigned_abs().max(self.lease_ttl).min(self.age()));
-            state.early_until = state.early_until.max(Some(early));
+            (state.early_until, state.jumped) = (state.early_until.max(Some(early)), Some(now));
         }
         let is_future = |written| {
             let ahead = Span::at(written).ahead_of(reading.at(now));

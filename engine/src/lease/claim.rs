@@ -296,8 +296,11 @@ impl<B: Bucket> Attempt<'_, B> {
     async fn look_beside_the_gate(&mut self) -> Result<Seen, Unknown> {
         let (inner, resource) = (self.inner, &self.terms.resource);
         let mut passage = None;
-        // A seat that this process has seen has a counter, and probably a record.
-        if inner.gate.protocol > THREE_WRITES_PROTOCOL && inner.tenures.epoch(resource).is_none() {
+        // A seat that this process has seen has a counter, and probably a record. After a jump of the clock, only a record frees a seat.
+        if inner.gate.protocol > THREE_WRITES_PROTOCOL
+            && inner.tenures.epoch(resource).is_none()
+            && !inner.may_expire_early()
+        {
             if inner.guesses.is_awaited() {
                 // The first claim of a burst is one check ahead of the others, and finds the guess for them.
                 passage = Some(inner.passage().await?);

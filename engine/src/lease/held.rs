@@ -143,7 +143,7 @@ impl Lease {
     }
 
     /// When the last successful write of this record was sent.
-    pub(super) fn written(&self) -> Instant {
+    pub(crate) fn written(&self) -> Instant {
         self.0.last.lock().sent.at
     }
 

@@ -179,10 +179,6 @@ impl<S: Store> Leases<S> {
         self.inner.lease_ttl
     }
 
-    pub(crate) fn may_expire_early(&self) -> bool {
-        self.inner.may_expire_early()
-    }
-
     /// The live lease on a resource, or `None`. A claim under way does not count.
     ///
     /// # Errors

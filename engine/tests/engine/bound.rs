@@ -34,18 +34,25 @@ async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
     (pair, presence, seats)
 }
 
-#[tokio::test(start_paused = true)]
-async fn bound_seats_are_written_three_times_in_their_ttl() {
-    let ((pair, _presence, seats), writes) = (Box::pin(bound(100)).await, Arc::new(AtomicU32::new(0)));
-    pair.env.sleep(TTL * 20).await;
+/// Counts the writes of the keys with this start.
+fn count_writes(link: &Faulty<Memory>, start: &'static str) -> impl Fn() -> u32 + use<> {
+    let writes = Arc::new(AtomicU32::new(0));
     let counted = writes.clone();
-    pair.links[0].choose(move |call| {
-        counted.fetch_add((call.verb == Verb::Put).into(), Ordering::Relaxed);
+    link.choose(move |call| {
+        counted.fetch_add((call.verb == Verb::Put && call.about.starts_with(start)).into(), Ordering::Relaxed);
         Fault::None
     });
+    move || writes.load(Ordering::Relaxed)
+}
+
+#[tokio::test(start_paused = true)]
+async fn bound_seats_are_written_three_times_in_their_ttl() {
+    let (pair, _presence, seats) = Box::pin(bound(100)).await;
+    pair.env.sleep(TTL * 20).await;
+    let writes = count_writes(&pair.links[0], "");
     pair.env.sleep(TTL * 20).await;
     // The seats, the presence, and the protocol's key. A lease for each seat would take 6,080.
-    assert_eq!(writes.load(Ordering::Relaxed), 300 + 60 + 1);
+    assert_eq!(writes(), 300 + 60 + 1);
     assert!(seats.iter().all(Lease::is_held));
 }
 
@@ -119,4 +126,17 @@ async fn presence_that_one_node_has_seen_expire_stays_ended_after_an_election() 
     memory.elect(SignedDuration::ZERO);
     let new = Leases::open(env, &memory, &Config { prefix: "t".to_owned(), ..Config::default() }).await.unwrap();
     assert!(new.names(&Class::node()).await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_that_sees_the_clock_jump_renews_its_bound_seats_once() {
+    let (Pair { env, memory, links, nodes }, _presence, seats) = Box::pin(bound(5)).await;
+    nodes[0].names("node").await.unwrap();
+    let writes = count_writes(&links[0], "seat.");
+    memory.set_clock(SignedDuration::from_secs(300));
+    nodes[0].names("node").await.unwrap();
+    assert!(nodes[0].seats_may_expire_early());
+    env.sleep(TTL + SECOND).await;
+    assert_eq!((writes(), nodes[0].seats_may_expire_early()), (5, false));
+    assert!(seats.iter().all(Lease::is_held));
 }

@@ -19,6 +19,10 @@ fn plan(_: &Env, replicas: u8) -> Plan {
 
 /// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function.
 fn play(test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
+    play_on(plan, test, script);
+}
+
+fn play_on(plan: fn(&Env, u8) -> Plan, test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
     batch::serve(plan, async |world| {
         world.bring_up().await;
         script(world).await;
@@ -67,5 +71,18 @@ fn seat_without_a_store_after_a_suspension_ends_by_the_wall_clock() {
             world.sleep(SECOND * 100).await;
             world.until_held().await;
         }
+    });
+}
+
+#[test]
+fn placer_after_a_long_suspension_offers_bound_seats() {
+    let bound = |draws: &Env, replicas| Plan { seat_ttl: Some((SECOND * 900, 1)), ..plan(draws, replicas) };
+    play_on(bound, "placer_after_a_long_suspension_offers_bound_seats", async |world| {
+        for host in &world.hosts {
+            host.is_suspended.set(true);
+            host.stands_until.set(world.now() + SECOND * 400);
+        }
+        world.sleep(SECOND * 410).await;
+        world.until_held().await;
     });
 }

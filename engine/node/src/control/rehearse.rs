@@ -22,6 +22,9 @@ use crate::runtime::Applied;
 
 const REHEARSE: &str = "config.rehearse";
 
+/// The last version of a document that a node of any release is asked about, as in 0.2.0.
+const REHEARSED_BY_ALL: u32 = 2;
+
 /// How long the nodes have to answer about a small document.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
@@ -93,10 +96,15 @@ impl Control {
     /// Asks every live node whether it can apply a document. Nothing is written.
     ///
     /// # Errors
-    /// A document that breaks rules, or unknown when the live nodes cannot be listed.
+    /// A document that breaks rules or that a live node would not read whole, or unknown when the live nodes cannot be listed.
     pub async fn rehearse(&self, document: &Value) -> Result<Rehearsal, ActivateError> {
         let shared = &self.0;
         let company = accept(document)?;
+        // An older node would ignore a new field, and report what it then misses.
+        let version = coordproto::company::version(document);
+        if version > REHEARSED_BY_ALL {
+            shared.check_builds(version).await?;
+        }
         let content = Content::new("", document);
         let (body, within) = (seal_document(&shared.deps.keyring, &content)?, answer_within(&content));
         drop(content);

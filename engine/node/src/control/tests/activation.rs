@@ -215,6 +215,8 @@ async fn document_of_a_newer_version_is_refused_beside_older_builds() {
         node._presence.describe(json!({ crate::control::COMPANY_VERSION: 2 })).await.unwrap();
     }
     nodes[0].control.0.check_builds(2).await.unwrap();
+    let rehearsal = nodes[0].control.rehearse(&json!({"name": "Acme", "templates": {"desk": {}}})).await;
+    assert!(matches!(rehearsal, Err(ActivateError::OlderNodes(_))), "{rehearsal:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,6 +30,11 @@ use crate::window::{ByPeriod, Period, Window, Windows};
 pub struct Ceilings(ByPeriod<Option<NonZeroU64>>);
 
 impl Ceilings {
+    /// Whether every capped window has room for a token.
+    pub fn has_room(&self, usage: &Usage) -> bool {
+        Period::ALL.into_iter().all(|period| self.of(period).is_none_or(|ceiling| usage[period].spent < ceiling.get()))
+    }
+
     /// Reads ceilings from a setting: names of periods, and tokens.
     ///
     /// # Errors

@@ -485,6 +485,7 @@ contract! {
         a_lost_answer_costs_no_charge
         no_fault_counts_a_charge_twice
         an_abandoned_charge_is_counted_on_both_or_on_neither
+        has_room_sees_the_charge_of_another_process_and_writes_nothing
     }
     size_limits {
         where_even_a_marker_is_too_large_nothing_is_said

@@ -15,6 +15,7 @@
 mod company;
 mod counter;
 mod restamp;
+mod room;
 
 use std::future::Future;
 use std::sync::Arc;

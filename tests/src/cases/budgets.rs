@@ -529,3 +529,26 @@ pub async fn an_abandoned_charge_is_counted_on_both_or_on_neither<S: Store>(t: F
     .await;
     assert!((answered + 1..=65).contains(&counted), "{answered} were answered and {counted} counted");
 }
+
+/// A remembered record must not hide a later charge.
+pub async fn has_room_sees_the_charge_of_another_process_and_writes_nothing<S: Store>(t: Fixture<S>) {
+    let (counted, other, now) = (Counting::new(t.store.clone()), budgets(&t).await, windows(NOON));
+    let b = Budgets::open(&counted, &t.settings()).await.unwrap();
+    let both = caps(&[("day", 20)], &[("day", 10)]);
+    counted.take();
+    for (handle, tokens, rooms) in
+        [("ada", 0, [true; 2]), ("ada", 9, [true; 2]), ("ada", 1, [false, true]), ("eve", 10, [false; 2])]
+    {
+        other.post_charge(handle, tokens, &now).await.unwrap();
+        let found = join_all(["ada", "bob"].map(|handle| b.has_room(handle, &now, &both))).await;
+        assert_eq!(found, rooms.map(Ok), "after {tokens} tokens of {handle}");
+    }
+    assert_eq!(b.has_room("ada", &windows(TOMORROW), &both).await, Ok(true));
+    assert_eq!(counted.take().put, 0);
+    other.post_charge("bob", 3, &now).await.unwrap();
+    assert_eq!(b.post_charge("bob", 4, &now).await.unwrap().seat.day.spent, 7, "it remembered no record");
+
+    let (store, b) = faulty(&t).await;
+    store.choose(|_| Fault::DropRequest);
+    assert!(matches!(b.has_room("ada", &now, &both).await, Err(Error::Unknown(_))));
+}

@@ -450,9 +450,12 @@ async fn budgets(counted: &mut Counted, store: &Nats, settings: &Settings) {
     let later = at() + SignedDuration::from_secs(1);
     let refused = counted.of("turn a call away unmade", budgets.refuse("alpha", &windows, &caps, later)).await;
     assert!(refused.unwrap().is_some(), "it is full");
-    let room = Caps::default();
+    let high = Ceilings::parse([("day", 1_000)]).unwrap();
+    let room = Caps { org: high, seat: high };
     let refused = counted.of("find room on both", budgets.refuse("alpha", &windows, &room, later)).await;
     assert_eq!(refused.unwrap(), None);
+    let asked = counted.of("ask for room", budgets.has_room("alpha", &windows, &room)).await;
+    assert_eq!(asked, Ok(true));
     assert_eq!(counted.of("read both counters", budgets.used("alpha", &windows)).await.unwrap().org.day.spent, 121);
     for name in names().skip(2) {
         budgets.post_charge_seat(&name, 1, &windows).await.unwrap();

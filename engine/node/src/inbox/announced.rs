@@ -1,6 +1,6 @@
 //! Reads the deliveries that were announced since a holder emptied its inbox, without the inbox's index.
 //!
-//! A turn also needs the ledger and the seat's pause. For an only delivery, all three requests leave together and wake the
+//! A turn also needs the ledger, the seat's pause and its budgets. For an only delivery, all requests leave together and wake the
 //! brokers once. Tests: `inbox/tests/arrivals.rs`.
 
 use std::time::Duration;
@@ -9,17 +9,18 @@ use coordproto::answer::Error;
 use engine::slots::inbox::Front;
 use engine::slots::ledger::Worked;
 use engine::slots::pauses::Dispatch;
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join, join3};
 
 use super::Shared;
 use super::wake::Heard;
 use crate::plane::on;
+use crate::turn::shows_room;
 
 /// The most deliveries of one turn, and the most bytes of their records. One delivery may have more.
 pub(super) const DELIVERIES_MAX: usize = 32;
 pub(super) const BYTES_MAX: usize = 256 << 10;
 
-/// If the three requests take longer, the ledger and the pause are asked again. An operator may have acted meanwhile.
+/// If the requests take longer, only the delivery counts. An operator may have acted meanwhile.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
 
 /// The oldest deliveries of a seat, and what is known about them.
@@ -31,6 +32,8 @@ pub(super) struct Read {
     pub(super) worked: Option<Worked>,
     /// Whether the seat had no pause after all of them were stored. False if that is not known.
     pub(super) is_unpaused: bool,
+    /// The epoch of the company under which its budgets had room then.
+    pub(super) room_under: Option<u64>,
 }
 
 /// The deliveries after the revision `emptied`. `None` if the holder must read the index.
@@ -46,7 +49,11 @@ pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard
     let beside = OptionFuture::from(only.as_deref().map(|id| async move {
         on!(plane, store => join(store.ledger().worked(seat, &[id]), store.pauses().dispatch(seat)).await)
     }));
-    let (front, beside) = join(front, beside).await;
+    let room = async {
+        let applied = shared.runtime.current().filter(|_| only.is_some())?;
+        shows_room(&shared.env, plane, &applied.company, seat).await.then_some(applied.epoch)
+    };
+    let (front, beside, room_under) = join3(front, beside, room).await;
     let Some(front) = front? else { return Ok(None) };
     // A delivery without its announcement may be later than those answers.
     let is_only = matches!(&*front.letters, [letter] if Some(&letter.row.record.delivery.id) == only.as_ref());
@@ -55,5 +62,5 @@ pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard
         // The holder asks again, and waits for a leader.
         Some((Err(_), _)) | None => (None, false),
     };
-    Ok(Some(Read { front, is_first: true, worked, is_unpaused }))
+    Ok(Some(Read { front, is_first: true, worked, is_unpaused, room_under }))
 }

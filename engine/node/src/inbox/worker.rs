@@ -98,7 +98,7 @@ impl<'a> Worker<'a> {
 
         // 1. Read the oldest deliveries, and remove those that have an outcome.
         let losses = plane.broadcast().losses();
-        let Read { front: Front { letters, is_all, through, .. }, is_first, worked, is_unpaused } =
+        let Read { front: Front { letters, is_all, through, .. }, is_first, worked, is_unpaused, room_under } =
             self.read(losses).await?;
         let mut letters = self.without_worked(letters, worked).await?;
 
@@ -155,7 +155,7 @@ impl<'a> Worker<'a> {
         }
         let pace = Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last);
         if is_unpaused && is_current && cap.is_none() {
-            pace.saw_no_pause();
+            pace.saw_no_pause(room_under);
         }
         let ended = self.counted_attempt(agent, &deliveries, journal, &pace).await?;
 
@@ -224,7 +224,7 @@ impl<'a> Worker<'a> {
         }
         self.removals.flush().await;
         let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
-        Ok(Read { front: front?, is_first: false, worked: None, is_unpaused: false })
+        Ok(Read { front: front?, is_first: false, worked: None, is_unpaused: false, room_under: None })
     }
 
     fn next(&mut self, emptied: Option<Emptied>) -> Next {

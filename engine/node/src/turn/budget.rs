@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::company::Company;
-use coordproto::tally::{Ceilings, Usage};
 use coordproto::wait::Reason;
-use coordproto::window::{Period, Windows};
+use coordproto::window::Windows;
 use engine::env::{Env, Instant};
 use engine::slots::budgets::{Caps, Charge, ChargeError, FailsClosed, Round};
 use engine::{election, tasks};
@@ -21,6 +20,9 @@ use crate::plane::{Plane, SETTLE_WITHIN, on};
 
 /// A charge that takes longer is a sign of an outage.
 const SLOW: Duration = Duration::from_secs(1);
+
+/// How long a turn waits for the quick read of its budgets, and how long it relies on that.
+pub(super) const READ_WITHIN: Duration = Duration::from_millis(400);
 
 /// A seat that waits for its budget asks again much sooner. So after this time, the seat has left the node or is idle.
 const DOUBTED_FOR: Duration = Duration::from_secs(600);
@@ -53,7 +55,7 @@ pub(super) struct Budget<'a> {
     pub(super) seat: &'a str,
     pub(super) caps: Caps,
     pub(super) doubts: &'a Doubts,
-    /// Whether this attempt's last charge left room under every ceiling.
+    /// Whether this attempt's first read or last charge showed room under every ceiling.
     pub(super) left_room: AtomicBool,
 }
 
@@ -68,7 +70,7 @@ impl Budget<'_> {
     pub(super) async fn has_room(&self) -> Result<(), Stop> {
         // Without a ceiling, the read only shows that the next charge can be counted.
         let has_room = self.caps == Caps::default() || self.left_room.load(Ordering::Relaxed);
-        if has_room && self.doubts.is_empty() {
+        if self.doubts.is_empty() && (has_room || shows_room(self.env, self.plane, self.company, self.seat).await) {
             return Ok(());
         }
         let (windows, now) = self.windows()?;
@@ -95,7 +97,7 @@ impl Budget<'_> {
         let charge = charge.unwrap_or_else(|| Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()));
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
         let left_room = matches!(&round, Round::GoesOn(counters)
-            if has_room(&counters.org, &self.caps.org) && has_room(&counters.seat, &self.caps.seat));
+            if self.caps.org.has_room(&counters.org) && self.caps.seat.has_room(&counters.seat));
         self.left_room.store(left_room, Ordering::Relaxed);
         self.doubts.note(self.seat, !matches!(round, Round::Outage(_)), self.env.now());
         match round {
@@ -125,8 +127,18 @@ impl Drop for GoesOn {
     }
 }
 
-fn has_room(usage: &Usage, ceilings: &Ceilings) -> bool {
-    Period::ALL.into_iter().all(|period| ceilings.of(period).is_none_or(|ceiling| usage[period].spent < ceiling.get()))
+/// Whether a quick read shows room in the budgets of a seat. Otherwise its turn asks again, and waits for a leader.
+pub(crate) async fn shows_room(env: &Env, plane: &Plane, company: &Company, seat: &str) -> bool {
+    let Some(role) = company.roles.get(seat) else { return false };
+    let caps = Caps { org: company.budget, seat: role.budget };
+    if caps == Caps::default() {
+        return false;
+    }
+    let read = async {
+        let windows = Windows::at(plane.time(env), &company.time_zone)?;
+        on!(plane, store => store.budgets().has_room(seat, &windows, &caps).await)
+    };
+    matches!(env.within(env.now() + READ_WITHIN, Box::pin(read)).await, Ok(Ok(true)))
 }
 
 /// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.

@@ -32,6 +32,7 @@ use engine::tasks::{self, Task};
 use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 
+pub(crate) use self::budget::shows_room;
 use self::client::Client;
 use self::cooling::Cooling;
 use self::history::Histories;

@@ -27,6 +27,8 @@ struct State {
     is_in_burst: bool,
     /// Whether a read has found no pause of the seat, and the attempt has not waited since.
     is_unpaused: bool,
+    /// The epoch of the company whose budgets had room at that read.
+    room_under: Option<u64>,
 }
 
 /// A mark that is not stored yet. Drop it when it is.
@@ -62,9 +64,14 @@ impl<'a> Pace<'a> {
         self.state.borrow().is_in_burst
     }
 
-    /// The seat had no pause when its deliveries were read, a moment ago.
-    pub(crate) fn saw_no_pause(&self) {
-        self.state.send_modify(|state| state.is_unpaused = true);
+    /// The seat had no pause when its deliveries were read, a moment ago. Its budgets had room under the company of this epoch.
+    pub(crate) fn saw_no_pause(&self, room_under: Option<u64>) {
+        self.state.send_modify(|state| (state.is_unpaused, state.room_under) = (true, room_under));
+    }
+
+    /// Whether a turn under the company of this epoch may start without a read of its budgets.
+    pub(super) fn has_room_under(&self, epoch: u64) -> bool {
+        self.is_unpaused() && self.state.borrow().room_under == Some(epoch)
     }
 
     /// Whether the turn may start without a read of the seat's pause.

@@ -15,7 +15,7 @@ use engine::slots::budgets::Caps;
 use engine::slots::table::Row;
 use jiff::{SignedDuration, Timestamp};
 
-use super::budget::{Budget, Unanswered};
+use super::budget::{Budget, READ_WITHIN, Unanswered};
 use super::client::{NoAnswer, Provider, estimate};
 use super::conversation::{Conversation, ask, instructions};
 use super::refusals::may_be_tool_limit;
@@ -36,10 +36,11 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
     let caps = Caps { org: company.budget, seat: role.budget };
-    let budget =
-        Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room: false.into() };
+    let began = env.now();
     let past = shared.histories.take(env, plane, seat).await?;
     let mut tools = Toolbox::of(&shared.options.servers, applied, handle).await;
+    let left_room = (pace.has_room_under(applied.epoch) && env.now().since(began) < READ_WITHIN).into();
+    let budget = Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room };
     if shared.tool_limits.has(handle, applied.epoch) {
         tools.shorten();
     }

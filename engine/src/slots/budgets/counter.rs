@@ -14,6 +14,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::batch::Item;
 use coordproto::key::Key;
+use coordproto::listing::Version;
 use coordproto::record::budget::{BudgetRecord, Scope};
 use coordproto::tally::{Charged, charge_all};
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ use tokio::sync::oneshot;
 use super::company::Company;
 use crate::election;
 use crate::env::Instant;
+use crate::shared_check::SharedCheck;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, Write};
 use crate::tasks;
@@ -66,8 +68,9 @@ pub(super) struct Counter<B> {
     pub(super) company: Option<(Key, Arc<Company<B>>)>,
     /// The waiting charges of each record. Every entry has a running task.
     queues: Mutex<HashMap<Key, VecDeque<Waiting>>>,
-    /// The records as this process last wrote them. The next write replaces that version, and reads only after a conflict.
-    written: Mutex<HashMap<Key, Last>>,
+    /// The records as this process last saw them. The next write replaces that version, and reads only after a conflict.
+    seen: Mutex<HashMap<Key, Option<Last>>>,
+    pub(super) company_read: SharedCheck<Result<Option<Version>, Unknown>>,
 }
 
 impl<B: Bucket> Counter<B> {
@@ -80,7 +83,14 @@ impl<B: Bucket> Counter<B> {
 
     /// Combines at most `most` charges of this process in one write.
     pub(super) fn uncombined(bucket: B, most: usize) -> Counter<B> {
-        Counter { bucket, most, company: None, queues: Mutex::default(), written: Mutex::default() }
+        Counter {
+            bucket,
+            most,
+            company: None,
+            queues: Mutex::default(),
+            seen: Mutex::default(),
+            company_read: SharedCheck::default(),
+        }
     }
 
     /// Counts a charge once. Drops it if the caller is gone before the write.
@@ -136,10 +146,10 @@ impl<B: Bucket> Counter<B> {
         {
             return counted.count(items).await;
         }
-        let remembered = self.written.lock().get(key).cloned();
+        let remembered = self.seen.lock().get(key).cloned();
         // A refusal may write nothing. It then relies on the version, which must be current.
         let begin = match remembered {
-            Some(last) if !items.iter().any(Item::is_refusal) => Begin::Found(Some(last)),
+            Some(last) if !items.iter().any(Item::is_refusal) => Begin::Found(last),
             _ => Begin::Reading,
         };
         let until = election::deadline(self.bucket.env().now() + CHARGE_WITHIN);
@@ -153,17 +163,38 @@ impl<B: Bucket> Counter<B> {
         });
         let (answers, left) = counted.await.map_err(|error| unwritten(key, error))?;
         if let Some(last) = left.last(&self.bucket) {
-            let mut written = self.written.lock();
-            if let Some(earlier) = written.get_mut(key) {
-                *earlier = last;
-            } else {
-                if written.len() >= REMEMBERED {
-                    written.clear();
-                }
-                written.insert(key.clone(), last);
-            }
+            self.remember(key, Some(last));
         }
         Ok(answers)
+    }
+
+    /// A record as the leader has it. A probe confirms the remembered one.
+    pub(super) async fn current(&self, key: &Key) -> Result<Option<Version>, Unknown> {
+        let (remembered, by) = (self.seen.lock().get(key).cloned(), self.bucket.deadline());
+        if let Some(version) =
+            remembered.filter(|_| !election::needs_quorum()).map(|last| last.map(|last| last.version))
+            && self.bucket.revision(key, by).await? == version.as_ref().map_or(0, |version| version.revision)
+        {
+            return Ok(version);
+        }
+        let found = self.bucket.find(key, by).await?;
+        // An unreadable record would fail every later charge, also after its repair.
+        if record(found.as_ref().and_then(|last| last.version.value.as_ref())).is_ok() {
+            self.remember(key, found.clone());
+        }
+        Ok(found.map(|last| last.version))
+    }
+
+    fn remember(&self, key: &Key, last: Option<Last>) {
+        let mut seen = self.seen.lock();
+        if let Some(earlier) = seen.get_mut(key) {
+            *earlier = last;
+        } else {
+            if seen.len() >= REMEMBERED {
+                seen.clear();
+            }
+            seen.insert(key.clone(), last);
+        }
     }
 }
 

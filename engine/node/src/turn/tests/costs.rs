@@ -1,6 +1,7 @@
 //! The requests of a whole turn, and what rides in a burst. `tests/costs.txt` has the rows.
 
 use coordproto::record::outcome::End;
+use coordproto::window::Windows;
 use engine::store::faulty::Verb;
 use parking_lot::Mutex;
 
@@ -79,6 +80,26 @@ async fn announced_delivery_starts_no_turn_after_a_pause_that_the_node_has_not_h
     fleet.send(&["second"]).await;
     fleet.until("the seat waits", || holder.waits.of("ada").is_some()).await;
     assert_eq!(provider.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn turn_reads_only_capped_budgets_and_sees_the_charge_of_another_node() {
+    for scope in ["", "/roles/ada"] {
+        let (fleet, provider) = (Fleet::new(), model().await);
+        let mut company = company(&provider.url);
+        company.pointer_mut(scope).unwrap()["budget"] = json!({"month": 1_000_000});
+        let (holder, plane) = (fleet.holder(1, &company).await, fleet.plane("sender").await);
+        turn(&fleet, &plane, "first", "wait").await;
+        let requests = turn(&fleet, &plane, "second", "wait").await;
+        let reads = requests.iter().filter(|(verb, bucket, _)| *verb == Verb::Read && bucket.ends_with("budgets"));
+        assert_eq!(reads.count(), 1, "only the capped scope: {requests:?}");
+
+        let windows = Windows::at(fleet.env.wall(), &company_of(&holder.node.runtime).company.time_zone).unwrap();
+        on!(&plane, store => store.budgets().post_charge("ada", 1_000_000, &windows).await).unwrap();
+        fleet.send(&["third"]).await;
+        holder.waits_for(&fleet, Reason::Budget).await;
+        assert_eq!(provider.requests().len(), 2);
+    }
 }
 
 #[tokio::test]

@@ -5,11 +5,13 @@
 
 mod duration;
 mod filter;
+mod json;
 mod number;
 mod text;
 
 pub use duration::{capped_duration, duration};
 pub use filter::{LogFilter, log_filter};
+pub use json::json_text;
 pub use number::{bytes, count, size};
 pub use text::{Unreadable, secret, text, trimmed, trimmed_if_one_line, value};
 

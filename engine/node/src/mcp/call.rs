@@ -20,7 +20,7 @@ use super::own::name_of;
 use super::{Servers, content};
 
 /// The longest result that the model reads. A longer one would fill its context.
-const RESULT_BYTES_MAX: usize = 64 << 10;
+pub(super) const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// rmcp makes up these errors for a call whose session ended. They look like answers of the server.
 const SESSION_ENDED: [&str; 2] =

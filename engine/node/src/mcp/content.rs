@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use super::call::RESULT_BYTES_MAX;
 use super::message::BEGINNING;
 
 /// The texts and links of a result, with a note for each part that a model cannot read as text.
@@ -12,11 +13,25 @@ pub(super) fn text(result: &Value) -> String {
         _ => &[],
     };
     let mut texts: Vec<String> = parts.iter().map(part).collect();
-    // A server that sends both repeats the structure in a text.
-    let has_text = parts.iter().any(|part| part["type"] == "text" && part["text"] != "");
-    let structure = result.get("structuredContent").filter(|_| !has_text);
+    let structure = result.get("structuredContent").filter(|structure| !is_repeated(structure, &texts));
     texts.extend(structure.map(|whole| whole[BEGINNING].as_str().map_or_else(|| whole.to_string(), str::to_owned)));
     texts.join("\n")
+}
+
+/// Whether the texts already say what the structure has. Python's SDK puts a plain value or a list under the key `result`.
+fn is_repeated(structure: &Value, texts: &[String]) -> bool {
+    let says = |text: &String, value: &Value| {
+        // The model reads only the beginning of a long text, and its parsed form takes many times its size.
+        value == text
+            || text.len() > RESULT_BYTES_MAX
+            || serde_json::from_str::<Value>(text).is_ok_and(|read| read == *value)
+    };
+    let wrapped = structure.as_object().filter(|members| members.len() == 1).and_then(|members| members.get("result"));
+    let items = wrapped.and_then(Value::as_array).filter(|items| !items.is_empty() && items.len() == texts.len());
+    texts
+        .iter()
+        .any(|text| structure.is_null() || says(text, structure) || wrapped.is_some_and(|value| says(text, value)))
+        || items.is_some_and(|items| texts.iter().zip(items).all(|(text, item)| says(text, item)))
 }
 
 fn part(part: &Value) -> String {
@@ -41,10 +56,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn structured_content_stands_in_for_a_missing_text() {
+    fn structured_content_follows_unless_a_text_repeats_it() {
         let with = |content: Value| text(&json!({"content": content, "structuredContent": {"n": 7}}));
         assert_eq!(with(json!([])), r#"{"n":7}"#);
         assert_eq!(with(json!([{"type": "audio"}])), "[audio left out]\n{\"n\":7}");
-        assert_eq!(with(json!([{"type": "text", "text": "seven"}])), "seven");
+        assert_eq!(with(json!([{"type": "text", "text": "seven"}])), "seven\n{\"n\":7}");
+        for (texts, structure) in [
+            (&["{\n  \"n\": 7\n}"][..], json!({"n": 7})),
+            (&["seven"], json!({"result": "seven"})),
+            (&["7", "a"], json!({"result": [7, "a"]})),
+            (&["seven"], Value::Null),
+        ] {
+            let content = Value::from_iter(texts.iter().map(|text| json!({"type": "text", "text": text})));
+            assert_eq!(text(&json!({"content": content, "structuredContent": structure})), texts.join("\n"));
+        }
     }
 }

@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::message::Message;
+use super::readable::readable;
 
 /// Gives rmcp whole lines. An error takes the place of an answer above a limit.
 pub(super) struct Lines<R> {
@@ -36,8 +37,8 @@ impl<R> Lines<R> {
             }
             if part.ends_with(b"\n") {
                 self.is_refused = false;
-                if let Ok(mut line) = std::mem::take(&mut self.line).finish() {
-                    lines.append(&mut line);
+                if let Ok(line) = std::mem::take(&mut self.line).finish() {
+                    lines.extend_from_slice(readable(&line).as_bytes());
                     lines.push(b'\n');
                 }
             }

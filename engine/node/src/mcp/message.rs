@@ -36,6 +36,8 @@ const ID_BYTES: usize = 256;
 pub(super) enum Excess {
     Bytes,
     Values,
+    /// It is no JSON that rmcp can read.
+    Syntax,
 }
 
 impl Excess {
@@ -44,12 +46,15 @@ impl Excess {
         match self {
             Excess::Bytes => 41_301,
             Excess::Values => 41_302,
+            Excess::Syntax => 41_303,
         }
     }
 
     /// The limit that an error with this code and message stands for.
     pub(super) fn of_error(code: i32, message: &str) -> Option<Excess> {
-        [Excess::Bytes, Excess::Values].into_iter().find(|excess| excess.code() == code && message == STAND_IN)
+        [Excess::Bytes, Excess::Values, Excess::Syntax]
+            .into_iter()
+            .find(|excess| excess.code() == code && message == STAND_IN)
     }
 
     /// The answer that ends the request with this id, which is JSON.
@@ -63,6 +68,7 @@ impl fmt::Display for Excess {
         match self {
             Excess::Bytes => write!(f, "is above the limit of {} MiB", BYTES_MAX >> 20),
             Excess::Values => write!(f, "is above the limit of {VALUES_MAX} JSON values"),
+            Excess::Syntax => write!(f, "is no MCP message"),
         }
     }
 }

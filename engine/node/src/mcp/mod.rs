@@ -14,6 +14,7 @@ mod lines;
 mod message;
 mod output;
 mod own;
+mod readable;
 mod remote;
 mod server;
 mod spec;

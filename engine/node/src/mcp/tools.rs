@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::record::status::cut;
 use jiff::Timestamp;
 use rmcp::model::Tool;
 use tokio::sync::watch;
@@ -14,6 +15,9 @@ use crate::runtime::Applied;
 
 /// Covers the end of a server's old process, and the start of its new one.
 const RESTART_WITHIN: Duration = START_WITHIN.saturating_add(Duration::from_secs(15));
+
+/// The longest instructions of a server. Every request pays for them.
+const INSTRUCTIONS_BYTES_MAX: usize = 8 << 10;
 
 /// The connections to the servers that run, by the names of their rows. Every change of a row is a change here too.
 pub(super) type Clients = watch::Sender<BTreeMap<String, Client>>;
@@ -35,6 +39,8 @@ pub(crate) struct Serving {
     /// The name of its row.
     pub(crate) row: String,
     pub(crate) tools: Arc<[Tool]>,
+    /// What it says about their use.
+    pub(crate) instructions: Option<String>,
 }
 
 impl Servers {
@@ -54,7 +60,10 @@ impl Servers {
             let is_shared = applied.company.mcp_servers.get(&server).is_some_and(|server| server.shared);
             let row = if is_shared { server.clone() } else { format!("{seat}/{server}") };
             if let Some(client) = self.listed(&row).await {
-                all.push(Ok(Serving { server, row, tools: client.tools }));
+                let instructions = client.peer.peer_info().and_then(|about| {
+                    Some(cut(about.instructions.as_ref()?.trim(), INSTRUCTIONS_BYTES_MAX).into_owned())
+                });
+                all.push(Ok(Serving { server, row, tools: client.tools, instructions }));
                 continue;
             }
             let (why, since) = match self.0.rows.borrow().get(&row) {

@@ -8,6 +8,9 @@ use reqwest::{ClientBuilder, NoProxy, Proxy, RequestBuilder, Response};
 /// The hosts that mean this machine, as in `NO_PROXY`.
 const THIS_MACHINE: &str = "localhost,localhost.,127.0.0.0/8,0.0.0.0,::1,::,::ffff:127.0.0.0/104";
 
+/// Some firewalls refuse a request without one.
+const USER_AGENT: &str = concat!("crewlet/", env!("CARGO_PKG_VERSION"));
+
 /// A client that follows `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY` within that rule.
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
@@ -20,7 +23,7 @@ pub(crate) fn client() -> ClientBuilder {
     let setting = "HTTPS_PROXY or ALL_PROXY";
     let url =
         first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]).inspect(|url| _ = check_scheme(setting, url));
-    with_proxy(reqwest::Client::builder().no_proxy(), setting, url.map(Proxy::https))
+    with_proxy(reqwest::Client::builder().no_proxy().user_agent(USER_AGENT), setting, url.map(Proxy::https))
 }
 
 /// As [`client`], and it follows `HTTP_PROXY` too. Plain requests bypass a proxy that cannot work.

@@ -48,8 +48,11 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
     let turn = Remembered::turn_of(deliveries);
-    let mut conversation =
-        Conversation::new(instructions(company, handle, role), past.record.before(turn.as_deref()), deliveries);
+    let mut conversation = Conversation::new(
+        instructions(company, handle, role) + &tools.advice,
+        past.record.before(turn.as_deref()),
+        deliveries,
+    );
     let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
     let (mut size, mut refusal_of_all_tools) = (Size::default(), None);
     let outcome = loop {

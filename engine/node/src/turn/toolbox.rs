@@ -24,6 +24,8 @@ pub(super) struct Toolbox {
     named: BTreeMap<String, (Target, bool)>,
     /// The tools, as a request lists them.
     pub(super) offered: Vec<Value>,
+    /// What their servers say about them, to follow the instructions of the seat.
+    pub(super) advice: String,
     /// What [`Toolbox::shorten`] has taken from `offered`.
     withheld: Vec<Value>,
     /// The tools above [`OFFERED_MAX`], as `SERVER/TOOL`.
@@ -54,15 +56,18 @@ impl Toolbox {
         // The node's own tool comes first, so that the limit never leaves it out.
         let mut offered = Vec::from_iter(channels::tool::offered(company, seat));
         let (mut named, mut missing) = (BTreeMap::new(), Vec::new());
-        let (mut above_limit, mut unknown) = (Vec::new(), Vec::new());
+        let (mut above_limit, mut unknown, mut advice) = (Vec::new(), Vec::new(), String::new());
         for serving in servers.serving(applied, seat, &chosen).await {
-            let Serving { server, row, tools } = match serving {
+            let Serving { server, row, tools, instructions } = match serving {
                 Ok(serving) => serving,
                 Err(server) => {
                     missing.push(server);
                     continue;
                 }
             };
+            if let Some(text) = instructions.filter(|text| !text.is_empty()) {
+                advice += &format!("\n\nThe server {server} says about its tools:\n{text}");
+            }
             let within = Duration::from_secs(company.mcp_servers[&server].timeout_seconds);
             let listed: Vec<&str> = tools.iter().map(|tool| &*tool.name).collect();
             unknown.extend(
@@ -87,7 +92,7 @@ impl Toolbox {
         if servers.is_news(seat, unknown.clone()) && !unknown.is_empty() {
             tracing::warn!(seat, tools = unknown.join(", "), "chosen_tools_unknown");
         }
-        Toolbox { servers: servers.clone(), named, offered, withheld: Vec::new(), above_limit, missing }
+        Toolbox { servers: servers.clone(), named, offered, advice, withheld: Vec::new(), above_limit, missing }
     }
 
     /// Offers only the first [`OFFERED_MAX`] tools, and returns whether there were more. The others stay callable: an earlier

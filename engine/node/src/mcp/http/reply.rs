@@ -2,6 +2,7 @@
 //!
 //! Tests: `turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
 
+use coordproto::input::json_text;
 use futures_util::{StreamExt, stream};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Response, StatusCode};
@@ -13,6 +14,7 @@ use rmcp::transport::streamable_http_client::{SseError, StreamableHttpPostRespon
 use super::{Fault, Http};
 use crate::mcp::events::Events;
 use crate::mcp::message::Message;
+use crate::mcp::readable::readable;
 
 impl Http {
     /// Reads the reply to a POST. `request` is the id of the request that it carried, as JSON.
@@ -54,7 +56,7 @@ impl Http {
         }
         let kept =
             message.finish().map_err(|excess| Fault { why: format!("its answer {excess}"), may_have_run: true })?;
-        serde_json::from_slice(&kept).map_err(|_| Fault::unreadable())
+        serde_json::from_str(&json_text(&kept)).map_err(|_| Fault::unreadable())
     }
 }
 
@@ -77,7 +79,11 @@ fn events(response: Response, request: Option<String>) -> BoxedSseResponse {
         let (mut response, mut events) = open?;
         Some(match response.chunk().await.transpose()? {
             Ok(bytes) => {
-                let read: Vec<_> = events.feed(&bytes).into_iter().map(Ok).collect();
+                let mut read = events.feed(&bytes);
+                for data in read.iter_mut().flat_map(|event| &mut event.data) {
+                    *data = readable(data.as_bytes()).into_owned();
+                }
+                let read: Vec<_> = read.into_iter().map(Ok).collect();
                 (read, (!events.has_ended()).then_some((response, events)))
             }
             // rmcp logs this error.

@@ -46,7 +46,7 @@ fn large_structure_leaves_its_beginning_as_a_text() {
     let read = content::text(&result(&format!(r#""content": [], "structuredContent": {{"rows": {rows}}}"#)));
     assert!(read.starts_with(r#"{"rows":[{"n":1,"s":"é,]"},{"n":1,"#) && read.len() > 64 << 10, "{read:.99}");
     let both = result(&format!(r#""structuredContent": {rows}, "content": [{{"type": "text", "text": "said"}}]"#));
-    assert_eq!(content::text(&both), "said");
+    assert!(content::text(&both).starts_with("said\n[{\"n\":1,"));
 }
 
 #[test]

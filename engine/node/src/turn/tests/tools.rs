@@ -2,6 +2,7 @@
 
 mod http;
 mod stdio;
+mod texts;
 
 use std::io;
 

@@ -13,26 +13,45 @@ const BRANCHES: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
     let mut top = schema.clone();
     let mut properties = top.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
-    for keyword in BRANCHES {
-        let Some(Value::Array(branches)) = top.remove(keyword) else { continue };
-        let (mut offered, mut seen) = (BTreeMap::<&String, Vec<&Value>>::new(), BTreeSet::new());
-        for (name, property) in branches.iter().filter_map(|branch| branch["properties"].as_object()).flatten() {
-            if seen.insert((name, property.to_string())) {
-                offered.entry(name).or_default().push(property);
-            }
-        }
-        for (name, each) in offered {
-            properties
-                .entry(name)
-                .or_insert_with(|| if let [one] = each[..] { one.clone() } else { json!({"anyOf": each}) });
+    let (mut offered, mut seen) = (BTreeMap::<&String, Vec<&Value>>::new(), BTreeSet::new());
+    for (name, property) in
+        branches(schema).into_iter().filter_map(|branch| branch.get("properties")?.as_object()).flatten()
+    {
+        if seen.insert((name, property.to_string())) {
+            offered.entry(name).or_default().push(property);
         }
     }
-    top.retain(|keyword, value| !value.is_null() && !matches!(&**keyword, "enum" | "not"));
+    for (name, each) in offered {
+        properties
+            .entry(name)
+            .or_insert_with(|| if let [one] = each[..] { one.clone() } else { json!({"anyOf": each}) });
+    }
+    top.retain(|keyword, value| {
+        !value.is_null() && !BRANCHES.contains(&&**keyword) && !matches!(&**keyword, "$ref" | "enum" | "not")
+    });
     top.insert("type".to_owned(), "object".into());
     top.insert("properties".to_owned(), properties.into());
     let mut top = Value::Object(top);
     add_items(&mut top);
     top
+}
+
+/// A schema and those that it consists of, through alternatives and local references. Each comes once.
+fn branches(schema: &Map<String, Value>) -> Vec<&Map<String, Value>> {
+    let (mut all, mut seen, mut next) = (vec![schema], BTreeSet::new(), 0);
+    while let Some(&branch) = all.get(next) {
+        let listed = BRANCHES.iter().filter_map(|keyword| branch.get(*keyword)?.as_array()).flatten();
+        let named = branch.get("$ref").and_then(|reference| {
+            let path = reference.as_str()?.strip_prefix("#/")?;
+            let (first, rest) = path.split_at(path.find('/')?);
+            schema.get(first)?.pointer(rest)
+        });
+        all.extend(
+            listed.chain(named).filter_map(Value::as_object).filter(|part| seen.insert(std::ptr::from_ref(*part))),
+        );
+        next += 1;
+    }
+    all
 }
 
 fn add_items(schema: &mut Value) {
@@ -88,6 +107,17 @@ mod tests {
         let each: Vec<Value> = (0..20_000).map(|nth| json!({"const": nth})).collect();
         let branches: Vec<Value> = each.iter().map(|one| json!({"properties": {"by": one}})).collect();
         assert!(of(&json!({"oneOf": branches}))["properties"]["by"] == json!({"anyOf": each}));
+    }
+
+    #[test]
+    fn references_at_the_top_give_their_properties_also_in_a_cycle() {
+        let either = json!({"oneOf": [{"$ref": "#/$defs/Id"}, {"$ref": "#/$defs/Name"}, {"$ref": "#/$defs/Gone"}]});
+        let name = json!({"properties": {"name": {}}, "allOf": [{"$ref": "#/$defs/Either"}]});
+        let defs = json!({"Either": either, "Id": {"properties": {"id": {}}}, "Name": name});
+        for mut schema in [either, json!({"$ref": "#/$defs/Either"})] {
+            schema["$defs"] = defs.clone();
+            assert_eq!(of(&schema), json!({"type": "object", "properties": {"id": {}, "name": {}}, "$defs": defs}));
+        }
     }
 
     #[test]

@@ -49,6 +49,9 @@ pub struct Company {
     /// Only the roles that differ from the default.
     #[serde(skip)]
     pub(super) agents: BTreeMap<String, Agent>,
+    /// Each `events`, by integration.
+    #[serde(skip)]
+    events: BTreeMap<String, Vec<String>>,
     /// Each `register.body`, by integration.
     #[serde(skip)]
     pub(super) register_bodies: BTreeMap<String, Map<String, Value>>,
@@ -266,6 +269,9 @@ impl Company {
             }
         }
         for (name, integration) in sound["integrations"].as_object().into_iter().flatten() {
+            if integration["events"].is_array() {
+                company.events.insert(name.clone(), Vec::deserialize(&integration["events"])?);
+            }
             if let Some(body) = integration["register"]["body"].as_object() {
                 company.register_bodies.insert(name.clone(), body.clone());
             }
@@ -294,6 +300,11 @@ impl Company {
     /// What a seat's agent is to do: the instructions of its template, and then its own.
     pub fn instructions(&self, handle: &str) -> impl Iterator<Item = &str> {
         [self.template(handle), self.roles.get(handle)].into_iter().filter_map(|role| role?.instructions.as_deref())
+    }
+
+    /// The events that an integration takes. `None` if it names none, and takes all.
+    pub fn events(&self, integration: &str) -> Option<&[String]> {
+        self.events.get(integration).map(Vec::as_slice)
     }
 
     /// The `register.body` of an integration.

@@ -116,6 +116,10 @@ const INTEGRATION: Shape = Shape::Fields(&[
     ),
     field("register", REGISTER, "Lets the fleet register the webhook at the sender. Without it, enter the URL there."),
     field("scheme", SCHEME, "How the sender signs. github by default.").since(2),
+    field("events", Shape::List(&FREE), "The events that start a turn, such as push or issues.opened. All by default.")
+        .most(ITEMS_MAX)
+        .each(LINE_CHARS_MAX)
+        .since(3),
 ]);
 
 const SCHEME: Shape = Shape::OneOf(&["github", "jira", "gitlab", "shopify", "stripe", "slack", "standard_webhooks"]);

@@ -36,12 +36,23 @@ pub struct Posted {
     /// A body that is not UTF-8, in base64. The hook's `body` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
+    /// Whether its `Content-Type` names a URL-encoded form.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_form: bool,
 }
 
 impl From<Hook> for Posted {
     fn from(hook: Hook) -> Posted {
         let signed_prefix = String::new();
-        Posted { hook, event: None, signed_prefix, base64_key: false, token_proof: None, body_base64: None }
+        Posted {
+            hook,
+            event: None,
+            signed_prefix,
+            base64_key: false,
+            token_proof: None,
+            body_base64: None,
+            is_form: false,
+        }
     }
 }
 

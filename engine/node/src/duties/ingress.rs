@@ -19,6 +19,7 @@ use futures_util::future::{join_all, try_join_all};
 use self::retries::Judged;
 use super::{Duty, Parts, is_current};
 use crate::inbox::intake::body::Body;
+use crate::inbox::intake::filter::is_wanted;
 use crate::inbox::intake::proof::recipient;
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
 use crate::local::payload::{SkipReason, TriggerSkipped};
@@ -120,6 +121,7 @@ async fn handle(parts: &Parts, applied: &Applied, rows: &[Row<Posted>]) -> Resul
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
         let reason = match valid(hook, is_first)? {
+            Some(true) if !is_wanted(&applied.company, &row.record, &one.text) => Some(SkipReason::Filtered),
             Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
             Some(false) => {
                 tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
@@ -169,7 +171,7 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
     };
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
-    Ok(Verified { row, seat, text: body.text().into_owned() })
+    Ok(Verified { row, seat, text: body.readable(row.record.is_form).into_owned() })
 }
 
 /// Puts a verified webhook into the inbox of its seat.

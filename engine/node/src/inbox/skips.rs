@@ -34,6 +34,7 @@ impl Skips {
             SkipReason::Worked => "its id has an outcome",
             SkipReason::DeadLetter => "its id is a dead letter whose tools ran",
             SkipReason::NoChannel => "no open channel allows it",
+            SkipReason::Filtered => "its integration does not take this event",
         };
         let row = EventRow {
             id: format!("evt-{:016x}", self.env.random()),

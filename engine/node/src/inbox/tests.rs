@@ -4,6 +4,7 @@ mod arrivals;
 mod expiry;
 mod outcomes;
 mod retirement;
+mod senders;
 pub(crate) mod skips;
 mod valve;
 mod webhooks;

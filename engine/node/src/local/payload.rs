@@ -71,6 +71,8 @@ pub(crate) enum SkipReason {
     DeadLetter,
     /// It is an ask that no open channel allows.
     NoChannel,
+    /// It is a webhook whose event the integration does not take.
+    Filtered,
 }
 
 /// The payload of `config_revision_applied`.

@@ -57,6 +57,12 @@ impl<'a> Body<'a> {
         self.unicode().unwrap_or_else(|| self.plain().iter().copied().map(char::from).collect())
     }
 
+    /// The text that a seat reads.
+    pub(crate) fn readable(&self, is_form: bool) -> Cow<'_, str> {
+        let text = self.text();
+        is_form.then(|| super::form::decoded(&text)).flatten().map_or(text, Cow::Owned)
+    }
+
     fn unicode(&self) -> Option<Cow<'_, str>> {
         match (std::str::from_utf8(self.plain()), self.plain()) {
             (Ok(text), _) => Some(Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text))),

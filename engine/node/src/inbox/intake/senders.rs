@@ -44,10 +44,12 @@ pub(super) fn read(
     at: Timestamp,
 ) -> Result<Read, Refusal> {
     let headers = Headers(headers);
-    body.check(headers.text("content-encoding").unwrap_or(""), headers.text("content-type").unwrap_or(""))?;
+    let content_type = headers.text("content-type").unwrap_or("");
+    body.check(headers.text("content-encoding").unwrap_or(""), content_type)?;
     let mut posted = record(integration, body, at);
+    posted.is_form = content_type.to_ascii_lowercase().starts_with("application/x-www-form-urlencoded");
     // A body that is not JSON names no id and no event.
-    let text = body.text();
+    let text = body.readable(posted.is_form);
     let json = || Members::of(&text);
     let id_in = |id: Option<String>| id.filter(|id| is_word(id.as_bytes()));
     let mut challenge = None;
@@ -174,18 +176,18 @@ fn missing(header: &str) -> Refusal {
 
 /// The members of a JSON object, unparsed. Parsed, a stranger's body of tiny values would take 80 times its size.
 #[derive(Default)]
-struct Members<'a>(BTreeMap<String, &'a RawValue>);
+pub(super) struct Members<'a>(BTreeMap<String, &'a RawValue>);
 
 impl<'a> Members<'a> {
-    fn of(text: &'a str) -> Members<'a> {
+    pub(super) fn of(text: &'a str) -> Members<'a> {
         serde_json::from_str(text).map(Members).unwrap_or_default()
     }
 
-    fn text(&self, name: &str) -> Option<String> {
+    pub(super) fn text(&self, name: &str) -> Option<String> {
         serde_json::from_str(self.0.get(name)?.get()).ok()
     }
 
-    fn object(&self, name: &str) -> Members<'a> {
+    pub(super) fn object(&self, name: &str) -> Members<'a> {
         self.0.get(name).map(|value| Members::of(value.get())).unwrap_or_default()
     }
 }

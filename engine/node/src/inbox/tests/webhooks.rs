@@ -8,23 +8,25 @@ use crate::inbox::intake::body::{BYTES_MAX, gzip};
 use crate::inbox::intake::{Received, Refusal, Request};
 
 /// A node whose integrations all have the secret `s` and the seat `ada`.
-struct Door {
-    fleet: Fleet,
+pub(super) struct Door {
+    pub(super) fleet: Fleet,
     control: Control,
     _dir: tempfile::TempDir,
 }
 
 impl Door {
-    async fn new() -> Door {
+    pub(super) async fn new() -> Door {
         let (fleet, dir) = (Fleet::new().await, tempfile::tempdir().unwrap());
         let control = control(&fleet, "n1", dir.path(), &Runtime::default()).await;
         let with = |scheme| json!({"seat": "ada", "signing_secret": "s", "scheme": scheme});
-        let integrations = json!({"a": with("github"), "b": with("github"), "chat": with("slack")});
+        let mut integrations =
+            json!({"a": with("github"), "b": with("github"), "chat": with("slack"), "few": with("github")});
+        integrations["few"]["events"] = json!(["ping", "push", "issues.opened"]);
         apply(&control, &json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await;
         Door { fleet, control, _dir: dir }
     }
 
-    async fn post(
+    pub(super) async fn post(
         &self,
         integration: &str,
         headers: &[(&'static str, &str)],
@@ -40,14 +42,14 @@ impl Door {
     }
 
     /// Posts as GitHub does.
-    async fn signed(&self, integration: &str, headers: &[(&'static str, &str)], body: &[u8]) {
+    pub(super) async fn signed(&self, integration: &str, headers: &[(&'static str, &str)], body: &[u8]) {
         let digest = digest(body);
         let headers = [headers, &[("x-signature", &*digest)]].concat();
         assert_eq!(self.post(integration, &headers, body).await, Ok(Received::Stored));
     }
 
     /// Verifies and works all that waits. Returns the texts that the seat got.
-    async fn handled(&self) -> Vec<String> {
+    pub(super) async fn handled(&self) -> Vec<String> {
         let (fleet, control) = (&self.fleet, self.control.clone());
         let _verifying = tasks::spawn(async move { ingress::run(&control).await });
         let hooks = async || on!(&fleet.plane, store => store.inbox().hooks(0, 99).await).unwrap();
@@ -60,12 +62,16 @@ impl Door {
         std::mem::take(&mut *fleet.turns.lock()).concat()
     }
 
+    pub(super) async fn skipped(&self) -> Vec<serde_json::Value> {
+        skips::skipped(&self.control.deps().local).await
+    }
+
     fn wait(&self, minutes: u64) {
         self.fleet.env.set_forward(Duration::from_secs(60 * minutes));
     }
 }
 
-fn digest(signed: &[u8]) -> String {
+pub(super) fn digest(signed: &[u8]) -> String {
     signature::hex(&signature::mac(b"s", &[signed]))
 }
 
@@ -89,7 +95,7 @@ async fn retry_leaves_an_event_and_a_forged_webhook_does_not() {
     let (door, id) = (Door::new().await, ("x-github-delivery", "1"));
     let (fleet, control) = (&door.fleet, door.control.clone());
     let _verifying = tasks::spawn(async move { ingress::run(&control).await });
-    let events = async || skips::skipped(&door.control.deps().local).await;
+    let events = async || door.skipped().await;
     assert_eq!(door.post("a", &[id, ("x-signature", "00")], b"forged").await, Ok(Received::Stored));
     door.signed("a", &[id], b"first").await;
     door.signed("a", &[id], b"again").await;

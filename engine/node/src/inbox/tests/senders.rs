@@ -1,0 +1,57 @@
+//! What senders really send: forms, checks of the URL, and the agent's own posts.
+
+use super::webhooks::{Door, digest};
+use super::*;
+
+const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded; charset=utf-8");
+
+#[tokio::test(start_paused = true)]
+async fn form_is_verified_as_sent_and_decoded_and_another_body_stays() {
+    let door = Door::new().await;
+    let cases = [
+        ("payload=%7B%22title%22%3A%22M%C3%BCller+%26+1%2B1%22%7D", Some(r#"{"title":"Müller & 1+1"}"#)),
+        ("command=%2Fask&text=how+many", Some("command=/ask\ntext=how many")),
+        (r#"{"sum":"1+1=2"}"#, None),
+        ("1+1", None),
+        ("name=M%FCller", None),
+    ];
+    for (sent, _) in cases {
+        door.signed("a", &[FORM], sent.as_bytes()).await;
+    }
+    assert_eq!(door.handled().await, cases.map(|(sent, read)| read.unwrap_or(sent)));
+    door.signed("a", &[("content-type", "text/plain")], b"sum=1+1").await;
+    assert_eq!(door.handled().await, ["sum=1+1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn integration_takes_the_events_that_it_names_and_otherwise_all_but_ping() {
+    let door = Door::new().await;
+    let sent = [("ping", "a"), ("push", "b"), ("issues", "opened"), ("issues", "closed"), ("star", "c")];
+    for (integration, taken) in [("a", &sent[1..]), ("few", &sent[..3])] {
+        for (event, action) in sent {
+            let body = format!("payload=%7B%22action%22%3A%22{action}%22%7D");
+            door.signed(integration, &[FORM, ("x-github-event", event)], body.as_bytes()).await;
+        }
+        let taken = taken.iter().map(|(event, action)| format!("Event: {event}\n{}", json!({"action": action})));
+        assert_eq!(door.handled().await, Vec::from_iter(taken));
+    }
+    assert_eq!(door.skipped().await[0]["reason"], "filtered");
+}
+
+#[tokio::test(start_paused = true)]
+async fn post_of_the_slack_app_itself_starts_no_turn() {
+    let door = Door::new().await;
+    let time = door.fleet.env.wall().as_second().to_string();
+    for (event, turns) in [
+        (json!({"type": "message", "user": "U1"}), 1),
+        (json!({"type": "message", "bot_id": "B2", "app_id": "A2"}), 1),
+        (json!({"type": "message", "bot_id": "B1", "app_id": "A1"}), 0),
+        (json!({"type": "message", "subtype": "message_changed", "message": {"bot_profile": {"app_id": "A1"}}}), 0),
+    ] {
+        let body = json!({"api_app_id": "A1", "event": event}).to_string();
+        let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
+        let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
+        door.post("chat", &headers, body.as_bytes()).await.unwrap();
+        assert_eq!(door.handled().await.len(), turns, "{event}");
+    }
+}

@@ -88,7 +88,7 @@ pub(crate) async fn asks(
         Some(applied) => is_current(plane, &applied).await?.then_some(applied),
         None => None,
     };
-    channels::repair(env, plane, &all, current.as_ref().map(|applied| &applied.company), kept).await
+    channels::repair(env, plane, &all, current.as_ref().map(|applied| &applied.company), (idle, kept)).await
 }
 
 /// Closes the channels that were unchanged for the time `idle`, except those of asks: their asker must be told.

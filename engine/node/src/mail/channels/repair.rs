@@ -50,19 +50,21 @@ pub(crate) fn restored(key: &Key, value: Bytes, backup_began: Timestamp) -> Byte
 
 /// One pass over a listing of `all` channels. A chain outlives its last ask by `kept` at least.
 ///
-/// `current` is the fleet's current company, if this node has it. An ask that merely waits stays open for any time.
+/// `current` is the fleet's current company, if this node has it. An ask that merely waits stays open for the time `idle`.
 pub(crate) async fn repair(
     env: &Env,
     plane: &Plane,
     all: &[AgedChannel],
     current: Option<&Company>,
-    kept: Duration,
+    (idle, kept): (Duration, Duration),
 ) -> Result<(), Error> {
     let (mut failures, mut in_use) = (Vec::new(), BTreeSet::new());
     for AgedChannel { row: Row { record, .. }, unchanged_for } in all {
         let Some(ask) = MessageId::parse(&record.id) else { continue };
         if record.is_open() && *unchanged_for >= STALLED_AFTER && failures.len() < FAILURES_MAX {
-            failures.extend(Box::pin(end_if_stalled(env, plane, &ask, record, current)).await.err());
+            failures.extend(
+                Box::pin(end_if_stalled(env, plane, &ask, record, current, *unchanged_for >= idle)).await.err(),
+            );
         }
         in_use.insert(ask.chain);
     }
@@ -82,6 +84,7 @@ async fn end_if_stalled(
     ask: &MessageId,
     open: &Channel,
     current: Option<&Company>,
+    is_idle: bool,
 ) -> Result<(), Error> {
     let chain = answer::chain(env, plane, ask).await?;
     let answer = match answer::progress(plane, &chain, ask, &open.asked, None).await? {
@@ -89,6 +92,7 @@ async fn end_if_stalled(
         _ if current.is_some_and(|company| !company.roles.contains_key(&open.asked)) => {
             Err("the company no longer has this seat".to_owned())
         }
+        Progress::Waits if is_idle => Err("the ask has waited too long".to_owned()),
         Progress::Waits => return Ok(()),
         Progress::Absent => Err("the ask is not in its inbox".to_owned()),
     };

@@ -58,7 +58,7 @@ impl Fleet {
 
     async fn repair(&self, current: Option<&Company>) {
         let all = on!(&self.plane, store => store.channels().aged().await).unwrap();
-        repair(&self.env, &self.plane, &all, current, KEPT).await.unwrap();
+        repair(&self.env, &self.plane, &all, current, (KEPT, KEPT)).await.unwrap();
     }
 
     async fn maintain(&self) {
@@ -118,13 +118,23 @@ async fn unreadable_channel_is_not_closed_and_its_answer_waits() {
 #[tokio::test(start_paused = true)]
 async fn ask_that_waits_stays_open_until_its_seat_leaves_the_company() {
     let fleet = Fleet::new().await;
-    fleet.env.sleep(KEPT * 2).await;
+    fleet.env.sleep(KEPT / 2).await;
     fleet.maintain().await;
     fleet.repair(Some(&fleet.company)).await;
     assert_eq!((fleet.answer().await, channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open()), (None, true));
     fleet.repair(Some(&Company::adopt(&json!({"name": "Acme", "roles": {"ada": {}}})).unwrap())).await;
     assert_eq!(fleet.answer().await, no_answer("the company no longer has this seat"));
     assert!(!channel(&fleet.plane, ASK).await.unwrap().unwrap().is_open());
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_ask_is_closed_and_its_asker_told() {
+    let fleet = Fleet::new().await;
+    fleet.env.sleep(KEPT).await;
+    fleet.maintain().await;
+    assert_eq!(fleet.answer().await, no_answer("the ask has waited too long"));
+    let ask = fleet.waiting("bob", ASK).await.unwrap();
+    assert_eq!(refusal(&fleet.plane, "bob", &ask).await, Ok(Some("its channel is closed")));
 }
 
 #[tokio::test(start_paused = true)]

@@ -220,6 +220,15 @@ impl<'de> Deserialize<'de> for Label {
 pub struct Zone(TimeZone);
 
 impl Zone {
+    /// An instant on this clock, to the second, as in `2027-01-05T09:00:00+09:00[Asia/Tokyo]`. In UTC it ends in `Z`.
+    pub fn show(&self, at: Timestamp) -> String {
+        if self.name().ends_with("UTC") {
+            format!("{at:.0}")
+        } else {
+            format!("{:.0}", at.to_zoned_datetime(self.0.clone()))
+        }
+    }
+
     /// Reads a time zone setting. `field` is its name in errors.
     ///
     /// A name is an area and a place in the IANA database's spelling, such as `Europe/Berlin`, or `UTC`, or `Etc/UTC`. Offsets,

@@ -59,7 +59,7 @@ pub(crate) struct Answers {
     /// How many of 100 calls of the provider fail with status 500.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 100>)]
     failing: usize,
-    /// How many of 100 calls get status 429. A node then rests its API key for a minute.
+    /// How many of 100 calls get status 429. A node then spaces its requests.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 100>)]
     limited: usize,
 }

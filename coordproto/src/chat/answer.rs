@@ -50,7 +50,7 @@ pub fn read<'a>(
     sent: usize,
     now: Timestamp,
 ) -> Result<Completion, Failure> {
-    let text = String::from_utf8_lossy(body);
+    let text = crate::input::json_text(body);
     let reply: Value = serde_json::from_str(&text).unwrap_or_default();
     let (usage, bytes) = (&reply["usage"], sent + body.len());
     let counted = count(usage, bytes as u64 + HIDDEN_TOKENS_MAX);
@@ -105,6 +105,17 @@ fn finish(choice: &Value) -> Finish {
     }
 }
 
+/// The length of the `<think>` block with which a text begins. Some templates open it in the prompt, and a cut leaves it open.
+fn reasoning_bytes(text: &str) -> usize {
+    let rest = match text.trim_start().strip_prefix("<think>") {
+        Some(open) => Some(open.split_once("</think>").map_or("", |(_, rest)| rest)),
+        None => {
+            text.split_once("\n</think>\n\n").filter(|(before, _)| !before.contains("<think>")).map(|(_, rest)| rest)
+        }
+    };
+    rest.map_or(0, |rest| text.len() - rest.trim_start().len())
+}
+
 /// The fields with a value, without those in `known`.
 fn further(object: &Value, known: &[&str]) -> Map<String, Value> {
     let fields = object.as_object().into_iter().flatten();
@@ -119,6 +130,8 @@ impl Answer {
         let is_text = |part: &&Value| matches!(part["type"].as_str(), None | Some("text" | "output_text"));
         self.text =
             parts.iter().filter(is_text).filter_map(|part| part.as_str().or_else(|| part["text"].as_str())).collect();
+        let reasoning = reasoning_bytes(&self.text);
+        self.text.drain(..reasoning);
         let refusal: String = parts.iter().chain([message]).filter_map(|part| part["refusal"].as_str()).collect();
         if !refusal.is_empty() {
             self.text = if self.text.is_empty() { refusal } else { format!("{}\n\n{refusal}", self.text) };
@@ -145,8 +158,8 @@ impl Answer {
         }
         if !self.calls.is_empty() {
             self.returned = further(message, &NOT_RETURNED);
-            // Mistral's reasoning is a part of the content.
-            if !parts.iter().all(|part| is_text(&part)) {
+            // Reasoning that is a part of the content goes back too.
+            if reasoning > 0 || !parts.iter().all(|part| is_text(&part)) {
                 self.returned.insert("content".to_owned(), content.clone());
             }
         }

@@ -144,3 +144,20 @@ fn usage_is_read_in_every_form_or_estimated() {
         assert_eq!((read.answer.tokens, read.is_miscounted), (tokens, is_miscounted), "{usage}");
     }
 }
+
+#[test]
+fn think_block_is_left_out_of_the_text_and_goes_back_with_a_call() {
+    let quoted = "Write:\n<think>\n</think>\n\nThat is all.";
+    for (content, text) in
+        [("\n<think>Hm.</think>\n\nYes", "Yes"), ("Hm.\n</think>\n\nYes", "Yes"), ("<think>Hm", ""), (quoted, quoted)]
+    {
+        let read = answer(&json!({"message": {"content": content, "tool_calls": [call("c", json!("{}"))]}}));
+        assert_eq!((&*read.text, &read.message(true)["content"]), (text, &json!(content)));
+    }
+}
+
+#[test]
+fn answer_that_ends_in_half_an_emoji_is_read() {
+    let read = replied(200, r#"{"choices": [{"message": {"content": "Yes \ud83d"}}]}"#).unwrap();
+    assert_eq!(read.answer.text, "Yes \u{fffd}");
+}

@@ -1,7 +1,8 @@
-//! Sends a request to a chat-completions provider, with the first API key that works.
+//! Sends a request to a chat-completions provider. `inquiry` chooses the API keys, and tests their failures.
 //!
 //! Uses [`coordproto::chat`] to read the reply, and [`super::cooling`]. Tests: `turn/tests/providers.rs`.
 
+mod inquiry;
 mod limits;
 mod provider;
 
@@ -11,19 +12,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 pub(super) use coordproto::chat::estimate;
-use coordproto::chat::{self, Answer, Owner};
-use coordproto::record::cooldown::{Credential, FLOOR};
-use engine::env::{Env, Instant};
+use coordproto::chat::{self, Answer, Failure, Owner};
+use coordproto::record::cooldown::Credential;
+use engine::env::Env;
 use parking_lot::Mutex;
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use reqwest::redirect::Policy;
 
-use self::limits::{Next, Seen};
+pub(super) use self::inquiry::{Inquiry, Test};
+use self::limits::Seen;
 use self::provider::Key;
 pub(super) use self::provider::{Provider, credentials};
 use super::cooling::Cooling;
-use crate::observe::metrics::node::PROVIDER_FAULTS;
 use crate::support::{json, outbound};
 
 /// The longest answer that is read.
@@ -38,12 +39,6 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// A connection that breaks this soon, before a status, reached no model. A proxy before a stopped server does that.
 const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(2);
 
-/// Spreads the requests that wait for the same key.
-const SPREAD: Duration = Duration::from_millis(250);
-
-/// How often one request tries one key: once, and once more after a short wait.
-const TRIES_MAX: u8 = 2;
-
 /// Why there is no answer.
 #[derive(Debug)]
 pub(super) struct NoAnswer {
@@ -53,12 +48,21 @@ pub(super) struct NoAnswer {
     pub(super) why: String,
     /// What the provider may bill all the same, as an estimate. 0 if it did not work on the request.
     pub(super) tokens: u64,
+    pub(super) test: Test,
+}
+
+/// A reply without an answer, which costs nothing.
+struct Refused {
+    status: u16,
+    failure: Failure,
+    /// The status and the provider's words.
+    words: String,
 }
 
 impl NoAnswer {
     fn new(provider: &Provider, owner: Owner, why: &str, tokens: u64) -> NoAnswer {
         let why = format!("the provider {}: {}", provider.name(), provider.shown(why));
-        NoAnswer { owner, why, tokens }
+        NoAnswer { owner, why, tokens, test: Test::None }
     }
 }
 
@@ -79,78 +83,32 @@ impl Client {
         Client { env, http, cooling, seen: Mutex::default() }
     }
 
-    /// Sends a request. If the provider refuses a key, it goes on with the next one, or after a short wait.
-    pub(super) async fn ask(&self, provider: &Provider, request: &Bytes) -> Result<Answer, NoAnswer> {
-        let (mut tries, mut last_words) = (vec![0; provider.keys.len()], String::new());
-        while let Some((index, rests_until)) = self.next_key(provider, &tries) {
-            let key = &provider.keys[index];
-            tries[index] += 1;
-            if let Some(until) = rests_until {
-                self.env.sleep_until(until + self.env.jitter(SPREAD)).await;
-                if self.cooling.has(&key.credential) {
-                    continue;
+    /// Sends a request once. The outer error allows no test: the provider did not reply, or may bill the request.
+    async fn once(&self, provider: &Provider, key: &Key, request: &Bytes) -> Result<Result<Answer, Refused>, NoAnswer> {
+        let (status, headers, body) = self.send(provider, key, request).await?;
+        let header = |name: &str| headers.get(name)?.to_str().ok();
+        let mut failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
+            Ok(read) => {
+                if read.is_miscounted {
+                    tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
                 }
+                self.with_seen(key, |seen| seen.served(request.len()));
+                return Ok(Ok(read.answer));
             }
-            let sent_at = self.env.now();
-            let (status, headers, body) =
-                self.send(provider, key, request).await.inspect_err(|none| count(none.owner))?;
-            let header = |name: &str| headers.get(name)?.to_str().ok();
-            let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
-                Ok(read) => {
-                    if read.is_miscounted {
-                        tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
-                    }
-                    self.with_seen(key, |seen| seen.served(request.len()));
-                    return Ok(read.answer);
-                }
-                Err(failure) => failure,
-            };
-            last_words = describe(status, &failure.words);
-            let owner = match failure.owner {
-                // There is no key to blame: the provider needs one, or a header is wrong.
-                Owner::Key if key.header.is_none() && !failure.is_rate_limit => Owner::Configuration,
-                // The caller has to charge this attempt before the next one.
-                Owner::Key if failure.tokens > 0 => Owner::Outage,
-                owner => owner,
-            };
-            count(owner);
-            if owner != Owner::Key {
-                return Err(NoAnswer::new(provider, owner, &last_words, failure.tokens));
-            }
-            match self.with_seen(key, |seen| seen.refused(&failure, request.len(), sent_at, self.env.now())) {
-                Next::Rest => {}
-                Next::Skip => tries[index] = TRIES_MAX,
-                Next::Cool => {
-                    tries[index] = TRIES_MAX;
-                    let words = provider.shown(&last_words);
-                    self.with_seen(key, |seen| seen.words = Some(words.clone()));
-                    let until = self.cooling.now() + failure.wait.unwrap_or(FLOOR).max(FLOOR);
-                    self.cooling.report(&key.credential, until, &words).await;
-                }
-            }
+            Err(failure) => failure,
+        };
+        let words = describe(status, &failure.words);
+        failure.owner = match failure.owner {
+            // There is no key to blame: the provider needs one, or a header is wrong.
+            Owner::Key if key.header.is_none() && !failure.is_rate_limit => Owner::Configuration,
+            // The caller has to charge this attempt before the next one.
+            Owner::Key if failure.tokens > 0 => Owner::Outage,
+            owner => owner,
+        };
+        if failure.tokens > 0 {
+            return Err(NoAnswer::new(provider, failure.owner, &words, failure.tokens));
         }
-        Err(self.without_key(provider, &last_words))
-    }
-
-    /// The first key that is ready, or else the one whose short wait ends first, with that end.
-    fn next_key(&self, provider: &Provider, tries: &[u8]) -> Option<(usize, Option<Instant>)> {
-        let now = self.env.now();
-        let keys = provider.keys.iter().enumerate();
-        keys.filter(|(index, key)| tries[*index] < TRIES_MAX && !self.cooling.has(&key.credential))
-            .map(|(index, key)| (index, self.with_seen(key, |seen| seen.rests_until).filter(|until| *until > now)))
-            .min_by_key(|(_, rests_until)| *rests_until)
-    }
-
-    /// Why a request has no key left to try.
-    fn without_key(&self, provider: &Provider, last_words: &str) -> NoAnswer {
-        if !provider.keys.iter().all(|key| self.cooling.has(&key.credential)) {
-            // A key still serves other requests, so only this one backs off.
-            let why = if last_words.is_empty() { "its rate limit is reached" } else { last_words };
-            return NoAnswer::new(provider, Owner::Outage, why, 0);
-        }
-        let words = provider.keys.iter().rev().find_map(|key| self.with_seen(key, |seen| seen.words.clone()));
-        let words = words.as_deref().unwrap_or("another node reported it, in the log event credential_cools");
-        NoAnswer::new(provider, Owner::Key, &format!("all API keys are in cooldown: {words}"), 0)
+        Ok(Err(Refused { status: status.as_u16(), failure, words }))
     }
 
     fn with_seen<T>(&self, key: &Key, work: impl FnOnce(&mut Seen) -> T) -> T {
@@ -205,17 +163,6 @@ impl Client {
             },
         }
     }
-}
-
-/// Counts a failed request.
-fn count(owner: Owner) {
-    let owner = match owner {
-        Owner::Key => "key",
-        Owner::Request => "request",
-        Owner::Configuration => "configuration",
-        _ => "outage",
-    };
-    PROVIDER_FAULTS.add(&[owner], 1);
 }
 
 /// The limit that a reply exceeds.

@@ -1,14 +1,18 @@
 //! The messages of a request: the instructions, the history, the deliveries, and the turn's journal. Tests: `turn/tests`.
 
+use std::collections::BTreeMap;
+
 use coordproto::company::{Company, Role};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::Exchange;
 use coordproto::record::journal::{self, Entry};
 use coordproto::record::status::cut;
+use coordproto::window::Zone;
 use serde_json::{Value, json};
 
-/// The longest result of a tool in a shortened conversation.
+/// What is left of a result that makes room, and of an old one that makes room again.
 const SHORT_RESULT_BYTES: usize = 2 << 10;
+const LEAST_RESULT_BYTES: usize = 100;
 
 /// Stands for an empty reply in the history. Some providers refuse an assistant message without content.
 const NO_REPLY: &str = "(no reply)";
@@ -18,20 +22,63 @@ pub(super) struct Conversation<'a> {
     instructions: String,
     past: &'a [Exchange],
     deliveries: &'a [Delivery],
-    /// Whether it lacks the history, and has only the beginning of each result.
-    is_short: bool,
+    zone: &'a Zone,
+    /// The length of each shortened result, by its position in the journal.
+    lengths: BTreeMap<usize, usize>,
+}
+
+/// One step that makes a request shorter.
+enum Cut {
+    /// The results at these positions get this length.
+    Results(Vec<usize>, usize),
+    History,
 }
 
 impl<'a> Conversation<'a> {
-    pub(super) fn new(instructions: String, past: &'a [Exchange], deliveries: &'a [Delivery]) -> Conversation<'a> {
-        Conversation { instructions, past, deliveries, is_short: false }
+    pub(super) fn new(
+        instructions: String,
+        past: &'a [Exchange],
+        deliveries: &'a [Delivery],
+        zone: &'a Zone,
+    ) -> Conversation<'a> {
+        Conversation { instructions, past, deliveries, zone, lengths: BTreeMap::new() }
     }
 
     /// Shortens it after a refusal, which its length or its history may have caused. Returns `false` if that removes nothing.
     pub(super) fn shorten(&mut self, entries: &[Entry]) -> bool {
-        let is_long = |entry: &Entry| matches!(entry, Entry::Called { text, .. } if text.len() > SHORT_RESULT_BYTES);
-        let was_short = std::mem::replace(&mut self.is_short, true);
-        !was_short && (!self.past.is_empty() || entries.iter().any(is_long))
+        match self.next_cut(entries) {
+            Some(Cut::Results(positions, bytes)) => self.lengths.extend(positions.into_iter().map(|at| (at, bytes))),
+            Some(Cut::History) => self.past = &[],
+            None => return false,
+        }
+        true
+    }
+
+    pub(super) fn can_shorten(&self, entries: &[Entry]) -> bool {
+        self.next_cut(entries).is_some()
+    }
+
+    /// Old results go first, and the newest last. Each step takes half, so that few requests find what fits.
+    fn next_cut(&self, entries: &[Entry]) -> Option<Cut> {
+        let length = |(at, entry): (usize, &Entry)| match entry {
+            Entry::Called { text, .. } => Some((at, self.most(at).min(text.len()))),
+            _ => None,
+        };
+        let mut old: Vec<_> = entries.iter().enumerate().filter_map(length).collect();
+        let newest = old.pop().filter(|(_, bytes)| *bytes > SHORT_RESULT_BYTES);
+        let older_half = |most: usize| {
+            let mut long: Vec<_> = old.iter().filter(|(_, bytes)| *bytes > most).map(|(at, _)| *at).collect();
+            long.truncate(long.len().div_ceil(2));
+            (!long.is_empty()).then_some(Cut::Results(long, most))
+        };
+        older_half(SHORT_RESULT_BYTES)
+            .or_else(|| (!self.past.is_empty()).then_some(Cut::History))
+            .or_else(|| older_half(LEAST_RESULT_BYTES))
+            .or_else(|| newest.map(|(at, bytes)| Cut::Results(vec![at], SHORT_RESULT_BYTES.max(bytes / 2))))
+    }
+
+    fn most(&self, position: usize) -> usize {
+        self.lengths.get(&position).copied().unwrap_or(usize::MAX)
     }
 
     /// The smallest request of the seat. A provider that refuses it refuses every delivery.
@@ -42,17 +89,16 @@ impl<'a> Conversation<'a> {
     /// The messages for the provider of this name.
     pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
         let mut messages = vec![message("system", self.instructions.clone())];
-        for past in self.past.iter().filter(|_| !self.is_short) {
+        for past in self.past {
             let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
             messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
         }
-        messages.push(message("user", ask(self.deliveries, usize::MAX)));
-        let most = if self.is_short { SHORT_RESULT_BYTES } else { usize::MAX };
+        messages.push(message("user", ask(self.deliveries, self.zone, usize::MAX)));
         for (position, round) in journal::rounds(entries) {
             messages.push(round.answer.message(round.provider == provider));
-            for (call, entry) in round.answer.calls.iter().zip(&entries[position + 1..]) {
+            for (call, (at, entry)) in round.answer.calls.iter().zip(entries.iter().enumerate().skip(position + 1)) {
                 if let Entry::Called { text, .. } = entry {
-                    messages.push(call.result(&cut(text, most)));
+                    messages.push(call.result(&cut(text, self.most(at))));
                 }
             }
         }
@@ -74,11 +120,11 @@ pub(super) fn instructions(company: &Company, handle: &str, role: &Role) -> Stri
 }
 
 /// The deliveries as one message, with at most `bytes` of each text.
-pub(super) fn ask(deliveries: &[Delivery], bytes: usize) -> String {
+pub(super) fn ask(deliveries: &[Delivery], zone: &Zone, bytes: usize) -> String {
     let mut parts = Vec::new();
     for Delivery { from, text, at, .. } in deliveries {
         let gap = if parts.is_empty() { "" } else { "\n\n" };
-        parts.extend([format!("{gap}From {from}, {at:.0}:\n").into(), cut(text, bytes)]);
+        parts.extend([format!("{gap}From {from}, {}:\n", zone.show(*at)).into(), cut(text, bytes)]);
     }
     parts.concat()
 }

@@ -11,6 +11,7 @@ mod history;
 mod journal;
 mod pace;
 mod refusals;
+mod requests;
 mod rounds;
 mod size;
 #[cfg(test)]
@@ -118,6 +119,11 @@ impl From<Error> for Stop {
     fn from(error: Error) -> Stop {
         waits(Reason::Store, error)
     }
+}
+
+/// Whether this node still holds the seat.
+fn is_held(seat: &Seat) -> Result<(), Stop> {
+    if seat.is_fenced() { Err(Stop::Fenced) } else { Ok(()) }
 }
 
 fn waits(reason: Reason, why: impl Display) -> Stop {

@@ -1,30 +1,61 @@
-//! Notices a provider that refuses every delivery of a seat, or its number of tools. Its words may hide the cause.
+//! What the refusals of a seat have shown over several attempts: a message that fails alone, or a limit of tools.
 //!
-//! Tests: `turn/tests/ends.rs`.
+//! Uses [`super::client`]. Tests: `turn/tests/owners.rs`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 
 use coordproto::chat::Owner;
+use engine::env::Instant;
 use parking_lot::Mutex;
 
-use super::client::NoAnswer;
+use super::client::{NoAnswer, Test};
 
-/// How many different deliveries in a row a provider refuses before the node suspects the configuration.
-const SUSPECT_AT: usize = 3;
+/// After this many attempts without a test, the next one has a test. An outage then gets few further requests.
+const UNTESTED_MAX: u32 = 2;
 
-/// By seat, the deliveries that the provider refused since its last answer.
+/// How many tests in a row must blame a request whose failure could also pass with time.
+const TESTS_MIN: u32 = 3;
+
+/// By seat, the failures since the provider's last answer.
 #[derive(Default)]
-pub(super) struct Refusals(Mutex<HashMap<String, BTreeSet<String>>>);
+pub(super) struct Refusals(Mutex<HashMap<String, Failing>>);
+
+#[derive(Default)]
+struct Failing {
+    delivery: String,
+    untested: u32,
+    /// Since when each test has blamed the request, and their number.
+    blamed: Option<(Instant, u32)>,
+}
 
 impl Refusals {
-    /// Notes a refusal. Returns whether the configuration is suspect.
-    pub(super) fn add(&self, seat: &str, delivery: &str) -> bool {
+    /// Whether any failure of this delivery gets a test now.
+    pub(super) fn is_due(&self, seat: &str, delivery: &str) -> bool {
+        let is_due = |it: &Failing| it.delivery == delivery && (it.untested >= UNTESTED_MAX || it.blamed.is_some());
+        self.0.lock().get(seat).is_some_and(is_due)
+    }
+
+    /// Notes a failure. Returns its status once the request is proved to be the cause.
+    pub(super) fn add(&self, seat: &str, delivery: &str, test: Test, now: Instant) -> Option<u16> {
         let mut seats = self.0.lock();
-        let refused = seats.entry(seat.to_owned()).or_default();
-        if refused.len() < SUSPECT_AT {
-            refused.insert(delivery.to_owned());
+        let failing = seats.entry(seat.to_owned()).or_default();
+        if failing.delivery != delivery {
+            *failing = Failing { delivery: delivery.to_owned(), ..Failing::default() };
         }
-        refused.len() == SUSPECT_AT
+        match test {
+            Test::None => failing.untested = failing.untested.saturating_add(1),
+            Test::AllFail => (failing.untested, failing.blamed) = (0, None),
+            Test::FailsAlone { status, patience: None } => return Some(status),
+            Test::FailsAlone { status, patience: Some(patience) } => {
+                let (since, tests) = failing.blamed.get_or_insert((now, 0));
+                *tests += 1;
+                if *tests >= TESTS_MIN && now.since(*since) >= patience {
+                    seats.remove(seat);
+                    return Some(status);
+                }
+            }
+        }
+        None
     }
 
     /// The provider has answered a request of the seat.

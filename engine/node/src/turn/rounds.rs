@@ -1,9 +1,9 @@
 //! The rounds of a turn: a request to the provider, its charge, and the tools that the model asked for.
 //!
 //! The journal decides the next step, so a first attempt and a later one are the same loop. Uses [`super::journal`],
-//! [`super::client`] and [`super::toolbox`]. Tests: `turn/tests`.
+//! [`super::requests`] and [`super::toolbox`]. Tests: `turn/tests`.
 
-use coordproto::chat::{Answer, Call, Owner};
+use coordproto::chat::Call;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{Exchange, Remembered, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
@@ -11,17 +11,18 @@ use coordproto::record::outcome::{CallResult, End, Outcome};
 use coordproto::record::status::cut;
 use coordproto::tally::Ceilings;
 use coordproto::wait::Reason;
+use coordproto::window::Zone;
 use engine::slots::budgets::Caps;
 use engine::slots::table::Row;
 use jiff::{SignedDuration, Timestamp};
 
 use super::budget::{Budget, READ_WITHIN, Unanswered};
-use super::client::{NoAnswer, Provider, estimate};
+use super::client::Provider;
 use super::conversation::{Conversation, ask, instructions};
-use super::refusals::may_be_tool_limit;
+use super::requests::Requests;
 use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
-use super::{Attempt, Journal, Shared, Spent, Stop, waits};
+use super::{Attempt, Journal, Shared, Stop, is_held, waits};
 use crate::mail::channels::{Asker, tool};
 use crate::runtime::Applied;
 use crate::seats::Seat;
@@ -48,54 +49,18 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
     let turn = Remembered::turn_of(deliveries);
-    let mut conversation = Conversation::new(
-        instructions(company, handle, role) + &tools.advice,
-        past.record.before(turn.as_deref()),
-        deliveries,
-    );
-    let (first, mut has_room) = (deliveries.first().map_or("", |delivery| &delivery.id), false);
-    let (mut size, mut refusal_of_all_tools) = (Size::default(), None);
+    let (told, before) = (instructions(company, handle, role) + &tools.advice, past.record.before(turn.as_deref()));
+    let conversation = Conversation::new(told, before, deliveries, &company.time_zone);
+    let (first, epoch) = (deliveries.first().map_or("", |delivery| &delivery.id), applied.epoch);
+    let mut requests =
+        Requests { shared, seat, first, epoch, budget: &budget, provider: &provider, conversation, spent };
+    let (mut size, mut has_room) = (Size::default(), false);
     let outcome = loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
             Next::Ask(round) => {
-                budget.has_room().await?;
-                is_held(seat)?;
                 let is_last = round >= role.max_rounds;
-                let messages = conversation.messages(journal.entries(), provider.name());
-                let request = provider.request(&messages, &tools.offered, is_last);
-                drop(messages);
-                let earlier = refusal_of_all_tools.take();
-                let answer = match answer(shared, &budget, &provider, &request, spent).await {
-                    Ok(answer) => {
-                        if let Some(refusal) = &earlier {
-                            shared.tool_limits.add(handle, applied.epoch, refusal);
-                            tools.warn_of_limit(handle);
-                        }
-                        answer
-                    }
-                    Err(none) if may_be_tool_limit(&none) && tools.shorten() => {
-                        refusal_of_all_tools = Some(none);
-                        continue;
-                    }
-                    Err(none) if is_free_refusal(&none) && conversation.shorten(journal.entries()) => {
-                        if earlier.is_some() {
-                            tools.restore();
-                        }
-                        tracing::warn!(seat = handle, why = none.why, "conversation_shortened");
-                        continue;
-                    }
-                    Err(none) if is_free_refusal(&none) && shared.refusals.add(handle, first) => {
-                        let probe = provider.request(&conversation.probe(), &tools.offered, false);
-                        return Err(judge(shared, &budget, &provider, &probe, none, spent).await);
-                    }
-                    Err(none) => {
-                        if none.owner != Owner::Request && journal.turn().is_some() {
-                            tracing::debug!(seat = handle, why = none.why, "turn_waits_for_its_provider");
-                        }
-                        return Err(none.into());
-                    }
-                };
+                let answer = requests.answer(journal.entries(), &mut tools, is_last).await?;
                 // The node may lose the seat before the charge.
                 let mut uncharged = Unanswered { budget: &budget, tokens: answer.tokens };
                 is_held(seat)?;
@@ -143,15 +108,11 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     pace.until_step().await;
     // A filtered text would have every later request filtered.
     if outcome.end != End::Filtered {
-        let (asked, replied) = (heard(deliveries, journal.entries()), outcome.reply.clone().unwrap_or_default());
+        let (asked, replied) =
+            (heard(deliveries, &company.time_zone, journal.entries()), outcome.reply.clone().unwrap_or_default());
         remember(shared, seat, journal, &past, (turn.as_deref(), &Exchange { at: outcome.at, asked, replied })).await?;
     }
     Ok(outcome)
-}
-
-/// Whether this node still holds the seat.
-fn is_held(seat: &Seat) -> Result<(), Stop> {
-    if seat.is_fenced() { Err(Stop::Fenced) } else { Ok(()) }
 }
 
 /// Holds the turn back for a server that does not run. An old delivery does not wait for a server that has long been away.
@@ -167,61 +128,6 @@ fn has_servers(
     match tools.missing.iter().find(|missing| !has_waited(missing.since)) {
         Some(missing) => Err(waits(Reason::Tools, format!("the MCP server {}: {}", missing.server, missing.why))),
         None => Ok(()),
-    }
-}
-
-/// Asks the provider once, and counts what that may cost.
-async fn answer(
-    shared: &Shared,
-    budget: &Budget<'_>,
-    provider: &Provider,
-    request: &bytes::Bytes,
-    spent: &mut Spent,
-) -> Result<Answer, NoAnswer> {
-    // The node may lose the seat while it waits.
-    let mut unanswered = Unanswered { budget, tokens: estimate(request.len()) };
-    let answer = shared.providers.ask(provider, request).await;
-    unanswered.tokens = answer.as_ref().err().map_or(0, |none| none.tokens);
-    spent.tokens += unanswered.tokens;
-    spent.estimated += unanswered.tokens;
-    if let Ok(answer) = &answer {
-        shared.refusals.clear(budget.seat);
-        spent.rounds += 1;
-        spent.tokens += answer.tokens;
-    }
-    answer
-}
-
-/// Whether the provider refused this request without working on it.
-fn is_free_refusal(none: &NoAnswer) -> bool {
-    none.owner == Owner::Request && none.tokens == 0
-}
-
-/// Asks with a `probe` whether a refusal is about its delivery, or about every request of the seat.
-async fn judge(
-    shared: &Shared,
-    budget: &Budget<'_>,
-    provider: &Provider,
-    probe: &bytes::Bytes,
-    refusal: NoAnswer,
-    spent: &mut Spent,
-) -> Stop {
-    match answer(shared, budget, provider, probe, spent).await {
-        Ok(answer) => budget.charge(answer.tokens).await.err().unwrap_or_else(|| refusal.into()),
-        Err(none) if is_free_refusal(&none) => Stop::Waits(Reason::Configuration, none.why),
-        Err(none) => none.into(),
-    }
-}
-
-impl From<NoAnswer> for Stop {
-    fn from(NoAnswer { owner, why, tokens }: NoAnswer) -> Stop {
-        match owner {
-            Owner::Request => Stop::Refused(why),
-            _ if tokens > 0 => Stop::Failed { error: why, is_charged: true },
-            Owner::Key => Stop::Waits(Reason::Keys, why),
-            Owner::Configuration => Stop::Waits(Reason::Configuration, why),
-            _ => Stop::Waits(Reason::Outage, why),
-        }
     }
 }
 
@@ -272,10 +178,10 @@ fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
 }
 
 /// What the history keeps beside the reply: the deliveries, and the asks that the turn made.
-fn heard(deliveries: &[Delivery], entries: &[Entry]) -> String {
+fn heard(deliveries: &[Delivery], zone: &Zone, entries: &[Entry]) -> String {
     let asks = tool::remembered(entries);
     let asks = cut(&asks, TEXT_BYTES_MAX * 3 / 4);
-    format!("{}{asks}", cut(&ask(deliveries, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
+    format!("{}{asks}", cut(&ask(deliveries, zone, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
 }
 
 /// Adds the turn to the seat's history. The outcome waits for that, so the agent knows every turn that has ended.

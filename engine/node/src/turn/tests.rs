@@ -1,6 +1,7 @@
 //! Turns against a scripted provider over HTTP, on a store in memory.
 
 mod asks;
+mod context;
 mod costs;
 mod elections;
 mod ends;
@@ -8,6 +9,7 @@ mod fences;
 mod held;
 mod journal;
 mod outages;
+mod owners;
 mod providers;
 mod tools;
 

@@ -98,11 +98,15 @@ impl Toolbox {
     /// Offers only the first [`OFFERED_MAX`] tools, and returns whether there were more. The others stay callable: an earlier
     /// round may have offered them.
     pub(super) fn shorten(&mut self) -> bool {
-        let had_more = self.offered.len() > OFFERED_MAX;
+        let had_more = self.can_shorten();
         if had_more {
             self.withheld = self.offered.split_off(OFFERED_MAX);
         }
         had_more
+    }
+
+    pub(super) fn can_shorten(&self) -> bool {
+        self.offered.len() > OFFERED_MAX
     }
 
     /// Offers all tools again.

@@ -1,4 +1,4 @@
-//! What this node saw of each API key. It decides whether a refusal is worth a cooldown, which stops the whole fleet.
+//! What this node saw of each API key. It spaces the requests after a short rate limit, because a cooldown stops the whole fleet.
 //!
 //! The caller passes the time. Tests: in this file, and `turn/tests/providers.rs`.
 
@@ -14,53 +14,95 @@ const SHORT_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The wait after a rate limit that states none.
 const WAIT_UNSTATED: Duration = Duration::from_millis(500);
 
+/// Short limits without any answer for this long are a long limit.
+const LIMITED_MAX: Duration = Duration::from_secs(30);
+
+/// The longest time between two spaced requests. Each limit doubles that time, and each run of answers halves it.
+const GAP_MAX: Duration = Duration::from_millis(1050);
+const RUN: u32 = 8;
+
 /// A larger request may exceed a key's tokens per minute by itself.
 const SMALL_BYTES_MAX: usize = 64 << 10;
 
 /// What this node saw of one key.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// When the wait after a rate limit ends. An answer clears it.
-    pub(super) rests_until: Option<Instant>,
     /// The provider's words about its last cooldown.
     pub(super) words: Option<String>,
+    /// When it last failed a test. An answer clears it.
+    pub(super) failed: Option<Instant>,
     /// The bytes of the largest request that it served.
     largest: usize,
+    /// Set for a minute after a short limit.
+    limited: Option<Limited>,
 }
 
-/// What follows from a refusal of a key.
+#[derive(Debug)]
+struct Limited {
+    last: Instant,
+    /// The first limit after the last answer.
+    since: Instant,
+    /// When the next request may leave, and the time to the one after it.
+    ready: Instant,
+    gap: Duration,
+    /// The answers since the last limit.
+    answers: u32,
+}
+
+/// What follows from a refusal, if its key is the cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// The key is used again after a short wait.
     Rest,
-    /// Only this request avoids the key, because its size may be the cause.
-    Skip,
     /// No node uses the key for a minute at least.
     Cool,
 }
 
 impl Seen {
     pub(super) fn served(&mut self, bytes: usize) {
-        *self = Seen { largest: self.largest.max(bytes), ..Seen::default() };
+        (self.largest, self.words, self.failed) = (self.largest.max(bytes), None, None);
+        if let Some(limited) = &mut self.limited {
+            limited.answers += 1;
+            if limited.answers.is_multiple_of(RUN) {
+                limited.gap /= 2;
+            }
+        }
     }
 
-    /// Takes note that a request of `bytes`, sent at `sent_at`, was refused for its key.
-    pub(super) fn refused(&mut self, failure: &Failure, bytes: usize, sent_at: Instant, now: Instant) -> Next {
-        if !failure.is_rate_limit {
+    /// Whether the size of a request may be the cause of a rate limit.
+    pub(super) fn is_oversized(&self, bytes: usize) -> bool {
+        bytes > self.largest.max(SMALL_BYTES_MAX)
+    }
+
+    /// Takes note of a refusal. Only a short rate limit changes anything.
+    pub(super) fn refused(&mut self, failure: &Failure, now: Instant) -> Next {
+        let wait = failure.wait.unwrap_or(WAIT_UNSTATED);
+        if !failure.is_rate_limit || wait > SHORT_WAIT_MAX {
             return Next::Cool;
         }
-        // Requests that were under way together count as one refusal.
-        let repeats = self.rests_until.is_some_and(|until| until <= sent_at && sent_at < until + FLOOR);
-        let wait = failure.wait.unwrap_or(WAIT_UNSTATED);
-        if !repeats && wait <= SHORT_WAIT_MAX {
-            self.rests_until = self.rests_until.max(Some(now + wait));
-            return Next::Rest;
+        let known = self.limited.as_ref();
+        let since = known.filter(|known| known.answers == 0).map_or(now, |known| known.since);
+        let gap = known.map_or(Duration::ZERO, |known| known.gap * 2).max(wait / 8).min(GAP_MAX).min(wait + wait / 20);
+        let ready = known.map_or(now, |known| known.ready).max(now + wait);
+        self.limited = Some(Limited { last: now, since, ready, gap, answers: 0 });
+        if now.since(since) < LIMITED_MAX { Next::Rest } else { Next::Cool }
+    }
+
+    /// Lets a request leave now, or says when to ask again.
+    pub(super) fn admit(&mut self, now: Instant) -> Result<(), Instant> {
+        self.limited.take_if(|limited| now.since(limited.last) >= FLOOR);
+        match &mut self.limited {
+            Some(limited) if now < limited.ready => return Err(limited.ready),
+            Some(limited) => limited.ready = now + limited.gap,
+            None => {}
         }
-        if bytes > self.largest.max(SMALL_BYTES_MAX) {
-            self.rests_until = None;
-            return Next::Skip;
-        }
-        Next::Cool
+        Ok(())
+    }
+
+    /// A request takes the key with the lowest rank.
+    pub(super) fn rank(&self, now: Instant) -> (Option<Instant>, Option<Instant>) {
+        let ready = self.limited.as_ref().map(|limited| limited.ready);
+        (self.failed.filter(|at| now.since(*at) < FLOOR), ready.filter(|ready| *ready > now))
     }
 }
 
@@ -70,30 +112,37 @@ mod tests {
 
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+
     fn limit(wait: &str) -> Failure {
         let header = |name: &str| (name == "retry-after").then_some(wait);
         coordproto::chat::read(429, header, b"", 0, jiff::Timestamp::UNIX_EPOCH).unwrap_err()
     }
 
     #[tokio::test]
-    async fn short_limit_cools_only_when_it_repeats_after_its_wait() {
-        let start = Env::seeded(1).now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let mut seen = Seen::default();
-        assert_eq!(seen.refused(&limit("2"), 10, at(0), at(1)), Next::Rest);
-        assert_eq!(seen.refused(&limit("2"), 10, at(0), at(4)), Next::Rest, "it was under way");
-        assert_eq!(seen.refused(&limit("2"), 10, at(6), at(6)), Next::Cool);
-        assert_eq!(seen.refused(&limit("2"), 10, at(600), at(600)), Next::Rest, "the last one was long ago");
+    async fn short_limits_cool_only_after_half_a_minute_without_an_answer() {
+        let (start, mut seen) = (Env::seeded(1).now(), Seen::default());
+        let refused = |seen: &mut Seen, second: u32| {
+            seen.admit(start + SECOND * second).unwrap();
+            seen.refused(&limit("2"), start + SECOND * second)
+        };
+        assert_eq!([0, 28, 30, 600].map(|at| refused(&mut seen, at)), [Next::Rest, Next::Rest, Next::Cool, Next::Rest]);
         seen.served(10);
-        assert_eq!(seen.refused(&limit("2"), 10, at(603), at(603)), Next::Rest, "it served in between");
-        assert_eq!(Seen::default().refused(&limit("11"), 10, at(0), at(0)), Next::Cool);
+        assert_eq!(refused(&mut seen, 640), Next::Rest, "it served in between");
+        assert_eq!(Seen::default().refused(&limit("11"), start), Next::Cool);
     }
 
     #[tokio::test]
-    async fn limit_of_a_large_request_cools_only_a_key_that_has_served_that_size() {
-        let (now, mut seen) = (Env::seeded(1).now(), Seen::default());
-        assert_eq!(seen.refused(&limit("60"), 130_000, now, now), Next::Skip);
-        seen.served(130_000);
-        assert_eq!(seen.refused(&limit("60"), 130_000, now, now), Next::Cool);
+    async fn requests_after_a_limit_are_spaced_and_speed_up_with_answers() {
+        let (mut now, mut seen) = (Env::seeded(1).now(), Seen::default());
+        (0..9).for_each(|_| assert_eq!(seen.refused(&limit("1"), now), Next::Rest));
+        let waits = [(); 18].map(|()| {
+            let before = now;
+            now = seen.admit(now).unwrap_err();
+            seen.admit(now).unwrap();
+            seen.served(10);
+            now.since(before)
+        });
+        assert_eq!([0, 1, 8, 9, 17].map(|nth| waits[nth]), [SECOND, GAP_MAX, GAP_MAX, GAP_MAX / 2, GAP_MAX / 4]);
     }
 }

@@ -3,18 +3,11 @@
 use coordproto::record::history::{Exchange, History};
 use coordproto::record::outcome::End;
 
-use super::held::has_result;
 use super::*;
 
 fn finishing(reason: &str, message: &Value) -> Reply {
     let choice = json!({"finish_reason": reason, "message": message});
     Reply::Raw(200, Vec::new(), json!({"choices": [choice], "usage": {"total_tokens": 9}}).to_string())
-}
-
-fn too_long() -> Reply {
-    let error =
-        json!({"message": "This model's maximum context length is 8192 tokens.", "code": "context_length_exceeded"});
-    Reply::Raw(400, Vec::new(), json!({"error": error}).to_string())
 }
 
 #[tokio::test]
@@ -64,27 +57,6 @@ async fn empty_reply_in_a_stored_history_does_not_fail_the_next_message() {
 }
 
 #[tokio::test]
-async fn context_that_is_too_long_is_shortened_once() {
-    for (context, end, requests) in [(10_000, End::Done, 4), (1500, End::DeadLetter, 4)] {
-        let provider = Provider::start(move |request| match request.last().lines().last().unwrap() {
-            "hello" => Reply::Says("hi".to_owned()),
-            _ if request.body.to_string().len() > context => too_long(),
-            _ if has_result(request) => Reply::Says("done".to_owned()),
-            _ => Reply::Calls("mail__send", json!({"pad": 50_000})),
-        })
-        .await;
-        let fleet = Fleet::new();
-        let _holder = fleet.holder(1, &fleet.with_mail(&provider.url)).await;
-        fleet.send(&["hello"]).await;
-        fleet.outcome("hello").await;
-        fleet.send(&["a"]).await;
-        assert_eq!(fleet.outcome("a").await.end, end);
-        assert_eq!((provider.requests().len(), fleet.calls().len()), (requests, 1));
-        assert!(!provider.requests()[3].body.to_string().contains("hello"), "it lacks the history");
-    }
-}
-
-#[tokio::test]
 async fn refused_message_is_a_dead_letter_at_once_and_those_beside_it_are_answered() {
     let provider = Provider::start(|request| match request.last().contains("poison") {
         true => Reply::Fails(400, "invalid character".to_owned()),
@@ -98,7 +70,11 @@ async fn refused_message_is_a_dead_letter_at_once_and_those_beside_it_are_answer
     let dead = fleet.outcome("poison").await;
     assert_eq!(dead.end, End::DeadLetter);
     assert!(dead.error.unwrap().contains("invalid character"));
-    assert_eq!(provider.requests().len(), 5, "all together, then each alone, and one without the history");
+    assert_eq!(
+        provider.requests().len(),
+        11,
+        "together, each alone, one without the history, and three tests of two refusals"
+    );
 }
 
 #[tokio::test]
@@ -138,32 +114,6 @@ async fn refusal_that_the_history_causes_does_not_end_the_message() {
     let node = fleet.node("n1", &company(&provider.url)).await;
     for text in ["one", "two"] {
         assert_eq!(node.says(&seat("ada"), text).await, done("flagged"));
-    }
-}
-
-#[tokio::test]
-async fn third_refusal_in_a_row_holds_the_seat_only_if_every_request_is_refused() {
-    for refuses_all in [true, false] {
-        let provider = Provider::start(move |request| match refuses_all || request.last().contains("From ") {
-            true => Reply::Fails(400, "words that no table has".to_owned()),
-            false => Reply::Says("OK".to_owned()),
-        })
-        .await;
-        let fleet = Fleet::new();
-        fleet.send(&["a", "b", "c", "d"]).await;
-        let holder = fleet.holder(1, &company(&provider.url)).await;
-        assert_eq!(fleet.outcome("b").await.end, End::DeadLetter);
-        if refuses_all {
-            assert!(holder.waits_for(&fleet, Reason::Configuration).await.why.contains("no table"));
-            let waiting = on!(&holder.node.plane, store => store.inbox().waiting_ids("ada").await);
-            assert_eq!(waiting.unwrap(), ["c", "d"]);
-        } else {
-            assert_eq!(fleet.outcome("d").await.end, End::DeadLetter);
-            assert_eq!(
-                (holder.node.used("ada").await.seat.month.spent, provider.requests().len()),
-                (provider.tokens(), 6)
-            );
-        }
     }
 }
 

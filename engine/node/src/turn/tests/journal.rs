@@ -68,14 +68,14 @@ async fn refusal_in_round_two_is_a_dead_letter_whose_replay_goes_on() {
         assert_eq!((dead.end, results(&dead)), (End::DeadLetter, vec![("mail__send", CallResult::Ok)]));
         assert!(dead.error.unwrap().contains("it broke"));
     }
-    assert_eq!(provider.requests().len(), 2);
+    assert_eq!(provider.requests().len(), 5, "two rounds and three tests");
     fleet.send(&["hello"]).await;
     assert_eq!(fleet.outcome("hello").await.end, End::Done);
 
     is_mended.store(true, Ordering::SeqCst);
     assert_eq!(inbox::replay(&holder.node.plane, "ada", "b").await, Ok(true));
     let outcome = fleet.outcome("b").await;
-    assert_eq!((outcome.end, fleet.calls().len(), provider.requests().len()), (End::Done, 1, 4));
+    assert_eq!((outcome.end, fleet.calls().len(), provider.requests().len()), (End::Done, 1, 7));
     assert_eq!(fleet.outcome("a").await, outcome, "its tool ran for both");
     fleet.until_journal_is_gone().await;
 }

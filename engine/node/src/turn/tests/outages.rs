@@ -26,46 +26,45 @@ async fn refused_key_rests_on_every_node() {
     let key = coordproto::record::cooldown::Credential::new("main", b"sk-one").unwrap();
     fleet.until("the other node knows it", || two.turns.0.providers.cooling.has(&key)).await;
     assert_eq!(two.says(&seat("bob"), "three").await, done("yes"));
-    assert_eq!(provider.keys(), ["sk-one", "sk-two", "sk-two", "sk-two"]);
+    assert_eq!(provider.keys(), ["sk-one", "sk-one", "sk-two", "sk-two", "sk-two"]);
 }
 
 #[tokio::test]
-async fn provider_that_is_away_defers_the_turn_and_one_that_refuses_fails_it() {
-    let replies = [
-        Reply::Fails(503, "busy".to_owned()),
-        Reply::Fails(408, "late".to_owned()),
-        Reply::Fails(400, "no such model".to_owned()),
-        Reply::Silent,
-        Reply::Limited("60"),
-        Reply::Limited("60"),
-    ];
-    let mut replies = replies.into_iter();
-    let provider = Provider::start(move |_| replies.next().expect("a reply")).await;
+async fn provider_that_is_away_defers_the_turn_and_a_silent_one_fails_it() {
+    let mut is_limited = false;
+    let provider = Provider::start(move |request| {
+        is_limited |= request.last().ends_with("limited");
+        match request.last().lines().last().unwrap() {
+            _ if is_limited => Reply::Limited("60"),
+            "busy" => Reply::Fails(503, "busy".to_owned()),
+            "late" => Reply::Fails(408, "late".to_owned()),
+            _ => Reply::Silent,
+        }
+    })
+    .await;
     let mut company = company(&provider.url);
     company["providers"]["main"]["timeout_seconds"] = 1.into();
     let fleet = Fleet::new();
     let node = fleet.node("n1", &company).await;
     let away = |why: &str| Ended::Deferred { why: format!("the provider main: {why}") };
-    let failed = Ended::Failed { error: "the provider main: status 400 Bad Request: no such model".to_owned() };
-    for want in [
-        away("status 503 Service Unavailable: busy"),
-        away("status 408 Request Timeout: late"),
-        failed,
-        Ended::Failed { error: "the provider main: no answer in time".to_owned() },
-        away("all API keys are in cooldown: status 429 Too Many Requests"),
-        away("all API keys are in cooldown: status 429 Too Many Requests"),
+    for (text, want) in [
+        ("busy", away("status 503 Service Unavailable: busy")),
+        ("late", away("status 408 Request Timeout: late")),
+        ("silent", Ended::Failed { error: "the provider main: no answer in time".to_owned() }),
+        ("limited", away("all API keys are in cooldown: status 429 Too Many Requests")),
+        ("work", away("all API keys are in cooldown: status 429 Too Many Requests")),
     ] {
-        assert_eq!(node.says(&seat("ada"), "work").await, want);
+        assert_eq!(node.says(&seat("ada"), text).await, want);
     }
     // Only the silent provider may have worked on its request.
     let requests = provider.requests();
-    let silent = requests[3].body.to_string().len() as u64 / 4;
+    let silent = requests[2].body.to_string().len() as u64 / 4;
     let by = fleet.env.now() + SOON;
     while node.used("ada").await.seat.month.spent == 0 {
         assert!(fleet.env.now() < by, "nothing is charged");
         fleet.env.sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((requests.len(), node.used("ada").await.org.month.spent), (6, silent));
+    assert_eq!((requests.len(), node.used("ada").await.org.month.spent), (7, silent));
     let event = &node.events().await[0];
     assert_eq!((&event["tokens"], &event["estimated_tokens"]), (&json!(silent), &json!(silent)));
 }
@@ -187,8 +186,8 @@ async fn secret_is_in_no_result_log_or_event() {
     let mut company = company(&provider.url);
     let node = fleet.node("n1", &company).await;
     let refused = node.says(&seat("ada"), "work").await;
-    let error = "the provider main: status 400 Bad Request: bad key ***".to_owned();
-    assert_eq!(refused, Ended::Failed { error });
+    let why = "the provider main: status 400 Bad Request: bad key ***".to_owned();
+    assert_eq!(refused, Ended::Deferred { why });
     company["providers"]["main"]["base_url"] = "http://127.0.0.1:1/${ONE}".into();
     node.runtime.publish(applied(&company, ["sk-one", "sk-two"]));
     let away = node.says(&seat("ada"), "work").await;

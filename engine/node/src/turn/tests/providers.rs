@@ -3,7 +3,7 @@
 use coordproto::chat::{Answer, Owner};
 use coordproto::record::cooldown::Credential;
 
-use super::super::client::{self, Client, NoAnswer};
+use super::super::client::{self, Client, Inquiry, NoAnswer};
 use super::super::cooling::Cooling;
 use super::*;
 
@@ -20,8 +20,15 @@ impl Asker {
     }
 
     async fn ask(&self, text: &str) -> Result<Answer, NoAnswer> {
-        let request = self.provider.request(&[json!({"role": "user", "content": text})], &[], false);
-        self.client.ask(&self.provider, &request).await
+        let request = |text| self.provider.request(&[json!({"role": "user", "content": text})], &[], false);
+        let inquiry = Inquiry {
+            short: &|| request("word"),
+            has_remedy: &|failure| failure.is_too_long,
+            is_due: false,
+            proved: None,
+            tokens: &mut 0,
+        };
+        self.client.ask(&self.provider, &request(text), inquiry).await
     }
 
     fn cooling(&self) -> [bool; 2] {
@@ -64,7 +71,7 @@ async fn message_above_the_tokens_per_minute_fails_and_the_other_seat_is_served(
     let ended = node.says(&seat("ada"), &"a".repeat(130_000)).await;
     assert!(matches!(&ended, Ended::Failed { error } if error.contains("Request too large for m1")), "{ended:?}");
     assert_eq!(node.says(&seat("bob"), "word").await, done("yes"));
-    assert!(provider.keys().iter().all(|key| key == "sk-one"));
+    assert_eq!(node.turns.keys_cooling(), 0);
 }
 
 #[tokio::test]
@@ -73,7 +80,7 @@ async fn bare_limit_of_a_large_request_cools_no_key() {
     let asker = Asker::new(&Fleet::new(), &company(&provider.url)).await;
     assert_eq!(asker.ask(&"a".repeat(130_000)).await.unwrap_err().owner, Owner::Outage);
     assert_eq!(asker.ask("word").await.unwrap().text, "yes");
-    assert_eq!(provider.keys(), ["sk-one", "sk-two", "sk-one"]);
+    assert_eq!(provider.keys(), ["sk-one", "sk-one", "sk-two", "sk-one"]);
 }
 
 #[tokio::test]
@@ -190,7 +197,7 @@ async fn bad_key_behind_status_400_cools_and_the_second_key_is_used() {
         let none = asker.ask("two").await.unwrap_err();
         assert!(none.owner == Owner::Key && none.why.ends_with("Please pass a valid API key."), "{none:?}");
     }
-    assert_eq!(provider.keys(), ["sk-one", "sk-two", "sk-two"]);
+    assert_eq!(provider.keys(), ["sk-one", "sk-one", "sk-two", "sk-two", "sk-two"]);
 }
 
 #[tokio::test]
@@ -213,11 +220,13 @@ async fn short_limit_is_waited_on_the_node() {
 }
 
 #[tokio::test]
-async fn short_limit_that_repeats_cools_the_key_for_a_minute() {
+async fn short_limit_that_lasts_cools_the_key_for_a_minute() {
     let provider = Provider::start(|_| briefly_limited()).await;
     let fleet = Fleet::new();
     let asker = Asker::new(&fleet, &with_one_key(&provider.url)).await;
-    assert_eq!((asker.ask("work").await.unwrap_err().owner, provider.requests().len()), (Owner::Key, 2));
+    assert_eq!((asker.ask("work").await.unwrap_err().owner, provider.requests().len()), (Owner::Outage, 2));
+    super::tools::skip(Duration::from_secs(30)).await;
+    assert_eq!(asker.ask("work").await.unwrap_err().owner, Owner::Key);
     fleet.env.set_forward(Duration::from_secs(30));
     assert_eq!(asker.cooling(), [true, false]);
 }

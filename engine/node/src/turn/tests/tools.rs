@@ -83,7 +83,7 @@ fn names(tools: &Toolbox) -> Vec<&str> {
 }
 
 /// Moves the clock forward. It does not stay paused, because real servers answer in real time.
-async fn skip(time: Duration) {
+pub(super) async fn skip(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
     tokio::time::resume();

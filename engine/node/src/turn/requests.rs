@@ -1,0 +1,119 @@
+//! The requests of one round: after a refusal it offers fewer tools, or shortens the conversation, until an answer comes.
+//!
+//! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
+
+use coordproto::chat::{Answer, Owner};
+use coordproto::record::journal::Entry;
+use coordproto::wait::Reason;
+
+use super::budget::{Budget, Unanswered};
+use super::client::{Inquiry, NoAnswer, Provider, estimate};
+use super::conversation::Conversation;
+use super::refusals::may_be_tool_limit;
+use super::toolbox::Toolbox;
+use super::{Shared, Spent, Stop, is_held};
+use crate::seats::Seat;
+
+/// What an attempt asks its provider.
+pub(super) struct Requests<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) seat: &'a Seat,
+    /// The id of the turn's first delivery.
+    pub(super) first: &'a str,
+    pub(super) epoch: u64,
+    pub(super) budget: &'a Budget<'a>,
+    pub(super) provider: &'a Provider,
+    pub(super) conversation: Conversation<'a>,
+    pub(super) spent: &'a mut Spent,
+}
+
+impl Requests<'_> {
+    /// The model's next answer. The caller charges it.
+    pub(super) async fn answer(
+        &mut self,
+        entries: &[Entry],
+        tools: &mut Toolbox,
+        is_last: bool,
+    ) -> Result<Answer, Stop> {
+        let (Shared { options, refusals, tool_limits, .. }, seat) = (self.shared, self.seat.handle());
+        let (mut refusal_of_all_tools, mut proved) = (None, None);
+        loop {
+            self.budget.has_room().await?;
+            is_held(self.seat)?;
+            let earlier = refusal_of_all_tools.take();
+            let mut none = match self.ask(entries, tools, is_last, proved).await {
+                Ok(answer) => {
+                    refusals.clear(seat);
+                    if let Some(refusal) = &earlier {
+                        tool_limits.add(seat, self.epoch, refusal);
+                        tools.warn_of_limit(seat);
+                    }
+                    return Ok(answer);
+                }
+                Err(none) => none,
+            };
+            if may_be_tool_limit(&none) && tools.shorten() {
+                refusal_of_all_tools = Some(none);
+                continue;
+            }
+            if let Some(status) = refusals.add(seat, self.first, none.test, options.env.now()) {
+                (none.owner, proved) = (Owner::Request, Some(status));
+            }
+            if none.owner != Owner::Request || none.tokens > 0 || !self.conversation.shorten(entries) {
+                if none.owner != Owner::Request && !entries.is_empty() {
+                    tracing::debug!(seat, why = none.why, "turn_waits_for_its_provider");
+                }
+                return Err(none.into());
+            }
+            if earlier.is_some() {
+                tools.restore();
+            }
+            tracing::warn!(seat, why = none.why, "conversation_shortened");
+        }
+    }
+
+    /// Sends one request with its tests. It charges the tests, and an answer that did not come.
+    async fn ask(
+        &mut self,
+        entries: &[Entry],
+        tools: &Toolbox,
+        is_last: bool,
+        proved: Option<u16>,
+    ) -> Result<Answer, NoAnswer> {
+        let Requests { shared, seat, first, budget, provider, conversation, spent, .. } = self;
+        let request = provider.request(&conversation.messages(entries, provider.name()), &tools.offered, is_last);
+        // The node may lose the seat while it waits.
+        let [mut unanswered, mut tested] = [estimate(request.len()), 0].map(|tokens| Unanswered { budget, tokens });
+        let inquiry = Inquiry {
+            short: &|| provider.request(&conversation.probe(), &tools.offered, is_last),
+            has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && conversation.can_shorten(entries),
+            is_due: shared.refusals.is_due(seat.handle(), first),
+            proved,
+            tokens: &mut tested.tokens,
+        };
+        let answer = shared.providers.ask(provider, &request, inquiry).await;
+        unanswered.tokens = answer.as_ref().map_or_else(|none| none.tokens, |answer| answer.tokens);
+        spent.tokens += unanswered.tokens + tested.tokens;
+        if tested.tokens > 0 {
+            // A refusal or an outage stops the next request.
+            let _charged = Box::pin(budget.charge(std::mem::take(&mut tested.tokens))).await;
+        }
+        match &answer {
+            Ok(_) => (spent.rounds, unanswered.tokens) = (spent.rounds + 1, 0),
+            Err(none) => spent.estimated += none.tokens,
+        }
+        answer
+    }
+}
+
+impl From<NoAnswer> for Stop {
+    fn from(NoAnswer { owner, why, tokens, .. }: NoAnswer) -> Stop {
+        match owner {
+            Owner::Request => Stop::Refused(why),
+            _ if tokens > 0 => Stop::Failed { error: why, is_charged: true },
+            Owner::Key => Stop::Waits(Reason::Keys, why),
+            Owner::Configuration => Stop::Waits(Reason::Configuration, why),
+            _ => Stop::Waits(Reason::Outage, why),
+        }
+    }
+}

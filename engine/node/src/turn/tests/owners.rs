@@ -1,0 +1,180 @@
+//! A provider fails for a cause that its status and words do not name, and the node finds it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::tools::skip;
+use super::*;
+
+/// The longest wait of a seat between two attempts.
+const BACKOFF: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    Message,
+    Key,
+    /// Until the company names another one.
+    Model,
+    /// For this many requests.
+    Outage(u64),
+    /// The first request fails.
+    Chance,
+}
+
+fn yes() -> Reply {
+    Reply::Says("yes".to_owned())
+}
+
+impl Node {
+    /// Repeats a turn of `ada` while it is deferred, at most `most` times. `between` runs after each attempt.
+    async fn attempts(&self, text: &str, most: usize, between: impl AsyncFn()) -> Ended {
+        for _ in 1..most {
+            let ended = self.says(&seat("ada"), text).await;
+            between().await;
+            if !matches!(ended, Ended::Deferred { .. }) {
+                return ended;
+            }
+            skip(BACKOFF).await;
+            self.turns.0.options.env.set_forward(BACKOFF);
+        }
+        self.says(&seat("ada"), text).await
+    }
+
+    async fn serves_bob(&self) {
+        assert_eq!((self.says(&seat("bob"), "work").await, self.turns.keys_cooling()), (done("yes"), 0));
+    }
+}
+
+async fn finds(cause: Cause, status: u16, words: String) {
+    let (case, mut requests) = (format!("{cause:?} behind {status} {words}"), 0);
+    let provider = Provider::start(move |request| {
+        requests += 1;
+        let fails = match cause {
+            Cause::Message => request.last().ends_with("suspect"),
+            Cause::Key => request.key == "sk-one",
+            Cause::Model => request.body["model"] == "m1",
+            Cause::Outage(length) => requests <= length,
+            Cause::Chance => requests == 1,
+        };
+        if fails { Reply::Raw(status, vec![("retry-after-ms", "1")], words.clone()) } else { yes() }
+    })
+    .await;
+    let (fleet, mut company) = (Fleet::new(), company(&provider.url));
+    let node = fleet.node("n1", &company).await;
+    // The attempts move the clock, and the month must stay.
+    let month = node.used("ada").await.org.month.window;
+    fleet.env.set_forward(fleet.env.wall().duration_until(month.end).unsigned_abs());
+    let ends_within = async |most| assert_eq!(node.attempts("suspect", most, async || {}).await, done("yes"), "{case}");
+    match cause {
+        Cause::Message => {
+            let ended = node.attempts("suspect", 24, async || node.serves_bob().await).await;
+            assert!(matches!(ended, Ended::Failed { .. }), "{case}: {ended:?}");
+            assert_eq!(node.says(&seat("ada"), "next").await, done("yes"), "{case}");
+        }
+        Cause::Key => {
+            ends_within(3).await;
+            assert_eq!(node.says(&seat("bob"), "work").await, done("yes"), "{case}");
+        }
+        Cause::Model => {
+            assert!(matches!(node.attempts("suspect", 25, async || {}).await, Ended::Deferred { .. }), "{case}");
+            assert!(provider.requests().len() <= 25 * 4, "{case}");
+            company["providers"]["main"]["model"] = "m2".into();
+            node.runtime.publish(applied(&company, ["sk-one", "sk-two"]));
+            ends_within(3).await;
+        }
+        Cause::Outage(length) => ends_within(length as usize + 3).await,
+        Cause::Chance => {
+            ends_within(2).await;
+            node.serves_bob().await;
+        }
+    }
+    assert_eq!(node.used("ada").await.org.month.spent, provider.tokens(), "{case}");
+}
+
+#[tokio::test]
+async fn node_acts_rightly_for_each_hidden_cause_behind_any_status() {
+    let draws = Env::seeded(std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap()));
+    let drawn = [(); 4].map(|()| 400 + draws.below(200) as u16);
+    for status in [400, 401, 402, 403, 404, 413, 429, 500].into_iter().chain(drawn) {
+        for cause in [Cause::Message, Cause::Key, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance] {
+            Box::pin(finds(cause, status, format!("{:x}", draws.random()))).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn message_that_a_filter_or_a_limit_always_refuses_ends_and_cools_no_key() {
+    // Three attempts take a minute.
+    for (status, bytes, attempts) in [(403, 200, 1), (429, 130_000, 3)] {
+        let refusal = move || Reply::Raw(status, vec![("retry-after", "60")], "no".to_owned());
+        let provider =
+            Provider::start(move |request| if request.last().len() > bytes { refusal() } else { yes() }).await;
+        let fleet = Fleet::new();
+        let node = fleet.node("n1", &company(&provider.url)).await;
+        let ended = node.attempts(&"a".repeat(bytes), attempts, async || node.serves_bob().await).await;
+        assert!(matches!(ended, Ended::Failed { .. }), "{status}: {ended:?}");
+        node.serves_bob().await;
+    }
+}
+
+#[tokio::test]
+async fn busy_provider_that_serves_only_short_requests_for_minutes_ends_no_message() {
+    let is_busy = Arc::new(AtomicBool::new(true));
+    let seen = is_busy.clone();
+    let provider =
+        Provider::start(move |request| match seen.load(Ordering::Relaxed) && request.last().ends_with("work") {
+            true => Reply::Fails(503, "busy".to_owned()),
+            false => yes(),
+        })
+        .await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert!(matches!(node.attempts("work", 18, async || {}).await, Ended::Deferred { .. }));
+    is_busy.store(false, Ordering::Relaxed);
+    assert_eq!(node.says(&seat("ada"), "work").await, done("yes"));
+}
+
+#[tokio::test]
+async fn garbled_call_gets_the_same_request_again() {
+    let mut replies = [yes(), Reply::Fails(500, "Failed to parse tool call".to_owned()), yes(), yes()].into_iter();
+    let (fleet, provider) = (Fleet::new(), Provider::start(move |_| replies.next().unwrap()).await);
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    for text in ["one", "two"] {
+        assert_eq!(node.says(&seat("ada"), text).await, done("yes"));
+    }
+    assert_eq!(provider.requests()[3].body, provider.requests()[1].body);
+}
+
+#[tokio::test]
+async fn key_that_cannot_afford_the_request_yields_to_the_funded_one() {
+    let poor = || Reply::Fails(402, "This request requires more credits, or fewer max_tokens.".to_owned());
+    let provider = Provider::start(move |request| if request.key == "sk-one" { poor() } else { yes() }).await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert_eq!(node.attempts("work", 3, async || {}).await, done("yes"));
+    node.serves_bob().await;
+}
+
+#[tokio::test]
+async fn ten_seats_under_one_request_a_second_are_spaced_and_cool_no_key() {
+    let fleet = Fleet::new();
+    let (env, mut free_from) = (fleet.env.clone(), fleet.env.now());
+    let provider = Provider::start(move |_| {
+        if env.now() < free_from {
+            return Reply::Limited("1");
+        }
+        free_from = env.now() + Duration::from_secs(1);
+        yes()
+    })
+    .await;
+    let (mut company, handles) = (company(&provider.url), Vec::from_iter((0..10).map(|nth| format!("s{nth}"))));
+    company["providers"]["main"]["api_keys"] = json!(["${ONE}"]);
+    company["roles"] = Value::from_iter(handles.iter().map(|handle| (handle.clone(), json!({}))));
+    let node = fleet.node("n1", &company).await;
+    join_all(handles.iter().map(async |handle| {
+        let is_done = async || node.says(&seat(handle), "work").await == done("yes");
+        fleet.within(SOON * 2).until("the seat has its reply", is_done).await;
+    }))
+    .await;
+    // Without spacing, each second has a request of every seat that waits: 55 in all.
+    assert!(provider.requests().len() < 35 && node.turns.keys_cooling() == 0, "{} requests", provider.requests().len());
+}

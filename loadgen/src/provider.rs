@@ -3,6 +3,8 @@
 //! An answer counts when it is complete. A call whose client leaves earlier counts no tokens. `loadgen company` runs the same
 //! provider inside. Tests: `loadgen/tests/scenarios/company.rs`.
 
+use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -88,11 +90,16 @@ pub(crate) struct Count {
     abandoned: u64,
 }
 
+/// The message of the short request with which a node tests a failure.
+const TEST: &str = "Reply with OK.";
+
 /// A call that has ended.
 pub(crate) struct Call {
     /// The API key.
     pub(crate) key: String,
     pub(crate) model: String,
+    /// Whether a node tests a failure with it. `asked` is then that of the failed call.
+    pub(crate) is_test: bool,
     /// The user's last message.
     pub(crate) asked: String,
     /// The results of tools after that message.
@@ -117,6 +124,8 @@ struct Shared {
     answers: Answers,
     uses_tools: bool,
     count: Mutex<Count>,
+    /// What the last failed call has asked, by the hash of its instructions.
+    failed: Mutex<HashMap<u64, String>>,
     ended: Box<dyn Fn(Call) + Send + Sync>,
 }
 
@@ -142,7 +151,14 @@ impl Provider {
     ) -> io::Result<Provider> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let url = format!("http://{}/v1", listener.local_addr()?);
-        let shared = Arc::new(Shared { env, answers, uses_tools, count: Mutex::default(), ended: Box::new(ended) });
+        let shared = Arc::new(Shared {
+            env,
+            answers,
+            uses_tools,
+            count: Mutex::default(),
+            failed: Mutex::default(),
+            ended: Box::new(ended),
+        });
         let router = Router::new()
             .route("/v1/chat/completions", post(complete))
             .route("/count", get(async |State(shared): State<Arc<Shared>>| Json(*shared.count.lock())))
@@ -196,14 +212,21 @@ async fn complete(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(bo
     let turn = messages.iter().rposition(|message| message["role"] == "user").map_or(&[][..], |user| &messages[user..]);
     let text = |message: &Value| message["content"].as_str().unwrap_or_default().to_owned();
     let (key, asked) = (key.unwrap_or_default().to_owned(), turn.first().map(text).unwrap_or_default());
+    let seat = || BuildHasherDefault::<DefaultHasher>::default().hash_one(messages.first());
+    let tested = (asked == TEST).then(|| shared.failed.lock().get(&seat()).cloned()).flatten();
+    let (is_test, asked) = (tested.is_some(), tested.unwrap_or(asked));
     let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
-    let tool = body["tools"][0]["function"]["name"].as_str().filter(|_| shared.uses_tools && results.is_empty());
+    let tool =
+        body["tools"][0]["function"]["name"].as_str().filter(|_| shared.uses_tools && results.is_empty() && !is_test);
     let calls = tool.map(|tool| tool_calls(tool, &asked));
     let (model, calls_tools) = (body["model"].as_str().unwrap_or_default().to_owned(), calls.is_some());
-    let call = Call { key, model, asked, results, calls_tools, bytes, from: now, to: now, tokens: None };
+    let call = Call { key, model, is_test, asked, results, calls_tools, bytes, from: now, to: now, tokens: None };
     let mut running = Running { shared, call: Some(call), counted: false };
     env.sleep(latency / 2 + env.jitter(latency)).await;
     let drawn = env.below(100) as usize;
+    if let Some(call) = running.call.as_ref().filter(|_| drawn < failing + limited) {
+        running.shared.failed.lock().insert(seat(), call.asked.clone());
+    }
     if drawn < failing {
         running.count(|count| count.failed += 1);
         let error = json!({"error": {"message": "a failure of the script"}});

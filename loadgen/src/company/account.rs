@@ -64,6 +64,7 @@ pub(crate) struct Turn {
     pub(crate) model: String,
     pub(crate) deliveries: Vec<usize>,
     pub(crate) calls_tools: bool,
+    is_test: bool,
     bytes: u64,
     pub(crate) from: Instant,
     pub(crate) to: Instant,
@@ -137,7 +138,7 @@ pub(crate) fn text(number: usize) -> String {
 impl Account {
     /// Adds a call of the provider.
     pub(crate) fn add(&mut self, call: Call) {
-        let Call { key: process, model, asked, results, calls_tools, bytes, from, to, tokens } = call;
+        let Call { key: process, model, is_test, asked, results, calls_tools, bytes, from, to, tokens } = call;
         let deliveries: Vec<usize> = numbers(&asked).filter(|number| *number < self.deliveries.len()).collect();
         for number in &deliveries {
             if let Some(started) = self.deliveries[*number].started.take() {
@@ -145,7 +146,7 @@ impl Account {
             }
         }
         self.results.extend(results);
-        self.turns.push(Turn { process, model, deliveries, calls_tools, bytes, from, to, tokens });
+        self.turns.push(Turn { process, model, is_test, deliveries, calls_tools, bytes, from, to, tokens });
     }
 
     /// Whether a process was frozen at this instant, or had just woken.
@@ -188,8 +189,9 @@ impl Account {
         }
         let (mut worked, mut costs) = (BTreeSet::new(), BTreeMap::from([(None, Cost::default())]));
         for (number, mut calls) in deliveries {
-            let answers =
-                |tools| calls.iter().filter(|call| call.tokens.is_some() && call.calls_tools == tools).count();
+            let answers = |tools| {
+                calls.iter().filter(|call| call.tokens.is_some() && !call.is_test && call.calls_tools == tools).count()
+            };
             let (first, last) = (answers(true), answers(false));
             worked.extend((first + last > 0).then_some(number));
             // A delivery that waits after its last round will be worked again.
@@ -207,7 +209,8 @@ impl Account {
             let (faults, tokens) =
                 (self.interrupted(&calls, number, records), calls.iter().filter_map(|call| call.tokens));
             interrupted += usize::from(faults > 0);
-            let round = tokens.clone().max().unwrap_or_default();
+            let test = calls.iter().filter(|call| call.is_test).filter_map(|call| call.tokens).max();
+            let round = tokens.clone().max().unwrap_or_default() + test.unwrap_or_default();
             // A node charges an estimate for an answer that it lost. No token is shorter than a byte.
             let estimate = calls.iter().map(|call| call.bytes).fold(round, u64::max);
             for scope in [None, Some(self.deliveries[number].seat)] {

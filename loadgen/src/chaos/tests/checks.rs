@@ -64,6 +64,7 @@ impl Story {
         self.account.add(Call {
             key,
             model,
+            is_test: false,
             asked,
             results,
             calls_tools: false,

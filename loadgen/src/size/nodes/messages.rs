@@ -119,7 +119,18 @@ mod tests {
             let [from, to] = [from, to].map(|second| began + Duration::from_secs(second));
             let (key, asked, results) = (String::new(), format!("#{message}"), Vec::new());
             let model = String::new();
-            account.add(&Call { key, model, asked, results, calls_tools: false, bytes: 0, from, to, tokens: None })
+            account.add(&Call {
+                key,
+                model,
+                is_test: false,
+                asked,
+                results,
+                calls_tools: false,
+                bytes: 0,
+                from,
+                to,
+                tokens: None,
+            })
         };
         assert_eq!([add(0, 0, 2), add(1, 1, 3), add(2, 2, 4), add(3, 3, 5)], [false, false, false, true]);
     }

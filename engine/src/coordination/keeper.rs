@@ -247,7 +247,11 @@ impl<S: Store> Shared<S> {
             // With a lower age, the broker deletes a seat's record before its holder stops.
             let is_unsupported =
                 entry.handle.presence().is_some_and(Handle::is_over) || entry.handle.seat_ttl() > seat_ttl;
-            if is_unsupported || presence_ends.is_some_and(|ends| ends <= now) {
+            // A jump of the leader's clock may have deleted a bound seat's record. The placer waits only a lease TTL.
+            let unconfirmed_jump =
+                jumped.filter(|seen| entry.handle.presence().is_some() && entry.handle.written() < *seen);
+            let jump_ends = unconfirmed_jump.map(|seen| seen + self.leases.lease_ttl() / 2);
+            if is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
                 lapsed.push(*id);
                 continue;
             }
@@ -265,10 +269,7 @@ impl<S: Store> Shared<S> {
             if entry.under_way {
                 continue;
             }
-            // The jump may have deleted a bound seat's record, and its planned renewal is minutes away.
-            if jumped.is_some_and(|seen| {
-                !entry.is_retry && entry.handle.presence().is_some() && entry.handle.written() < seen
-            }) {
+            if unconfirmed_jump.is_some() && !entry.is_retry {
                 entry.due = entry.due.min(now);
             }
             let is_doubtful = entry.handle.own_state(&self.env) == LeaseState::Doubtful;
@@ -315,7 +316,12 @@ impl<S: Store> Shared<S> {
                 Ok(Renew::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
-                    let half = due.lease.seat_ttl().map_or_else(|| RETRY.min(due.ttl / 12), |ttl| ttl / 60) / 2;
+                    let half = due
+                        .lease
+                        .seat_ttl()
+                        .filter(|_| self.leases.clock_jumped() <= Some(due.lease.written()))
+                        .map_or_else(|| RETRY.min(due.ttl / 12), |ttl| ttl / 60)
+                        / 2;
                     let at = *retry_at.entry(half).or_insert_with(|| self.env.now() + half + self.env.jitter(half));
                     // By the clocks the lease may have expired, and the broker does not confirm it.
                     (!due.is_doubtful && due.lease.state(&self.env) != LeaseState::Expired).then_some(at)

@@ -140,3 +140,14 @@ async fn holder_that_sees_the_clock_jump_renews_its_bound_seats_once() {
     assert_eq!((writes(), nodes[0].seats_may_expire_early()), (5, false));
     assert!(seats.iter().all(Lease::is_held));
 }
+
+#[tokio::test(start_paused = true)]
+async fn bound_seat_without_a_renewal_after_a_clock_jump_ends_before_it_is_offered() {
+    let (Pair { env, memory, links, nodes }, presence, seats) = Box::pin(bound(1)).await;
+    nodes[0].names("node").await.unwrap();
+    links[0].choose(|call| if call.about.starts_with("seat.") { Fault::DropRequest } else { Fault::None });
+    memory.set_clock(SignedDuration::from_secs(300));
+    nodes[0].names("node").await.unwrap();
+    env.within(env.now() + TTL, seats[0].lost()).await.unwrap();
+    assert!(presence.is_held() && nodes[0].seats_may_expire_early());
+}

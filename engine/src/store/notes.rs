@@ -159,7 +159,7 @@ impl Notes {
     }
 
     /// The newest revision recorded for a key, 0 for none.
-    pub(super) fn revision(&self, key: &Key) -> u64 {
+    pub(crate) fn revision(&self, key: &Key) -> u64 {
         self.noted(key).map_or(0, |noted| noted.revision)
     }
 

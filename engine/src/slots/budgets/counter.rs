@@ -173,15 +173,17 @@ impl<B: Bucket> Counter<B> {
         let (remembered, by) = (self.seen.lock().get(key).cloned(), self.bucket.deadline());
         if let Some(version) =
             remembered.filter(|_| !election::needs_quorum()).map(|last| last.map(|last| last.version))
-            && self.bucket.revision(key, by).await? == version.as_ref().map_or(0, |version| version.revision)
+            && let revision = version.as_ref().map_or(0, |version| version.revision)
+            && revision >= self.bucket.notes().revision(key)
+            && self.bucket.revision(key, by).await? == revision
         {
             return Ok(version);
         }
         let found = self.bucket.find(key, by).await?;
         // An unreadable record would fail every later charge, also after its repair.
-        if record(found.as_ref().and_then(|last| last.version.value.as_ref())).is_ok() {
-            self.remember(key, found.clone());
-        }
+        record(found.as_ref().and_then(|last| last.version.value.as_ref()))
+            .map_err(|cause| Unknown::settled("read", key.as_str(), cause))?;
+        self.remember(key, found.clone());
         Ok(found.map(|last| last.version))
     }
 

@@ -13,7 +13,7 @@ use super::client::{NoAnswer, Test};
 /// After this many attempts without a test, the next one has a test. An outage then gets few further requests.
 const UNTESTED_MAX: u32 = 2;
 
-/// How many tests in a row must blame a request whose failure could also pass with time.
+/// How many tests must blame a request whose failure could also pass with time.
 const TESTS_MIN: u32 = 3;
 
 /// By seat, the failures since the provider's last answer.
@@ -24,7 +24,7 @@ pub(super) struct Refusals(Mutex<HashMap<String, Failing>>);
 struct Failing {
     delivery: String,
     untested: u32,
-    /// Since when each test has blamed the request, and their number.
+    /// When the patience with the request ends, and how many tests have blamed it. Every other failure halves that number.
     blamed: Option<(Instant, u32)>,
 }
 
@@ -43,13 +43,16 @@ impl Refusals {
             *failing = Failing { delivery: delivery.to_owned(), ..Failing::default() };
         }
         match test {
-            Test::None => failing.untested = failing.untested.saturating_add(1),
-            Test::AllFail => (failing.untested, failing.blamed) = (0, None),
+            Test::None | Test::AllFail => {
+                failing.untested = if test == Test::None { failing.untested.saturating_add(1) } else { 0 };
+                failing.blamed =
+                    failing.blamed.map(|(until, tests)| (until, tests / 2)).filter(|(_, tests)| *tests > 0);
+            }
             Test::FailsAlone { status, patience: None } => return Some(status),
             Test::FailsAlone { status, patience: Some(patience) } => {
-                let (since, tests) = failing.blamed.get_or_insert((now, 0));
+                let (until, tests) = failing.blamed.get_or_insert((now + patience, 0));
                 *tests += 1;
-                if *tests >= TESTS_MIN && now.since(*since) >= patience {
+                if *tests >= TESTS_MIN && now >= *until {
                     seats.remove(seat);
                     return Some(status);
                 }

@@ -144,7 +144,7 @@ pub(crate) const TURN_TOKENS: Metric =
 pub(crate) const PROVIDER_FAULTS: Metric =
     Metric::counter("crewlet_provider_faults_total", "Failed requests to providers, by the owner of the fault.")
         .labels(&[Label::new("owner", || vec!["key", "request", "configuration", "outage"])])
-        .note("[Providers](../operating/providers.md) explains the owners.");
+        .note("[Providers](../operating/providers.md) explains the owners. It counts the first guess, and no test with the same key.");
 
 pub(crate) const KEYS_COOLING: Metric = Metric::gauge(
     "crewlet_provider_keys_cooling",

@@ -29,6 +29,9 @@ const SPREAD: Duration = Duration::from_millis(50);
 const PATIENCE: Duration = Duration::from_secs(600);
 const PATIENCE_WITH_SIZE: Duration = Duration::from_secs(60);
 
+/// The provider's own wait extends that time up to this one.
+const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+
 /// What the caller of a request gives to its tests.
 pub(crate) struct Inquiry<'a> {
     /// The seat's smallest request.
@@ -68,10 +71,12 @@ impl Inquiry<'_> {
 }
 
 impl Refused {
-    /// Whether the same request could work later: the provider is busy, or the balance is low.
+    /// Whether the same request could work later: the provider is busy, the balance is low, or an operator corrects a setting.
     fn may_pass(&self) -> bool {
         let Failure { owner, is_rate_limit, .. } = self.failure;
-        owner == Owner::Outage || is_rate_limit || (self.status == 402 && owner != Owner::Request)
+        matches!(owner, Owner::Outage | Owner::Configuration)
+            || is_rate_limit
+            || (self.status == 402 && owner != Owner::Request)
     }
 
     fn into_none(self, provider: &Provider, owner: Owner, test: Test) -> NoAnswer {
@@ -108,8 +113,13 @@ impl Client {
                 return Err(refused.into_none(provider, Owner::Request, Test::None));
             }
             last_words.clone_from(&refused.words);
-            let may_rest = !inquiry.is_due && !self.with_seen(key, |seen| seen.is_oversized(request.len()));
-            if may_rest && self.with_seen(key, |seen| seen.refused(&refused.failure, now)) == Next::Rest {
+            if let Some(NoAnswer { owner, test: Test::FailsAlone { patience: patience @ None, .. }, .. }) = &mut result
+                && refused.may_pass()
+            {
+                // This key has not judged the request.
+                (*owner, *patience) = (Owner::Outage, Some(PATIENCE));
+            }
+            if !inquiry.is_due && self.with_seen(key, |seen| seen.refused(&refused.failure, now)) == Next::Rest {
                 continue;
             }
             if result.is_none() && !inquiry.doubts(&refused.failure) {
@@ -138,10 +148,15 @@ impl Client {
         inquiry: &mut Inquiry<'_>,
     ) -> Result<Answer, NoAnswer> {
         let Failure { is_rate_limit, is_too_long, .. } = refused.failure;
+        let is_oversized = is_rate_limit && self.with_seen(key, |seen| seen.is_oversized(request.len()));
         let short = (inquiry.short)();
         // After a wait, the short request would pass every rate limit.
         match self.once_more(provider, key, &short, !is_rate_limit).await? {
             Ok(answer) => *inquiry.tokens += answer.tokens,
+            // Some providers count a refused request against the limit.
+            Err(also) if is_oversized && also.failure.is_rate_limit => {
+                return Err(also.into_none(provider, Owner::Outage, Test::AllFail));
+            }
             Err(also) => return Err(self.blame_all(provider, key, also).await),
         }
         let mut may_pass = refused.may_pass();
@@ -152,8 +167,8 @@ impl Client {
             };
             may_pass |= refused.may_pass();
         }
-        let is_oversized = is_rate_limit && self.with_seen(key, |seen| seen.is_oversized(request.len()));
-        let patience = may_pass.then_some(if is_oversized { PATIENCE_WITH_SIZE } else { PATIENCE });
+        let least = if is_oversized { PATIENCE_WITH_SIZE } else { PATIENCE };
+        let patience = may_pass.then_some(refused.failure.wait.unwrap_or_default().clamp(least, PATIENCE_MAX));
         let test = Test::FailsAlone { status: refused.status, patience };
         Err(refused.into_none(provider, if may_pass { Owner::Outage } else { Owner::Request }, test))
     }

@@ -71,7 +71,7 @@ impl Seen {
 
     /// Whether the size of a request may be the cause of a rate limit.
     pub(super) fn is_oversized(&self, bytes: usize) -> bool {
-        bytes > self.largest.max(SMALL_BYTES_MAX)
+        bytes > SMALL_BYTES_MAX.max(self.largest * 2)
     }
 
     /// Takes note of a refusal. Only a short rate limit changes anything.

@@ -1,7 +1,5 @@
 //! A provider fails for a cause that its status and words do not name, and the node finds it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use super::tools::skip;
 use super::*;
 
@@ -117,20 +115,21 @@ async fn message_that_a_filter_or_a_limit_always_refuses_ends_and_cools_no_key()
 }
 
 #[tokio::test]
-async fn busy_provider_that_serves_only_short_requests_for_minutes_ends_no_message() {
-    let is_busy = Arc::new(AtomicBool::new(true));
-    let seen = is_busy.clone();
-    let provider =
-        Provider::start(move |request| match seen.load(Ordering::Relaxed) && request.last().ends_with("work") {
-            true => Reply::Fails(503, "busy".to_owned()),
+async fn failure_that_may_pass_ends_no_message_early_although_short_requests_work() {
+    // The status of each key, the provider's wait, and the attempts within the patience.
+    for (statuses, wait, attempts) in [([503, 503], "1", 18), ([429, 429], "1200", 36), ([403, 503], "1", 18)] {
+        let provider = Provider::start(move |request| match request.last().ends_with("work") {
+            true => {
+                Reply::Raw(statuses[usize::from(request.key == "sk-two")], vec![("retry-after", wait)], String::new())
+            }
             false => yes(),
         })
         .await;
-    let fleet = Fleet::new();
-    let node = fleet.node("n1", &company(&provider.url)).await;
-    assert!(matches!(node.attempts("work", 18, async || {}).await, Ended::Deferred { .. }));
-    is_busy.store(false, Ordering::Relaxed);
-    assert_eq!(node.says(&seat("ada"), "work").await, done("yes"));
+        let fleet = Fleet::new();
+        let node = fleet.node("n1", &company(&provider.url)).await;
+        assert!(matches!(node.attempts("work", attempts, async || {}).await, Ended::Deferred { .. }), "{statuses:?}");
+        assert!(matches!(node.attempts("work", 8, async || {}).await, Ended::Failed { .. }), "{statuses:?}");
+    }
 }
 
 #[tokio::test]

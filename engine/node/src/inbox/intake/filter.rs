@@ -29,7 +29,15 @@ pub(crate) fn is_wanted(company: &Company, posted: &Posted, text: &str) -> bool 
 /// Whether Slack reports a message of the app itself, or a change of one. A reply to it would be reported too.
 fn is_own_post(body: &Members<'_>) -> bool {
     let (app, event) = (body.text("api_app_id"), body.object("event"));
-    let is_own = |post: &Members<'_>| post.text("app_id") == app || post.object("bot_profile").text("app_id") == app;
+    let bot = body
+        .first("authorizations")
+        .filter(|granted| granted.is_true("is_bot"))
+        .and_then(|granted| granted.text("user_id"));
+    let is_own = |post: &Members<'_>| {
+        post.text("app_id") == app
+            || post.object("bot_profile").text("app_id") == app
+            || (bot.is_some() && post.text("user") == bot)
+    };
     let is_post = matches!(event.text("type").as_deref(), Some("message" | "app_mention"));
     is_post && app.is_some() && [event.object("message"), event.object("previous_message"), event].iter().any(is_own)
 }

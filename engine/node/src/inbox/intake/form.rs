@@ -11,7 +11,8 @@ pub(super) fn decoded(text: &str) -> Option<String> {
     }
     let (mut lines, only) = (String::new(), text.strip_prefix("payload=").filter(|value| !value.contains('&')));
     for field in only.unwrap_or(text).split('&') {
-        if only.is_none() && !field.contains('=') {
+        // Base64 can end in `=` too.
+        if only.is_none() && field.split_once('=').is_none_or(|(name, _)| name.contains('+')) {
             return None;
         }
         lines += &percent_decode_str(&field.replace('+', " ")).decode_utf8().ok()?;

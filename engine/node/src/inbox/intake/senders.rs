@@ -187,6 +187,16 @@ impl<'a> Members<'a> {
         serde_json::from_str(self.0.get(name)?.get()).ok()
     }
 
+    pub(super) fn is_true(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|value| value.get() == "true")
+    }
+
+    /// The first object of a list.
+    pub(super) fn first(&self, name: &str) -> Option<Members<'a>> {
+        let items: Vec<&RawValue> = serde_json::from_str(self.0.get(name)?.get()).ok()?;
+        Some(Members::of(items.first()?.get()))
+    }
+
     pub(super) fn object(&self, name: &str) -> Members<'a> {
         self.0.get(name).map(|value| Members::of(value.get())).unwrap_or_default()
     }

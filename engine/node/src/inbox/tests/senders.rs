@@ -13,6 +13,7 @@ async fn form_is_verified_as_sent_and_decoded_and_another_body_stays() {
         ("command=%2Fask&text=how+many", Some("command=/ask\ntext=how many")),
         (r#"{"sum":"1+1=2"}"#, None),
         ("1+1", None),
+        ("ab+cdw==", None),
         ("name=M%FCller", None),
     ];
     for (sent, _) in cases {
@@ -44,11 +45,13 @@ async fn post_of_the_slack_app_itself_starts_no_turn() {
     let time = door.fleet.env.wall().as_second().to_string();
     for (event, turns) in [
         (json!({"type": "message", "user": "U1"}), 1),
+        (json!({"type": "message", "subtype": "file_share", "user": "U9"}), 0),
         (json!({"type": "message", "bot_id": "B2", "app_id": "A2"}), 1),
         (json!({"type": "message", "bot_id": "B1", "app_id": "A1"}), 0),
         (json!({"type": "message", "subtype": "message_changed", "message": {"bot_profile": {"app_id": "A1"}}}), 0),
     ] {
-        let body = json!({"api_app_id": "A1", "event": event}).to_string();
+        let body = json!({"api_app_id": "A1", "event": event, "authorizations": [{"user_id": "U9", "is_bot": true}]})
+            .to_string();
         let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
         let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
         door.post("chat", &headers, body.as_bytes()).await.unwrap();

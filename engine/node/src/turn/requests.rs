@@ -3,11 +3,12 @@
 //! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
 
 use coordproto::chat::{Answer, Owner};
+use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::Entry;
 use coordproto::wait::Reason;
 
 use super::budget::{Budget, Unanswered};
-use super::client::{Inquiry, NoAnswer, Provider, estimate};
+use super::client::{Inquiry, NoAnswer, Provider, Test, estimate};
 use super::conversation::Conversation;
 use super::refusals::may_be_tool_limit;
 use super::toolbox::Toolbox;
@@ -18,8 +19,7 @@ use crate::seats::Seat;
 pub(super) struct Requests<'a> {
     pub(super) shared: &'a Shared,
     pub(super) seat: &'a Seat,
-    /// The id of the turn's first delivery.
-    pub(super) first: &'a str,
+    pub(super) deliveries: &'a [Delivery],
     pub(super) epoch: u64,
     pub(super) budget: &'a Budget<'a>,
     pub(super) provider: &'a Provider,
@@ -56,8 +56,11 @@ impl Requests<'_> {
                 refusal_of_all_tools = Some(none);
                 continue;
             }
-            if let Some(status) = refusals.add(seat, self.first, none.test, options.env.now()) {
+            if let Some(status) = refusals.add(seat, self.first(), none.test, options.env.now()) {
                 (none.owner, proved) = (Owner::Request, Some(status));
+            } else if matches!(none.test, Test::FailsAlone { .. }) && self.deliveries.len() > 1 && entries.is_empty() {
+                // After a failure each delivery runs alone, so only the one at fault needs the patience.
+                return Err(Stop::Failed { error: none.why, is_charged: false });
             }
             if none.owner != Owner::Request || none.tokens > 0 || !self.conversation.shorten(entries) {
                 if none.owner != Owner::Request && !entries.is_empty() {
@@ -72,6 +75,10 @@ impl Requests<'_> {
         }
     }
 
+    fn first(&self) -> &str {
+        self.deliveries.first().map_or("", |delivery| &delivery.id)
+    }
+
     /// Sends one request with its tests. It charges the tests, and an answer that did not come.
     async fn ask(
         &mut self,
@@ -80,14 +87,15 @@ impl Requests<'_> {
         is_last: bool,
         proved: Option<u16>,
     ) -> Result<Answer, NoAnswer> {
-        let Requests { shared, seat, first, budget, provider, conversation, spent, .. } = self;
+        let is_due = self.shared.refusals.is_due(self.seat.handle(), self.first());
+        let Requests { shared, budget, provider, conversation, spent, .. } = self;
         let request = provider.request(&conversation.messages(entries, provider.name()), &tools.offered, is_last);
         // The node may lose the seat while it waits.
         let [mut unanswered, mut tested] = [estimate(request.len()), 0].map(|tokens| Unanswered { budget, tokens });
         let inquiry = Inquiry {
             short: &|| provider.request(&conversation.probe(), &tools.offered, is_last),
             has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && conversation.can_shorten(entries),
-            is_due: shared.refusals.is_due(seat.handle(), first),
+            is_due,
             proved,
             tokens: &mut tested.tokens,
         };

@@ -51,9 +51,16 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let turn = Remembered::turn_of(deliveries);
     let (told, before) = (instructions(company, handle, role) + &tools.advice, past.record.before(turn.as_deref()));
     let conversation = Conversation::new(told, before, deliveries, &company.time_zone);
-    let (first, epoch) = (deliveries.first().map_or("", |delivery| &delivery.id), applied.epoch);
-    let mut requests =
-        Requests { shared, seat, first, epoch, budget: &budget, provider: &provider, conversation, spent };
+    let mut requests = Requests {
+        shared,
+        seat,
+        deliveries,
+        epoch: applied.epoch,
+        budget: &budget,
+        provider: &provider,
+        conversation,
+        spent,
+    };
     let (mut size, mut has_room) = (Size::default(), false);
     let outcome = loop {
         is_held(seat)?;

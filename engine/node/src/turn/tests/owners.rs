@@ -133,6 +133,16 @@ async fn failure_that_may_pass_ends_no_message_early_although_short_requests_wor
 }
 
 #[tokio::test]
+async fn message_beside_one_that_fails_alone_does_not_wait_for_the_verdict() {
+    let provider =
+        Provider::start(|request| if request.last().contains("large") { Reply::Limited("60") } else { yes() }).await;
+    let fleet = Fleet::new();
+    fleet.send(&["small", "large"]).await;
+    let _holder = fleet.holder(1, &company(&provider.url)).await;
+    assert_eq!(fleet.outcome("small").await.reply.as_deref(), Some("yes"));
+}
+
+#[tokio::test]
 async fn garbled_call_gets_the_same_request_again() {
     let mut replies = [yes(), Reply::Fails(500, "Failed to parse tool call".to_owned()), yes(), yes()].into_iter();
     let (fleet, provider) = (Fleet::new(), Provider::start(move |_| replies.next().unwrap()).await);

@@ -28,8 +28,8 @@ mod warnings;
 
 pub use cron::Times;
 pub use document::{
-    Agent, Company, Integration, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role, Schedule,
-    Scheme,
+    Agent, Company, Integration, KeySource, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role,
+    Schedule, Scheme,
 };
 pub use plan::{BudgetChange, Change, ChildChange, Plan, REMOVED_PERCENT_MAX, SeatMove, plan};
 pub use preview::{FieldChange, Preview};

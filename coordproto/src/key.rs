@@ -189,6 +189,11 @@ impl Filter {
         Filter(format!("{}.>", key.as_str()).into())
     }
 
+    /// The keys of a class with any one segment between the class and `last`.
+    pub(crate) fn around(class: &str, last: &Key) -> Filter {
+        Filter(format!("{class}.*.{last}").into())
+    }
+
     /// The filter as a subject below the bucket's prefix: `seat.>`.
     pub fn as_str(&self) -> &str {
         &self.0
@@ -198,7 +203,13 @@ impl Filter {
     pub fn selects(&self, key: &str) -> bool {
         match self.0.strip_suffix('>') {
             Some(prefix) => key.len() > prefix.len() && key.starts_with(prefix),
-            None => *self.0 == *key,
+            None => match self.0.split_once('*') {
+                Some((first, last)) => {
+                    let between = key.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
+                    between.is_some_and(|between| !between.contains('.'))
+                }
+                None => *self.0 == *key,
+            },
         }
     }
 }

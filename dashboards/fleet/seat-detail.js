@@ -4,6 +4,7 @@ import { h, patch } from "./dom.js";
 import { command, staleNote } from "./parts.js";
 import { href } from "./route.js";
 import { pauseControls, sendBox } from "./seat-actions.js";
+import { exchangeList, said, seatConversations } from "./seat-conversations.js";
 import { OTHER_WAIT, WAITS, waitHelp } from "./waits.js";
 import { UNKNOWN, capital, count, crewlet, deliveryCommand, groups, moment, plural, some } from "./words.js";
 
@@ -61,13 +62,9 @@ function causes({ seat, holder, paused, braked, nodes, work }) {
  * @param {SeatLog} log
  */
 function conversation({ exchanges, waiting, waiting_count }) {
-  /** @type {(kind: string, label: string, text: string) => HTMLElement} */
-  const said = (kind, label, text) => h("div", { class: `said ${kind}` }, h("p", { class: "soft" }, label), h("p", { dir: "auto" }, text));
   const unlisted = waiting_count === null ? null : waiting_count - waiting.length;
   return [
-    exchanges.map(({ at, asked, replied }) => h("div", { key: `exchange ${at}` },
-      said("asked", "Asked", asked),
-      said("replied", `${replied ? "Replied" : "Ended without a reply"} at ${moment(at)}`, replied))),
+    exchangeList(exchanges),
     waiting.map(({ id, from, at, text, waiting: why }) => h("div", { key: `delivery ${id}` },
       said("pending", `From ${from} at ${moment(at)}, without a reply yet`, text),
       why && h("p", { class: "note" }, capital(why.why)))),
@@ -91,10 +88,10 @@ const deadLetters = ({ seat, dead_letters, dead_letter_count }) =>
 export function seatDetail(page) {
   const title = h("h3", { id: "seat-title", tabindex: -1 });
   const [about, talk] = [h("div"), h("div")];
-  const [pause, send] = [pauseControls(page), sendBox(page)];
+  const [pause, send, keyed] = [pauseControls(page), sendBox(page), seatConversations(page)];
   const element = h("section", { id: "seat", class: "panel", "aria-labelledby": "seat-title", hidden: true },
     h("div", { class: "bar" }, title, h("a", { href: href("seats") }, "Close")),
-    about, pause.element, talk, send.element);
+    about, pause.element, talk, send.element, keyed.element);
   const scroller = () => talk.querySelector("#seat-log");
 
   return {
@@ -127,6 +124,7 @@ export function seatDetail(page) {
       const isPaused = state ? state.paused !== null : listed?.states.includes("paused") === true;
       pause.update(name, { isPaused, isBraked: Boolean(state?.braked) });
       pause.element.hidden = isAbsent && !isPaused;
+      keyed.update(log.value ? name : "");
       send.update(name);
       send.element.hidden = isAbsent;
     },

@@ -119,6 +119,12 @@ def test_written_requests(node, api, company):
 
     call("get_message", 200, handle="bob", id="waits")
     call("get_seat_log", 200, handle="bob", query={"limit": 1000})
+    call("send_message", 202, handle="ada", body={"id": "keyed", "text": "Hello", "conversation": "c1"})
+    assert call("get_message", 200, handle="ada", id="keyed", query={"wait": 20, "final": "true"}).json()["final_id"]
+    call("list_conversations", 200, handle="ada", query={"limit": 1000})
+    call("get_conversation", 200, handle="ada", key="c1")
+    call("erase_conversation", 200, key="c1")
+    call("get_conversation", 404, handle="ada", key="c1")
     call("list_dead_letters", 200, query={"limit": 1})
     call("list_scheduled_runs", 200, query={"limit": 1000, "before": "1h"})
     call("list_scheduled_runs", 404, query={"node": "absent"})

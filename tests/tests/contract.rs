@@ -497,6 +497,8 @@ contract! {
     histories {
         history_of_an_earlier_holder_does_not_replace_a_newer_one
         unread_history_is_unknown
+        conversations_are_listed_by_pages_and_erased_at_all_seats
+        conversations_above_their_limit_leave_by_their_last_use
     }
     keys {
         second_first_key_finds_the_stored_one

@@ -52,6 +52,9 @@ pub struct Company {
     /// Each `events`, by integration.
     #[serde(skip)]
     events: BTreeMap<String, Vec<String>>,
+    /// Each `conversation`, by integration.
+    #[serde(skip)]
+    key_sources: BTreeMap<String, KeySource>,
     /// Each `register.body`, by integration.
     #[serde(skip)]
     pub(super) register_bodies: BTreeMap<String, Map<String, Value>>,
@@ -149,6 +152,32 @@ pub enum Scheme {
     Slack,
     /// As the specification Standard Webhooks says.
     StandardWebhooks,
+}
+
+/// Where a webhook names its conversation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeySource {
+    /// The channel and the thread of a Slack event.
+    SlackThread,
+    /// The repository and the number of an issue, a pull request or a discussion.
+    GithubIssue,
+    /// The values at these JSON pointers.
+    Pointers(Vec<String>),
+}
+
+impl KeySource {
+    pub(super) fn read(text: &str) -> Option<KeySource> {
+        let is_pointer = |part: &str| part.len() > 1 && part.starts_with('/');
+        match text {
+            "slack_thread" => Some(KeySource::SlackThread),
+            "github_issue" => Some(KeySource::GithubIssue),
+            _ => text
+                .split(' ')
+                .all(is_pointer)
+                .then(|| KeySource::Pointers(text.split(' ').map(str::to_owned).collect())),
+        }
+    }
 }
 
 /// A signing key that is accepted for some time after its rotation.
@@ -272,6 +301,9 @@ impl Company {
             if integration["events"].is_array() {
                 company.events.insert(name.clone(), Vec::deserialize(&integration["events"])?);
             }
+            if let Some(source) = integration["conversation"].as_str().and_then(KeySource::read) {
+                company.key_sources.insert(name.clone(), source);
+            }
             if let Some(body) = integration["register"]["body"].as_object() {
                 company.register_bodies.insert(name.clone(), body.clone());
             }
@@ -305,6 +337,11 @@ impl Company {
     /// The events that an integration takes. `None` if it names none, and takes all.
     pub fn events(&self, integration: &str) -> Option<&[String]> {
         self.events.get(integration).map(Vec::as_slice)
+    }
+
+    /// The `conversation` of an integration.
+    pub fn key_source(&self, integration: &str) -> Option<&KeySource> {
+        self.key_sources.get(integration)
     }
 
     /// The `register.body` of an integration.

@@ -120,6 +120,13 @@ const INTEGRATION: Shape = Shape::Fields(&[
         .most(ITEMS_MAX)
         .each(LINE_CHARS_MAX)
         .since(3),
+    field(
+        "conversation",
+        Shape::Text(Format::Conversation),
+        "Where a webhook names its conversation. By default, all share one history.",
+    )
+    .most(LINE_CHARS_MAX)
+    .since(3),
 ]);
 
 const SCHEME: Shape = Shape::OneOf(&["github", "jira", "gitlab", "shopify", "stripe", "slack", "standard_webhooks"]);

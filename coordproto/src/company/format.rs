@@ -2,6 +2,7 @@
 //!
 //! Each rule has a pattern for the schema, except where only a database or a parser knows. Tests: `company/tests.rs`.
 
+use super::document::KeySource;
 use super::{cron, template};
 use crate::window::Zone;
 
@@ -37,6 +38,8 @@ pub(crate) enum Format {
     UrlTemplate,
     /// An MCP server, or one of its tools.
     Tool,
+    /// Where a webhook names its conversation.
+    Conversation,
 }
 
 impl Format {
@@ -59,6 +62,10 @@ impl Format {
             Format::Header => "letters, digits and -",
             Format::Tool if is_tool(text) => return None,
             Format::Tool => "SERVER or SERVER/TOOL",
+            Format::Conversation if KeySource::read(text).is_some() => return None,
+            Format::Conversation => {
+                "slack_thread, github_issue, or JSON pointers with spaces between them, such as /ticket/id"
+            }
             Format::TimeZone | Format::Instant if text.trim() != text => "without a space before or after it",
             Format::TimeZone => return Zone::parse("time_zone", text).err().map(|error| error.rule.to_string()),
             Format::Cron => return cron::read(text).is_none().then(|| cron::refusal(text)),
@@ -94,6 +101,7 @@ impl Format {
             Format::Variable => Some("^[A-Za-z_][A-Za-z0-9_]*$".to_owned()),
             Format::Header => Some("^[A-Za-z0-9-]+$".to_owned()),
             Format::Tool => Some(r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}(?:/[\s\S]+)?$".to_owned()),
+            Format::Conversation => Some("^(?:slack_thread|github_issue|/[^ ]+(?: /[^ ]+)*)$".to_owned()),
             Format::Url => Some(format!("^{URL}")),
             Format::Template => Some(TEMPLATE.to_owned()),
             Format::UrlTemplate => Some(format!(r"(?={TEMPLATE})(?:^\$\{{|^{URL})")),

@@ -4,13 +4,15 @@
 
 use std::fmt;
 
+use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::conversation::{self, ConversationKey};
 use super::delivery::Delivery;
-use super::keyed::{Keyed, key_of};
-use crate::answer::BadArgument;
+use super::keyed::{Keyed, checked, key_of};
+use crate::answer::{BadArgument, Cause};
 use crate::key::{Class, Filter, Key};
 use crate::slot::{CHANNELS, Slot};
 
@@ -78,6 +80,9 @@ pub struct Chain {
     pub asks: Vec<Link>,
     /// When the last ask was added, on the clock of its node.
     pub changed_at: Timestamp,
+    /// The conversation of all its messages. The record's [wrapper](conversation::wrap) has it.
+    #[serde(skip)]
+    pub conversation: Option<ConversationKey>,
     /// Fields of newer builds. Written back unchanged.
     #[serde(flatten)]
     pub newer: Map<String, Value>,
@@ -112,7 +117,7 @@ pub enum Refusal {
 impl Chain {
     /// A chain without an ask.
     pub fn new(id: &str, at: Timestamp) -> Chain {
-        Chain { id: id.to_owned(), asks: Vec::new(), changed_at: at, newer: Map::new() }
+        Chain { id: id.to_owned(), asks: Vec::new(), changed_at: at, conversation: None, newer: Map::new() }
     }
 
     /// Each ask with its id.
@@ -166,6 +171,15 @@ impl Keyed for Chain {
 
     fn filter() -> Filter {
         Class::parse("chain").expect("it is made of literal bytes").filter()
+    }
+
+    fn decode(key: &Key, value: &[u8]) -> Result<Chain, Cause> {
+        let (conversation, record) = conversation::split(value)?;
+        Ok(Chain { conversation, ..checked(key, record)? })
+    }
+
+    fn encode(&self) -> Bytes {
+        conversation::wrap(self.conversation.as_ref(), super::encode(self))
     }
 }
 

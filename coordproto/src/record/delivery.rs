@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 pub use self::announcement::Announcement;
 pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
 pub use self::posted::Posted;
-use super::keyed::{Keyed, key_of};
-use crate::answer::BadArgument;
+use super::keyed::{Keyed, checked, key_of};
+use crate::answer::{BadArgument, Cause};
 use crate::key::{Class, Filter, Key};
 use crate::slot::{INBOX, Slot};
 
@@ -132,6 +132,10 @@ macro_rules! queued {
 
             fn filter() -> Filter {
                 Class::parse($class).expect("it is made of literal bytes").filter()
+            }
+
+            fn decode(key: &Key, value: &[u8]) -> Result<Self, Cause> {
+                checked(key, super::conversation::split(value)?.1)
             }
         }
 

@@ -3,11 +3,12 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::conversation::ConversationKey;
 use super::delivery::Delivery;
 use super::keyed::{Keyed, key_of};
 use super::status::cut;
 use crate::answer::BadArgument;
-use crate::key::Key;
+use crate::key::{Class, Filter, Key};
 use crate::slot::{HISTORIES, Slot};
 
 /// How many exchanges a history keeps.
@@ -18,6 +19,9 @@ pub const BYTES_MAX: usize = 32 << 10;
 
 /// How many bytes of one text a history keeps. One long message then leaves room for the exchanges before it.
 pub const TEXT_BYTES_MAX: usize = BYTES_MAX / 8;
+
+/// The class of the histories of conversations. The key of a shared history is only the handle.
+const CLASS: &str = "conversation";
 
 /// The last exchanges of a seat.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +79,10 @@ impl Keyed for History {
     fn key_of(handle: &str) -> Result<Key, BadArgument> {
         key_of(&[("handle", handle)])
     }
+
+    fn is_key(key: &Key) -> bool {
+        key.segments().count() == 1
+    }
 }
 
 /// A history that names the turn of its last exchange. A turn that runs again after a crash replaces that exchange.
@@ -84,14 +92,38 @@ pub struct Remembered {
     /// The history. A reader of [`History`] ignores the rest.
     #[serde(flatten)]
     pub history: History,
+    /// Its conversation. `None` for the history that all deliveries without a key share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<ConversationKey>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_turn: Option<String>,
 }
 
 impl Remembered {
     /// The history of a seat without a turn.
-    pub fn new(handle: &str) -> Remembered {
-        Remembered { history: History::new(handle), last_turn: None }
+    pub fn new(handle: &str, conversation: Option<&ConversationKey>) -> Remembered {
+        Remembered { history: History::new(handle), conversation: conversation.cloned(), last_turn: None }
+    }
+
+    /// Selects the histories of all conversations.
+    pub fn conversations() -> Filter {
+        Class::parse(CLASS).expect("it is made of literal bytes").filter()
+    }
+
+    /// Selects the histories of a seat's conversations.
+    ///
+    /// # Errors
+    /// An empty or too long handle.
+    pub fn of_seat(handle: &str) -> Result<Filter, BadArgument> {
+        Ok(Filter::below(&key_of(&[("class", CLASS), ("handle", handle)])?))
+    }
+
+    /// Selects the histories of one conversation at all seats, for an index.
+    ///
+    /// # Errors
+    /// A key too long for the store.
+    pub fn of_conversation(key: &ConversationKey) -> Result<Filter, BadArgument> {
+        Ok(Filter::around(CLASS, &key_of(&[("conversation", key.as_str())])?))
     }
 
     /// Names a turn by its first delivery, which every attempt has.
@@ -125,14 +157,21 @@ impl Remembered {
 impl Keyed for Remembered {
     const SLOT: &'static Slot = History::SLOT;
     const IS_SEALED: bool = History::IS_SEALED;
-    type Name<'a> = &'a str;
+    type Name<'a> = (&'a str, Option<&'a ConversationKey>);
 
-    fn name(&self) -> &str {
-        self.history.name()
+    fn name(&self) -> Self::Name<'_> {
+        (self.history.name(), self.conversation.as_ref())
     }
 
-    fn key_of(handle: &str) -> Result<Key, BadArgument> {
-        History::key_of(handle)
+    fn key_of((handle, conversation): Self::Name<'_>) -> Result<Key, BadArgument> {
+        match conversation {
+            Some(key) => key_of(&[("class", CLASS), ("handle", handle), ("conversation", key.as_str())]),
+            None => History::key_of(handle),
+        }
+    }
+
+    fn is_key(key: &Key) -> bool {
+        History::is_key(key) || key.segments().next().as_deref() == Some(CLASS)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Records of typed tables: a record knows its bucket, and its key follows from its name. Tests: in this file.
 
 use bytes::Bytes;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::answer::{BadArgument, Cause};
 use crate::key::{Filter, Key};
@@ -59,13 +59,7 @@ pub trait Keyed: Serialize + DeserializeOwned {
     /// # Errors
     /// A value that does not decode, breaks the record's rules, or names another key.
     fn decode(key: &Key, value: &[u8]) -> Result<Self, Cause> {
-        let record: Self = json(value)?;
-        record.check().map_err(Cause::undecodable)?;
-        let own = record.key().map_err(Cause::undecodable)?;
-        if own != *key {
-            return Err(Cause::undecodable(format_args!("the record of {own} stands at {key}")));
-        }
-        Ok(record)
+        checked(key, value)
     }
 
     /// Writes the record.
@@ -74,8 +68,19 @@ pub trait Keyed: Serialize + DeserializeOwned {
     }
 }
 
+/// Reads a record that keeps its rules, and belongs under `key`.
+pub(super) fn checked<R: Keyed>(key: &Key, value: &[u8]) -> Result<R, Cause> {
+    let record: R = json(value)?;
+    record.check().map_err(Cause::undecodable)?;
+    let own = record.key().map_err(Cause::undecodable)?;
+    if own != *key {
+        return Err(Cause::undecodable(format_args!("the record of {own} stands at {key}")));
+    }
+    Ok(record)
+}
+
 /// Reads a JSON object.
-pub(super) fn json<T: DeserializeOwned>(value: &[u8]) -> Result<T, Cause> {
+pub(super) fn json<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Cause> {
     serde_json::from_slice(value).map_err(Cause::undecodable)
 }
 

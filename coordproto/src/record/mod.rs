@@ -11,6 +11,7 @@ pub mod channel;
 pub mod charge;
 pub mod claim;
 pub mod config;
+pub mod conversation;
 pub mod cooldown;
 pub mod custody;
 pub mod delivery;
@@ -39,6 +40,7 @@ pub mod sandbox_run;
 pub mod seat_pause;
 pub mod secret;
 pub mod status;
+pub mod work;
 
 use std::io::{self, Write};
 

@@ -134,6 +134,9 @@ pub struct Outcome {
     /// The MCP servers whose tools the model was not offered, because they did not run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_servers: Vec<String>,
+    /// The ids of the answers that the turn asked for. Each comes as a delivery to the same seat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows: Vec<String>,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -154,6 +157,7 @@ impl Outcome {
             calls: Vec::new(),
             calls_left_out: 0,
             missing_servers: Vec::new(),
+            follows: Vec::new(),
         }
     }
 

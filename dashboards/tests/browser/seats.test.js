@@ -138,6 +138,26 @@ test("a message that becomes a dead letter shows its error, and the command that
   await shows(page.locator("#seat-dead"), new RegExp(`The request is too large[^]*crewlet seats replay orders-2 ${id}`));
 });
 
+test("conversations are listed by pages, shown and erased", async (t) => {
+  const keys = Array.from({ length: 11 }, (_, nth) => `code:acme/shop#${10 + nth}`);
+  for (const key of keys) await nodes[0].call("POST", "/seats/orders-3/messages", { text: `About ${key}`, conversation: key });
+  const stored = async () => (await nodes[0].call("GET", "/seats/orders-3/conversations")).conversations.length;
+  await until("each has a history", async () => (await stored()) === 11);
+  const page = await open(t, browser, nodes[1], { hash: "#seats/orders-3" });
+  const part = page.locator("#seat-conversations");
+  await part.locator("summary").click();
+  await shows(part, keys[9]);
+  await inspect(page, "seat-conversations");
+  await part.getByRole("button", { name: "Next page" }).click();
+  await part.getByRole("button", { name: keys[10] }).click();
+  await shows(part.locator(".replied"), `Noted: About ${keys[10]}`);
+  await inspect(page, "seat-conversation");
+  await part.getByRole("button", { name: "Erase" }).click();
+  await page.locator("dialog button.danger").click();
+  await shows(part, "Erased at 1 seat.");
+  assert.equal(await stored(), 10);
+});
+
 test("a token that may only read is told which scope it lacks", async (t) => {
   const page = await open(t, browser, nodes[0], { hash: "#seats/orders-1", token: READER, failures: /403/ });
   await send(page, "Cancel all orders");

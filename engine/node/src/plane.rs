@@ -23,6 +23,9 @@ use serde_json::Value;
 /// How long a node goes on with a charge that has no result: as long as the ledger keeps its id.
 pub(crate) const SETTLE_WITHIN: std::time::Duration = coordproto::slot::days(7);
 
+/// How old the names of the nodes may be. The seat host reads them every 5 s, so they cost no request.
+pub(crate) const NAMES_WITHIN: std::time::Duration = std::time::Duration::from_secs(6);
+
 /// The coordination store of a node. Cheap to clone.
 #[derive(Clone)]
 pub enum Plane {
@@ -121,6 +124,13 @@ impl Plane {
     /// What each live node says about itself, by its id. An error is that of [`Plane::live_nodes`].
     pub(crate) async fn nodes(&self) -> Result<Nodes, Error> {
         Ok(nodes_of(&on!(self, store => store.list("node").await)?))
+    }
+
+    /// The live nodes whose builds do not know this version of the company document.
+    pub(crate) async fn nodes_before(&self, version: u32) -> Result<Vec<String>, Error> {
+        // A node that names no version is known to read only the first.
+        let older = self.nodes().await?.into_iter().filter(|(_, about)| about.company_version.unwrap_or(1) < version);
+        Ok(older.map(|(id, _)| id).collect())
     }
 }
 

@@ -5,8 +5,10 @@
 
 use std::sync::Arc;
 
-use coordproto::answer::{Error, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
+use coordproto::listing::Version;
 use coordproto::slot::{HISTORIES, INBOX, LEDGER};
 
 use super::Settings;
@@ -15,7 +17,7 @@ use crate::env::Instant;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::{purge_revision, replace};
 use crate::store::sealing::{self, Sealer};
-use crate::store::{Bucket, OpenError, Store, Write, operation};
+use crate::store::{Bucket, OpenError, Store, Write, bulk, operation};
 
 /// How many records one request reads. Each may have 1 MiB.
 const READ_AT_ONCE: usize = 32;
@@ -105,6 +107,42 @@ impl<S: Store> Conversations<S> {
     }
 }
 
+/// The records of a bucket that a pass has not read yet.
+enum Records {
+    /// The keys of an index, and its sequence.
+    Indexed(std::vec::IntoIter<Key>, u64),
+    /// The next page of a bucket with more keys than an index can name.
+    Paged(Option<Cursor>),
+}
+
+impl Records {
+    async fn of(bucket: &impl Bucket) -> Result<Records, Unknown> {
+        match bucket.index(&Filter::every(), bucket.env().now() + LIST_WITHIN).await {
+            Ok(index) => {
+                let keys = Vec::from_iter(index.keys().filter(|key| *key != Key::barrier()));
+                Ok(Records::Indexed(keys.into_iter(), index.last_seq))
+            }
+            Err(Unknown { cause: Cause::TooMany { .. }, .. }) => Ok(Records::Paged(Some(Cursor::default()))),
+            Err(unknown) => Err(unknown),
+        }
+    }
+
+    async fn next(&mut self, bucket: &impl Bucket) -> Result<Option<Vec<(Key, Version)>>, Unknown> {
+        match self {
+            Records::Indexed(keys, seq) if keys.len() > 0 => {
+                let keys = Vec::from_iter(keys.take(READ_AT_ONCE));
+                bucket.since(&Filter::every(), &keys, *seq, bucket.env().now() + LIST_WITHIN).await.map(Some)
+            }
+            Records::Paged(Some(cursor)) => {
+                let (records, next) = bulk::page(bucket, cursor.clone()).await?;
+                *self = Records::Paged(next);
+                Ok(Some(records))
+            }
+            Records::Indexed(..) | Records::Paged(None) => Ok(None),
+        }
+    }
+}
+
 async fn revise<B: Bucket>(
     bucket: &B,
     selected: &impl Fn(Option<&[u8]>) -> bool,
@@ -112,11 +150,9 @@ async fn revise<B: Bucket>(
     until: Instant,
     revised: &mut Revised,
 ) -> Result<(), Error> {
-    let (env, every) = (bucket.env(), Filter::every());
-    let index = bucket.index(&every, env.now() + LIST_WITHIN).await?;
-    let keys: Vec<Key> = index.keys().filter(|key| *key != Key::barrier()).collect();
-    for keys in keys.chunks(READ_AT_ONCE) {
-        for (key, version) in bucket.since(&every, keys, index.last_seq, env.now() + LIST_WITHIN).await? {
+    let (env, mut records) = (bucket.env(), Records::of(bucket).await?);
+    while let Some(part) = records.next(bucket).await? {
+        for (key, version) in part {
             let Some(row) = Row::live(Some(version)).filter(|row| selected(sealing::split(&row.record).1)) else {
                 continue;
             };
@@ -144,4 +180,29 @@ async fn revise<B: Bucket>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use coordproto::listing::KEYS_MAX;
+
+    use super::*;
+    use crate::env::Env;
+    use crate::store::memory::Memory;
+    use crate::store::remove::overwrite;
+
+    #[tokio::test(start_paused = true)]
+    async fn pass_reads_more_records_than_an_index_names() {
+        let env = Env::seeded(1);
+        let settings = Settings { prefix: "t".into(), replicas: 1, retention: coordproto::slot::Retention::default() };
+        let all = Conversations::open(&Memory::new(env.clone()), &settings).await.unwrap();
+        for nth in 0..=KEYS_MAX {
+            let value = if nth % KEYS_MAX == 0 { "\0lost" } else { "{}" };
+            overwrite(&all.histories, &Key::parse(&nth.to_string()).unwrap(), value.into()).await.unwrap();
+        }
+        assert_eq!(
+            all.delete_sealed(|_| true, env.now() + LIST_WITHIN).await,
+            Ok(Revised { changed: 2, ..Revised::default() })
+        );
+    }
 }

@@ -1,4 +1,4 @@
-//! What was said last in the turns of each seat.
+//! What was said last in the turns of each seat: one history for each conversation, and one for the rest.
 //!
 //! The seat's holder reads its history before a turn, and writes it after the turn with a compare-and-set. So the next holder
 //! knows what was said, on any node. The record has the writer's fencing token: a holder that finds a higher one has lost the
@@ -6,17 +6,131 @@
 //!
 //! Uses [`table`](super::table). Tests: `tests/src/cases/histories.rs`.
 
+use coordproto::answer::{Error, Unknown};
+use coordproto::key::{Filter, Key};
+use coordproto::listing::{Index, Version};
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::{History, Remembered};
+use coordproto::record::work::OpenWork;
 
-use super::table::Table;
-use crate::store::Store;
+use super::table::{Row, Table};
+use crate::store::listing::LIST_WITHIN;
+use crate::store::remove::delete_current;
+use crate::store::{Bucket, KeyScan, Store, Values, operation};
 
 /// The recorded histories.
 pub type Histories<S> = Table<S, History>;
 
+/// Some conversations of a seat, by key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConversationPage {
+    /// Their histories.
+    pub histories: Vec<Remembered>,
+    /// The `after` of the next page. `None` on the last one.
+    pub next: Option<String>,
+}
+
 impl<S: Store> Histories<S> {
-    /// The same records, with the turn of each one's last exchange.
+    /// The same records and those of conversations, with the turn of each one's last exchange.
     pub fn remembered(&self) -> Table<S, Remembered> {
         Table::on(self.bucket.clone())
     }
+
+    /// What the seats keep while they wait for answers.
+    pub fn open_work(&self) -> Table<S, OpenWork> {
+        Table::on(self.bucket.clone())
+    }
+
+    /// At most `limit` conversations of a seat whose keys follow `after`. A recent erasure makes a page shorter.
+    ///
+    /// # Errors
+    /// An empty or too long handle. Unknown, also for an unreadable history, and for more than an index can name.
+    pub async fn conversations(&self, seat: &str, after: &str, limit: usize) -> Result<ConversationPage, Error> {
+        operation::list(&self.bucket, async {
+            let filter = Remembered::of_seat(seat)?;
+            let index = self.index(&filter).await?;
+            let mut names: Vec<_> = index.keys().filter_map(|key| Some((segment(&key, 2)?, key))).collect();
+            names.retain(|(name, _)| name.as_str() > after);
+            // Escaped keys sort differently from names.
+            names.sort_unstable();
+            let has_more = names.len() > limit;
+            names.truncate(limit);
+            let next = names.last().filter(|_| has_more).map(|(name, _)| name.clone());
+            let (keys, table) = (Vec::from_iter(names.into_iter().map(|(_, key)| key)), self.remembered());
+            let read = |(key, row)| Ok(table.read("list", &key, row)?.record);
+            let mut histories =
+                self.live(&filter, &keys, &index).await?.into_iter().map(read).collect::<Result<Vec<_>, Unknown>>()?;
+            histories.sort_unstable_by(|a, b| a.conversation.cmp(&b.conversation));
+            Ok(ConversationPage { histories, next })
+        })
+        .await
+    }
+
+    /// Deletes a conversation's histories and open work at all seats. Returns the seats whose history this call deleted.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn erase(&self, conversation: &ConversationKey) -> Result<Vec<String>, Error> {
+        operation::list(&self.bucket, async {
+            // After this write, the index of a deposed leader counts as stale.
+            self.bucket.barrier(self.bucket.deadline()).await?;
+            self.delete_all(&OpenWork::of(conversation)?).await?;
+            let deleted = self.delete_all(&Remembered::of_conversation(conversation)?).await?;
+            let mut seats = Vec::from_iter(deleted.iter().filter_map(|key| segment(key, 1)));
+            seats.sort_unstable();
+            Ok(seats)
+        })
+        .await
+    }
+
+    /// Deletes the least recently used histories of conversations, so that `most` stay. Returns how many were above that.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn trim(&self, most: u64) -> Result<u64, Unknown> {
+        operation::list(&self.bucket, async {
+            let (filter, by) = (Remembered::conversations(), self.bucket.env().now() + LIST_WITHIN);
+            let state = self.bucket.standing(by).await?;
+            if state.records <= most {
+                return Ok(0);
+            }
+            let mut scan = self.bucket.pass(&filter, Values::Without, by).await?;
+            let (excess, mut through) = (scan.to_deliver().saturating_sub(most), 0);
+            for _ in 0..excess {
+                through = scan.next(by).await?.version.revision;
+            }
+            if excess > 0 {
+                // A history that was used meanwhile has a later revision, and stays.
+                self.bucket.purge_all(&filter, through.min(state.last_seq)).await?;
+            }
+            Ok(excess)
+        })
+        .await
+    }
+
+    async fn index(&self, filter: &Filter) -> Result<Index, Unknown> {
+        let index = self.bucket.index(filter, self.bucket.env().now() + LIST_WITHIN).await;
+        index.map_err(|unknown| unknown.during("list", filter.as_str()))
+    }
+
+    async fn live(&self, filter: &Filter, keys: &[Key], index: &Index) -> Result<Vec<(Key, Row)>, Unknown> {
+        let found = self.bucket.since(filter, keys, index.last_seq, self.bucket.env().now() + LIST_WITHIN).await?;
+        let live = |(key, version): (Key, Version)| Some((key, Row::live(Some(version))?));
+        Ok(found.into_iter().filter_map(live).collect())
+    }
+
+    async fn delete_all(&self, filter: &Filter) -> Result<Vec<Key>, Unknown> {
+        let (keys, mut deleted) = (Vec::from_iter(self.index(filter).await?.keys()), Vec::new());
+        for key in keys {
+            if delete_current(&self.bucket, &key).await? {
+                deleted.push(key);
+            }
+        }
+        Ok(deleted)
+    }
+}
+
+fn segment(key: &Key, position: usize) -> Option<String> {
+    key.segments().nth(position)
 }

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
+use coordproto::record::conversation::{ConversationKey, wrap};
 use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, FailedTurns, Hook, Posted, Waiting, seat_of};
 use coordproto::record::journal::{Head, entries_of};
 use coordproto::record::keyed::Keyed;
@@ -99,9 +100,22 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`].
     pub async fn store(&self, seat: &str, delivery: &Delivery) -> Result<Option<Announcement>, Error> {
+        self.store_in(seat, None, delivery).await
+    }
+
+    /// As [`Inbox::store`], in a conversation. [`Letter::conversation`] returns it.
+    ///
+    /// # Errors
+    /// As [`Inbox::send`].
+    pub async fn store_in(
+        &self,
+        seat: &str,
+        conversation: Option<&ConversationKey>,
+        delivery: &Delivery,
+    ) -> Result<Option<Announcement>, Error> {
         operation::write(&self.bucket, async {
             let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-            Ok(self.add("send", &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
+            Ok(self.add("send", conversation, &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
         })
         .no_if(Option::is_none)
         .await
@@ -275,7 +289,9 @@ impl<S: Store> Inbox<S> {
         operation::write(&self.bucket, async {
             let Waiting { seat, delivery } = waiting.record.clone();
             let error = cut(error, ERROR_BYTES_MAX).into_owned();
-            self.add("give up", &DeadLetter { seat, delivery, error, given_up_at: at }, 0).await?;
+            let conversation = self.conversation_of(waiting).await?;
+            self.add("give up", conversation.as_ref(), &DeadLetter { seat, delivery, error, given_up_at: at }, 0)
+                .await?;
             self.remove(waiting).await
         })
         .await
@@ -294,7 +310,7 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long name, or a body too large, before anything is sent. Unknown.
     pub async fn receive(&self, hook: &Hook) -> Result<(), Error> {
-        let added = self.add("receive", hook, DEAD_LETTER_BYTES);
+        let added = self.add("receive", None, hook, DEAD_LETTER_BYTES);
         operation::write(&self.bucket, added).no_if(Option::is_none).await.map(drop)
     }
 
@@ -307,8 +323,14 @@ impl<S: Store> Inbox<S> {
     }
 
     /// Creates a record that may grow by `room` bytes later. An existing one stays.
-    async fn add<R: Keyed>(&self, op: &'static str, record: &R, room: usize) -> Result<Option<Announcement>, Error> {
-        let (key, value) = (record.key()?, record.encode());
+    async fn add<R: Keyed>(
+        &self,
+        op: &'static str,
+        conversation: Option<&ConversationKey>,
+        record: &R,
+        room: usize,
+    ) -> Result<Option<Announcement>, Error> {
+        let (key, value) = (record.key()?, wrap(conversation, record.encode()));
         check_size(&self.bucket, &key, value.len() + room)?;
         self.create(op, &key, value).await
     }

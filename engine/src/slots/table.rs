@@ -308,7 +308,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
         if R::IS_SEALED { R::decode(key, &sealing::open(&self.bucket, key, value)?) } else { R::decode(key, value) }
     }
 
-    fn read(&self, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
+    pub(super) fn read(&self, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
         let record = self.decode(key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause))?;
         Ok(Row { record, revision: row.revision })
     }

@@ -170,6 +170,11 @@ impl Guide {
         self.call("POST /seats/alpha/messages", json!({"text": "Hello", "id": "m1"}), 202).await;
         self.node.until("GET /query/events?type=turn_ended", |page| page["events"][0].is_object()).await;
         self.until("GET /seats/alpha/messages/m1?wait=5", |message| message["outcome"]["reply"].is_string()).await;
+        self.call("POST /seats/alpha/messages", json!({"text": "Hi", "id": "c1", "conversation": "c"}), 202).await;
+        self.until("GET /seats/alpha/messages/c1?wait=5&final=true", |message| message["final_id"].is_string()).await;
+        for route in ["GET /seats/alpha/conversations", "GET /seats/alpha/conversations/c", "DELETE /conversations/c"] {
+            self.call(route, Null, 200).await;
+        }
         self.call("POST /seats/alpha/pause", json!({"why": "a tour"}), 200).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Again", "id": "m2"}), 202).await;

@@ -1,6 +1,7 @@
 //! The last exchanges of each seat, which the seat's next holder reads.
 
-use coordproto::record::history::{Exchange, History};
+use coordproto::record::history::{Exchange, History, Remembered};
+use coordproto::record::work::OpenWork;
 use coordproto::slot::HISTORIES;
 use engine::slots::histories::Histories;
 use engine::slots::table::{Change, Row};
@@ -44,4 +45,54 @@ pub async fn unread_history_is_unknown<S: Store>(t: Fixture<S>) {
     assert_eq!(refused(h.get("").await), "handle");
     stored(&bucket(&t, &HISTORIES).await, "ada", "garbage").await;
     undecodable(h.get("ada").await, "ada");
+}
+
+async fn remember<S: Store>(h: &Histories<S>, seat: &str, key: &str) {
+    h.remembered().put(&Remembered::new(seat, Some(&key.parse().unwrap()))).await.unwrap();
+}
+
+/// The keys of a seat's conversations, read in pages of two.
+async fn keys<S: Store>(h: &Histories<S>, seat: &str) -> Vec<String> {
+    let (mut all, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(after) = next {
+        let page = h.conversations(seat, &after, 2).await.unwrap();
+        assert!(page.histories.len() <= 2);
+        all.extend(page.histories.into_iter().map(|history| history.conversation.unwrap().to_string()));
+        next = page.next;
+    }
+    all
+}
+
+/// An erasure takes one conversation from every seat, whatever the characters of its key.
+pub async fn conversations_are_listed_by_pages_and_erased_at_all_seats<S: Store>(t: Fixture<S>) {
+    let (h, all) = (histories(&t, &t.store).await, ["*", "a", "a.b", "a0", "ü >"]);
+    h.put(&history(1, "shared")).await.unwrap();
+    for key in all {
+        remember(&h, "ada", key).await;
+        remember(&h, "bob", key).await;
+        h.open_work().put(&OpenWork::new(("eve", "c", Some(&key.parse().unwrap())))).await.unwrap();
+    }
+    assert_eq!(keys(&h, "ada").await, all);
+    for (key, seats) in [("*", &["ada", "bob"][..]), ("a", &["ada", "bob"]), ("a", &[]), ("b", &[])] {
+        assert_eq!(h.erase(&key.parse().unwrap()).await.unwrap(), seats);
+    }
+    assert_eq!(keys(&h, "bob").await, all[2..]);
+    assert_eq!((h.list().await.unwrap().len(), h.open_work().list().await.unwrap().len()), (1, 3));
+    settled(histories(&t, &faulty(&t, Fault::DropRequest)).await.conversations("ada", "", 2).await);
+}
+
+/// Above their limit, the least recently used conversations leave. Shared histories and open work stay.
+pub async fn conversations_above_their_limit_leave_by_their_last_use<S: Store>(t: Fixture<S>) {
+    let h = histories(&t, &t.store).await;
+    h.put(&history(1, "shared")).await.unwrap();
+    h.open_work().put(&OpenWork::new(("ada", "c", None))).await.unwrap();
+    for key in ["a", "b", "a", "c", "d"] {
+        remember(&h, "ada", key).await;
+    }
+    assert_eq!(h.trim(4).await, Ok(0));
+    // A stale replica counts too few, and leaves the work to the next pass.
+    kit::Wait::new(&t.env, kit::SOON).until("one leaves", async || h.trim(3).await == Ok(1)).await;
+    assert_eq!(keys(&h, "ada").await, ["a", "c", "d"]);
+    assert_eq!((h.list().await.unwrap().len(), h.open_work().list().await.unwrap().len()), (1, 1));
+    remember(&h, "ada", "b").await;
 }

@@ -139,6 +139,7 @@ pub(crate) fn kind(shape: &Shape) -> String {
             Format::TimeZone => "time zone",
             Format::Cron => "cron pattern",
             Format::Instant => "instant",
+            Format::Conversation => "`slack_thread`, `github_issue`, or JSON pointers",
             Format::Tool => "`SERVER` or `SERVER/TOOL`",
             Format::Url => "URL",
             Format::Template => "text with references",

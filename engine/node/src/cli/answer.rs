@@ -29,6 +29,9 @@ pub(crate) struct WaitArgs {
     /// The longest wait. The message stays in the inbox after it
     #[arg(long, default_value = "5m", value_name = "TIME", value_parser = duration, requires = "wait")]
     wait_within: Duration,
+    /// Waits for the answers of other seats too, and prints the reply to the last one
+    #[arg(long = "final", requires = "wait")]
+    to_final: bool,
 }
 
 /// Prints the outcome of a message, or why it has none.
@@ -41,9 +44,10 @@ pub(super) async fn show(
 ) -> CommandResult<Exit> {
     let path = seat.path(&format!("messages/{}", segment(id)));
     let names = format!("{} {id}", seat.handle);
-    let later = || tell!("  `crewlet seats show {names} --wait` prints its reply.");
+    let flag = if args.to_final { " --final" } else { "" };
+    let later = || tell!("  `crewlet seats show {names} --wait{flag}` prints its reply.");
     let answer = if args.wait {
-        let ended = follow(client, &path, args.wait_within).await;
+        let ended = follow(client, &path, args).await;
         ended.inspect_err(|exit| {
             if *exit == Exit::Unknown {
                 later();
@@ -59,17 +63,21 @@ pub(super) async fn show(
         later();
         return Ok(Exit::Unknown);
     };
-    Ok(judge(outcome, &names))
+    if !outcome.follows.is_empty() {
+        tell!("The seat has asked another. `crewlet seats show {names} --wait --final` prints its final reply.");
+    }
+    Ok(judge(outcome, &format!("{} {}", seat.handle, answer.read.final_id.as_deref().unwrap_or(id))))
 }
 
 /// Asks until the message has ended, or the time is over. Prints each new reason of its wait.
-async fn follow(client: &Client, path: &str, within: Duration) -> CommandResult<Answer<MessageState>> {
+async fn follow(client: &Client, path: &str, args: &WaitArgs) -> CommandResult<Answer<MessageState>> {
     let env = Env::system();
     let (began, mut ask_for, mut told) = (env.now(), ASK_FOR.0, None);
-    let left = || within.saturating_sub(env.now().since(began));
+    let left = || args.wait_within.saturating_sub(env.now().since(began));
     let mut answered = began;
     loop {
-        let query = [("wait", ask_for.min(left()).as_millis().div_ceil(1000).to_string())];
+        let mut query = vec![("wait", ask_for.min(left()).as_millis().div_ceil(1000).to_string())];
+        query.extend(args.to_final.then(|| ("final", "true".to_owned())));
         let is_last = left().is_zero() || env.now().since(answered) >= AWAY_MAX;
         let answer: Option<Answer<MessageState>> =
             if is_last { Some(client.get(path, &query).await?) } else { client.get_unless_away(path, &query).await? };

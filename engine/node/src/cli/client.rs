@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use reqwest::header::{HeaderMap, HeaderValue};
+use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Method, StatusCode, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -103,6 +103,14 @@ pub(crate) struct Request<'a> {
     pub(crate) query: &'a [(&'a str, String)],
     pub(crate) headers: HeaderMap,
     pub(crate) body: Vec<u8>,
+}
+
+impl Request<'_> {
+    /// A request with a JSON body.
+    pub(crate) fn json(body: &impl serde::Serialize) -> Self {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
+        Request { headers, body: serde_json::to_vec(body).expect("it has a JSON form"), ..Request::default() }
+    }
 }
 
 /// A request without an answer.
@@ -263,7 +271,7 @@ impl Client {
             Err(_) if may_wait => return Ok(None),
             Err(error) => return Err(self.unreachable(&error)),
         };
-        let (status, kind) = (response.status(), response.headers().get(reqwest::header::CONTENT_TYPE));
+        let (status, kind) = (response.status(), response.headers().get(CONTENT_TYPE));
         if status.is_success() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
             return Ok(Some(response));
         }

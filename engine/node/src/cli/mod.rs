@@ -14,6 +14,7 @@ mod check;
 mod checks;
 mod client;
 mod config;
+mod conversations;
 mod document;
 mod events;
 mod exit;
@@ -87,6 +88,9 @@ enum Command {
         #[arg(value_enum)]
         shell: Shell,
     },
+    /// Lists, shows and erases the conversations of seats.
+    #[command(after_help = EXIT_CODES)]
+    Conversations(Asks<conversations::Command>),
     /// Stops a node: it gives up its seats, and its process ends.
     #[command(after_help = EXIT_CODES)]
     Drain(stop::DrainArgs),
@@ -209,6 +213,7 @@ async fn dispatch(cli: Cli) -> ExitCode {
             output::write(&String::from_utf8_lossy(&script));
             ExitCode::SUCCESS
         }
+        Command::Conversations(args) => ended(conversations::run(args)).await,
         Command::Drain(args) => ended(stop::drain(args)).await,
         Command::Events(args) => ended(events::run(args)).await,
         Command::Explain(args) => ended(explain::run(args)).await,

@@ -5,8 +5,6 @@
 use std::collections::BTreeSet;
 
 use reqwest::Method;
-use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use serde_json::json;
 
 use super::client::{Client, CommandResult, Request, SeatArg};
 use super::exit::Exit;
@@ -68,7 +66,5 @@ pub(super) async fn run(client: &Client, output: Output, args: DropArgs) -> Comm
 }
 
 async fn send(client: &Client, seat: &SeatArg, selection: Selection) -> CommandResult<Dropped> {
-    let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-    let request = Request { headers, body: json!(selection).to_string().into_bytes(), ..Request::default() };
-    Ok(client.ask(Method::POST, &seat.path("drop"), request).await?.read)
+    Ok(client.ask(Method::POST, &seat.path("drop"), Request::json(&selection)).await?.read)
 }

@@ -2,6 +2,8 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/run/answers.rs`.
 
+use coordproto::record::history::Exchange;
+
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
 use super::output::{Output, cell, or_dash, print_text, table, time};
@@ -26,13 +28,17 @@ pub(super) async fn run(client: &Client, output: Output, LogArgs { seat, limit }
     Ok(Exit::Done)
 }
 
-fn describe(log: &SeatLog) -> String {
+/// A history, for people.
+pub(super) fn exchanges(all: &[Exchange]) -> String {
     // Every line has its mark, so that a text cannot pass for another speaker.
     let marked = |mark: &str, text: &str| text.lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
-    let mut text = String::new();
-    for exchange in &log.exchanges {
-        text += &format!("{}\n{}{}\n", time(exchange.at), marked(">", &exchange.asked), marked("<", &exchange.replied));
-    }
+    all.iter()
+        .map(|one| format!("{}\n{}{}\n", time(one.at), marked(">", &one.asked), marked("<", &one.replied)))
+        .collect()
+}
+
+fn describe(log: &SeatLog) -> String {
+    let mut text = exchanges(&log.exchanges);
     if log.exchanges.is_empty() {
         text += &format!("{} has no conversation yet.\n", cell(&log.seat));
     }

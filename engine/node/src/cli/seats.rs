@@ -4,6 +4,7 @@
 
 use clap::Subcommand;
 use coordproto::input;
+use coordproto::record::conversation::ConversationKey;
 
 use super::answer::{self, WaitArgs};
 use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment, usage};
@@ -14,7 +15,7 @@ use super::seat_letters::{self, LetterArgs};
 use super::seat_log::{self, LogArgs};
 use super::seat_pauses::{self, PauseArgs};
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::http::deliveries::Accepted;
+use crate::http::deliveries::{Accepted, Message};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -25,6 +26,9 @@ pub(crate) enum Command {
         seat: SeatArg,
         /// The message; `-` reads it from standard input. `echo - | crewlet seats send HANDLE -` sends a hyphen
         text: String,
+        /// The key of its conversation. Messages without a key share their turns and one history
+        #[arg(long, value_name = "KEY")]
+        conversation: Option<ConversationKey>,
         #[command(flatten)]
         wait: WaitArgs,
     },
@@ -38,7 +42,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Shows a seat's conversation, the deliveries that wait for it, and its dead letters
+    /// Shows a seat's history of messages without a key, the deliveries that wait for it, and its dead letters
     Log(LogArgs),
     /// Removes waiting deliveries or dead letters. A running turn goes on
     Drop(DropArgs),
@@ -63,9 +67,13 @@ pub(crate) enum Command {
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
     let (client, output) = (Client::new(&connection)?, connection.output);
     match command {
-        Command::Send { seat, text, wait } => {
+        Command::Send { seat, text, conversation, wait } => {
             let text = if text == "-" { piped()? } else { text };
-            let request = Request { body: text.into_bytes(), ..Request::default() };
+            let request = match conversation {
+                // An older node refuses an unknown field, and would ignore an unknown parameter.
+                Some(_) => Request::json(&Message { text, id: None, conversation }),
+                None => Request { body: text.into_bytes(), ..Request::default() },
+            };
             let accepted: Answer<Accepted> = client.ask(reqwest::Method::POST, &seat.path("messages"), request).await?;
             if wait.wait {
                 let id = &accepted.read.id;

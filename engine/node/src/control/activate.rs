@@ -407,13 +407,10 @@ impl Shared {
         if version <= 1 {
             return Ok(());
         }
-        let nodes = self.deps.plane.nodes().await.map_err(|error| match error {
+        let older = self.deps.plane.nodes_before(version).await.map_err(|error| match error {
             engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
             error => ActivateError::NotFound(error.to_string()),
         })?;
-        // A node that names no version is known to read only the first.
-        let older = nodes.into_iter().filter(|(_, about)| about.company_version.unwrap_or(1) < version);
-        let older: Vec<String> = older.map(|(id, _)| id).collect();
         if older.is_empty() { Ok(()) } else { Err(ActivateError::OlderNodes(older)) }
     }
 

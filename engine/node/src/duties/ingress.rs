@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use coordproto::answer::Error;
+use coordproto::company::Company;
 use coordproto::posture::gate::Work;
 use coordproto::record::delivery::{Delivery, Hook, Posted};
 use engine::backoff::Backoff;
@@ -19,6 +20,7 @@ use futures_util::future::{join_all, try_join_all};
 use self::retries::Judged;
 use super::{Duty, Parts, is_current};
 use crate::inbox::intake::body::Body;
+use crate::inbox::intake::conversation;
 use crate::inbox::intake::filter::is_wanted;
 use crate::inbox::intake::proof::recipient;
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
@@ -122,7 +124,8 @@ async fn handle(parts: &Parts, applied: &Applied, rows: &[Row<Posted>]) -> Resul
         let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
         let reason = match valid(hook, is_first)? {
             Some(true) if !is_wanted(&applied.company, &row.record, &one.text) => Some(SkipReason::Filtered),
-            Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
+            Some(true) => (valid(hook, deliver(plane, &applied.company, one).await)? == Some(false))
+                .then_some(SkipReason::Waiting),
             Some(false) => {
                 tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
                 Some(SkipReason::Repeated)
@@ -175,18 +178,15 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
 }
 
 /// Puts a verified webhook into the inbox of its seat.
-async fn deliver(plane: &Plane, Verified { row, seat, text }: Verified<'_>) -> Result<bool, Error> {
+async fn deliver(plane: &Plane, company: &Company, Verified { row, seat, text }: Verified<'_>) -> Result<bool, Error> {
     let Posted { hook, event, .. } = &row.record;
+    let conversation = conversation::of(company, &row.record, &text);
     let text = match event {
         Some(event) => format!("Event: {event}\n{text}"),
         None => text,
     };
-    crate::mail::post::send(
-        plane,
-        seat,
-        &Delivery { id: row.record.delivery_id(), from: sender(hook), text, at: hook.at },
-    )
-    .await
+    let delivery = Delivery { id: row.record.delivery_id(), from: sender(hook), text, at: hook.at };
+    crate::mail::post::send(plane, seat, conversation.as_ref(), &delivery).await
 }
 
 fn sender(hook: &Hook) -> String {

@@ -1,5 +1,5 @@
 //! Deletes what is left over in the fleet's records, every 15 minutes on one node: removal markers, old channels, old dead letters,
-//! and the inboxes of seats that left the company.
+//! conversations above their limit, and the inboxes of seats that left the company.
 //!
 //! Only a node that has applied the current company knows which seats have left. Uses the slots `channels`,
 //! `mailboxes` and `inbox`. Tests: `inbox/tests.rs` and `inbox/tests/retirement.rs`.
@@ -36,6 +36,9 @@ const CHANNEL_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long a seat is missing from the company before its inbox is deleted.
 const SEAT_GONE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
+/// How many histories of conversations the fleet keeps.
+const CONVERSATIONS_MAX: u64 = 200_000;
+
 /// Deletes what is left over while no other node does.
 pub(crate) async fn run(parts: &Parts) {
     let ticks = || async {
@@ -57,6 +60,11 @@ pub(crate) async fn tick(parts: &Parts) {
     on!(plane, store => store.sweep_markers().await);
     if let Err(error) = Box::pin(asks(env, plane, runtime, CHANNEL_IDLE, CHANNEL_KEPT)).await {
         tracing::warn!(%error, "channels_not_maintained");
+    }
+    match on!(plane, store => store.histories().trim(CONVERSATIONS_MAX).await) {
+        Ok(0) => {}
+        Ok(deleted) => tracing::warn!(deleted, limit = CONVERSATIONS_MAX, "conversations_above_limit"),
+        Err(error) => tracing::warn!(%error, "conversations_not_maintained"),
     }
     if let Err(error) = inboxes(parts).await {
         tracing::warn!(%error, "inboxes_not_maintained");

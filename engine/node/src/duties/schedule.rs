@@ -154,7 +154,7 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
     tasks::detach(async move {
         let mut retry = Backoff::default();
         while env.now() < until {
-            match crate::mail::post::send(&plane, &seat, &delivery).await {
+            match crate::mail::post::send(&plane, &seat, None, &delivery).await {
                 Ok(_) => {
                     let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: env.wall() };
                     if let Err(error) = local.record_run(&run).await {

@@ -11,6 +11,7 @@ use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -40,6 +41,9 @@ pub(crate) struct Message {
     pub(crate) text: String,
     /// A message with the same id is delivered once. By default the node draws an id.
     pub(crate) id: Option<String>,
+    /// The key of its conversation, at most 200 bytes. Messages without a key share their turns and one history.
+    #[schema(value_type = Option<String>)]
+    pub(crate) conversation: Option<ConversationKey>,
 }
 
 /// A message that was accepted.
@@ -69,6 +73,8 @@ fn not_accepted(refusal: Refusal) -> Response {
         Refusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
             ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_body")
         }
+        Refusal::OlderNodes(_) => ApiError::new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
+        Refusal::NodesUnknown(_) => ApiError::unavailable(&why),
         Refusal::Full(_) => {
             let full = ApiError::new(StatusCode::TOO_MANY_REQUESTS, "inbox_full").detail(why);
             return ([(RETRY_AFTER, FULL_RETRY_AFTER)], full.hint("send it again later")).into_response();
@@ -108,7 +114,9 @@ pub(super) fn check(
     params(("handle" = String, Path, description = "The seat.")),
     request_body(content((Message = "application/json"), (inline(Raw) = "text/plain"))),
     responses(
-        (status = 202, body = Accepted), (status = 404, body = ApiError),
+        (status = 202, body = Accepted),
+        (status = 404, body = ApiError),
+        (status = 409, body = ApiError, description = "A live node knows no conversations."),
         (status = 429, body = ApiError, description = "The inbox is full.",
             headers(("Retry-After" = u32, description = "The seconds before another try."))),
     )
@@ -130,7 +138,12 @@ pub(super) async fn message(
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     let skips = crate::inbox::Skips::new(env, plane, local);
-    let stored = Box::pin(intake::message(plane, &skips, &handle, &delivery));
+    let stored = Box::pin(async {
+        if message.conversation.is_some() {
+            intake::allow_key(env, plane, &api.0.builds).await?;
+        }
+        intake::message(plane, &skips, &handle, message.conversation.as_ref(), &delivery).await
+    });
     let stored = api.0.storing_messages.run(env, || plane.is_overloaded(), stored).await?;
     Ok(match stored {
         Ok(()) => (StatusCode::ACCEPTED, warnings, Json(Accepted { id: delivery.id })).into_response(),
@@ -165,10 +178,20 @@ pub(super) async fn webhook(
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
     let crate::control::Dependencies { env, plane, .. } = control.deps();
     let request = Request { integration: &integration, headers: &headers, body: &body };
-    let stored = Box::pin(intake::webhook(env, plane, &applied, request));
+    let stored = Box::pin(async {
+        if applied.company.key_source(&integration).is_some() {
+            intake::allow_key(env, plane, &api.0.builds).await?;
+        }
+        intake::webhook(env, plane, &applied, request).await
+    });
     Ok(match api.0.storing_webhooks.run(env, || plane.is_overloaded(), stored).await? {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
         Ok(Received::Challenge(challenge)) => challenge.into_response(),
+        // A sender repeats a webhook after this status. It has no token, so it gets no node's name.
+        Err(Refusal::OlderNodes(_)) => {
+            let why = "the integration's `conversation` needs a newer release on a live node";
+            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "older_nodes").detail(why).into_response()
+        }
         Err(refusal @ Refusal::Signature(_)) => {
             // The newer company may have another scheme or secret.
             check_current(&control, &applied)?;

@@ -4,6 +4,7 @@
 //! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/node/run/answers.rs`.
 
 pub(super) mod body;
+pub(crate) mod conversations;
 pub(crate) mod discard;
 pub(crate) mod log;
 pub(crate) mod why;
@@ -24,7 +25,7 @@ use super::auth::Follower;
 use super::extract::{self, Warnings};
 use super::{Api, ApiError, Plane};
 use crate::control::Control;
-use crate::inbox::{self, Found};
+use crate::mail::channels::{Stands, Trail};
 
 /// The longest wait of one request. The rest of the request's time is for the last read and the reason.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -44,6 +45,9 @@ pub(super) struct Patience {
     #[serde(default, deserialize_with = "extract::seconds")]
     #[param(value_type = Option<u64>)]
     wait: Option<Duration>,
+    /// Answers with the final reply: the outcome of the last delivery that follows from this one.
+    #[serde(default, rename = "final")]
+    to_final: bool,
 }
 
 /// A delivery: its outcome, or why it has none yet.
@@ -55,6 +59,10 @@ pub(crate) struct MessageState {
     pub(crate) outcome: Option<OutcomeView>,
     /// Null after it has ended.
     pub(crate) waiting: Option<Why>,
+    /// With `final`: the id of the delivery that has this outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) final_id: Option<String>,
 }
 
 /// How a delivery ended. All deliveries of one turn have the same outcome.
@@ -78,14 +86,40 @@ pub(crate) struct OutcomeView {
     pub(crate) calls_left_out: u64,
     /// The MCP servers that did not run, so that the model lacked their tools.
     pub(crate) missing_servers: Vec<String>,
+    /// The ids of the answers that the turn asked other seats for. Each comes as a delivery to this seat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) follows: Vec<String>,
 }
 
 impl From<Outcome> for OutcomeView {
     fn from(outcome: Outcome) -> OutcomeView {
         let Outcome {
-            end, at, reply, reply_bytes, error, tokens, rounds, calls, calls_left_out, missing_servers, ..
+            end,
+            at,
+            reply,
+            reply_bytes,
+            error,
+            tokens,
+            rounds,
+            calls,
+            calls_left_out,
+            missing_servers,
+            follows,
+            ..
         } = outcome;
-        OutcomeView { end, at, reply, reply_bytes, error, tokens, rounds, calls, calls_left_out, missing_servers }
+        OutcomeView {
+            end,
+            at,
+            reply,
+            reply_bytes,
+            error,
+            tokens,
+            rounds,
+            calls,
+            calls_left_out,
+            missing_servers,
+            follows,
+        }
     }
 }
 
@@ -103,46 +137,55 @@ pub(super) async fn show(
     State(api): State<Api>,
     Plane(control): Plane,
     Path((seat, id)): Path<(String, String)>,
-    Query(Patience { wait }): Query<Patience>,
+    Query(Patience { wait, to_final }): Query<Patience>,
 ) -> Result<(Warnings, Json<MessageState>), ApiError> {
     let (asked, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
     if asked > WAIT_MAX {
         warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
     }
     let wait = asked.min(WAIT_MAX);
-    let (outcome, waiting) = api.while_connected(Box::pin(follow(&control, &seat, &id, wait))).await??;
-    Ok((warnings, Json(MessageState { seat, id, outcome, waiting })))
+    let mut state = MessageState { seat, id, outcome: None, waiting: None, final_id: None };
+    match api.while_connected(Box::pin(follow(&control, &state.seat, &state.id, wait, to_final))).await?? {
+        Ok((id, outcome)) => (state.final_id, state.outcome) = (to_final.then_some(id), Some(outcome)),
+        Err(why) => state.waiting = Some(why),
+    }
+    Ok((warnings, Json(state)))
 }
 
+/// The id and the outcome at the end of a delivery's trail, or why it has not ended.
 async fn follow(
     control: &Control,
     seat: &str,
     id: &str,
     wait: Duration,
-) -> Result<(Option<OutcomeView>, Option<Why>), ApiError> {
+    to_final: bool,
+) -> Result<Result<(String, OutcomeView), Why>, ApiError> {
     let (env, plane) = (&control.deps().env, &control.deps().plane);
-    let (until, mut pause) = (env.now() + wait, POLL_AFTER.0);
-    loop {
-        match inbox::find(plane, seat, id).await {
-            Ok(Found::Ended(outcome)) => return Ok((Some((*outcome).into()), None)),
-            Ok(Found::Absent) => {
+    let (until, mut pause, mut trail) = (env.now() + wait, POLL_AFTER.0, Trail::new(plane, seat, id, to_final));
+    let id = loop {
+        match trail.look().await {
+            Ok(Stands::Ended(id, outcome)) => return Ok(Ok((id, (*outcome).into()))),
+            Ok(Stands::Absent(id)) => {
                 check_seat(control, seat)?;
                 return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_message")
                     .detail(format!("the seat {seat} has no delivery {id:?}"))
                     .hint("an outcome is kept for seven days"));
             }
-            Ok(Found::Waiting(_)) | Err(Error::Unknown(_)) if env.now() < until => {}
-            Ok(Found::Waiting(_)) => break,
+            Ok(_) | Err(Error::Unknown(_)) if env.now() < until => {}
+            Ok(Stands::Waiting(id)) => break id,
+            Ok(Stands::Asked(open)) => {
+                let why = format!("{seat} waits for the answer of {} to {}", open.asked, open.id);
+                return Ok(Err(Why { since: Some(open.opened_at), ..Why::new("asked", why) }));
+            }
             Err(error) => return Err(refused(error)),
         }
         env.sleep_until(until.min(env.now() + pause)).await;
         pause = (pause * 3 / 2).min(POLL_AFTER.1);
-    }
-    let why = match env.within(env.now() + WHY_WITHIN, SeatState::read(control, seat)).await {
-        Ok(state) => Why::of(&state, id),
-        Err(_) => Why::new("unknown", "the store did not say in time who holds the seat"),
     };
-    Ok((None, Some(why)))
+    Ok(Err(match env.within(env.now() + WHY_WITHIN, SeatState::read(control, seat)).await {
+        Ok(state) => Why::of(&state, &id),
+        Err(_) => Why::new("unknown", "the store did not say in time who holds the seat"),
+    }))
 }
 
 fn refused(error: Error) -> ApiError {

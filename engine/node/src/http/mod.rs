@@ -67,6 +67,7 @@ use self::metrics::Render;
 use self::services::Services;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
+use crate::inbox::intake::Builds;
 use crate::observe::activity::Activity;
 use crate::observe::faults::Faults;
 use crate::observe::metrics::Sources;
@@ -116,6 +117,7 @@ struct Inner {
     /// Apart, so that a flood of webhooks refuses no message.
     storing_messages: overload::Storing,
     storing_webhooks: overload::Storing,
+    builds: Builds,
 
     /// Whether the node is in the fleet's list of nodes.
     present: watch::Sender<bool>,
@@ -168,6 +170,7 @@ impl Api {
             draining: AtomicBool::new(false),
             storing_messages: overload::Storing::default(),
             storing_webhooks: overload::Storing::default(),
+            builds: Builds::default(),
             present: watch::Sender::new(false),
             metrics,
             sources: Sources::default(),
@@ -322,6 +325,9 @@ impl Api {
             .routes(routes!(dead_letters::dead_letters))
             .routes(routes!(deliveries::replay))
             .routes(routes!(messages::log::log))
+            .routes(routes!(messages::conversations::list))
+            .routes(routes!(messages::conversations::show))
+            .routes(routes!(messages::conversations::erase))
             .routes(routes!(messages::discard::discard))
             .routes(routes!(backup::page))
             .routes(routes!(backup::keys))

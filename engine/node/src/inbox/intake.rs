@@ -4,6 +4,8 @@
 //! slot `inbox`. Tests: `intake/tests.rs`, `inbox/tests/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
 
 pub(crate) mod body;
+mod builds;
+pub(crate) mod conversation;
 pub(crate) mod filter;
 mod form;
 pub(crate) mod proof;
@@ -13,12 +15,14 @@ mod tests;
 
 use coordproto::answer::Error;
 use coordproto::company::Scheme;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery, Full};
 use engine::env::Env;
 use engine::slots::inbox::Offered;
 use hyper::HeaderMap;
 
 use self::body::{BadBody, Body};
+pub(crate) use self::builds::Builds;
 use self::senders::Read;
 use super::skips::skipped;
 use super::{HOOKS, Skips, announce, subject};
@@ -44,6 +48,10 @@ pub(crate) enum Refusal {
     Body(#[from] BadBody),
     #[error("{0}")]
     Full(Full),
+    #[error("`conversation` needs a newer release on these live nodes: {}", .0.join(", "))]
+    OlderNodes(Vec<String>),
+    #[error("it is unknown whether all nodes know conversations: {0}")]
+    NodesUnknown(String),
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -56,7 +64,7 @@ impl Refusal {
             Refusal::Signature(_) => "signature",
             Refusal::Body(_) | Refusal::Store(Error::BadArgument(_)) => "body",
             Refusal::Full(_) => "full",
-            Refusal::Store(Error::Unknown(_)) => "unavailable",
+            Refusal::OlderNodes(_) | Refusal::NodesUnknown(_) | Refusal::Store(Error::Unknown(_)) => "unavailable",
         };
         INTAKE_REFUSED.add(&[reason], 1);
     }
@@ -78,10 +86,21 @@ pub(crate) enum Received {
     Challenge(String),
 }
 
+/// Refuses a delivery in a conversation while a live node could not work it.
+pub(crate) async fn allow_key(env: &Env, plane: &Plane, builds: &Builds) -> Result<(), Refusal> {
+    Box::pin(builds.allow_keys(env, plane)).await.inspect_err(Refusal::count)
+}
+
 /// Puts an operator's message into a seat's inbox, and wakes the seat.
-pub(crate) async fn message(plane: &Plane, skips: &Skips, seat: &str, delivery: &Delivery) -> Result<(), Refusal> {
+pub(crate) async fn message(
+    plane: &Plane,
+    skips: &Skips,
+    seat: &str,
+    conversation: Option<&ConversationKey>,
+    delivery: &Delivery,
+) -> Result<(), Refusal> {
     channels::check_id(plane, &delivery.id).await.map_err(Refusal::Store).inspect_err(Refusal::count)?;
-    let offered = on!(plane, store => store.inbox().offer(seat, delivery).await);
+    let offered = on!(plane, store => store.inbox().offer_in(seat, conversation, delivery).await);
     let announcement = stored(offered).inspect_err(Refusal::count)?;
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;

@@ -189,7 +189,7 @@ impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given
 /// # Errors
 /// An invalid or too large delivery, before anything is sent. Unknown: send it again, with the same id.
 pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    crate::mail::post::send(plane, seat, delivery).await
+    crate::mail::post::send(plane, seat, None, delivery).await
 }
 
 /// Puts a dead letter back into its seat's inbox. Returns whether there was one.

@@ -1,6 +1,7 @@
 //! Seats and their inboxes on a store in memory, on a clock that runs only while they wait.
 
 mod arrivals;
+mod conversations;
 mod expiry;
 mod outcomes;
 mod retirement;

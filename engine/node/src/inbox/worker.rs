@@ -3,6 +3,7 @@
 //! `docs/internals/delivery.md` draws it. Uses [`super::agent`]. Tests: `inbox/tests.rs`.
 
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Delivery, Waiting};
 use coordproto::record::journal::{Head, Turn};
 use coordproto::record::outcome::{End, Outcome};
@@ -96,11 +97,14 @@ impl<'a> Worker<'a> {
     ) -> Result<Next, Stop> {
         let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
 
-        // 1. Read the oldest deliveries, and remove those that have an outcome.
+        // 1. Read the oldest deliveries, keep those of the oldest one's conversation, and remove those that have an outcome.
         let losses = plane.broadcast().losses();
-        let Read { front: Front { letters, is_all, through, .. }, is_first, worked, is_unpaused, room_under } =
-            self.read(losses).await?;
-        let mut letters = self.without_worked(letters, worked).await?;
+        let Read { front, is_first, worked, is_unpaused, room_under } = self.read(losses).await?;
+        let Front { letters, is_all, through, .. } = front;
+        let Some((mut letters, has_others)) = self.oldest_conversation(letters, worked).await? else {
+            return Ok(Next::Read);
+        };
+        let is_all = is_all && !has_others;
 
         // 2. Go on from a journal, or choose the deliveries of a new turn.
         if let Some(turn) = journal.turn().cloned() {
@@ -124,7 +128,7 @@ impl<'a> Worker<'a> {
         if let Some(turn) = first.turn.clone().filter(|_| journal.turn().is_none()) {
             return self.replay_together(journal, turn).await;
         }
-        let id = first.row.record.delivery.id.clone();
+        let (id, conversation) = (first.row.record.delivery.id.clone(), first.conversation.clone());
         let new = letters.iter().take_while(|letter| letter.turn.is_none());
         let new = channels::together(new.map(|letter| &letter.row.record.delivery));
         let count = journal.turn().map_or_else(|| self.attempts.together(&id, new), |_| letters.len());
@@ -157,7 +161,7 @@ impl<'a> Worker<'a> {
         if is_unpaused && is_current && cap.is_none() {
             pace.saw_no_pause(room_under);
         }
-        let ended = self.counted_attempt(agent, &deliveries, journal, &pace).await?;
+        let ended = self.counted_attempt(agent, conversation.as_ref(), &deliveries, journal, &pace).await?;
 
         // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
         match ended {
@@ -188,6 +192,7 @@ impl<'a> Worker<'a> {
     async fn counted_attempt(
         &mut self,
         agent: &impl Agent,
+        conversation: Option<&ConversationKey>,
         deliveries: &[Delivery],
         journal: &mut Journal<'_>,
         pace: &Pace<'_>,
@@ -197,7 +202,11 @@ impl<'a> Worker<'a> {
         let attempt = async {
             waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
             let ended = match held.state().is_open() {
-                true => agent.attempt(Attempt { seat: held, deliveries, journal, spent: &mut spent, pace }).await,
+                true => {
+                    agent
+                        .attempt(Attempt { seat: held, conversation, deliveries, journal, spent: &mut spent, pace })
+                        .await
+                }
                 false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
             };
             // Another seat may run while this one records its turn.
@@ -266,6 +275,19 @@ impl<'a> Worker<'a> {
                 Next::Retry
             }
         }
+    }
+
+    /// The unworked deliveries of the oldest one's conversation, and whether others wait. `None` if one of those may now be the oldest.
+    async fn oldest_conversation(
+        &mut self,
+        mut letters: Vec<Letter<Waiting>>,
+        worked: Option<Worked>,
+    ) -> Result<Option<(Vec<Letter<Waiting>>, bool)>, Error> {
+        let (all, oldest) = (letters.len(), letters.first().and_then(|oldest| oldest.conversation.clone()));
+        letters.retain(|letter| letter.conversation == oldest);
+        let own = letters.len();
+        let open = self.without_worked(letters, worked).await?;
+        Ok((own == all || open.len() == own).then_some((open, own < all)))
     }
 
     /// Removes the deliveries that the ledger knows, and returns the others. `worked` is its answer, if it was asked.

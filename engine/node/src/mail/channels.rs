@@ -10,6 +10,8 @@ mod repair;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tool;
+mod trail;
+pub(crate) mod work;
 
 use coordproto::answer::{BadArgument, Error};
 use coordproto::record::chain::{FROM_SEAT, MessageId};
@@ -20,6 +22,7 @@ use engine::election::confirm_absence;
 pub(crate) use self::answer::settle;
 pub(crate) use self::ask::Asker;
 pub(crate) use self::repair::{repair, restored};
+pub(crate) use self::trail::{Stands, Trail};
 use crate::plane::{Plane, on};
 
 /// Whether a delivery is an ask or an answer.

@@ -3,6 +3,7 @@
 //! Uses the slots `inbox` and `ledger`. Tests: `inbox/tests.rs` and `inbox/tests/outcomes.rs`.
 
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery};
 use coordproto::record::outcome::Outcome;
 use engine::election;
@@ -24,8 +25,13 @@ pub(crate) enum Found {
 }
 
 /// Stores a delivery, and wakes the seat. Returns whether its id is new in that inbox.
-pub(crate) async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    let announcement = on!(plane, store => store.inbox().store(seat, delivery).await)?;
+pub(crate) async fn send(
+    plane: &Plane,
+    seat: &str,
+    conversation: Option<&ConversationKey>,
+    delivery: &Delivery,
+) -> Result<bool, Error> {
+    let announcement = on!(plane, store => store.inbox().store_in(seat, conversation, delivery).await)?;
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;
     Ok(is_new)

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::status::cut;
 use engine::tasks;
 use rmcp::model::{
@@ -34,6 +35,7 @@ pub(crate) struct Meta<'a> {
     pub(crate) seat: &'a str,
     /// The fencing token of the seat's lease.
     pub(crate) token: u64,
+    pub(crate) conversation: Option<&'a ConversationKey>,
 }
 
 /// How a call ended.
@@ -73,11 +75,13 @@ impl Servers {
         let (env, running) = (&self.0.env, client.calls.subscribe());
         let params = CallToolRequestParams::new(target.tool.clone()).with_arguments(arguments);
         let request = ClientRequest::CallToolRequest(CallToolRequest::new(params));
-        let meta = JsonObject::from_iter([
+        let conversation = meta.conversation.map(|key| ("crewlet/conversation".to_owned(), key.as_str().into()));
+        let mut meta = JsonObject::from_iter([
             ("crewlet/call-id".to_owned(), Value::from(meta.id)),
             ("crewlet/seat".to_owned(), meta.seat.into()),
             ("crewlet/fencing-token".to_owned(), meta.token.into()),
         ]);
+        meta.extend(conversation);
         let called = async {
             let options = PeerRequestOptions::no_options().with_meta(meta.into());
             let Ok(sent) = client.peer.send_cancellable_request(request, options).await else { return not_sent() };

@@ -42,6 +42,9 @@ pub(super) struct Seen {
     done: BTreeSet<String>,
     /// The record of each node's presence, and when that ends.
     presences: BTreeMap<String, (LeaseRecord, Duration)>,
+    /// The accepted messages that cause an ask, with their seats.
+    pub(super) asking: BTreeSet<(usize, String)>,
+    histories: BTreeMap<Key, History>,
     /// Those that a history has, or has dropped for its limit.
     remembered: BTreeSet<String>,
     pub(super) calls: BTreeSet<String>,
@@ -60,7 +63,6 @@ pub(super) struct OfSeat {
     lease: Option<(String, Duration)>,
     under: Option<Under>,
     token: u64,
-    history: History,
     pub(super) is_paused: bool,
     /// Under a confirmed pause: how many turns may still send their first request.
     pub(super) turns_left: Option<u32>,
@@ -117,10 +119,10 @@ impl Checks {
                 self.seat(seat).is_paused = value.is_some();
                 self.seat(seat).turns_left.take_if(|_| value.is_none());
             }
-            ("histories", [_], Some(value)) => {
+            ("histories", [_] | [_, _, _], Some(value)) => {
                 let open = |sealed| Sealer::open(&self.keyring, &format!("record:histories:{key}:"), sealed).unwrap();
                 let opened = sealing::split(value).1.map(open);
-                self.history(serde_json::from_slice(opened.as_deref().unwrap_or(value)).unwrap());
+                self.history(key, serde_json::from_slice(opened.as_deref().unwrap_or(value)).unwrap());
             }
             ("ledger", [pair], Some(value)) => {
                 let (_, id) = pair.split_once('|').unwrap();
@@ -147,12 +149,12 @@ impl Checks {
         }
     }
 
-    fn history(&mut self, new: History) {
+    fn history(&mut self, key: Key, new: History) {
         let (seat, said) = (new.handle.clone(), |all: &[Exchange]| -> Vec<String> {
             all.iter().flat_map(|exchange| ids(&exchange.asked)).map(str::to_owned).collect()
         });
         let (now, token) = (said(&new.exchanges), new.token);
-        let old = std::mem::replace(&mut self.seat(&seat).history, new);
+        let old = self.seen.histories.insert(key, new).unwrap_or_default();
         self.expect(token >= old.token, format_args!("late: token {token} wrote {seat}'s history after {}", old.token));
         for id in said(&old.exchanges[usize::from(old.exchanges.len() == EXCHANGES_MAX)..]) {
             let times = now.iter().filter(|other| **other == id).count();

@@ -9,6 +9,7 @@ use hyper_util::service::TowerToHyperService;
 use serde_json::{Map, Value, json};
 
 use super::SECOND;
+use super::outside::conversation;
 use super::process::TOKEN;
 use super::world::{NODES, World};
 
@@ -43,8 +44,10 @@ impl World {
     /// Sends a message through one node after another, until one accepts it or the sender gives up.
     pub(super) async fn send(&self, seat: usize, id: &str) {
         let (route, first) = (format!("POST /seats/s{seat}/messages"), self.below(NODES));
+        let message = json!({"id": id, "text": format!("<{id}>"), "conversation": conversation(id)});
         for host in first..first + 2 * NODES {
-            if self.call(host % NODES, &route, json!({"id": id, "text": format!("<{id}>")})).await.0 == 202 {
+            if self.call(host % NODES, &route, message.clone()).await.0 == 202 {
+                self.checks().seen.asking.extend(id.starts_with('a').then(|| (seat, id.to_owned())));
                 self.checks().seen.accepted.insert(id.to_owned());
                 return;
             }
@@ -143,10 +146,30 @@ impl World {
         self.until("the inboxes empty under one company", SECOND * 300, is_worked).await;
     }
 
+    /// Each sender whose message caused an ask gets the reply to an answer, which has come with its question.
+    async fn check_final_replies(&self, host: usize) {
+        let asking = self.checks().seen.asking.clone();
+        for (seat, id) in asking {
+            let (route, mut reply) = (format!("GET /seats/s{seat}/messages/{id}?final=true"), Value::Null);
+            self.until("a node shows an outcome", SECOND * 60, async || {
+                reply = self.call(host, &route, Value::Null).await.1;
+                reply["outcome"].is_object()
+            })
+            .await;
+            // Messages of one turn share their final reply, so it may be about another ask of the conversation.
+            let about: Vec<String> = serde_json::from_str(reply["outcome"]["reply"].as_str().unwrap_or("[]")).unwrap();
+            let is_own =
+                about.last().is_some_and(|asked| asked.starts_with("ta") && conversation(asked) == conversation(&id));
+            self.checks()
+                .expect(is_own || reply["outcome"]["end"] == "dead_letter", format_args!("final: {id} has {reply}"));
+        }
+    }
+
     /// Makes the last checks, when all work is done.
     pub(super) async fn finish(&self, sound: &[usize]) {
         self.until_worked(sound).await;
-        let sound: Vec<_> = sound.iter().filter_map(|host| Some(self.process(*host)?.name.clone())).collect();
-        self.checks().at_rest(&sound);
+        let names: Vec<_> = sound.iter().filter_map(|host| Some(self.process(*host)?.name.clone())).collect();
+        self.checks().at_rest(&names);
+        self.check_final_replies(sound[0]).await;
     }
 }

@@ -105,6 +105,7 @@ async fn requests(world: &World, hosts: &[usize]) -> u64 {
 async fn sender(world: &World, number: usize) {
     let (seat, id) =
         (world.below(world.plan.seats), format!("{}{number}", ["p", "p", "t", "t", "t", "a"][world.below(6)]));
+    let id = id + ["", "", "-c1", "-c2"][world.below(4)];
     world.sleep(world.up_to(FAULTS_FOR)).await;
     world.send(seat, &id).await;
     if world.below(3) == 0 {

@@ -1,8 +1,10 @@
 //! The provider and the tool. A message's text is its id in angle brackets, and the id's first letter says what its turn does.
 //!
-//! `t` calls the tool, `a` asks the next seat to call it, and `p` only replies. Uses `checks`. Tests: `batch`.
+//! `t` calls the tool, `a` asks the next seat to call it, and `p` only replies. The id `a7-c2` is in the conversation `c2`.
+//! Uses `checks`. Tests: `batch`.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use reqwest::{Request, Response};
@@ -28,6 +30,15 @@ pub(super) fn ids(text: &str) -> impl Iterator<Item = &str> {
     text.lines().filter_map(|line| line.strip_prefix('<')?.strip_suffix('>'))
 }
 
+pub(super) fn conversation(id: &str) -> Option<&str> {
+    Some(id.split_once('-')?.1)
+}
+
+/// As [`ids`], with those in quotes.
+fn markers(text: &str) -> impl Iterator<Item = &str> {
+    text.split('<').skip(1).filter_map(|rest| Some(rest.split_once('>')?.0))
+}
+
 /// Answers a request of the running process, after a drawn time.
 pub(crate) async fn answer(request: Request) -> Response {
     let body = request.body().and_then(|body| serde_json::from_slice(body.as_bytes()?).ok()).unwrap_or(Value::Null);
@@ -51,6 +62,10 @@ fn provider(world: &World, process: &Process, seat: &str, request: &Value) -> (u
     let last = request["messages"].as_array().unwrap().last().unwrap();
     let ids = Vec::from_iter(ids(last["content"].as_str().unwrap()));
     world.note(format_args!("{} > provider for {seat}, after the {} {ids:?}", process.name, last["role"]));
+    let whole = request["messages"].to_string();
+    let keys = BTreeSet::from_iter(markers(&whole).map(conversation));
+    world.checks().expect(keys.len() <= 1, format_args!("mixed: a request of {seat} has {keys:?}"));
+    let about = Vec::from_iter(markers(last["content"].as_str().unwrap()));
     if last["role"] == "user" {
         world.checks().turn_began(process, seat);
     }
@@ -68,7 +83,7 @@ fn provider(world: &World, process: &Process, seat: &str, request: &Value) -> (u
     };
     let calls: Vec<_> = ids.into_iter().filter_map(call).collect();
     let choice = match calls.is_empty() {
-        true => json!({"finish_reason": "stop", "message": {"role": "assistant", "content": "Done."}}),
+        true => json!({"finish_reason": "stop", "message": {"role": "assistant", "content": format!("{about:?}")}}),
         false => json!({"finish_reason": "tool_calls", "message": {"role": "assistant", "tool_calls": calls}}),
     };
     (200, json!({"choices": [choice], "usage": {"total_tokens": ROUND}}))
@@ -86,6 +101,8 @@ fn tool(world: &World, process: &Process, request: &Value) -> (u16, Value) {
             if kills != Some(false) {
                 world.note(format_args!("{} > tool for {id}", process.name));
                 world.checks().call_began(id);
+                let key = request["params"]["_meta"]["crewlet/conversation"].as_str();
+                world.checks().expect(key == conversation(id), format_args!("mixed: the call for {id} has {key:?}"));
             }
             if kills.is_some() {
                 world.note(format_args!("fault: Kill at a tool call"));

@@ -86,3 +86,25 @@ fn placer_after_a_long_suspension_offers_bound_seats() {
         world.until_held().await;
     });
 }
+
+#[test]
+fn customers_of_three_seats_stay_apart_through_a_kill() {
+    let desk = |draws: &Env, replicas| Plan { seats: 3, is_embedded: true, is_sealed: true, ..plan(draws, replicas) };
+    play_on(desk, "customers_of_three_seats_stay_apart_through_a_kill", async |world| {
+        let customers = (0..200).map(async |number| {
+            let id = format!("a{number}-c{number}");
+            world.sleep(world.up_to(SECOND * 200)).await;
+            world
+                .until("a node accepts the message", SECOND * 120, async || {
+                    world.send(number % 3, &id).await;
+                    world.checks().seen.asking.contains(&(number % 3, id.clone()))
+                })
+                .await;
+        });
+        let kill = async {
+            world.sleep(SECOND * 60).await;
+            world.kill(world.holder(0).unwrap());
+        };
+        futures_util::future::join(join_all(customers), kill).await;
+    });
+}

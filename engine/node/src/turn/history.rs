@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::{Exchange, History, Remembered};
 use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
@@ -20,14 +21,22 @@ const KEPT_BYTES_MAX: usize = 16 << 20;
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads the history of a seat. A seat without a turn has an empty one.
-pub(super) async fn read(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Error> {
-    let row = on!(plane, store => store.histories().remembered().get(seat.handle()).await)?;
-    Ok(row.unwrap_or_else(|| empty(seat)))
+pub(super) async fn read(
+    plane: &Plane,
+    seat: &Seat,
+    conversation: Option<&ConversationKey>,
+) -> Result<Row<Remembered>, Error> {
+    let row = on!(plane, store => store.histories().remembered().get((seat.handle(), conversation)).await)?;
+    Ok(row.unwrap_or_else(|| empty(seat, conversation)))
 }
 
 /// Reads the history, unless a later holder wrote it. If the lease still has this token, the fencing counters went back instead.
-async fn read_as_holder(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Stop> {
-    let row = read(plane, seat).await?;
+async fn read_as_holder(
+    plane: &Plane,
+    seat: &Seat,
+    conversation: Option<&ConversationKey>,
+) -> Result<Row<Remembered>, Stop> {
+    let row = read(plane, seat, conversation).await?;
     if row.record.history.token > seat.token() {
         let lease = on!(plane, store => store.holder(&format!("seat:{}", seat.handle())).await);
         if lease.map_err(|error| waits(Reason::Store, error))?.is_none_or(|lease| lease.epoch != seat.token()) {
@@ -37,7 +46,7 @@ async fn read_as_holder(plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, S
     Ok(row)
 }
 
-/// The histories that this node wrote last. A seat's holder is their only writer, so its next turn needs no read.
+/// The shared histories that this node wrote last. A seat's holder is their only writer, so its next turn needs no read.
 #[derive(Default)]
 pub(super) struct Histories(Mutex<Kept>);
 
@@ -49,11 +58,17 @@ struct Kept {
 
 impl Histories {
     /// The history of a seat for a turn. Only [`Histories::append`] keeps it again.
-    pub(super) async fn take(&self, env: &Env, plane: &Plane, seat: &Seat) -> Result<Row<Remembered>, Stop> {
-        let kept = self.0.lock().remove(seat.handle());
+    pub(super) async fn take(
+        &self,
+        env: &Env,
+        plane: &Plane,
+        seat: &Seat,
+        conversation: Option<&ConversationKey>,
+    ) -> Result<Row<Remembered>, Stop> {
+        let kept = if conversation.is_none() { self.0.lock().remove(seat.handle()) } else { None };
         match kept {
             Some((at, row)) if row.record.history.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
-            Some(_) | None => read_as_holder(plane, seat).await,
+            Some(_) | None => read_as_holder(plane, seat, conversation).await,
         }
     }
 
@@ -73,6 +88,8 @@ impl Histories {
             }
             next.history.token = seat.token();
             read = match on!(plane, store => store.histories().remembered().upsert(&next, read.revision).await)? {
+                // Any node may erase a conversation, so each of its turns reads it.
+                Change::Applied(_) if next.conversation.is_some() => return Ok(true),
                 Change::Applied(revision) => {
                     self.0.lock().keep(env.now(), Row { record: next, revision });
                     return Ok(true);
@@ -80,7 +97,7 @@ impl Histories {
                 Change::Conflict(newer) if newer.record.history.token > seat.token() => return Ok(false),
                 // The last write of an earlier holder, or this one after a lost reply.
                 Change::Conflict(earlier) => earlier,
-                Change::Absent => empty(seat),
+                Change::Absent => empty(seat, next.conversation.as_ref()),
             };
         }
     }
@@ -106,8 +123,8 @@ fn bytes(history: &History) -> usize {
     size_of::<History>() + history.exchanges.iter().map(exchange).sum::<usize>()
 }
 
-fn empty(seat: &Seat) -> Row<Remembered> {
-    Row { record: Remembered::new(seat.handle()), revision: 0 }
+fn empty(seat: &Seat, conversation: Option<&ConversationKey>) -> Row<Remembered> {
+    Row { record: Remembered::new(seat.handle(), conversation), revision: 0 }
 }
 
 #[cfg(test)]
@@ -125,21 +142,21 @@ mod tests {
         let said =
             |asked: &str| Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: asked.to_owned() };
         let asked = async || {
-            let row = read(&plane, &seat(1)).await.unwrap();
+            let row = read(&plane, &seat(1), None).await.unwrap();
             row.record.history.exchanges.into_iter().map(|exchange| exchange.asked).collect::<Vec<_>>()
         };
         // Three holders have read the same empty history.
-        let [first, second, third] = [(); 3].map(|()| empty(&seat(1)));
+        let [first, second, third] = [(); 3].map(|()| empty(&seat(1), None));
         assert!(histories.append(&fleet.env, &plane, &seat(1), first, (None, &said("one"))).await.unwrap());
         assert!(histories.append(&fleet.env, &plane, &seat(2), second, (None, &said("two"))).await.unwrap());
         assert!(!histories.append(&fleet.env, &plane, &seat(1), third, (None, &said("late"))).await.unwrap());
         assert_eq!(asked().await, ["one", "two"]);
         // The seat comes back after another node's turn.
-        let elsewhere = read(&plane, &seat(3)).await.unwrap();
+        let elsewhere = read(&plane, &seat(3), None).await.unwrap();
         assert!(
             Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, (None, &said("three"))).await.unwrap()
         );
-        assert_eq!(histories.take(&fleet.env, &plane, &seat(4)).await.unwrap().record.history.exchanges.len(), 3);
+        assert_eq!(histories.take(&fleet.env, &plane, &seat(4), None).await.unwrap().record.history.exchanges.len(), 3);
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,8 +165,8 @@ mod tests {
         let plane = fleet.plane("n1").await;
         let seat = |token| Seat::new("ada", token, []);
         let said = Exchange { at: Timestamp::UNIX_EPOCH, asked: "a".into(), replied: "b".into() };
-        assert!(histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4)), (None, &said)).await.unwrap());
-        let take = async |token| histories.take(&fleet.env, &plane, &seat(token)).await;
+        assert!(histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4), None), (None, &said)).await.unwrap());
+        let take = async |token| histories.take(&fleet.env, &plane, &seat(token), None).await;
         assert!(matches!(take(1).await, Err(Stop::Fenced)));
         on!(&plane, store => {
             let _with_token_1 = store.acquire("seat:ada", store.lease_ttl()).await.unwrap();
@@ -162,7 +179,7 @@ mod tests {
     async fn kept_histories_stay_near_their_limit() {
         let (mut kept, now) = (Kept::default(), Env::seeded(1).now());
         for seat in 0..40 {
-            let mut record = Remembered::new(&seat.to_string());
+            let mut record = Remembered::new(&seat.to_string(), None);
             record.history.exchanges.push(Exchange {
                 at: Timestamp::UNIX_EPOCH,
                 asked: "a".repeat(1 << 20),

@@ -15,6 +15,7 @@ use futures_util::future::{try_join, try_join_all};
 use jiff::Timestamp;
 
 use super::Stop;
+use crate::mail::channels::tool;
 use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
@@ -57,7 +58,9 @@ impl<'a> Journal<'a> {
 
     /// The outcome of the turn if it ends now.
     pub(crate) fn outcome(&self, end: End, at: Timestamp) -> Outcome {
-        journal::outcome(self.turn(), &self.entries, end, at)
+        let mut outcome = journal::outcome(self.turn(), &self.entries, end, at);
+        outcome.follows = tool::follows(&self.entries);
+        outcome
     }
 
     /// Since when the seat's deliveries wait for this reason.

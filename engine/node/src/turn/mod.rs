@@ -5,11 +5,11 @@
 
 mod budget;
 mod client;
-mod conversation;
 mod cooling;
 mod history;
 mod journal;
 mod pace;
+mod prompt;
 mod refusals;
 mod requests;
 mod rounds;
@@ -22,9 +22,11 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::Outcome;
 use coordproto::wait::Reason;
+use engine::election::confirm_absence;
 use engine::env::Env;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::budgets::Refused;
@@ -164,6 +166,8 @@ struct Shared {
 /// One attempt at a turn.
 pub(crate) struct Attempt<'a, 'j, 'p> {
     pub(crate) seat: &'a Seat,
+    /// The conversation of all its deliveries.
+    pub(crate) conversation: Option<&'a ConversationKey>,
     pub(crate) deliveries: &'a [Delivery],
     pub(crate) journal: &'a mut Journal<'j>,
     pub(crate) spent: &'a mut Spent,
@@ -217,6 +221,7 @@ impl Turns {
     /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
     ///
     /// If an earlier call with one of them stopped after a tool call, this one goes on from its journal.
+    /// The turn runs in the conversation that the inbox has for the first of them.
     pub async fn run(&self, seat: &Seat, deliveries: &[Delivery]) -> Ended {
         let (Shared { options, waits, .. }, mut head) = (&*self.0, None);
         let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &mut head);
@@ -229,8 +234,10 @@ impl Turns {
                 Some(_) | None => journal.close(0).await?,
             }
             journal.is_held()?;
-            let (spent, pace) = (&mut Spent::default(), &Pace::at_once());
-            let outcome = self.attempt(Attempt { seat, deliveries, journal: &mut journal, spent, pace }).await?;
+            let stored = conversation_of(&options.plane, seat.handle(), deliveries).await?;
+            let (conversation, spent, pace) = (stored.as_ref(), &mut Spent::default(), &Pace::at_once());
+            let outcome =
+                self.attempt(Attempt { seat, conversation, deliveries, journal: &mut journal, spent, pace }).await?;
             journal.close(deliveries.len()).await?;
             Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
         };
@@ -249,10 +256,11 @@ impl Turns {
 
     /// One attempt at a turn, from where its journal stands.
     pub(crate) async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
-        let (env, Attempt { seat, deliveries, journal, spent, pace }) = (&self.0.options.env, attempt);
+        let (env, Attempt { seat, conversation, deliveries, journal, spent, pace }) = (&self.0.options.env, attempt);
         let began = env.now();
         let mut counted = Counted { outcome: Stop::Fenced.name(), spent: &mut *spent };
-        let work = Box::pin(self.0.work(Attempt { seat, deliveries, journal, spent: counted.spent, pace }));
+        let work =
+            Box::pin(self.0.work(Attempt { seat, conversation, deliveries, journal, spent: counted.spent, pace }));
         let ended = unless(seat.fenced(), work).await.unwrap_or(Err(Stop::Fenced));
         let name = ended.as_ref().map_or_else(Stop::name, |outcome| outcome.end.name());
         counted.outcome = name;
@@ -272,6 +280,15 @@ impl Turns {
             }
         }
         ended
+    }
+}
+
+/// The conversation of a turn's deliveries. A caller of [`Turns::run`] may give some that no inbox has.
+async fn conversation_of(plane: &Plane, seat: &str, deliveries: &[Delivery]) -> Result<Option<ConversationKey>, Error> {
+    let Some(first) = deliveries.first() else { return Ok(None) };
+    match confirm_absence(|| async { on!(plane, store => store.inbox().delivery(seat, &first.id).await) }).await {
+        Err(Error::BadArgument(_)) => Ok(None),
+        letter => Ok(letter?.and_then(|letter| letter.conversation)),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The requests of one round: after a refusal it offers fewer tools, or shortens the conversation, until an answer comes.
+//! The requests of one round: after a refusal it offers fewer tools, or shortens the prompt, until an answer comes.
 //!
 //! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
 
@@ -9,7 +9,7 @@ use coordproto::wait::Reason;
 
 use super::budget::{Budget, Unanswered};
 use super::client::{Inquiry, NoAnswer, Provider, Test, estimate};
-use super::conversation::Conversation;
+use super::prompt::Prompt;
 use super::refusals::may_be_tool_limit;
 use super::toolbox::Toolbox;
 use super::{Shared, Spent, Stop, is_held};
@@ -23,7 +23,7 @@ pub(super) struct Requests<'a> {
     pub(super) epoch: u64,
     pub(super) budget: &'a Budget<'a>,
     pub(super) provider: &'a Provider,
-    pub(super) conversation: Conversation<'a>,
+    pub(super) prompt: Prompt<'a>,
     pub(super) spent: &'a mut Spent,
 }
 
@@ -62,7 +62,7 @@ impl Requests<'_> {
                 // After a failure each delivery runs alone, so only the one at fault needs the patience.
                 return Err(Stop::Failed { error: none.why, is_charged: false });
             }
-            if none.owner != Owner::Request || none.tokens > 0 || !self.conversation.shorten(entries) {
+            if none.owner != Owner::Request || none.tokens > 0 || !self.prompt.shorten(entries) {
                 if none.owner != Owner::Request && !entries.is_empty() {
                     tracing::debug!(seat, why = none.why, "turn_waits_for_its_provider");
                 }
@@ -88,13 +88,13 @@ impl Requests<'_> {
         proved: Option<u16>,
     ) -> Result<Answer, NoAnswer> {
         let is_due = self.shared.refusals.is_due(self.seat.handle(), self.first());
-        let Requests { shared, budget, provider, conversation, spent, .. } = self;
-        let request = provider.request(&conversation.messages(entries, provider.name()), &tools.offered, is_last);
+        let Requests { shared, budget, provider, prompt, spent, .. } = self;
+        let request = provider.request(&prompt.messages(entries, provider.name()), &tools.offered, is_last);
         // The node may lose the seat while it waits.
         let [mut unanswered, mut tested] = [estimate(request.len()), 0].map(|tokens| Unanswered { budget, tokens });
         let inquiry = Inquiry {
-            short: &|| provider.request(&conversation.probe(), &tools.offered, is_last),
-            has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && conversation.can_shorten(entries),
+            short: &|| provider.request(&prompt.probe(), &tools.offered, is_last),
+            has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && prompt.can_shorten(entries),
             is_due,
             proved,
             tokens: &mut tested.tokens,

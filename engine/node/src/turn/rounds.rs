@@ -4,6 +4,7 @@
 //! [`super::requests`] and [`super::toolbox`]. Tests: `turn/tests`.
 
 use coordproto::chat::Call;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{Exchange, Remembered, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
@@ -18,12 +19,12 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::budget::{Budget, READ_WITHIN, Unanswered};
 use super::client::Provider;
-use super::conversation::{Conversation, ask, instructions};
+use super::prompt::{Prompt, ask, instructions};
 use super::requests::Requests;
 use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
 use super::{Attempt, Journal, Shared, Stop, is_held, waits};
-use crate::mail::channels::{Asker, tool};
+use crate::mail::channels::{Asker, tool, work};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
@@ -32,13 +33,14 @@ const SERVER_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 
 /// Runs the agent of a seat until its turn ends. Everything comes from the one company in `applied`.
 pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
-    let Attempt { seat, deliveries, journal, spent, pace } = attempt;
+    let Attempt { seat, conversation, deliveries, journal, spent, pace } = attempt;
     let (env, plane, company, handle) = (&shared.options.env, &shared.options.plane, &applied.company, seat.handle());
     let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
     let caps = Caps { org: company.budget, seat: role.budget };
     let began = env.now();
-    let past = shared.histories.take(env, plane, seat).await?;
+    let past = shared.histories.take(env, plane, seat, conversation).await?;
+    let work = work::of(plane, handle, conversation, deliveries).await?;
     let mut tools = Toolbox::of(&shared.options.servers, applied, handle).await;
     let left_room = (pace.has_room_under(applied.epoch) && env.now().since(began) < READ_WITHIN).into();
     let budget = Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room };
@@ -50,7 +52,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     }
     let turn = Remembered::turn_of(deliveries);
     let (told, before) = (instructions(company, handle, role) + &tools.advice, past.record.before(turn.as_deref()));
-    let conversation = Conversation::new(told, before, deliveries, &company.time_zone);
+    let prompt = Prompt::new(told, before, deliveries, work.as_ref(), &company.time_zone);
     let mut requests = Requests {
         shared,
         seat,
@@ -58,7 +60,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         epoch: applied.epoch,
         budget: &budget,
         provider: &provider,
-        conversation,
+        prompt,
         spent,
     };
     let (mut size, mut has_room) = (Size::default(), false);
@@ -101,10 +103,10 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                     has_room = true;
                 }
                 let entry = if call.name == tool::NAME {
-                    let asker = Asker { env, plane, company, seat: handle, deliveries };
+                    let asker = Asker { env, plane, company, seat: handle, deliveries, conversation };
                     Box::pin(ask_seat(seat, &asker, journal, &call)).await?
                 } else {
-                    call_once(seat, &tools, journal, &call).await?
+                    call_once(seat, conversation, &tools, journal, &call).await?
                 };
                 journal.add(entry).await?;
             }
@@ -139,7 +141,13 @@ fn has_servers(
 }
 
 /// Makes the journal's next call, unless an earlier attempt began it and its tool may not run twice.
-async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call: &Call) -> Result<Entry, Stop> {
+async fn call_once(
+    seat: &Seat,
+    conversation: Option<&ConversationKey>,
+    tools: &Toolbox,
+    journal: &mut Journal<'_>,
+    call: &Call,
+) -> Result<Entry, Stop> {
     let (turn, position) = (journal.turn().ok_or(Stop::Overtaken)?, journal.entries().len());
     let (id, has_begun) = (turn.call_id(position), turn.has_begun(position));
     let prepared = tools.prepare(&call.name, &call.arguments);
@@ -153,7 +161,9 @@ async fn call_once(seat: &Seat, tools: &Toolbox, journal: &mut Journal<'_>, call
         journal.begin_call().await?;
         is_held(seat)?;
         match prepared {
-            Ok(prepared) => tools.call(prepared, Meta { id: &id, seat: seat.handle(), token: seat.token() }).await,
+            Ok(prepared) => {
+                tools.call(prepared, Meta { id: &id, seat: seat.handle(), token: seat.token(), conversation }).await
+            }
             Err(text) => Called::Error(text),
         }
     };

@@ -2,12 +2,14 @@
 
 mod asks;
 mod context;
+mod conversations;
 mod costs;
 mod elections;
 mod ends;
 mod fences;
 mod held;
 mod journal;
+mod open_work;
 mod outages;
 mod owners;
 mod providers;

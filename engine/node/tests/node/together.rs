@@ -3,6 +3,7 @@
 
 mod channels;
 mod custody;
+mod desk;
 mod examples;
 mod http_leases;
 mod integrations;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::input;
+use coordproto::record::conversation::{ConversationKey, wrap};
 use coordproto::record::delivery::{Announcement, Backlog, Delivery, Full, Posted, Waiting};
 use coordproto::record::keyed::Keyed;
 use coordproto::slot::INBOX;
@@ -67,9 +68,22 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// As [`Inbox::send`]. Unknown also when the inbox may be full, and cannot be measured.
     pub async fn offer(&self, seat: &str, delivery: &Delivery) -> Result<Offered, Error> {
+        self.offer_in(seat, None, delivery).await
+    }
+
+    /// As [`Inbox::offer`], in a conversation.
+    ///
+    /// # Errors
+    /// As [`Inbox::offer`].
+    pub async fn offer_in(
+        &self,
+        seat: &str,
+        conversation: Option<&ConversationKey>,
+        delivery: &Delivery,
+    ) -> Result<Offered, Error> {
         operation::write(&self.bucket, async {
             let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-            Ok(match self.admit("send", None, &waiting, 0).await? {
+            Ok(match self.admit("send", None, conversation, &waiting, 0).await? {
                 Offered::Stored(new) => Offered::Stored(new.map(|new| new.of(&delivery.id))),
                 refused => refused,
             })
@@ -83,9 +97,12 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long name, or a record or delivery too large, before anything is sent. Unknown.
     pub async fn offer_webhook(&self, posted: &Posted, delivery_bytes: usize) -> Result<Offered, Error> {
-        operation::write(&self.bucket, self.admit("receive", Some(&posted.hook.integration), posted, delivery_bytes))
-            .no_if(Offered::is_no)
-            .await
+        operation::write(
+            &self.bucket,
+            self.admit("receive", Some(&posted.hook.integration), None, posted, delivery_bytes),
+        )
+        .no_if(Offered::is_no)
+        .await
     }
 
     /// As [`Inbox::hooks`], with all fields of the records.
@@ -130,10 +147,11 @@ impl<S: Store> Inbox<S> {
         &self,
         op: &'static str,
         integration: Option<&str>,
+        conversation: Option<&ConversationKey>,
         record: &R,
         grows_to: usize,
     ) -> Result<Offered, Error> {
-        let (key, value) = (record.key()?, record.encode());
+        let (key, value) = (record.key()?, wrap(conversation, record.encode()));
         let (bytes, most) =
             (value.len().max(grows_to), self.bucket.value_bytes_max().saturating_sub(DEAD_LETTER_BYTES));
         if bytes > most {

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
+use coordproto::record::conversation::{self, ConversationKey};
 use coordproto::record::delivery::{DeadLetter, Waiting};
 use coordproto::record::journal::Turn;
 use coordproto::record::keyed::Keyed;
@@ -12,6 +13,7 @@ use coordproto::record::outcome::{End, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::Inbox;
+use crate::election::confirm_absence;
 use crate::slots::table::{Change, Create, Row};
 use crate::store::create::create;
 use crate::store::replace::{purge_revision, replace};
@@ -27,6 +29,8 @@ pub struct Letter<R> {
     pub turn: Option<Turn>,
     /// How that turn ended. Only a dead letter has it, and none that release 0.1.0 wrote.
     pub outcome: Option<Outcome>,
+    /// Its conversation.
+    pub conversation: Option<ConversationKey>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -38,7 +42,7 @@ struct Earlier {
 }
 
 impl Earlier {
-    fn beside(&self, record: &impl Serialize) -> Bytes {
+    fn beside(&self, record: &impl Serialize, key: Option<&ConversationKey>) -> Bytes {
         #[derive(Serialize)]
         struct Both<'a, R> {
             #[serde(flatten)]
@@ -46,7 +50,7 @@ impl Earlier {
             #[serde(flatten)]
             earlier: &'a Earlier,
         }
-        serde_json::to_vec(&Both { record, earlier: self }).expect("it has a JSON form").into()
+        conversation::wrap(key, serde_json::to_vec(&Both { record, earlier: self }).expect("it has a JSON form").into())
     }
 }
 
@@ -58,10 +62,11 @@ impl<R: Keyed> Letter<R> {
     ) -> Result<Letter<R>, Unknown> {
         let unreadable = |cause| Unknown::settled("read", key.as_str(), cause);
         let value = sealing::open(bucket, key, &value).map_err(unreadable)?;
-        let record = R::decode(key, &value).map_err(unreadable)?;
+        let (conversation, value) = conversation::split(&value).map_err(unreadable)?;
+        let record = R::decode(key, value).map_err(unreadable)?;
         let Earlier { turn, outcome } =
-            serde_json::from_slice(&value).map_err(Cause::undecodable).map_err(unreadable)?;
-        Ok(Letter { row: Row { record, revision }, turn, outcome })
+            serde_json::from_slice(value).map_err(Cause::undecodable).map_err(unreadable)?;
+        Ok(Letter { row: Row { record, revision }, turn, outcome, conversation })
     }
 }
 
@@ -101,6 +106,12 @@ impl<S: Store> Inbox<S> {
         Ok(Row::live(found).map(|row| Letter::decode(&self.bucket, key, row)).transpose()?)
     }
 
+    /// The conversation of a delivery. A row lacks it, and its dead letter must keep it.
+    pub(super) async fn conversation_of(&self, waiting: &Row<Waiting>) -> Result<Option<ConversationKey>, Error> {
+        let key = waiting.record.key()?;
+        Ok(confirm_absence(|| self.letter::<Waiting>(&key)).await?.and_then(|letter| letter.conversation))
+    }
+
     /// As [`Inbox::give_up`], with the outcome, and the turn whose journal a replay goes on from.
     ///
     /// # Errors
@@ -116,11 +127,12 @@ impl<S: Store> Inbox<S> {
             let dead =
                 DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
             let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
-            let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
+            let conversation = self.conversation_of(waiting).await?;
+            let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead, conversation.as_ref()))?;
             if value.len() > self.bucket.value_bytes_max() {
                 // The largest delivery leaves room for little more than the error. It was alone in its turn.
                 earlier.outcome = None;
-                value = sealing::seal(&self.bucket, &key, earlier.beside(&dead))?;
+                value = sealing::seal(&self.bucket, &key, earlier.beside(&dead, conversation.as_ref()))?;
             }
             let created = create(&self.bucket, &key, value.clone()).await;
             if let Create::Exists(older) = created.map_err(|error| error.during("give up", key.as_str()))?
@@ -143,14 +155,16 @@ impl<S: Store> Inbox<S> {
     /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
     pub async fn replay(&self, seat: &str, id: &str) -> Result<bool, Error> {
         operation::write(&self.bucket, async {
-            let Some(Letter { row: dead, turn, .. }) = self.dead_letter(seat, id).await? else { return Ok(false) };
+            let Some(Letter { row: dead, turn, conversation, .. }) = self.dead_letter(seat, id).await? else {
+                return Ok(false);
+            };
             // Its old failures would make it a dead letter again at once.
             let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
             // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
             let key = Waiting::key_of((seat, id))?;
             let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };
-            let value =
-                sealing::seal(&self.bucket, &key, Earlier { turn: turn.clone(), outcome: None }.beside(&waiting))?;
+            let value = Earlier { turn: turn.clone(), outcome: None }.beside(&waiting, conversation.as_ref());
+            let value = sealing::seal(&self.bucket, &key, value)?;
             let removed = purge_revision(&self.bucket, &key, dead.revision).await;
             removed.map_err(|unknown| unknown.during("replay", key.as_str()))?;
             let send = async || {

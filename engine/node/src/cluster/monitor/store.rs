@@ -21,10 +21,8 @@ use super::nodes::Nodes;
 use super::pulse::Pulse;
 use super::roles::Roles;
 use super::{Joined, Options};
-use crate::plane::{Plane, on};
+use crate::plane::{NAMES_WITHIN, Plane, on};
 
-/// How old the names of the nodes may be. The seat host reads them every 5 s, so they cost no request.
-const NAMES_WITHIN: Duration = Duration::from_secs(6);
 /// How many nodes list the others: those with the first ids. Every further one would repeat them.
 const WATCHERS: usize = 2;
 

@@ -28,7 +28,7 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
             Err(error) => warnings.add(format!("the whole body is the text, because it is no message: {error}")),
         }
     }
-    Ok((Message { text: text.into_owned(), id: None }, warnings))
+    Ok((Message { text: text.into_owned(), id: None, conversation: None }, warnings))
 }
 
 /// UTF-8 loses only its BOM, because the line ends of a message are data.

@@ -25,7 +25,7 @@ pub(crate) struct SeatState {
 /// Why a delivery has not ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Why {
-    /// `running`, `paused`, `braked`, `no_holder`, `no_seat`, `behind`, `held_back`, `next`, `unknown`, or the holder's reason:
+    /// `running`, `paused`, `braked`, `no_holder`, `no_seat`, `behind`, `held_back`, `next`, `asked`, `unknown`, or the holder's reason:
     /// `configuration`, `keys`, `outage`, `budget`, `tools`, `store`, `failure`, `seat` or `rate`.
     pub(crate) reason: String,
     /// The same for people, with the provider's words.

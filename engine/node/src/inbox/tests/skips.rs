@@ -20,7 +20,7 @@ async fn repeated_message_leaves_an_event_while_it_waits_and_after_its_outcome()
     let (env, plane, runtime) = (&fleet.env, &fleet.plane, &fleet.runtime);
     let local = Local::open(&dir.path().join("n1"), env.clone()).await.unwrap();
     let skips = || Skips::new(env, plane, &local);
-    let post = async |id| assert_eq!(intake::message(plane, &skips(), "ada", &delivery(id)).await, Ok(()));
+    let post = async |id| assert_eq!(intake::message(plane, &skips(), "ada", None, &delivery(id)).await, Ok(()));
     let event = |reason| json!({"seat": "ada", "delivery": "a", "from": "operator:ada", "reason": reason});
     for id in ["a", "b", "a"] {
         post(id).await;

@@ -13,7 +13,7 @@ use engine::env::Env;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::channels::Passage;
 
-use super::channel;
+use super::{channel, work};
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
@@ -46,6 +46,10 @@ pub(crate) async fn settle(
     let Some(message) = MessageId::of(delivery) else { return Ok(()) };
     Box::pin(async {
         let chain = chain(env, plane, &message).await?;
+        // The replay of a dead letter needs the open work.
+        if message.is_answer && outcome.is_none() {
+            work::answered(plane, (seat, &chain.id, chain.conversation.as_ref()), delivery).await?;
+        }
         let Some(number) = chain.owed(&message) else { return Ok(()) };
         let ask = MessageId::ask(&chain.id, number);
         let open = channel(plane, &ask.to_string()).await?.filter(|open| open.is_open() && open.asked == seat);
@@ -151,10 +155,10 @@ pub(super) async fn give(
             };
             Delivery { id: answer_id.clone(), from: format!("{FROM_SEAT}{asked}"), text, at: env.wall() }
         };
-        let mut sent = post::send(plane, asker, &delivery(&answer)).await;
+        let mut sent = post::send(plane, asker, chain.conversation.as_ref(), &delivery(&answer)).await;
         if matches!(sent, Err(Error::BadArgument(_))) {
             answer = Err("its reply is too large for a delivery".to_owned());
-            sent = post::send(plane, asker, &delivery(&answer)).await;
+            sent = post::send(plane, asker, chain.conversation.as_ref(), &delivery(&answer)).await;
         }
         sent?;
         match &answer {

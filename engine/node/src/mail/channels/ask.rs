@@ -1,4 +1,4 @@
-//! One call of the tool `ask_seat`: a number in the chain, then the channel, then the delivery.
+//! One call of the tool `ask_seat`: a number in the chain, the channel, the delivery, and then the open work.
 //!
 //! A repeated call finds the steps that an earlier attempt took. Uses the slots `channels` and `inbox`.
 //! Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
@@ -7,6 +7,7 @@ use coordproto::answer::Error;
 use coordproto::company::Company;
 use coordproto::record::chain::{ASKS_MAX, Chain, DEPTH_MAX, FROM_SEAT, MessageId, Refusal};
 use coordproto::record::channel::Channel;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::status::cut;
 use engine::env::Env;
@@ -14,6 +15,7 @@ use engine::slots::inbox::Offered;
 use engine::slots::table::{Change, Create, Row};
 
 use super::tool::{self, Arguments};
+use super::work;
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
@@ -28,6 +30,7 @@ pub(crate) struct Asker<'a> {
     pub(crate) seat: &'a str,
     /// The deliveries of the turn.
     pub(crate) deliveries: &'a [Delivery],
+    pub(crate) conversation: Option<&'a ConversationKey>,
 }
 
 /// Why a call has no ask.
@@ -50,8 +53,11 @@ impl Asker<'_> {
     pub(crate) async fn ask(&self, turn: &str, call: &str, arguments: &str) -> Result<Result<String, String>, Error> {
         let asked = async {
             let Arguments { seat: asked, message } = Arguments::read(arguments).map_err(NotAsked::Refused)?;
-            let id = self.number(turn, call, &asked).await?.to_string();
+            let ask = self.number(turn, call, &asked).await?;
+            let id = ask.to_string();
             self.deliver(&id, &asked, &message).await?;
+            work::asked(self.plane, (self.seat, &ask.chain, self.conversation), self.deliveries, ask.number, &message)
+                .await?;
             tracing::info!(seat = self.seat, asked, id, "seat_asked");
             Ok::<_, NotAsked>(tool::result(&asked, &id))
         };
@@ -79,6 +85,7 @@ impl Asker<'_> {
                 return Ok(ask);
             }
             self.may_ask(asked).map_err(NotAsked::Refused)?;
+            chain.conversation = self.conversation.cloned();
             chain.add(call, self.seat, cause.as_ref(), self.env.wall()).map_err(limit)?;
             if on!(self.plane, store => store.channels().records().await)? >= RECORDS_MAX {
                 return Err(NotAsked::Refused("the fleet keeps too many channels to open another".to_owned()));
@@ -114,7 +121,7 @@ impl Asker<'_> {
         }
         let text = format!("[{id}: your reply goes to {seat} as the answer.]\n{message}");
         let ask = Delivery { id: id.to_owned(), from: format!("{FROM_SEAT}{seat}"), text, at };
-        let why = match on!(plane, store => store.inbox().offer(asked, &ask).await) {
+        let why = match on!(plane, store => store.inbox().offer_in(asked, self.conversation, &ask).await) {
             Ok(Offered::Stored(announcement)) => {
                 post::announce(plane, &post::subject(asked), announcement).await;
                 return Ok(());

@@ -42,7 +42,14 @@ impl Fleet {
     }
 
     async fn ask(&self, call: &str) -> Result<String, String> {
-        let asker = Asker { env: &self.env, plane: &self.plane, company: &self.company, seat: "ada", deliveries: &[] };
+        let asker = Asker {
+            env: &self.env,
+            plane: &self.plane,
+            company: &self.company,
+            seat: "ada",
+            deliveries: &[],
+            conversation: None,
+        };
         asker.ask(TURN, call, r#"{"seat": "bob", "message": "How many?"}"#).await.unwrap()
     }
 

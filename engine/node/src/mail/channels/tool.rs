@@ -4,6 +4,7 @@
 
 use coordproto::company::Company;
 use coordproto::input;
+use coordproto::record::chain::MessageId;
 use coordproto::record::journal::{self, Entry};
 use coordproto::record::outcome::CallResult;
 use coordproto::record::status::cut;
@@ -74,16 +75,25 @@ pub(super) fn result(asked: &str, id: &str) -> String {
 
 /// The asks of a turn, for its history. A history has no tool calls, and the later turn must know what an answer is about.
 pub(crate) fn remembered(entries: &[Entry]) -> String {
-    let mut lines = String::new();
-    for (position, round) in journal::rounds(entries) {
-        for (call, entry) in round.answer.calls.iter().zip(&entries[position + 1..]) {
-            if call.name == NAME
-                && let Entry::Called { result: CallResult::Ok, text } = entry
-                && let (Some(asked), Ok(arguments)) = (text.lines().next(), Arguments::read(&call.arguments))
-            {
-                lines += &format!("\n\n[{asked}: {}]", cut(&arguments.message, REMEMBERED_BYTES));
-            }
+    let line =
+        |(asked, arguments): (&str, Arguments)| format!("\n\n[{asked}: {}]", cut(&arguments.message, REMEMBERED_BYTES));
+    asks(entries).map(line).collect()
+}
+
+/// The ids of the answers that a turn has asked for.
+pub(crate) fn follows(entries: &[Entry]) -> Vec<String> {
+    let ids = asks(entries).filter_map(|(asked, _)| MessageId::parse(asked.rsplit(' ').next()?));
+    ids.map(|ask| ask.answer().to_string()).collect()
+}
+
+/// The delivered asks of a turn: the first line of each [`result`], and the arguments.
+fn asks(entries: &[Entry]) -> impl Iterator<Item = (&str, Arguments)> {
+    let calls =
+        journal::rounds(entries).flat_map(|(position, round)| round.answer.calls.iter().zip(&entries[position + 1..]));
+    calls.filter_map(|(call, entry)| match entry {
+        Entry::Called { result: CallResult::Ok, text } if call.name == NAME => {
+            text.lines().next().zip(Arguments::read(&call.arguments).ok())
         }
-    }
-    lines
+        _ => None,
+    })
 }

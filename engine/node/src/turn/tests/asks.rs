@@ -14,13 +14,13 @@ use crate::observe::changes::Changes;
 use crate::seats::brake::Brakes;
 
 /// A node that holds seats. Dropping it is the death of its process.
-struct Holder {
-    plane: Plane,
+pub(super) struct Holder {
+    pub(super) plane: Plane,
     _working: Vec<Task<()>>,
 }
 
 /// `ada`, `bob` and `eve`, who may all ask each other.
-fn colleagues(url: &str) -> Value {
+pub(super) fn colleagues(url: &str) -> Value {
     let mut company = company(url);
     for (seat, asks) in [("ada", ["bob", "eve"]), ("bob", ["ada", "eve"]), ("eve", ["ada", "bob"])] {
         company["roles"][seat]["asks"] = json!(asks);
@@ -28,20 +28,20 @@ fn colleagues(url: &str) -> Value {
     company
 }
 
-fn asks(seat: &str) -> Reply {
+pub(super) fn asks(seat: &str) -> Reply {
     Reply::Calls("ask_seat", json!({"seat": seat, "message": "How many?"}))
 }
 
-fn says(text: &str) -> Reply {
+pub(super) fn says(text: &str) -> Reply {
     Reply::Says(text.to_owned())
 }
 
-fn handle(request: &Request) -> &str {
+pub(super) fn handle(request: &Request) -> &str {
     &request.body["messages"][0]["content"].as_str().unwrap().split("Your handle is ").nth(1).unwrap()[..3]
 }
 
 /// `ada` asks `bob` when an operator writes, and `bob` does this.
-async fn bob_does(mut reply: impl FnMut(&Request) -> Reply + Send + 'static) -> Provider {
+pub(super) async fn bob_does(mut reply: impl FnMut(&Request) -> Reply + Send + 'static) -> Provider {
     Provider::start(move |request| match handle(request) {
         "ada" if request.last().starts_with("From operator") => asks("bob"),
         "ada" => says("noted"),
@@ -50,16 +50,18 @@ async fn bob_does(mut reply: impl FnMut(&Request) -> Reply + Send + 'static) -> 
     .await
 }
 
-/// The texts of the deliveries that a seat got from seats, without their first line.
+/// The texts of the deliveries that a seat got from seats, without their first line and the question of an answer.
 fn heard(provider: &Provider, seat: &str) -> Vec<String> {
     let requests = provider.requests();
     let from_seats =
         requests.iter().filter(|request| handle(request) == seat && request.last().starts_with("From seat:"));
-    from_seats.map(|request| request.last().split_once('\n').unwrap().1.to_owned()).collect()
+    from_seats
+        .map(|request| request.last().split_once('\n').unwrap().1.replace("[Your question:]\n> How many?\n", ""))
+        .collect()
 }
 
 impl Fleet {
-    async fn holding(&self, token: u64, seats: &[&str], company: &Value) -> Holder {
+    pub(super) async fn holding(&self, token: u64, seats: &[&str], company: &Value) -> Holder {
         let Node { turns, runtime, plane, .. } = self.node(&format!("n{token}"), company).await;
         let env = &self.env;
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
@@ -73,7 +75,7 @@ impl Fleet {
     }
 
     /// Waits until no delivery waits, and returns the channels.
-    async fn at_rest(&self, Holder { plane, .. }: &Holder) -> Vec<Channel> {
+    pub(super) async fn at_rest(&self, Holder { plane, .. }: &Holder) -> Vec<Channel> {
         let by = self.env.now() + SOON * 4;
         while !on!(plane, store => store.inbox().seats_waiting().await).unwrap().is_empty() {
             assert!(self.env.now() < by, "deliveries wait");
@@ -83,7 +85,7 @@ impl Fleet {
     }
 
     /// Lets `ada` ask while no node holds `bob`. Returns her node and the ask's id.
-    async fn asked(&self, company: &Value) -> (Holder, String) {
+    pub(super) async fn asked(&self, company: &Value) -> (Holder, String) {
         let ada = self.holding(1, &["ada"], company).await;
         self.send(&["go"]).await;
         let call = self.outcome("go").await.calls.remove(0);

@@ -1,5 +1,6 @@
 //! The requests of a whole turn, and what rides in a burst. `tests/costs.txt` has the rows.
 
+use coordproto::record::history::Remembered;
 use coordproto::record::outcome::End;
 use coordproto::window::Windows;
 use engine::store::faulty::Verb;
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 
 use super::held::has_result;
 use super::*;
-use crate::inbox;
+use crate::mail::post;
 
 const TABLE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/costs.txt"));
 
@@ -35,11 +36,12 @@ async fn model() -> Provider {
     .await
 }
 
-/// Sends a message, and waits until its turn has removed `last`, the class of its last record.
+/// Sends a message, and waits until its turn has removed `last`, the class of its last record. An id may end in ` in KEY`.
 async fn turn(fleet: &Fleet, plane: &Plane, id: &str, last: &str) -> Vec<(Verb, String, String)> {
     let requests = fleet.record_requests();
     let delivery = Delivery { id: id.to_owned(), at: fleet.env.wall(), ..delivery(id) };
-    assert_eq!(inbox::send(plane, "ada", &delivery).await, Ok(true));
+    let key = id.split_once(" in ").map(|(_, key)| key.parse().unwrap());
+    assert_eq!(post::send(plane, "ada", key.as_ref(), &delivery).await, Ok(true));
     let is_last = |(verb, _, key): &(Verb, String, String)| *verb == Verb::Purge && key.starts_with(last);
     fleet.until("the turn has ended", || requests.lock().iter().any(is_last)).await;
     let mut requests = requests.lock().clone();
@@ -154,4 +156,29 @@ async fn turn_without_ceilings_asks_no_provider_after_a_lost_charge_until_the_bu
     let reads =
         requests.lock().iter().filter(|(verb, bucket, _)| *verb == Verb::Read && bucket.ends_with("budgets")).count();
     assert_eq!((first, reads), (Some(Verb::Read), 2), "it read both budgets before its request");
+}
+
+#[tokio::test]
+async fn turn_with_a_key_costs_one_read_more_at_any_number_of_conversations() {
+    let (fleet, provider) = (Fleet::new(), model().await);
+    let (_holder, plane) = (fleet.holder(1, &fleet.with_mail(&provider.url)).await, fleet.plane("sender").await);
+    turn(&fleet, &plane, "call first", "entry").await;
+    let histories = fleet.join("earlier").await.histories().remembered();
+    for conversations in [0..100, 100..10_000] {
+        let count = conversations.end;
+        for key in conversations {
+            histories.put(&Remembered::new("ada", Some(&key.to_string().parse().unwrap()))).await.unwrap();
+        }
+        for (text, last) in [("say", "wait"), ("call", "entry")] {
+            let plain = turn(&fleet, &plane, &format!("{text} {count}"), last).await.len();
+            for key in ["7".to_owned(), format!("new-{text}-{count}")] {
+                let mut requests = turn(&fleet, &plane, &format!("{text} {count} in {key}"), last).await;
+                assert_eq!(requests.len(), plain + 1, "{requests:?}");
+                requests.retain(|(_, bucket, _)| bucket.ends_with("histories"));
+                let own = [Verb::Read, Verb::Put]
+                    .map(|verb| (verb, "t_histories".to_owned(), format!("conversation.ada.{key}")));
+                assert_eq!(requests, own);
+            }
+        }
+    }
 }

@@ -59,11 +59,19 @@ impl Fleet {
 
     /// Sends messages whose ids are their texts.
     pub(super) async fn send(&self, texts: &[&str]) {
-        let plane = self.plane("sender").await;
         for text in texts {
-            let delivery = Delivery { id: (*text).to_owned(), at: self.env.wall(), ..delivery(text) };
-            assert_eq!(inbox::send(&plane, "ada", &delivery).await, Ok(true));
+            self.send_in(None, text).await;
         }
+    }
+
+    /// As [`Fleet::send`], with one message in a conversation.
+    pub(super) async fn send_in(&self, conversation: Option<&str>, text: &str) {
+        let (key, at) = (conversation.map(|key| key.parse().unwrap()), self.env.wall());
+        let delivery = Delivery { id: text.to_owned(), at, ..delivery(text) };
+        assert_eq!(
+            crate::mail::post::send(&self.plane("sender").await, "ada", key.as_ref(), &delivery).await,
+            Ok(true)
+        );
     }
 
     /// Waits for the outcome of a message.

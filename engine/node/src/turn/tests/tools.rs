@@ -71,7 +71,9 @@ fn with(servers: Value) -> Arc<Applied> {
 }
 
 async fn call(tools: &Toolbox, name: &str, arguments: &str) -> Called {
-    tools.call(tools.prepare(name, arguments).unwrap(), Meta { id: "c-1", seat: "ada", token: 7 }).await
+    tools
+        .call(tools.prepare(name, arguments).unwrap(), Meta { id: "c-1", seat: "ada", token: 7, conversation: None })
+        .await
 }
 
 fn ok(text: &str) -> Called {

@@ -96,7 +96,7 @@ impl Company {
 }
 
 /// Repeats a command until it succeeds. An election leaves some attempts without an answer.
-async fn run(node: &Node, args: &[&str], input: &str) -> String {
+pub(super) async fn run(node: &Node, args: &[&str], input: &str) -> String {
     node.eventually(async || match node.crewlet(args, input).await {
         (0, told) => Ok(told),
         (exit, told) => Err(format!("{args:?} ends with {exit}: {told}")),

@@ -7,6 +7,7 @@ use coordproto::record::delivery::Delivery;
 use coordproto::record::history::Exchange;
 use coordproto::record::journal::{self, Entry};
 use coordproto::record::status::cut;
+use coordproto::record::work::OpenWork;
 use coordproto::window::Zone;
 use serde_json::{Value, json};
 
@@ -18,10 +19,12 @@ const LEAST_RESULT_BYTES: usize = 100;
 const NO_REPLY: &str = "(no reply)";
 
 /// What a turn tells its provider.
-pub(super) struct Conversation<'a> {
+pub(super) struct Prompt<'a> {
     instructions: String,
     past: &'a [Exchange],
     deliveries: &'a [Delivery],
+    /// What an answer belongs to.
+    work: Option<&'a OpenWork>,
     zone: &'a Zone,
     /// The length of each shortened result, by its position in the journal.
     lengths: BTreeMap<usize, usize>,
@@ -32,16 +35,18 @@ enum Cut {
     /// The results at these positions get this length.
     Results(Vec<usize>, usize),
     History,
+    Work,
 }
 
-impl<'a> Conversation<'a> {
+impl<'a> Prompt<'a> {
     pub(super) fn new(
         instructions: String,
         past: &'a [Exchange],
         deliveries: &'a [Delivery],
+        work: Option<&'a OpenWork>,
         zone: &'a Zone,
-    ) -> Conversation<'a> {
-        Conversation { instructions, past, deliveries, zone, lengths: BTreeMap::new() }
+    ) -> Prompt<'a> {
+        Prompt { instructions, past, deliveries, work, zone, lengths: BTreeMap::new() }
     }
 
     /// Shortens it after a refusal, which its length or its history may have caused. Returns `false` if that removes nothing.
@@ -49,6 +54,7 @@ impl<'a> Conversation<'a> {
         match self.next_cut(entries) {
             Some(Cut::Results(positions, bytes)) => self.lengths.extend(positions.into_iter().map(|at| (at, bytes))),
             Some(Cut::History) => self.past = &[],
+            Some(Cut::Work) => self.work = None,
             None => return false,
         }
         true
@@ -75,6 +81,7 @@ impl<'a> Conversation<'a> {
             .or_else(|| (!self.past.is_empty()).then_some(Cut::History))
             .or_else(|| older_half(LEAST_RESULT_BYTES))
             .or_else(|| newest.map(|(at, bytes)| Cut::Results(vec![at], SHORT_RESULT_BYTES.max(bytes / 2))))
+            .or_else(|| self.work.map(|_| Cut::Work))
     }
 
     fn most(&self, position: usize) -> usize {
@@ -86,6 +93,22 @@ impl<'a> Conversation<'a> {
         [message("system", self.instructions.clone()), message("user", "Reply with OK.".to_owned())]
     }
 
+    /// The deliveries. An answer follows its question, and the earlier messages of its work that the history lacks.
+    fn newest(&self) -> String {
+        let (Some(work), [answer]) = (self.work, self.deliveries) else {
+            return ask(self.deliveries, self.zone, usize::MAX);
+        };
+        let whole = |delivery: &Delivery| ask(std::slice::from_ref(delivery), self.zone, usize::MAX);
+        let after = |earlier: &str, delivery: &Delivery| {
+            let question =
+                work.question(delivery).map(|question| quoted("Your question", question)).unwrap_or_default();
+            whole(&Delivery { text: format!("{earlier}{question}{}", delivery.text), ..delivery.clone() })
+        };
+        let is_known = |text: String| self.past.iter().any(|past| past.asked.contains(&text));
+        let lacked = work.heard.iter().filter(|heard| heard.id != answer.id && !is_known(whole(heard)));
+        after(&String::from_iter(lacked.map(|heard| quoted("Earlier in this task", &after("", heard)))), answer)
+    }
+
     /// The messages for the provider of this name.
     pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
         let mut messages = vec![message("system", self.instructions.clone())];
@@ -93,7 +116,7 @@ impl<'a> Conversation<'a> {
             let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
             messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
         }
-        messages.push(message("user", ask(self.deliveries, self.zone, usize::MAX)));
+        messages.push(message("user", self.newest()));
         for (position, round) in journal::rounds(entries) {
             messages.push(round.answer.message(round.provider == provider));
             for (call, (at, entry)) in round.answer.calls.iter().zip(entries.iter().enumerate().skip(position + 1)) {
@@ -104,6 +127,10 @@ impl<'a> Conversation<'a> {
         }
         messages
     }
+}
+
+fn quoted(title: &str, text: &str) -> String {
+    text.lines().fold(format!("[{title}:]\n"), |all, line| all + "> " + line + "\n")
 }
 
 fn message(role: &str, content: String) -> Value {

@@ -1,0 +1,149 @@
+//! Lists, shows and erases conversations.
+//!
+//! Uses the slot `histories`. Tests: `engine/node/tests/node/together/desk.rs`.
+
+use axum::Json;
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use coordproto::record::conversation::ConversationKey;
+use coordproto::record::history::{Exchange, Remembered};
+use engine::election::{self, confirm_absence};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::{check_seat, refused};
+use crate::http::auth::{Operator, Viewer};
+use crate::http::extract::{self, Warnings};
+use crate::http::{Api, ApiError, Plane};
+use crate::plane::{self, on};
+
+/// The most conversations of a page.
+const PAGE_MAX: usize = 100;
+
+/// Selects a page.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(in crate::http) struct Paging {
+    /// The length of the page, from 1 to 100. 100 by default.
+    #[serde(default, deserialize_with = "extract::count")]
+    limit: Option<usize>,
+    /// `next` of the page before, or any text that the keys must follow.
+    after: Option<String>,
+}
+
+/// Some conversations of a seat, by key.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct Conversations {
+    pub(crate) conversations: Vec<ConversationRow>,
+    /// The `after` of the next page. Null on the last page.
+    pub(crate) next: Option<String>,
+}
+
+/// A conversation in a list.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct ConversationRow {
+    pub(crate) conversation: String,
+    /// How many exchanges its history has.
+    pub(crate) exchanges: usize,
+    /// When its last turn ended.
+    pub(crate) last_at: Timestamp,
+}
+
+/// What a seat remembers of a conversation.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct ConversationLog {
+    pub(crate) seat: String,
+    pub(crate) conversation: String,
+    /// The oldest first. Long texts are shortened.
+    pub(crate) exchanges: Vec<Exchange>,
+}
+
+/// What a request erased.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub(crate) struct Erased {
+    /// The seats that had a history of the conversation.
+    pub(crate) seats: Vec<String>,
+}
+
+fn store_of(api: &Api) -> Result<plane::Plane, ApiError> {
+    api.service(|services| Some(services.site.plane.clone())).ok_or_else(|| api.not_serving())
+}
+
+fn key(text: &str) -> Result<ConversationKey, ApiError> {
+    text.parse::<ConversationKey>().map_err(|bad| refused(bad.into()))
+}
+
+/// The conversations in which a seat has ended a turn. It always needs a token.
+#[utoipa::path(get, path = "/seats/{handle}/conversations", operation_id = "list_conversations", tag = "seats",
+    security(("token" = ["read"])),
+    params(("handle" = String, Path, description = "The seat."), Paging),
+    responses((status = 200, body = Conversations), (status = 404, body = ApiError))
+)]
+pub(in crate::http) async fn list(
+    _viewer: Viewer,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Path(seat): Path<String>,
+    Query(Paging { limit, after }): Query<Paging>,
+) -> Result<(Warnings, Json<Conversations>), ApiError> {
+    let (after, mut warnings) = (after.unwrap_or_default(), Warnings::default());
+    let limit = warnings.within("limit", limit.unwrap_or(PAGE_MAX), 1..=PAGE_MAX);
+    let page = on!(&store_of(&api)?, store => Box::pin(store.histories().conversations(&seat, &after, limit)).await);
+    let page = page.map_err(refused)?;
+    if page.histories.is_empty() && page.next.is_none() {
+        check_seat(&control, &seat)?;
+    }
+    let row = |Remembered { history, conversation, .. }| {
+        let (exchanges, last_at) = (history.exchanges.len(), history.exchanges.last()?.at);
+        Some(ConversationRow { conversation: conversation?.to_string(), exchanges, last_at })
+    };
+    let conversations = page.histories.into_iter().filter_map(row).collect();
+    Ok((warnings, Json(Conversations { conversations, next: page.next })))
+}
+
+/// A seat's history of one conversation. It always needs a token.
+#[utoipa::path(get, path = "/seats/{handle}/conversations/{key}", operation_id = "get_conversation", tag = "seats",
+    security(("token" = ["read"])),
+    params(
+        ("handle" = String, Path, description = "The seat."),
+        ("key" = String, Path, description = "The conversation's key."),
+    ),
+    responses((status = 200, body = ConversationLog), (status = 404, body = ApiError))
+)]
+pub(in crate::http) async fn show(
+    _viewer: Viewer,
+    State(api): State<Api>,
+    Plane(control): Plane,
+    Path((seat, conversation)): Path<(String, String)>,
+) -> Result<Json<ConversationLog>, ApiError> {
+    let (plane, key) = (store_of(&api)?, key(&conversation)?);
+    let read = || async { on!(&plane, store => store.histories().remembered().get((&seat, Some(&key))).await) };
+    let Some(row) = Box::pin(confirm_absence(read)).await.map_err(refused)? else {
+        check_seat(&control, &seat)?;
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_conversation")
+            .detail(format!("the seat {seat} has no conversation {conversation:?}"))
+            .hint("a history begins when its first turn ends, and expires 90 days after its last one"));
+    };
+    Ok(Json(ConversationLog { seat, conversation, exchanges: row.record.history.exchanges }))
+}
+
+/// Erases what all seats remember of a conversation. Its waiting deliveries, dead letters and outcomes stay.
+#[utoipa::path(delete, path = "/conversations/{key}", operation_id = "erase_conversation", tag = "seats",
+    security(("token" = ["operate"])),
+    params(("key" = String, Path, description = "The conversation's key.")),
+    responses((status = 200, body = Erased))
+)]
+pub(in crate::http) async fn erase(
+    Operator(by): Operator,
+    State(api): State<Api>,
+    _connected: Plane,
+    Path(conversation): Path<String>,
+) -> Result<Json<Erased>, ApiError> {
+    let (plane, key) = (store_of(&api)?, key(&conversation)?);
+    let erased = Box::pin(async { on!(&plane, store => store.histories().erase(&key).await) });
+    let seats = election::wait(&api.0.env, erased).await.map_err(refused)?;
+    tracing::info!(by, seats = seats.len(), "conversation_erased");
+    Ok(Json(Erased { seats }))
+}

@@ -1,0 +1,82 @@
+//! Which deliveries with a key share a turn, in which order, and when a node accepts a key.
+
+use super::webhooks::Door;
+use super::*;
+use crate::inbox::intake::{Builds, Refusal};
+use crate::mail::post;
+use crate::plane::NAMES_WITHIN;
+
+impl Fleet {
+    async fn send_in(&self, key: &str, id: &str) {
+        assert_eq!(post::send(&self.plane, "ada", Some(&key.parse().unwrap()), &delivery(id)).await, Ok(true));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn conversation_waits_only_for_turns_with_an_older_delivery() {
+    let fleet = Fleet::new().await;
+    for nth in 0..500 {
+        fleet.send_in(if nth == 40 { "quiet" } else { "loud" }, &nth.to_string()).await;
+    }
+    let _working = fleet.work(&Seat::new("ada", 1, []), done);
+    fleet.until("all are worked", async || fleet.is_empty().await).await;
+    let mut turns = fleet.turns.lock().clone();
+    assert_eq!(turns.remove(2), ["40"]);
+    assert_eq!(turns.concat(), Vec::from_iter((0..500).filter(|nth| *nth != 40).map(|nth| nth.to_string())));
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_conversations_costs_each_turn_the_same() {
+    let mut costs = Vec::new();
+    for count in [100, 1000] {
+        let fleet = Fleet::new().await;
+        for nth in 0..count {
+            fleet.send_in(&nth.to_string(), &nth.to_string()).await;
+        }
+        fleet.counts.take();
+        let _working = fleet.work(&Seat::new("ada", 1, []), done);
+        fleet.until("all are worked", async || fleet.turns.lock().len() as u64 == count).await;
+        costs.push(fleet.counts.take().total() / count);
+    }
+    assert_eq!(costs, [5, 5], "the deliveries, the ledger, the attempt, the outcome and the removal");
+}
+
+#[tokio::test(start_paused = true)]
+async fn webhooks_of_one_issue_share_a_turn_and_one_without_an_issue_shares_none() {
+    let door = Door::new().await;
+    let issue = |nth, number| {
+        json!({"nth": nth, "repository": {"full_name": "acme/shop"}, "issue": {"number": number}}).to_string()
+    };
+    let bodies = ["a push".to_owned(), issue(1, 7), issue(2, 8), issue(3, 7), "another push".to_owned()];
+    for body in &bodies {
+        door.signed("code", &[], body.as_bytes()).await;
+    }
+    assert_eq!(door.handled().await, [0, 1, 3, 2, 4].map(|nth| bodies[nth].clone()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_is_refused_while_an_older_node_is_live_and_the_last_answer_outlasts_an_outage() {
+    let (fleet, builds) = (Fleet::new().await, Builds::default());
+    let allowed = async |fault| {
+        fleet.env.sleep(NAMES_WITHIN * 2).await;
+        fleet.store.choose(move |_| fault);
+        let answer = intake::allow_key(&fleet.env, &fleet.plane, &builds).await;
+        fleet.store.choose(|_| Fault::None);
+        answer
+    };
+    assert!(matches!(allowed(Fault::DropRequest).await, Err(Refusal::NodesUnknown(_))));
+    assert_eq!([allowed(Fault::None).await, allowed(Fault::DropRequest).await], [Ok(()), Ok(())]);
+
+    let (.., old) = fleet.join_apart(&fleet.env, "old").await;
+    let presence = testing::announce(&old, json!({"company_version": 2})).await;
+    for fault in [Fault::None, Fault::DropRequest] {
+        assert_eq!(
+            allowed(fault).await.unwrap_err().to_string(),
+            "`conversation` needs a newer release on these live nodes: old"
+        );
+    }
+    drop(presence);
+    assert_eq!(allowed(Fault::None).await, Ok(()));
+    fleet.counts.take();
+    assert_eq!((intake::allow_key(&fleet.env, &fleet.plane, &builds).await, fleet.counts.take().total()), (Ok(()), 0));
+}

@@ -1,0 +1,77 @@
+//! Follows a delivery to its outcome, or through the answers that it caused to the seat's final reply.
+//!
+//! Uses [`crate::mail::post`] and the slot `channels`. Tests: `turn/tests/open_work.rs`.
+
+use coordproto::answer::Error;
+use coordproto::record::chain::MessageId;
+use coordproto::record::channel::Channel;
+use coordproto::record::outcome::Outcome;
+
+use super::channel;
+use crate::mail::post::{self, Found};
+use crate::plane::Plane;
+
+/// Where a trail stands.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Stands {
+    /// The delivery with this id was the last, and has ended.
+    Ended(String, Box<Outcome>),
+    /// The delivery with this id is in the seat's inbox.
+    Waiting(String),
+    /// The seat waits for the answer of this channel.
+    Asked(Box<Channel>),
+    /// The fleet does not know the delivery with this id.
+    Absent(String),
+}
+
+/// Remembers what has ended, so that each further look reads only the first delivery that has not.
+pub(crate) struct Trail<'a> {
+    plane: &'a Plane,
+    seat: &'a str,
+    to_final: bool,
+    ids: Vec<String>,
+    /// How many of `ids` have ended.
+    ended: usize,
+    /// The latest of those that nothing follows.
+    last: Option<(String, Box<Outcome>)>,
+}
+
+impl<'a> Trail<'a> {
+    pub(crate) fn new(plane: &'a Plane, seat: &'a str, id: &str, to_final: bool) -> Trail<'a> {
+        Trail { plane, seat, to_final, ids: vec![id.to_owned()], ended: 0, last: None }
+    }
+
+    /// Reads on as far as it can. After an unknown, call it again.
+    pub(crate) async fn look(&mut self) -> Result<Stands, Error> {
+        while let Some(id) = self.ids.get(self.ended).cloned() {
+            // An answer is sent before its channel closes, so this order cannot miss it.
+            if let Some(open) = self.open_channel(&id).await? {
+                return Ok(Stands::Asked(Box::new(open)));
+            }
+            let outcome = match post::find(self.plane, self.seat, &id).await? {
+                Found::Ended(outcome) => outcome,
+                Found::Waiting(_) => return Ok(Stands::Waiting(id)),
+                Found::Absent => return Ok(Stands::Absent(id)),
+            };
+            self.ended += 1;
+            if self.to_final && !outcome.follows.is_empty() {
+                let new = Vec::from_iter(outcome.follows.into_iter().filter(|next| !self.ids.contains(next)));
+                self.ids.extend(new);
+            } else if self.last.as_ref().is_none_or(|(_, last)| last.at <= outcome.at) {
+                self.last = Some((id, outcome));
+            }
+        }
+        Ok(self.last.clone().map_or_else(|| Stands::Absent(self.ids[0].clone()), |(id, last)| Stands::Ended(id, last)))
+    }
+
+    /// The channel of an answer that its seat does not have yet.
+    async fn open_channel(&self, id: &str) -> Result<Option<Channel>, Error> {
+        let Some(answer) = MessageId::parse(id).filter(|id| id.is_answer) else { return Ok(None) };
+        let found = channel(self.plane, &MessageId::ask(&answer.chain, answer.number).to_string()).await?;
+        Ok(match found.filter(|channel| channel.is_open() && channel.asker == self.seat) {
+            // The sender of a counted answer may have died before the close.
+            Some(open) if open.messages > 1 && post::find(self.plane, self.seat, id).await? != Found::Absent => None,
+            open => open,
+        })
+    }
+}

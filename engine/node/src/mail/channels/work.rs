@@ -1,0 +1,81 @@
+//! Keeps a seat's task and questions from its first ask until it has worked its last answer. Every step can be repeated.
+//!
+//! Uses the slot `histories`. Tests: `turn/tests/open_work.rs`.
+
+use coordproto::answer::Error;
+use coordproto::record::chain::MessageId;
+use coordproto::record::conversation::ConversationKey;
+use coordproto::record::delivery::Delivery;
+use coordproto::record::keyed::Keyed;
+use coordproto::record::work::OpenWork;
+use engine::election::confirm_absence;
+use engine::slots::table::{Change, Row};
+
+use crate::plane::{Plane, on};
+
+type Name<'a> = <OpenWork as Keyed>::Name<'a>;
+
+/// The work that a turn continues. Only the turn of an answer has one, and costs a request.
+pub(crate) async fn of(
+    plane: &Plane,
+    seat: &str,
+    conversation: Option<&ConversationKey>,
+    deliveries: &[Delivery],
+) -> Result<Option<OpenWork>, Error> {
+    let Some(answer) = deliveries.first().and_then(MessageId::of).filter(|id| id.is_answer) else { return Ok(None) };
+    Ok(Box::pin(read(plane, (seat, &answer.chain, conversation))).await?.map(|row| row.record))
+}
+
+/// Adds a question, and the deliveries that led to it.
+pub(super) async fn asked(
+    plane: &Plane,
+    name: Name<'_>,
+    deliveries: &[Delivery],
+    number: usize,
+    question: &str,
+) -> Result<(), Error> {
+    let add = |work: &mut OpenWork| {
+        work.hear(deliveries);
+        work.ask(number, question);
+    };
+    change(plane, name, None, &add).await
+}
+
+/// Adds an answer that has its outcome.
+pub(super) async fn answered(plane: &Plane, name: Name<'_>, answer: &Delivery) -> Result<(), Error> {
+    change(plane, name, read(plane, name).await?, &|work| work.hear(std::slice::from_ref(answer))).await
+}
+
+async fn read(plane: &Plane, name: Name<'_>) -> Result<Option<Row<OpenWork>>, Error> {
+    confirm_absence(|| async { on!(plane, store => store.histories().open_work().get(name).await) }).await
+}
+
+/// Stores the changed work, or deletes it if it is done.
+async fn change(
+    plane: &Plane,
+    name: Name<'_>,
+    mut known: Option<Row<OpenWork>>,
+    change: &(dyn Fn(&mut OpenWork) + Sync),
+) -> Result<(), Error> {
+    loop {
+        let Row { record: mut work, revision } =
+            known.unwrap_or_else(|| Row { record: OpenWork::new(name), revision: 0 });
+        change(&mut work);
+        let changed = match work.is_done() {
+            true if revision == 0 => return Ok(()),
+            true => on!(plane, store => store.histories().open_work().delete(name, revision).await),
+            false => on!(plane, store => store.histories().open_work().upsert(&work, revision).await),
+        };
+        known = match changed {
+            Ok(Change::Applied(_)) => return Ok(()),
+            Ok(Change::Conflict(current)) => Some(current),
+            Ok(Change::Absent) => None,
+            // The broker takes no record of this size, so a repetition would fail too.
+            Err(Error::BadArgument(error)) => {
+                tracing::warn!(seat = work.seat, %error, "seat_history_not_written");
+                return Ok(());
+            }
+            Err(unknown) => return Err(unknown),
+        };
+    }
+}

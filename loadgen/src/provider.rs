@@ -114,6 +114,15 @@ pub(crate) struct Call {
     pub(crate) tokens: Option<u64>,
 }
 
+#[cfg(test)]
+impl Call {
+    /// A call without an answer that takes no time.
+    pub(crate) fn unanswered(asked: String, at: Instant) -> Call {
+        let (key, model, is_test, results, calls_tools, bytes, tokens) = Default::default();
+        Call { key, model, is_test, asked, results, calls_tools, bytes, from: at, to: at, tokens }
+    }
+}
+
 /// The numbers of the messages in a turn's text.
 pub(crate) fn numbers(asked: &str) -> impl Iterator<Item = usize> {
     asked.lines().filter_map(|line| line.strip_prefix('#')?.parse().ok())

@@ -39,19 +39,7 @@ impl Story {
 
     fn round(&mut self, key: &str, asked: &str, second: u32, tokens: Option<u64>, calls_tools: bool) {
         let (key, asked, from) = (key.to_owned(), asked.to_owned(), self.now + S * second);
-        let (model, results) = (String::new(), Vec::new());
-        self.account.add(Call {
-            key,
-            model,
-            is_test: false,
-            asked,
-            results,
-            calls_tools,
-            bytes: 10,
-            from,
-            to: from + S,
-            tokens,
-        });
+        self.account.add(Call { key, calls_tools, bytes: 10, to: from + S, tokens, ..Call::unanswered(asked, from) });
     }
 
     fn spends(&mut self, tokens: u64) {

@@ -68,20 +68,8 @@ impl Story {
     }
 
     fn turn(&mut self, message: usize, second: u64) {
-        let (key, model, results) = Default::default();
         let (asked, from, to) = (text(message), self.at(second), self.at(second + 2));
-        self.account.add(Call {
-            key,
-            model,
-            is_test: false,
-            asked,
-            results,
-            calls_tools: false,
-            bytes: 0,
-            from,
-            to,
-            tokens: Some(1),
-        });
+        self.account.add(Call { to, tokens: Some(1), ..Call::unanswered(asked, from) });
     }
 
     fn at_end(&mut self) -> &mut Leases {

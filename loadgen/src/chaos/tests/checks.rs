@@ -60,18 +60,11 @@ impl Story {
     fn turn(&mut self, process: &str, (sent, called): (u32, u32), company: u64) {
         let (asked, from) = (format!("#{}", self.account.deliveries.len()), self.origin + S * called);
         self.account.deliveries.push(Delivery { seat: 0, sent: self.origin + S * sent, accepted: true, started: None });
-        let (key, model, results) = (process.to_owned(), model(company), Vec::new());
         self.account.add(Call {
-            key,
-            model,
-            is_test: false,
-            asked,
-            results,
-            calls_tools: false,
+            key: process.to_owned(),
+            model: model(company),
             bytes: 1,
-            from,
-            to: from,
-            tokens: None,
+            ..Call::unanswered(asked, from)
         });
     }
 

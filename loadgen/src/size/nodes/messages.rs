@@ -117,20 +117,8 @@ mod tests {
         let mut account = Account { messages: vec![(0, None), (1, None), (0, None), (0, None)], ..Account::default() };
         let mut add = |message: usize, from: u64, to: u64| {
             let [from, to] = [from, to].map(|second| began + Duration::from_secs(second));
-            let (key, asked, results) = (String::new(), format!("#{message}"), Vec::new());
-            let model = String::new();
-            account.add(&Call {
-                key,
-                model,
-                is_test: false,
-                asked,
-                results,
-                calls_tools: false,
-                bytes: 0,
-                from,
-                to,
-                tokens: None,
-            })
+            let asked = format!("#{message}");
+            account.add(&Call { to, ..Call::unanswered(asked, from) })
         };
         assert_eq!([add(0, 0, 2), add(1, 1, 3), add(2, 2, 4), add(3, 3, 5)], [false, false, false, true]);
     }

@@ -99,7 +99,7 @@ impl Client {
         {
             let key = &provider.keys[index];
             tries[index] += 1;
-            if !self.until_ready(key).await {
+            if !self.until_ready(provider, key).await {
                 tries[index] = TRIES_MAX;
                 continue;
             }
@@ -119,7 +119,9 @@ impl Client {
                 // This key has not judged the request.
                 (*owner, *patience) = (Owner::Outage, Some(PATIENCE));
             }
-            if !inquiry.is_due && self.with_seen(key, |seen| seen.refused(&refused.failure, now)) == Next::Rest {
+            if !inquiry.is_due
+                && self.with_seen(key, |seen| seen.refused(&provider.seat, &refused.failure, now)) == Next::Rest
+            {
                 continue;
             }
             if result.is_none() && !inquiry.doubts(&refused.failure) {
@@ -151,9 +153,17 @@ impl Client {
         let is_oversized = is_rate_limit && self.with_seen(key, |seen| seen.is_oversized(request.len()));
         let short = (inquiry.short)();
         // After a wait, the short request would pass every rate limit.
-        match self.once_more(provider, key, &short, !is_rate_limit).await? {
+        let mut tested = self.once_more(provider, key, &short, !is_rate_limit).await?;
+        let mut least = if is_oversized { PATIENCE_WITH_SIZE } else { PATIENCE };
+        // Some providers count a refused request against the limit, so only a later test can pass.
+        if let Err(Refused { failure: Failure { is_rate_limit: true, wait, .. }, .. }) = tested
+            && is_oversized
+        {
+            self.env.sleep(wait.unwrap_or(FLOOR).min(FLOOR)).await;
+            (tested, least) = (self.once(provider, key, &short).await?, PATIENCE);
+        }
+        match tested {
             Ok(answer) => *inquiry.tokens += answer.tokens,
-            // Some providers count a refused request against the limit.
             Err(also) if is_oversized && also.failure.is_rate_limit => {
                 return Err(also.into_none(provider, Owner::Outage, Test::AllFail));
             }
@@ -167,7 +177,6 @@ impl Client {
             };
             may_pass |= refused.may_pass();
         }
-        let least = if is_oversized { PATIENCE_WITH_SIZE } else { PATIENCE };
         let patience = may_pass.then_some(refused.failure.wait.unwrap_or_default().clamp(least, PATIENCE_MAX));
         let test = Test::FailsAlone { status: refused.status, patience };
         Err(refused.into_none(provider, if may_pass { Owner::Outage } else { Owner::Request }, test))
@@ -183,8 +192,8 @@ impl Client {
     ) -> Result<Result<Answer, Refused>, NoAnswer> {
         let sent = self.once(provider, key, request).await?;
         if let (true, Err(refused)) = (waits, &sent)
-            && self.with_seen(key, |seen| seen.refused(&refused.failure, self.env.now())) == Next::Rest
-            && self.until_ready(key).await
+            && self.with_seen(key, |seen| seen.refused(&provider.seat, &refused.failure, self.env.now())) == Next::Rest
+            && self.until_ready(provider, key).await
         {
             return self.once(provider, key, request).await;
         }
@@ -194,7 +203,10 @@ impl Client {
     /// The short request has failed too, so no message is at fault.
     async fn blame_all(&self, provider: &Provider, key: &Key, refused: Refused) -> NoAnswer {
         let owner = match refused.failure.owner {
-            Owner::Key if self.with_seen(key, |seen| seen.refused(&refused.failure, self.env.now())) == Next::Rest => {
+            Owner::Key
+                if self.with_seen(key, |seen| seen.refused(&provider.seat, &refused.failure, self.env.now()))
+                    == Next::Rest =>
+            {
                 Owner::Outage
             }
             Owner::Request => Owner::Configuration,
@@ -217,9 +229,9 @@ impl Client {
     }
 
     /// Waits until a key takes a request. Returns `false` if it cools down meanwhile, or other requests keep it busy.
-    async fn until_ready(&self, key: &Key) -> bool {
+    async fn until_ready(&self, provider: &Provider, key: &Key) -> bool {
         let by = self.env.now() + WAIT_MAX;
-        while let Err(ready) = self.with_seen(key, |seen| seen.admit(self.env.now())) {
+        while let Err(ready) = self.with_seen(key, |seen| seen.admit(&provider.seat, self.env.now())) {
             if ready > by {
                 return false;
             }

@@ -39,6 +39,8 @@ pub(super) struct Seen {
 
 #[derive(Debug)]
 struct Limited {
+    /// The only seat that was refused. Its message may be the cause, so the others do not wait.
+    only: Option<String>,
     last: Instant,
     /// The first limit after the last answer.
     since: Instant,
@@ -75,7 +77,7 @@ impl Seen {
     }
 
     /// Takes note of a refusal. Only a short rate limit changes anything.
-    pub(super) fn refused(&mut self, failure: &Failure, now: Instant) -> Next {
+    pub(super) fn refused(&mut self, seat: &str, failure: &Failure, now: Instant) -> Next {
         let wait = failure.wait.unwrap_or(WAIT_UNSTATED);
         if !failure.is_rate_limit || wait > SHORT_WAIT_MAX {
             return Next::Cool;
@@ -84,14 +86,15 @@ impl Seen {
         let since = known.filter(|known| known.answers == 0).map_or(now, |known| known.since);
         let gap = known.map_or(Duration::ZERO, |known| known.gap * 2).max(wait / 8).min(GAP_MAX).min(wait + wait / 20);
         let ready = known.map_or(now, |known| known.ready).max(now + wait);
-        self.limited = Some(Limited { last: now, since, ready, gap, answers: 0 });
+        let only = known.is_none_or(|known| known.only.as_deref() == Some(seat)).then(|| seat.to_owned());
+        self.limited = Some(Limited { only, last: now, since, ready, gap, answers: 0 });
         if now.since(since) < LIMITED_MAX { Next::Rest } else { Next::Cool }
     }
 
     /// Lets a request leave now, or says when to ask again.
-    pub(super) fn admit(&mut self, now: Instant) -> Result<(), Instant> {
+    pub(super) fn admit(&mut self, seat: &str, now: Instant) -> Result<(), Instant> {
         self.limited.take_if(|limited| now.since(limited.last) >= FLOOR);
-        match &mut self.limited {
+        match self.limited.as_mut().filter(|limited| limited.only.as_ref().is_none_or(|only| only == seat)) {
             Some(limited) if now < limited.ready => return Err(limited.ready),
             Some(limited) => limited.ready = now + limited.gap,
             None => {}
@@ -123,26 +126,36 @@ mod tests {
     async fn short_limits_cool_only_after_half_a_minute_without_an_answer() {
         let (start, mut seen) = (Env::seeded(1).now(), Seen::default());
         let refused = |seen: &mut Seen, second: u32| {
-            seen.admit(start + SECOND * second).unwrap();
-            seen.refused(&limit("2"), start + SECOND * second)
+            seen.admit("ada", start + SECOND * second).unwrap();
+            seen.refused("ada", &limit("2"), start + SECOND * second)
         };
         assert_eq!([0, 28, 30, 600].map(|at| refused(&mut seen, at)), [Next::Rest, Next::Rest, Next::Cool, Next::Rest]);
         seen.served(10);
         assert_eq!(refused(&mut seen, 640), Next::Rest, "it served in between");
-        assert_eq!(Seen::default().refused(&limit("11"), start), Next::Cool);
+        assert_eq!(Seen::default().refused("ada", &limit("11"), start), Next::Cool);
     }
 
     #[tokio::test]
     async fn requests_after_a_limit_are_spaced_and_speed_up_with_answers() {
         let (mut now, mut seen) = (Env::seeded(1).now(), Seen::default());
-        (0..9).for_each(|_| assert_eq!(seen.refused(&limit("1"), now), Next::Rest));
+        (0..9).for_each(|_| assert_eq!(seen.refused("ada", &limit("1"), now), Next::Rest));
         let waits = [(); 18].map(|()| {
             let before = now;
-            now = seen.admit(now).unwrap_err();
-            seen.admit(now).unwrap();
+            now = seen.admit("ada", now).unwrap_err();
+            seen.admit("ada", now).unwrap();
             seen.served(10);
             now.since(before)
         });
         assert_eq!([0, 1, 8, 9, 17].map(|nth| waits[nth]), [SECOND, GAP_MAX, GAP_MAX, GAP_MAX / 2, GAP_MAX / 4]);
+    }
+
+    #[tokio::test]
+    async fn limit_holds_other_seats_only_after_a_second_one_met_it() {
+        let (now, mut seen) = (Env::seeded(1).now(), Seen::default());
+        let waits = Err(now + SECOND * 10);
+        for (seat, of_eve) in [("ada", Ok(())), ("ada", Ok(())), ("bob", waits), ("bob", waits)] {
+            seen.refused(seat, &limit("10"), now);
+            assert_eq!([seen.admit("ada", now), seen.admit("eve", now)], [waits, of_eve]);
+        }
     }
 }

@@ -27,6 +27,8 @@ const FOR_TOOLS: [&str; 2] = ["tool_choice", "parallel_tool_calls"];
 /// A provider as one seat uses it. It stays in memory, and has no printed form.
 pub(crate) struct Provider {
     name: String,
+    /// The seat that it was resolved for.
+    pub(super) seat: String,
     pub(super) url: Zeroizing<String>,
     pub(super) headers: HeaderMap,
     /// At least one.
@@ -111,6 +113,7 @@ impl Provider {
         let tool_choice = agent.body.get("tool_choice").or_else(|| stated.body.get("tool_choice"));
         Ok(Provider {
             name: name.to_owned(),
+            seat: handle.to_owned(),
             url: endpoint(&resolve(&stated.base_url)?).ok_or_else(|| fault("base_url is not an HTTP URL"))?,
             headers,
             keys,

@@ -115,6 +115,24 @@ async fn message_that_a_filter_or_a_limit_always_refuses_ends_and_cools_no_key()
 }
 
 #[tokio::test]
+async fn oversized_message_ends_although_each_refusal_uses_up_the_limit() {
+    let mut is_used_up = false;
+    let provider = Provider::start(move |request| {
+        let is_large = request.last().len() > 100_000;
+        if std::mem::replace(&mut is_used_up, is_large) || is_large {
+            Reply::Raw(429, vec![("retry-after-ms", "1")], String::new())
+        } else {
+            yes()
+        }
+    })
+    .await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    let ended = node.attempts(&"a".repeat(100_000), 26, async || {}).await;
+    assert!(matches!(ended, Ended::Failed { .. }) && node.turns.keys_cooling() == 0, "{ended:?}");
+}
+
+#[tokio::test]
 async fn failure_that_may_pass_ends_no_message_early_although_short_requests_work() {
     // The status of each key, the provider's wait, and the attempts within the patience.
     for (statuses, wait, attempts) in [([503, 503], "1", 18), ([429, 429], "1200", 36), ([403, 503], "1", 18)] {

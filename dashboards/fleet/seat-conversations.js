@@ -3,6 +3,7 @@
 
 import { explain } from "./api.js";
 import { h, patch } from "./dom.js";
+import { confirmed } from "./parts.js";
 import { isInDoubt } from "./seat-outbox.js";
 import { moment, plural } from "./words.js";
 
@@ -86,7 +87,7 @@ export function seatConversations(page) {
 
   /** @param {string} key */
   async function erase(key) {
-    if (!confirm(`Erase what all seats remember of “${key}”? This cannot be undone.`)) return;
+    if (!await confirmed({ title: "Erase this conversation?", text: `All seats forget “${key}”. This cannot be undone.`, action: "Erase" })) return;
     const erased = await ask("DELETE", `conversations/${encodeURIComponent(key)}`, "operate");
     if (erased) patch(status, `Erased at ${plural(erased.seats.length, "seat", "seats")}. Waiting deliveries, dead letters and outcomes stay.`);
   }

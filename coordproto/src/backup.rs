@@ -103,7 +103,7 @@ impl Manifest {
 
 /// A digest as `sha256sum` prints it.
 pub fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
+    crate::record::hex(digest)
 }
 
 /// One file of a backup.

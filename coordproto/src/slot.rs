@@ -380,7 +380,7 @@ table! {
         name: "histories",
         age: Age::Fixed(days(90)),
         because: "every turn writes it again, so it ends with its conversation",
-        removed_by: RemovedBy::Operations("an erasure or the limit of conversations; open work ends with its last answer"),
+        removed_by: RemovedBy::Operations("an erasure, or the limit of conversations"),
         on_unknown: OnUnknown::Unknown("the turn waits; without it, the agent would repeat itself"),
     }
     CHANGES: "What changed in the fleet lately, and which seats ended the processes that worked them" {

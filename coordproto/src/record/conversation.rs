@@ -31,7 +31,7 @@ impl ConversationKey {
     pub fn derived(integration: &str, values: &[String]) -> ConversationKey {
         let escape = |value: &String| value.replace('%', "%25").replace(':', "%3A");
         let key = values.iter().fold(integration.to_owned(), |key, value| key + ":" + &escape(value));
-        key.parse().unwrap_or_else(|_| ConversationKey(crate::backup::hex(&Sha256::digest(&key))))
+        key.parse().unwrap_or_else(|_| ConversationKey(super::hex(&Sha256::digest(&key))))
     }
 
     /// The key as a text.

@@ -18,7 +18,7 @@ pub const EXCHANGES_MAX: usize = 20;
 pub const BYTES_MAX: usize = 32 << 10;
 
 /// How many bytes of one text a history keeps. One long message then leaves room for the exchanges before it.
-pub const TEXT_BYTES_MAX: usize = BYTES_MAX / 8;
+pub const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// The class of the histories of conversations. The key of a shared history is only the handle.
 const CLASS: &str = "conversation";

@@ -116,7 +116,11 @@ pub fn check_depth(what: &'static str, value: &Value) -> Result<(), BadArgument>
 /// Sixteen hexadecimal digits that follow from these texts and their bounds.
 fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
     let add = |digest: Sha256, part: &str| digest.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
-    parts.into_iter().fold(Sha256::new(), add).finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&parts.into_iter().fold(Sha256::new(), add).finalize()[..8])
+}
+
+pub(crate) fn hex(digest: &[u8]) -> String {
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::fmt;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::conversation::ConversationKey;
 use super::status::cut;
 
 /// The longest reply that an outcome keeps. JSON can make it six times as long, which still fits a record.
@@ -137,6 +138,9 @@ pub struct Outcome {
     /// The ids of the answers that the turn asked for. Each comes as a delivery to the same seat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub follows: Vec<String>,
+    /// The conversation of the turn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversation: Option<ConversationKey>,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -158,6 +162,7 @@ impl Outcome {
             calls_left_out: 0,
             missing_servers: Vec::new(),
             follows: Vec::new(),
+            conversation: None,
         }
     }
 

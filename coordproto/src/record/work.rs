@@ -1,6 +1,6 @@
 //! Open work: what a seat was told and has asked in one chain, kept until its last answer is worked.
 //!
-//! A sealed record beside the histories, which drop their old exchanges. Tests: in this file.
+//! A sealed record of its own, because a history drops its old exchanges. Tests: in this file.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::keyed::{Keyed, key_of};
 use super::status::cut;
 use crate::answer::BadArgument;
 use crate::key::{Class, Filter, Key};
-use crate::slot::{HISTORIES, Slot};
+use crate::slot::{INBOX, Slot};
 
 /// How many bytes it keeps of the deliveries that began the work. Every other text has up to [`TEXT_BYTES_MAX`].
 pub const TASK_BYTES_MAX: usize = 16 << 10;
@@ -89,7 +89,7 @@ impl OpenWork {
 }
 
 impl Keyed for OpenWork {
-    const SLOT: &'static Slot = &HISTORIES;
+    const SLOT: &'static Slot = &INBOX;
     const IS_SEALED: bool = true;
     /// The seat, the chain and its conversation.
     type Name<'a> = (&'a str, &'a str, Option<&'a ConversationKey>);

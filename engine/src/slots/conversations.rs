@@ -1,4 +1,4 @@
-//! Seals the records with the text of conversations: deliveries, webhooks, journals, outcomes and histories.
+//! Seals and erases the records with the text of conversations: deliveries, webhooks, journals, outcomes and histories.
 //!
 //! Without a [`Sealer`] they are written as plain JSON, and a sealed one is unknown. Uses [`crate::store::sealing`]. Tests:
 //! `engine/node/tests/node/sealed.rs`.
@@ -9,12 +9,16 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::Version;
+use coordproto::record::conversation::ConversationKey;
+use coordproto::record::history::Remembered;
+use coordproto::record::work::OpenWork;
 use coordproto::slot::{HISTORIES, INBOX, LEDGER};
 
 use super::Settings;
-use super::table::{Change, Row};
+use super::table::{Change, Row, Table};
 use crate::env::Instant;
 use crate::store::listing::LIST_WITHIN;
+use crate::store::remove::delete_current;
 use crate::store::replace::{purge_revision, replace};
 use crate::store::sealing::{self, Sealer};
 use crate::store::{Bucket, OpenError, Store, Write, bulk, operation};
@@ -70,6 +74,26 @@ impl<S: Store> Conversations<S> {
         }
     }
 
+    /// What the seats keep while they wait for answers.
+    pub fn open_work(&self) -> Table<S, OpenWork> {
+        Table::on(self.inbox.clone())
+    }
+
+    /// Deletes a conversation's histories and open work at all seats. Returns the seats whose history this call deleted.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn erase(&self, conversation: &ConversationKey) -> Result<Vec<String>, Error> {
+        operation::list(&self.histories, async {
+            delete_all(&self.inbox, &OpenWork::of(conversation)?).await?;
+            let deleted = delete_all(&self.histories, &Remembered::of_conversation(conversation)?).await?;
+            let mut seats = Vec::from_iter(deleted.iter().filter_map(|key| key.segments().nth(1)));
+            seats.sort_unstable();
+            Ok(seats)
+        })
+        .await
+    }
+
     /// Seals the histories again whose envelope is `selected`. A plain one has no envelope. It stops at `until`.
     ///
     /// The other records are never rewritten: revisions order the inbox, and a write would restart the age of an outcome.
@@ -105,6 +129,18 @@ impl<S: Store> Conversations<S> {
         })
         .await
     }
+}
+
+async fn delete_all(bucket: &impl Bucket, filter: &Filter) -> Result<Vec<Key>, Unknown> {
+    // After this write, the index of a deposed leader counts as stale.
+    bucket.barrier(bucket.deadline()).await?;
+    let (keys, mut deleted) = (Vec::from_iter(bucket.index(filter, bucket.deadline()).await?.keys()), Vec::new());
+    for key in keys {
+        if delete_current(bucket, &key).await? {
+            deleted.push(key);
+        }
+    }
+    Ok(deleted)
 }
 
 /// The records of a bucket that a pass has not read yet.

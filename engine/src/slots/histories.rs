@@ -7,15 +7,10 @@
 //! Uses [`table`](super::table). Tests: `tests/src/cases/histories.rs`.
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Index, Version};
-use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::{History, Remembered};
-use coordproto::record::work::OpenWork;
 
 use super::table::{Row, Table};
 use crate::store::listing::LIST_WITHIN;
-use crate::store::remove::delete_current;
 use crate::store::{Bucket, KeyScan, Store, Values, operation};
 
 /// The recorded histories.
@@ -37,20 +32,16 @@ impl<S: Store> Histories<S> {
         Table::on(self.bucket.clone())
     }
 
-    /// What the seats keep while they wait for answers.
-    pub fn open_work(&self) -> Table<S, OpenWork> {
-        Table::on(self.bucket.clone())
-    }
-
     /// At most `limit` conversations of a seat whose keys follow `after`. A recent erasure makes a page shorter.
     ///
     /// # Errors
     /// An empty or too long handle. Unknown, also for an unreadable history, and for more than an index can name.
     pub async fn conversations(&self, seat: &str, after: &str, limit: usize) -> Result<ConversationPage, Error> {
         operation::list(&self.bucket, async {
-            let filter = Remembered::of_seat(seat)?;
-            let index = self.index(&filter).await?;
-            let mut names: Vec<_> = index.keys().filter_map(|key| Some((segment(&key, 2)?, key))).collect();
+            let (filter, by) = (Remembered::of_seat(seat)?, self.bucket.env().now() + LIST_WITHIN);
+            let index =
+                self.bucket.index(&filter, by).await.map_err(|unknown| unknown.during("list", filter.as_str()))?;
+            let mut names = Vec::from_iter(index.keys().map(|key| (String::from_iter(key.segments().skip(2)), key)));
             names.retain(|(name, _)| name.as_str() > after);
             // Escaped keys sort differently from names.
             names.sort_unstable();
@@ -58,28 +49,14 @@ impl<S: Store> Histories<S> {
             names.truncate(limit);
             let next = names.last().filter(|_| has_more).map(|(name, _)| name.clone());
             let (keys, table) = (Vec::from_iter(names.into_iter().map(|(_, key)| key)), self.remembered());
-            let read = |(key, row)| Ok(table.read("list", &key, row)?.record);
-            let mut histories =
-                self.live(&filter, &keys, &index).await?.into_iter().map(read).collect::<Result<Vec<_>, Unknown>>()?;
+            let mut histories = Vec::new();
+            for (key, version) in self.bucket.since(&filter, &keys, index.last_seq, by).await? {
+                if let Some(row) = Row::live(Some(version)) {
+                    histories.push(table.read("list", &key, row)?.record);
+                }
+            }
             histories.sort_unstable_by(|a, b| a.conversation.cmp(&b.conversation));
             Ok(ConversationPage { histories, next })
-        })
-        .await
-    }
-
-    /// Deletes a conversation's histories and open work at all seats. Returns the seats whose history this call deleted.
-    ///
-    /// # Errors
-    /// Unknown: call it again.
-    pub async fn erase(&self, conversation: &ConversationKey) -> Result<Vec<String>, Error> {
-        operation::list(&self.bucket, async {
-            // After this write, the index of a deposed leader counts as stale.
-            self.bucket.barrier(self.bucket.deadline()).await?;
-            self.delete_all(&OpenWork::of(conversation)?).await?;
-            let deleted = self.delete_all(&Remembered::of_conversation(conversation)?).await?;
-            let mut seats = Vec::from_iter(deleted.iter().filter_map(|key| segment(key, 1)));
-            seats.sort_unstable();
-            Ok(seats)
         })
         .await
     }
@@ -108,29 +85,4 @@ impl<S: Store> Histories<S> {
         })
         .await
     }
-
-    async fn index(&self, filter: &Filter) -> Result<Index, Unknown> {
-        let index = self.bucket.index(filter, self.bucket.env().now() + LIST_WITHIN).await;
-        index.map_err(|unknown| unknown.during("list", filter.as_str()))
-    }
-
-    async fn live(&self, filter: &Filter, keys: &[Key], index: &Index) -> Result<Vec<(Key, Row)>, Unknown> {
-        let found = self.bucket.since(filter, keys, index.last_seq, self.bucket.env().now() + LIST_WITHIN).await?;
-        let live = |(key, version): (Key, Version)| Some((key, Row::live(Some(version))?));
-        Ok(found.into_iter().filter_map(live).collect())
-    }
-
-    async fn delete_all(&self, filter: &Filter) -> Result<Vec<Key>, Unknown> {
-        let (keys, mut deleted) = (Vec::from_iter(self.index(filter).await?.keys()), Vec::new());
-        for key in keys {
-            if delete_current(&self.bucket, &key).await? {
-                deleted.push(key);
-            }
-        }
-        Ok(deleted)
-    }
-}
-
-fn segment(key: &Key, position: usize) -> Option<String> {
-    key.segments().nth(position)
 }

@@ -3,6 +3,7 @@
 use coordproto::record::history::{Exchange, History, Remembered};
 use coordproto::record::work::OpenWork;
 use coordproto::slot::HISTORIES;
+use engine::slots::conversations::Conversations;
 use engine::slots::histories::Histories;
 use engine::slots::table::{Change, Row};
 use engine::store::Store;
@@ -66,33 +67,33 @@ async fn keys<S: Store>(h: &Histories<S>, seat: &str) -> Vec<String> {
 /// An erasure takes one conversation from every seat, whatever the characters of its key.
 pub async fn conversations_are_listed_by_pages_and_erased_at_all_seats<S: Store>(t: Fixture<S>) {
     let (h, all) = (histories(&t, &t.store).await, ["*", "a", "a.b", "a0", "ü >"]);
+    let c = Conversations::open(&t.store, &t.settings()).await.unwrap();
     h.put(&history(1, "shared")).await.unwrap();
     for key in all {
         remember(&h, "ada", key).await;
         remember(&h, "bob", key).await;
-        h.open_work().put(&OpenWork::new(("eve", "c", Some(&key.parse().unwrap())))).await.unwrap();
+        c.open_work().put(&OpenWork::new(("eve", "c", Some(&key.parse().unwrap())))).await.unwrap();
     }
     assert_eq!(keys(&h, "ada").await, all);
     for (key, seats) in [("*", &["ada", "bob"][..]), ("a", &["ada", "bob"]), ("a", &[]), ("b", &[])] {
-        assert_eq!(h.erase(&key.parse().unwrap()).await.unwrap(), seats);
+        assert_eq!(c.erase(&key.parse().unwrap()).await.unwrap(), seats);
     }
     assert_eq!(keys(&h, "bob").await, all[2..]);
-    assert_eq!((h.list().await.unwrap().len(), h.open_work().list().await.unwrap().len()), (1, 3));
+    assert_eq!((h.list().await.unwrap().len(), c.open_work().list().await.unwrap().len()), (1, 3));
     settled(histories(&t, &faulty(&t, Fault::DropRequest)).await.conversations("ada", "", 2).await);
 }
 
-/// Above their limit, the least recently used conversations leave. Shared histories and open work stay.
+/// Above their limit, the least recently used conversations leave. Shared histories stay.
 pub async fn conversations_above_their_limit_leave_by_their_last_use<S: Store>(t: Fixture<S>) {
     let h = histories(&t, &t.store).await;
     h.put(&history(1, "shared")).await.unwrap();
-    h.open_work().put(&OpenWork::new(("ada", "c", None))).await.unwrap();
     for key in ["a", "b", "a", "c", "d"] {
         remember(&h, "ada", key).await;
     }
     assert_eq!(h.trim(4).await, Ok(0));
     // A stale replica counts too few, and leaves the work to the next pass.
-    kit::Wait::new(&t.env, kit::SOON).until("one leaves", async || h.trim(3).await == Ok(1)).await;
+    crate::fixture::eventually(&t.env, "one leaves", || async { (h.trim(3).await.unwrap() == 1).then_some(()) }).await;
     assert_eq!(keys(&h, "ada").await, ["a", "c", "d"]);
-    assert_eq!((h.list().await.unwrap().len(), h.open_work().list().await.unwrap().len()), (1, 1));
+    assert_eq!(h.list().await.unwrap().len(), 1);
     remember(&h, "ada", "b").await;
 }

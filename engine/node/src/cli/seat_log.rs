@@ -6,7 +6,7 @@ use coordproto::record::history::Exchange;
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
-use super::output::{Output, cell, or_dash, print_text, table, time};
+use super::output::{Output, cell, or_dash, print_text, table, tell, time};
 use super::values::count;
 use crate::http::messages::log::SeatLog;
 
@@ -24,7 +24,11 @@ pub(crate) struct LogArgs {
 
 /// Runs the command.
 pub(super) async fn run(client: &Client, output: Output, LogArgs { seat, limit }: LogArgs) -> CommandResult<Exit> {
-    print_text(output, &client.get(&seat.path("log"), &[("limit", limit.to_string())]).await?, describe);
+    let log = client.get(&seat.path("log"), &[("limit", limit.to_string())]).await?;
+    print_text(output, &log, describe);
+    if output == Output::Text && log.read.exchanges.is_empty() {
+        tell!("`crewlet conversations list {}` shows the conversations with a key.", seat.handle);
+    }
     Ok(Exit::Done)
 }
 

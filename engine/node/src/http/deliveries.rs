@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -14,7 +14,7 @@ use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Operator, Sender};
 use super::description::Raw;
@@ -44,6 +44,15 @@ pub(crate) struct Message {
     /// The key of its conversation, at most 200 bytes. Messages without a key share their turns and one history.
     #[schema(value_type = Option<String>)]
     pub(crate) conversation: Option<ConversationKey>,
+}
+
+/// The key of a plain text.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct InConversation {
+    /// As the field of the body. Prefer that one: a node of release 0.2.0 refuses the field, and ignores this parameter.
+    #[param(value_type = Option<String>)]
+    conversation: Option<ConversationKey>,
 }
 
 /// A message that was accepted.
@@ -111,7 +120,7 @@ pub(super) fn check(
 /// Puts a message into a seat's inbox. Its next turn handles it.
 #[utoipa::path(post, path = "/seats/{handle}/messages", operation_id = "send_message", tag = "seats",
     security(("token" = ["send"])),
-    params(("handle" = String, Path, description = "The seat.")),
+    params(("handle" = String, Path, description = "The seat."), InConversation),
     request_body(content((Message = "application/json"), (inline(Raw) = "text/plain"))),
     responses(
         (status = 202, body = Accepted),
@@ -126,6 +135,7 @@ pub(super) async fn message(
     State(api): State<Api>,
     Plane(control): Plane,
     Path(handle): Path<String>,
+    Query(InConversation { conversation }): Query<InConversation>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
@@ -133,7 +143,10 @@ pub(super) async fn message(
         return Err(draining());
     }
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
-    let (message, warnings) = super::messages::body::read(&headers, &body)?;
+    let (mut message, warnings) = super::messages::body::read(&headers, &body)?;
+    if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
+        return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
+    }
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };

@@ -89,6 +89,10 @@ pub(crate) struct OutcomeView {
     /// The ids of the answers that the turn asked other seats for. Each comes as a delivery to this seat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) follows: Vec<String>,
+    /// The conversation of the turn, if it had one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) conversation: Option<String>,
 }
 
 impl From<Outcome> for OutcomeView {
@@ -107,7 +111,9 @@ impl From<Outcome> for OutcomeView {
             follows,
             ..
         } = outcome;
+        let conversation = outcome.conversation.map(|key| key.to_string());
         OutcomeView {
+            conversation,
             end,
             at,
             reply,

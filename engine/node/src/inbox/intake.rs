@@ -13,7 +13,7 @@ mod senders;
 #[cfg(test)]
 mod tests;
 
-use coordproto::answer::Error;
+use coordproto::answer::{BadArgument, Error};
 use coordproto::company::Scheme;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery, Full};
@@ -105,6 +105,17 @@ pub(crate) async fn message(
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;
     if !is_new {
+        if conversation.is_some()
+            && let Some(first) = on!(plane, store => store.inbox().delivery(seat, &delivery.id).await)?
+            && first.conversation.as_ref() != conversation
+        {
+            return Err(Error::from(BadArgument::new(
+                "id",
+                &*delivery.id,
+                "a message outside this conversation has this id",
+            ))
+            .into());
+        }
         skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
     }
     Ok(())

@@ -138,7 +138,7 @@ impl<'a> Worker<'a> {
 
         // 3. Give up what would fail again, and drop an ask that no open channel allows.
         if let Some(error) = self.attempts.verdict(&id, journal.turn()) {
-            self.give_up(journal, rows_of(seat, deliveries, revisions), &error).await?;
+            self.give_up(journal, conversation, rows_of(seat, deliveries, revisions), &error).await?;
             return Ok(Next::Read);
         }
         if let Some(why) = Box::pin(channels::refusal(plane, seat, &deliveries[0])).await? {
@@ -166,6 +166,7 @@ impl<'a> Worker<'a> {
         // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
         match ended {
             Ok(mut outcome) => {
+                outcome.conversation = conversation;
                 self.attempts.end(&mut outcome);
                 let rows = rows_of(seat, deliveries, revisions);
                 self.forget(&rows);
@@ -346,10 +347,17 @@ impl<'a> Worker<'a> {
     }
 
     /// Makes dead letters of a turn's deliveries. Its journal stays with them.
-    async fn give_up(&mut self, journal: &mut Journal<'_>, rows: Vec<Row<Waiting>>, error: &str) -> Result<(), Stop> {
+    async fn give_up(
+        &mut self,
+        journal: &mut Journal<'_>,
+        conversation: Option<ConversationKey>,
+        rows: Vec<Row<Waiting>>,
+        error: &str,
+    ) -> Result<(), Stop> {
         let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
         let mut outcome = journal.outcome(End::DeadLetter, env.wall());
         outcome.set_error(error);
+        outcome.conversation = conversation;
         self.attempts.add_waste(&mut outcome);
         // The first one has the count of failures, so it leaves last.
         for row in rows.iter().rev() {

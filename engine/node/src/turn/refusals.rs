@@ -3,8 +3,10 @@
 //! Uses [`super::client`]. Tests: `turn/tests/owners.rs`.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use coordproto::chat::Owner;
+use coordproto::record::conversation::ConversationKey;
 use engine::env::Instant;
 use parking_lot::Mutex;
 
@@ -16,9 +18,16 @@ const UNTESTED_MAX: u32 = 2;
 /// How many tests must blame a request whose failure could also pass with time.
 const TESTS_MIN: u32 = 3;
 
+/// For this long, a conversation gets no second patience. Its sender could otherwise hold the seat with each repetition.
+const PROVED_FOR: Duration = Duration::from_secs(3600);
+
 /// By seat, the failures since the provider's last answer.
 #[derive(Default)]
-pub(super) struct Refusals(Mutex<HashMap<String, Failing>>);
+pub(super) struct Refusals {
+    by_seat: Mutex<HashMap<String, Failing>>,
+    /// The conversations that have used up a patience lately, and when.
+    proved: Mutex<HashMap<ConversationKey, Instant>>,
+}
 
 #[derive(Default)]
 struct Failing {
@@ -32,12 +41,19 @@ impl Refusals {
     /// Whether any failure of this delivery gets a test now.
     pub(super) fn is_due(&self, seat: &str, delivery: &str) -> bool {
         let is_due = |it: &Failing| it.delivery == delivery && (it.untested >= UNTESTED_MAX || it.blamed.is_some());
-        self.0.lock().get(seat).is_some_and(is_due)
+        self.by_seat.lock().get(seat).is_some_and(is_due)
     }
 
     /// Notes a failure. Returns its status once the request is proved to be the cause.
-    pub(super) fn add(&self, seat: &str, delivery: &str, test: Test, now: Instant) -> Option<u16> {
-        let mut seats = self.0.lock();
+    pub(super) fn add(
+        &self,
+        seat: &str,
+        conversation: Option<&ConversationKey>,
+        delivery: &str,
+        test: Test,
+        now: Instant,
+    ) -> Option<u16> {
+        let mut seats = self.by_seat.lock();
         let failing = seats.entry(seat.to_owned()).or_default();
         if failing.delivery != delivery {
             *failing = Failing { delivery: delivery.to_owned(), ..Failing::default() };
@@ -52,7 +68,10 @@ impl Refusals {
             Test::FailsAlone { status, patience: Some(patience) } => {
                 let (until, tests) = failing.blamed.get_or_insert((now + patience, 0));
                 *tests += 1;
-                if *tests >= TESTS_MIN && now >= *until {
+                let mut proved = self.proved.lock();
+                proved.retain(|_, at| now.since(*at) < PROVED_FOR);
+                if *tests >= TESTS_MIN && (now >= *until || conversation.is_some_and(|key| proved.contains_key(key))) {
+                    proved.extend(conversation.map(|key| (key.clone(), now)));
                     seats.remove(seat);
                     return Some(status);
                 }
@@ -63,7 +82,7 @@ impl Refusals {
 
     /// The provider has answered a request of the seat.
     pub(super) fn clear(&self, seat: &str) {
-        self.0.lock().remove(seat);
+        self.by_seat.lock().remove(seat);
     }
 }
 
@@ -87,5 +106,25 @@ impl ToolLimits {
 
     pub(super) fn has(&self, seat: &str, epoch: u64) -> bool {
         self.0.lock().get(seat) == Some(&epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn conversation_gets_its_patience_once_in_an_hour() {
+        let (refusals, mut now, minute) =
+            (Refusals::default(), engine::env::Env::seeded(1).now(), Duration::from_secs(60));
+        let test = Test::FailsAlone { status: 500, patience: Some(minute * 10) };
+        let attempts = [("a", 0), ("a", 0), ("b", 0), ("a", 60)].map(|(key, later)| {
+            now = now + minute * later;
+            (1..20).find(|_| {
+                now = now + minute;
+                refusals.add("ada", Some(&key.parse().unwrap()), "m", test, now).is_some()
+            })
+        });
+        assert_eq!(attempts, [11, 3, 11, 11].map(Some));
     }
 }

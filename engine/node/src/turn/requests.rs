@@ -3,6 +3,7 @@
 //! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
 
 use coordproto::chat::{Answer, Owner};
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::Entry;
 use coordproto::wait::Reason;
@@ -19,6 +20,7 @@ use crate::seats::Seat;
 pub(super) struct Requests<'a> {
     pub(super) shared: &'a Shared,
     pub(super) seat: &'a Seat,
+    pub(super) conversation: Option<&'a ConversationKey>,
     pub(super) deliveries: &'a [Delivery],
     pub(super) epoch: u64,
     pub(super) budget: &'a Budget<'a>,
@@ -56,7 +58,7 @@ impl Requests<'_> {
                 refusal_of_all_tools = Some(none);
                 continue;
             }
-            if let Some(status) = refusals.add(seat, self.first(), none.test, options.env.now()) {
+            if let Some(status) = refusals.add(seat, self.conversation, self.first(), none.test, options.env.now()) {
                 (none.owner, proved) = (Owner::Request, Some(status));
             } else if matches!(none.test, Test::FailsAlone { .. }) && self.deliveries.len() > 1 && entries.is_empty() {
                 // After a failure each delivery runs alone, so only the one at fault needs the patience.

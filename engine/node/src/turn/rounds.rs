@@ -56,6 +56,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let mut requests = Requests {
         shared,
         seat,
+        conversation,
         deliveries,
         epoch: applied.epoch,
         budget: &budget,

@@ -3,9 +3,11 @@
 //! Uses [`coordproto::input`]. Tests: `engine/node/tests/http/flags.rs`.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use axum::http::HeaderMap;
 use coordproto::input;
+use serde::de::IgnoredAny;
 
 use crate::http::ApiError;
 use crate::http::deliveries::Message;
@@ -18,10 +20,11 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
     let is_unnamed = kind == "application/x-www-form-urlencoded";
     if is_json(headers) || is_unnamed {
         match serde_json::from_str::<Message>(&text) {
-            Ok(_) if is_unnamed => {
+            Ok(Message { conversation: None, .. }) if is_unnamed => {
                 warnings.add("the whole body is the text. Send Content-Type: application/json for JSON".to_owned());
             }
             Ok(message) => return Ok((message, warnings)),
+            Err(error) if names_conversation(&text) => return Err(bad_body(error)),
             Err(_) if is_unnamed => {}
             Err(error) if kind.starts_with("application/json") => return Err(bad_body(error)),
             // Programs pass on documents such as CloudEvents, for the seat to read.
@@ -29,6 +32,13 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
         }
     }
     Ok((Message { text: text.into_owned(), id: None, conversation: None }, warnings))
+}
+
+/// Whether a body has the fields of a message with a key. As a plain text, it would enter the shared history.
+fn names_conversation(body: &str) -> bool {
+    let mut fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(body).unwrap_or_default();
+    fields.remove("id");
+    fields.into_keys().eq(["conversation", "text"])
 }
 
 /// UTF-8 loses only its BOM, because the line ends of a message are data.

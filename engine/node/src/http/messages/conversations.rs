@@ -142,7 +142,7 @@ pub(in crate::http) async fn erase(
     Path(conversation): Path<String>,
 ) -> Result<Json<Erased>, ApiError> {
     let (plane, key) = (store_of(&api)?, key(&conversation)?);
-    let erased = Box::pin(async { on!(&plane, store => store.histories().erase(&key).await) });
+    let erased = Box::pin(async { on!(&plane, store => store.conversations().erase(&key).await) });
     let seats = election::wait(&api.0.env, erased).await.map_err(refused)?;
     tracing::info!(by, seats = seats.len(), "conversation_erased");
     Ok(Json(Erased { seats }))

@@ -21,6 +21,7 @@ const SLACK_THREAD: [&[&str]; 2] = [
         "/event/assistant_thread/thread_ts",
         "/event/item/ts",
         "/event/ts",
+        "/container/thread_ts",
         "/message/thread_ts",
         "/message/ts",
     ],

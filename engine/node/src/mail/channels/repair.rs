@@ -19,6 +19,7 @@ use engine::slots::table::Row;
 use jiff::{SignedDuration, Timestamp};
 
 use super::answer::{self, Progress};
+use super::work;
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
@@ -106,6 +107,9 @@ async fn delete_if_unused(plane: &Plane, Row { record: chain, revision }: &Row<C
         if post::find(plane, &asker, &answer).await? != Found::Absent {
             return Ok(());
         }
+    }
+    for asker in BTreeSet::from_iter(chain.asks.iter().map(|link| link.asker.clone())) {
+        work::forget(plane, (&asker, &chain.id, chain.conversation.as_ref())).await?;
     }
     on!(plane, store => store.channels().chains().delete(&chain.id, *revision).await).map(drop)
 }

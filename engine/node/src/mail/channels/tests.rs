@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use coordproto::company::Company;
 use coordproto::record::keyed::Keyed;
-use coordproto::record::outcome::{End, Outcome};
+use coordproto::record::outcome::{CallResult, End, Outcome, ToolCall};
 use engine::store::faulty::Fault;
 use jiff::Timestamp;
 use serde_json::json;
@@ -176,6 +176,7 @@ async fn chain_is_deleted_after_its_last_channel_and_its_last_answer() {
     assert_eq!(channel(&fleet.plane, ASK).await, Ok(None));
     fleet.clear("ada").await;
     assert_eq!((post::find(&fleet.plane, "ada", ANSWER).await, chains().await), (Ok(Found::Absent), 0));
+    assert_eq!(on!(&fleet.plane, store => store.conversations().open_work().list().await), Ok(vec![]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -262,4 +263,19 @@ async fn full_bucket_refuses_a_new_ask() {
     }
     assert_eq!(fleet.ask("call-2").await, Ok(tool::result("bob", &format!("ask-{TURN}-2"))));
     assert!(fleet.ask("call-3").await.unwrap_err().contains("too many channels"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn trail_follows_the_calls_of_an_older_outcome_and_ends_at_a_turn_that_was_given_up() {
+    let (fleet, call) = (Fleet::new().await, format!("{TURN}-1"));
+    fleet.ask(&call).await.unwrap();
+    for end in [End::Done, End::DeadLetter, End::Dropped] {
+        let mut outcome = Outcome::new(end, fleet.env.wall());
+        outcome.add_call(ToolCall::new(call.clone(), tool::NAME, CallResult::Ok));
+        on!(&fleet.plane, store => store.ledger().conclude("ada", end.name(), &outcome).await).unwrap();
+        let open = channel(&fleet.plane, &format!("ask-{TURN}-2")).await.unwrap().unwrap();
+        let stands =
+            if end == End::Done { Stands::Asked(open.into()) } else { Stands::Ended(end.to_string(), outcome.into()) };
+        assert_eq!(Trail::new(&fleet.plane, "ada", end.name(), true).look().await, Ok(stands));
+    }
 }

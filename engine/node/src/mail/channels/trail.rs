@@ -5,11 +5,12 @@
 use coordproto::answer::Error;
 use coordproto::record::chain::MessageId;
 use coordproto::record::channel::Channel;
-use coordproto::record::outcome::Outcome;
+use coordproto::record::outcome::{CallResult, End, Outcome};
+use engine::election::confirm_absence;
 
-use super::channel;
+use super::{channel, tool};
 use crate::mail::post::{self, Found};
-use crate::plane::Plane;
+use crate::plane::{Plane, on};
 
 /// Where a trail stands.
 #[derive(Debug, PartialEq)]
@@ -48,11 +49,18 @@ impl<'a> Trail<'a> {
             if let Some(open) = self.open_channel(&id).await? {
                 return Ok(Stands::Asked(Box::new(open)));
             }
-            let outcome = match post::find(self.plane, self.seat, &id).await? {
+            let mut outcome = match post::find(self.plane, self.seat, &id).await? {
                 Found::Ended(outcome) => outcome,
                 Found::Waiting(_) => return Ok(Stands::Waiting(id)),
                 Found::Absent => return Ok(Stands::Absent(id)),
             };
+            // A later reply must not hide a turn that was given up.
+            if matches!(outcome.end, End::DeadLetter | End::Dropped) {
+                return Ok(Stands::Ended(id, outcome));
+            }
+            if outcome.follows.is_empty() && self.to_final {
+                outcome.follows = self.unnamed_answers(&id, &outcome).await?;
+            }
             self.ended += 1;
             if self.to_final && !outcome.follows.is_empty() {
                 let new = Vec::from_iter(outcome.follows.into_iter().filter(|next| !self.ids.contains(next)));
@@ -62,6 +70,18 @@ impl<'a> Trail<'a> {
             }
         }
         Ok(self.last.clone().map_or_else(|| Stands::Absent(self.ids[0].clone()), |(id, last)| Stands::Ended(id, last)))
+    }
+
+    /// The answers of a turn that release 0.2.0 ran. Its outcome has only the ids of the calls.
+    async fn unnamed_answers(&self, id: &str, outcome: &Outcome) -> Result<Vec<String>, Error> {
+        let asks = outcome.calls.iter().filter(|call| call.tool == tool::NAME && call.result == CallResult::Ok);
+        let calls = Vec::from_iter(asks.map(|call| &*call.id));
+        let Some((turn, _)) = calls.first().and_then(|call| call.split_once('-')) else { return Ok(Vec::new()) };
+        let chain = MessageId::parse(id).map_or_else(|| turn.to_owned(), |message| message.chain);
+        let row =
+            confirm_absence(|| async { on!(self.plane, store => store.channels().chains().get(&chain).await) }).await?;
+        let links = row.iter().flat_map(|row| row.record.links()).filter(|(_, link)| calls.contains(&&*link.call));
+        Ok(links.map(|(ask, _)| ask.answer().to_string()).collect())
     }
 
     /// The channel of an answer that its seat does not have yet.

@@ -1,6 +1,6 @@
 //! Keeps a seat's task and questions from its first ask until it has worked its last answer. Every step can be repeated.
 //!
-//! Uses the slot `histories`. Tests: `turn/tests/open_work.rs`.
+//! Uses the slot `inbox`. Tests: `turn/tests/open_work.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::chain::MessageId;
@@ -46,8 +46,18 @@ pub(super) async fn answered(plane: &Plane, name: Name<'_>, answer: &Delivery) -
     change(plane, name, read(plane, name).await?, &|work| work.hear(std::slice::from_ref(answer))).await
 }
 
+/// Deletes work whose answer never got a turn here: it ended as a dead letter, or on an older node.
+pub(super) async fn forget(plane: &Plane, name: Name<'_>) -> Result<(), Error> {
+    let left = on!(plane, store => store.conversations().open_work().get(name).await);
+    // A record under a lost key cannot be read, and leaves too.
+    if !matches!(left, Ok(None)) {
+        on!(plane, store => store.conversations().open_work().delete_current(name).await)?;
+    }
+    Ok(())
+}
+
 async fn read(plane: &Plane, name: Name<'_>) -> Result<Option<Row<OpenWork>>, Error> {
-    confirm_absence(|| async { on!(plane, store => store.histories().open_work().get(name).await) }).await
+    confirm_absence(|| async { on!(plane, store => store.conversations().open_work().get(name).await) }).await
 }
 
 /// Stores the changed work, or deletes it if it is done.
@@ -63,8 +73,8 @@ async fn change(
         change(&mut work);
         let changed = match work.is_done() {
             true if revision == 0 => return Ok(()),
-            true => on!(plane, store => store.histories().open_work().delete(name, revision).await),
-            false => on!(plane, store => store.histories().open_work().upsert(&work, revision).await),
+            true => on!(plane, store => store.conversations().open_work().delete(name, revision).await),
+            false => on!(plane, store => store.conversations().open_work().upsert(&work, revision).await),
         };
         known = match changed {
             Ok(Change::Applied(_)) => return Ok(()),

@@ -66,7 +66,7 @@ async fn erased_conversation_is_gone_from_the_next_turn_of_every_seat() {
     for text in ["a1", "a2"] {
         fleet.send_in(Some("a"), text).await;
         fleet.at_rest(&node).await;
-        histories.push(fleet.join("eraser").await.histories().erase(&"a".parse().unwrap()).await.unwrap());
+        histories.push(fleet.join("eraser").await.conversations().erase(&"a".parse().unwrap()).await.unwrap());
     }
     assert_eq!(histories, [["ada", "bob"]; 2]);
     let earlier_turns = Vec::from_iter(prompts(&provider).iter().map(|prompt| prompt.matches('|').count()));

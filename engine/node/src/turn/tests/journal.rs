@@ -197,7 +197,7 @@ async fn last_answer_in_the_journal_is_neither_asked_nor_remembered_twice() {
     fleet.store.choose(|_| Fault::None);
     let next = fleet.holder(2, &company).await;
     assert_eq!(fleet.outcome("a").await.reply.as_deref(), Some("sent"));
-    let past = history::read(&next.node.plane, &next.seat).await.unwrap().record.history.exchanges;
+    let past = history::read(&next.node.plane, &next.seat, None).await.unwrap().record.history.exchanges;
     assert_eq!((fleet.calls().len(), provider.requests().len(), past.len()), (1, 2, 1));
 }
 

@@ -41,7 +41,7 @@ async fn answer_after_22_other_messages_has_its_question_and_its_task() {
             assert!(needs.iter().all(|text| whole.matches(text).count() == 1), "{key:?} {others}: {whole}");
         }
         fleet.at_rest(&nodes[0]).await;
-        assert_eq!(fleet.join("reader").await.histories().open_work().list().await, Ok(vec![]));
+        assert_eq!(fleet.join("reader").await.conversations().open_work().list().await, Ok(vec![]));
     }
 }
 

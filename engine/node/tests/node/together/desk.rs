@@ -99,6 +99,35 @@ async fn commands_of_the_page_print_what_it_shows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn key_in_any_form_of_request_is_honoured_or_refused() {
+    let (provider, dir) = (model().await, tempfile::tempdir().unwrap());
+    let node = start(&Fleet::in_memory(dir.path()), &provider).await.remove(0);
+    run(&node, &["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
+    run(&node, &["seats", "pause", "support", "--why", "a test"], "").await;
+    let (form, mut ids) = ("application/x-www-form-urlencoded", Vec::new());
+    for (kind, query, id, key, status) in [
+        (form, "", "1", "a", 202),
+        (form, "", "1", "a", 202),
+        (form, "", "1", "b", 400),
+        (form, "", "2", "a ", 400),
+        ("application/any+json", "", "2", "", 400),
+        ("application/json", "conversation=b", "2", "a", 400),
+        ("text/plain", "conversation=a", "2", "b", 202),
+    ] {
+        let request = node.http.post(format!("{}/seats/support/messages?{query}", node.url)).bearer_auth(&node.token);
+        let body = json!({"id": id, "text": "Hi", "conversation": key}).to_string();
+        let reply = request.header("content-type", kind).body(body).send().await.unwrap();
+        assert_eq!(reply.status(), status, "{kind} {query} {id} {key}");
+        ids.extend(reply.json::<Value>().await.unwrap().get("id").cloned());
+    }
+    run(&node, &["seats", "resume", "support"], "").await;
+    for id in ids {
+        let shown = shell(&node, &format!("crewlet seats show support {id} --wait --output json")).await;
+        assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["outcome"]["conversation"], "a");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn conversation_is_sealed_and_goes_on_after_a_restore() {
     let (provider, dir) = (model().await, tempfile::tempdir().unwrap());
     let (backup, mut nodes) = (dir.path().join("backup"), Vec::new());

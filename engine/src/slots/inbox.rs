@@ -129,6 +129,18 @@ impl<S: Store> Inbox<S> {
         operation::list(&self.bucket, async { Ok(self.oldest("waiting", &Waiting::of(seat)?, 0, limit).await?) }).await
     }
 
+    /// As [`Inbox::waiting`], with their conversations.
+    ///
+    /// # Errors
+    /// As [`Inbox::waiting`].
+    pub async fn waiting_letters(&self, seat: &str, limit: usize) -> Result<Vec<Letter<Waiting>>, Error> {
+        operation::list(&self.bucket, async {
+            let found = self.oldest_values("waiting", &Waiting::of(seat)?, 0, limit).await?;
+            found.into_iter().map(|(key, row)| Ok(Letter::decode(&self.bucket, &key, row)?)).collect()
+        })
+        .await
+    }
+
     /// How many deliveries wait for a seat, in one request. `None` for more than an index can name.
     ///
     /// # Errors
@@ -353,6 +365,17 @@ impl<S: Store> Inbox<S> {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Row<R>>, Unknown> {
+        let read = |(key, row): (Key, Row)| Table::<S, R>::on(self.bucket.clone()).read(op, &key, row);
+        self.oldest_values(op, filter, after, limit).await?.into_iter().map(read).collect()
+    }
+
+    async fn oldest_values(
+        &self,
+        op: &'static str,
+        filter: &Filter,
+        after: u64,
+        limit: usize,
+    ) -> Result<Vec<(Key, Row)>, Unknown> {
         let by = self.bucket.env().now() + LIST_WITHIN;
         let found = match self.bucket.index(filter, by).await {
             Ok(index) if index.is_empty() => return Ok(Vec::new()),
@@ -364,13 +387,7 @@ impl<S: Store> Inbox<S> {
         let mut found = found.map_err(|unknown| unknown.during(op, filter.as_str()))?;
         found.retain(|(_, version)| version.revision > after);
         found.sort_unstable_by_key(|(_, version)| version.revision);
-        let read = |(key, version): (Key, Version)| {
-            let row = Row::live(Some(version))?;
-            let record = sealing::open(&self.bucket, &key, &row.record).and_then(|value| R::decode(&key, &value));
-            let record = record.map_err(|cause| Unknown::settled(op, key.as_str(), cause));
-            Some(record.map(|record| Row { record, revision: row.revision }))
-        };
-        found.into_iter().filter_map(read).collect()
+        Ok(found.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?))).collect())
     }
 
     /// All records of an index. The ids of webhooks state their sizes, so small ones need only one request.

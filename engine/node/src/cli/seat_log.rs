@@ -2,6 +2,7 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/run/answers.rs`.
 
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::Exchange;
 
 use super::client::{Client, CommandResult, SeatArg};
@@ -41,6 +42,10 @@ pub(super) fn exchanges(all: &[Exchange]) -> String {
         .collect()
 }
 
+fn with_key(text: &str, conversation: Option<&ConversationKey>) -> String {
+    conversation.map_or_else(|| cell(text), |key| cell(&format!("{text} in {key}")))
+}
+
 fn describe(log: &SeatLog) -> String {
     let mut text = exchanges(&log.exchanges);
     if log.exchanges.is_empty() {
@@ -53,13 +58,20 @@ fn describe(log: &SeatLog) -> String {
         text += &format!("Waiting: {all}\n");
         let rows = log.waiting.iter().map(|row| {
             let beginning = cell(&row.text).chars().take(TEXT_MAX).collect();
-            [cell(&row.id), cell(&row.from), time(row.at), beginning, cell(&row.waiting.why)]
+            [
+                with_key(&row.id, row.conversation.as_ref()),
+                cell(&row.from),
+                time(row.at),
+                beginning,
+                cell(&row.waiting.why),
+            ]
         });
         text += &table(["ID", "FROM", "SENT AT", "TEXT", "WHY IT WAITS"], rows);
     }
     if log.dead_letter_count > 0 {
-        let rows =
-            log.dead_letters.iter().map(|row| [cell(&row.id), time(row.given_up_at), or_dash(row.error.as_ref())]);
+        let rows = log.dead_letters.iter().map(|row| {
+            [with_key(&row.id, row.conversation.as_ref()), time(row.given_up_at), or_dash(row.error.as_ref())]
+        });
         text += &format!("\nDead letters: {}\n{}", log.dead_letter_count, table(["ID", "GIVEN UP AT", "ERROR"], rows));
     }
     text

@@ -27,7 +27,7 @@ pub(crate) enum Command {
         /// The message; `-` reads it from standard input. `echo - | crewlet seats send HANDLE -` sends a hyphen
         text: String,
         /// The key of its conversation. Messages without a key share their turns and one history
-        #[arg(long, value_name = "KEY")]
+        #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
         conversation: Option<ConversationKey>,
         #[command(flatten)]
         wait: WaitArgs,
@@ -79,7 +79,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
                 let id = &accepted.read.id;
                 return answer::show(&client, output, &seat, id, &wait).await.inspect_err(|exit| {
                     if *exit != Exit::Unknown {
-                        tell!("  The message is stored as {id}: do not send it again. A node of release 0.1.0 shows no reply.");
+                        tell!("  The message is stored as {id}: do not send it again. A node of release 0.1.0 shows no reply, and 0.2.0 no final one.");
                     }
                 });
             }

@@ -148,6 +148,7 @@ pub(super) async fn message(
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
     }
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
+    let may_clash = message.conversation.as_ref().filter(|_| message.id.is_some());
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     let skips = crate::inbox::Skips::new(env, plane, local);
@@ -155,7 +156,9 @@ pub(super) async fn message(
         if message.conversation.is_some() {
             intake::allow_key(env, plane, &api.0.builds).await?;
         }
-        intake::message(plane, &skips, &handle, message.conversation.as_ref(), &delivery).await
+        intake::message(plane, &skips, &handle, message.conversation.as_ref(), &delivery).await?;
+        let Some(key) = may_clash else { return Ok(()) };
+        intake::check_own_id(plane, &handle, key, &delivery.id).await
     });
     let stored = api.0.storing_messages.run(env, || plane.is_overloaded(), stored).await?;
     Ok(match stored {

@@ -17,6 +17,7 @@ use coordproto::answer::{BadArgument, Error};
 use coordproto::company::Scheme;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery, Full};
+use coordproto::record::outcome::End;
 use engine::env::Env;
 use engine::slots::inbox::Offered;
 use hyper::HeaderMap;
@@ -105,20 +106,24 @@ pub(crate) async fn message(
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;
     if !is_new {
-        if conversation.is_some()
-            && let Some(first) = on!(plane, store => store.inbox().delivery(seat, &delivery.id).await)?
-            && first.conversation.as_ref() != conversation
-        {
-            return Err(Error::from(BadArgument::new(
-                "id",
-                &*delivery.id,
-                "a message outside this conversation has this id",
-            ))
-            .into());
-        }
         skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
     }
     Ok(())
+}
+
+/// Refuses a stored message whose id belongs to another conversation. It gets no turn, and its id leads to the other's reply.
+pub(crate) async fn check_own_id(plane: &Plane, seat: &str, key: &ConversationKey, id: &str) -> Result<(), Refusal> {
+    if id.strip_prefix(key.as_str()).is_some_and(|rest| rest.starts_with(':')) {
+        return Ok(());
+    }
+    // A delivery leaves the inbox after its outcome is stored, so this order finds it.
+    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?.map(|letter| letter.conversation);
+    let ended =
+        on!(plane, store => store.ledger().outcome(seat, id).await)?.filter(|outcome| outcome.end != End::Dropped);
+    if waiting.into_iter().chain(ended.map(|outcome| outcome.conversation)).all(|first| first.as_ref() == Some(key)) {
+        return Ok(());
+    }
+    Err(Error::from(BadArgument::new("id", id, "a message outside this conversation has this id")).into())
 }
 
 /// Stores a webhook until it is verified, or answers its challenge.

@@ -30,6 +30,10 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
             // Programs pass on documents such as CloudEvents, for the seat to read.
             Err(error) => warnings.add(format!("the whole body is the text, because it is no message: {error}")),
         }
+    } else if names_conversation(&text) {
+        warnings.add(
+            "the whole body is the text, so it names no conversation. Send Content-Type: application/json".to_owned(),
+        );
     }
     Ok((Message { text: text.into_owned(), id: None, conversation: None }, warnings))
 }

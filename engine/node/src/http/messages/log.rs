@@ -5,6 +5,7 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::Exchange;
 use coordproto::record::outcome::End;
@@ -64,6 +65,9 @@ pub(crate) struct WaitingRow {
     /// The beginning of its text.
     pub(crate) text: String,
     pub(crate) waiting: Why,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, nullable = false)]
+    pub(crate) conversation: Option<ConversationKey>,
 }
 
 /// A dead letter.
@@ -72,6 +76,9 @@ pub(crate) struct DeadRow {
     pub(crate) id: String,
     pub(crate) given_up_at: Timestamp,
     pub(crate) error: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, nullable = false)]
+    pub(crate) conversation: Option<ConversationKey>,
 }
 
 /// The conversation of a seat, the deliveries that wait with their reasons, and its dead letters. It always needs a token.
@@ -99,17 +106,17 @@ pub(in crate::http) async fn log(
 async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {
     let plane = &control.deps().plane;
     // The inbox comes first: a turn that ends meanwhile then shows twice, and is never missing.
-    let rows = on!(plane, store => store.inbox().waiting(seat, limit).await)?;
+    let rows = on!(plane, store => store.inbox().waiting_letters(seat, limit).await)?;
     let (waiting, waiting_count) = if rows.is_empty() {
         (Vec::new(), Some(0))
     } else {
         let count = on!(plane, store => store.inbox().waiting_count(seat).await)?;
         let state = SeatState::read(control, seat).await;
-        let row = |Delivery { id, from, text, at }| {
+        let row = |Delivery { id, from, text, at }, conversation| {
             let (text, waiting) = (cut(&text, TEXT_BYTES_MAX).into_owned(), Why::of(&state, &id));
-            WaitingRow { id, from, at, text, waiting }
+            WaitingRow { id, from, at, text, waiting, conversation }
         };
-        (rows.into_iter().map(|waiting| row(waiting.record.delivery)).collect(), count)
+        (rows.into_iter().map(|letter| row(letter.row.record.delivery, letter.conversation)).collect(), count)
     };
     let history = on!(plane, store => store.histories().get(seat).await)?;
     let mut dead = on!(plane, store => store.inbox().dead_ids(seat).await)?;
@@ -118,7 +125,7 @@ async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Er
     let letters = dead.into_iter().map(|id| async move {
         Ok::<_, Error>(match inbox::find(plane, seat, &id).await? {
             Found::Ended(outcome) if outcome.end == End::DeadLetter => {
-                Some(DeadRow { id, given_up_at: outcome.at, error: outcome.error })
+                Some(DeadRow { id, given_up_at: outcome.at, error: outcome.error, conversation: outcome.conversation })
             }
             // It was replayed or dropped just now.
             _ => None,

@@ -120,11 +120,14 @@ async fn key_in_any_form_of_request_is_honoured_or_refused() {
         assert_eq!(reply.status(), status, "{kind} {query} {id} {key}");
         ids.extend(reply.json::<Value>().await.unwrap().get("id").cloned());
     }
+    assert_eq!(node.get("/seats/support/log").await.unwrap().1["waiting"][0]["conversation"], "a");
     run(&node, &["seats", "resume", "support"], "").await;
     for id in ids {
         let shown = shell(&node, &format!("crewlet seats show support {id} --wait --output json")).await;
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["outcome"]["conversation"], "a");
     }
+    let again = node.http.post(format!("{}/seats/support/messages", node.url)).bearer_auth(&node.token);
+    assert_eq!(again.json(&json!({"id": "1", "text": "Hi", "conversation": "b"})).send().await.unwrap().status(), 400);
 }
 
 #[tokio::test(flavor = "multi_thread")]

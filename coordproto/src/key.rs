@@ -200,17 +200,20 @@ impl Filter {
     }
 
     /// Whether the filter selects `key`.
+    #[inline]
     pub fn selects(&self, key: &str) -> bool {
         match self.0.strip_suffix('>') {
             Some(prefix) => key.len() > prefix.len() && key.starts_with(prefix),
-            None => match self.0.split_once('*') {
-                Some((first, last)) => {
-                    let between = key.strip_prefix(first).and_then(|rest| rest.strip_suffix(last));
-                    between.is_some_and(|between| !between.contains('.'))
-                }
-                None => *self.0 == *key,
-            },
+            None => *self.0 == *key || self.selects_around(key),
         }
+    }
+
+    /// Apart, so that listings keep the usual forms inline.
+    #[cold]
+    #[inline(never)]
+    fn selects_around(&self, key: &str) -> bool {
+        let between = self.0.split_once('*').and_then(|(first, last)| key.strip_prefix(first)?.strip_suffix(last));
+        between.is_some_and(|between| !between.contains('.'))
     }
 }
 

@@ -42,6 +42,9 @@ const COMMANDS: &[(&str, usize)] = &[
     ("config schema", 0),
     ("config show", 0),
     ("config undo", 2),
+    ("conversations erase k", 1),
+    ("conversations list @", 1),
+    ("conversations show @ k", 2),
     ("drain @", 1),
     ("events", 4),
     ("events @", 0),
@@ -142,6 +145,11 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
         ["dead-letters"] => json!({"dead_letters": [
             {"seat": t, "id": t, "from": t, "text": t, "at": AT, "error": t, "given_up_at": AT},
         ]}),
+        ["conversations", _] => json!({"conversation": t, "seats": [t]}),
+        ["seats", _, "conversations"] => json!({"conversations": [{"conversation": t, "exchanges": 1, "last_at": AT}]}),
+        ["seats", _, "conversations", _] => {
+            json!({"seat": t, "conversation": t, "exchanges": [{"at": AT, "asked": t, "replied": t}]})
+        }
         ["seats", _, "drop"] => json!({"dropped": 0, "absent": [t], "left": []}),
         ["seats", _, "log"] => json!({
             "seat": t, "exchanges": [{"at": AT, "asked": t, "replied": t}], "waiting_count": 1, "dead_letter_count": 1,

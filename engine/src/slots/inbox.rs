@@ -92,7 +92,7 @@ impl<S: Store> Inbox<S> {
     /// An empty or too long handle or id, or a delivery too large, before anything is sent. Unknown: send it again, with the
     /// same id.
     pub async fn send(&self, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-        Ok(self.store(seat, delivery).await?.is_some())
+        Ok(self.store_in(seat, None, delivery).await?.is_some())
     }
 
     /// As [`Inbox::send`]. Returns the announcement of a new delivery, for [`Inbox::arrivals`].

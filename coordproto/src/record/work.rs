@@ -1,4 +1,4 @@
-//! Open work: what a seat was told and has asked in one chain, kept until its last answer is worked.
+//! Open work: the messages that a seat received and sent in one chain, kept until its last answer is worked.
 //!
 //! A sealed record of its own, because a history drops its old exchanges. Tests: in this file.
 

@@ -64,7 +64,7 @@ async fn keys<S: Store>(h: &Histories<S>, seat: &str) -> Vec<String> {
     all
 }
 
-/// An erasure takes one conversation from every seat, whatever the characters of its key.
+/// An erasure takes one conversation from every seat. Its key may have special characters.
 pub async fn conversations_are_listed_by_pages_and_erased_at_all_seats<S: Store>(t: Fixture<S>) {
     let (h, all) = (histories(&t, &t.store).await, ["*", "a", "a.b", "a0", "ü >"]);
     let c = Conversations::open(&t.store, &t.settings()).await.unwrap();

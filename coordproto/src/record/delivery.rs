@@ -4,6 +4,7 @@
 
 mod announcement;
 mod backlog;
+pub mod dropped;
 mod posted;
 
 use std::collections::BTreeSet;

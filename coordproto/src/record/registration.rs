@@ -80,7 +80,7 @@ pub enum Phase {
 pub struct Finding {
     /// For programs: `unresolved`, `unreachable`, `refused`, `rate_limited`, `bad_reply` or `hook_left_behind`.
     pub kind: String,
-    /// For people. It quotes neither the sender nor `register`.
+    /// For people. It quotes no value of `register`.
     pub detail: String,
 }
 
@@ -101,7 +101,7 @@ pub struct Hook {
     pub address: String,
     /// A digest that tells one sender from another.
     pub sender: String,
-    /// A digest of all that the hook was made from.
+    /// A digest of its sender, address and body. The signing secret has no part in it.
     pub digest: String,
 }
 

@@ -247,7 +247,8 @@ impl Guide {
         self.activate("PATCH /config", json!({"public_url": "https://a.example", "integrations": {"shop": shop}}))
             .await;
         for verb in ["disconnect", "connect"] {
-            self.until("GET /integrations", |reply| reply["integrations"][0]["phase"] == "failing").await;
+            let is_complete = |shop: &Value| shop["phase"] == "failing" && shop["dropped"].is_object();
+            self.until("GET /integrations", |reply| is_complete(&reply["integrations"][0])).await;
             self.call(&format!("POST /integrations/shop/{verb}"), Null, 202).await;
         }
     }

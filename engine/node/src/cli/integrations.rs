@@ -5,6 +5,7 @@
 use std::fmt::Write;
 
 use clap::Subcommand;
+use coordproto::record::delivery::dropped::Dropped;
 use serde_json::json;
 
 use super::client::{Client, CommandResult, Connection, segment};
@@ -23,7 +24,7 @@ pub(crate) struct Args {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Lists each integration with its phase and its findings. This is the default.
+    /// Lists each integration with its phase, its findings and its dropped webhooks. This is the default.
     List,
     /// Removes an integration's hook at its sender, until `connect`.
     Disconnect {
@@ -61,14 +62,21 @@ fn describe(IntegrationList { integrations }: &IntegrationList) -> String {
             one.name.clone(),
             or_dash(one.seat.as_ref()),
             or_dash(json!(one.phase).as_str()),
+            or_dash(one.dropped.as_ref().map(|dropped| dropped.count)),
             or_dash(one.address.as_ref()),
             or_dash(one.node.as_ref()),
             or_dash(one.attempted_at.map(time)),
             or_dash(one.next_attempt_at.map(time)),
         ]
     });
-    let mut text = table(["INTEGRATION", "SEAT", "PHASE", "ADDRESS", "NODE", "LAST ATTEMPT", "NEXT ATTEMPT"], rows);
-    for IntegrationView { name, findings, disconnect, .. } in integrations {
+    let mut text =
+        table(["INTEGRATION", "SEAT", "PHASE", "DROPPED", "ADDRESS", "NODE", "LAST ATTEMPT", "NEXT ATTEMPT"], rows);
+    for IntegrationView { name, findings, disconnect, dropped, .. } in integrations {
+        if let Some(Dropped { count, since, last_at: Some(at), why: Some(why), .. }) = dropped {
+            let (since, at) = (time(*since), time(*at));
+            let _infallible =
+                writeln!(text, "{name}: dropped webhooks: {count} since {since}, the last at {at}: {why}");
+        }
         let asked = disconnect.iter().map(|asked| format!("{} asked to disconnect at {}", asked.by, time(asked.at)));
         for line in asked.chain(findings.iter().map(|finding| format!("{}: {}", finding.kind, finding.detail))) {
             let _infallible = writeln!(text, "{name}: {line}");

@@ -8,14 +8,18 @@ mod retries;
 use std::borrow::Cow;
 use std::time::Duration;
 
+use bytes::Bytes;
 use coordproto::answer::Error;
 use coordproto::company::Company;
 use coordproto::posture::gate::Work;
+use coordproto::record::delivery::dropped::Tally;
 use coordproto::record::delivery::{Delivery, Hook, Posted};
 use engine::backoff::Backoff;
 use engine::election;
+use engine::env::Env;
 use engine::slots::table::Row;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
+use parking_lot::Mutex;
 
 use self::retries::Judged;
 use super::{Duty, Parts, is_current};
@@ -26,6 +30,7 @@ use crate::inbox::intake::proof::recipient;
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
 use crate::local::payload::{SkipReason, TriggerSkipped};
 use crate::observe::metrics::node::WEBHOOKS_REFUSED;
+use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
 use crate::support::race::unless;
@@ -38,6 +43,9 @@ const HOOKS_MAX: usize = 100;
 
 /// How many webhooks are handled together. Their bodies have at most 10 MiB in total.
 const HOOKS_TOGETHER: usize = 20;
+
+/// The broadcast subject on which the node that verifies answers with its [`Tally`].
+const DROPPED: &str = "dropped_webhooks";
 
 /// A webhook whose signature is right.
 struct Verified<'a> {
@@ -52,10 +60,20 @@ pub(crate) async fn run(parts: &Parts) {
     DUTY.take(parts, || verify(parts)).await;
 }
 
+/// Asks the node that verifies what it has dropped. `None` is unknown.
+pub(crate) async fn dropped(env: &Env, plane: &Plane) -> Option<Tally> {
+    Topic(env, plane.broadcast(), DROPPED).ask_one(Bytes::new(), Duration::from_secs(1)).await
+}
+
 /// Handles the oldest webhooks first. It never ends.
 async fn verify(parts: &Parts) {
     let Parts { env, plane, runtime, .. } = parts;
     let (wake, mut retry, mut company) = (Wake::default(), Backoff::default(), runtime.watch());
+    let tally = &Mutex::new(Tally::new(env.wall()));
+    let answer = Topic(env, plane.broadcast(), DROPPED).serve(
+        |_| std::future::ready(Some(json(&*tally.lock()))),
+        |unknown| tracing::debug!(%unknown, "integration_message_lost"),
+    );
     let work = async {
         // All webhooks up to the revision `read` are handled, or are kept for the next company.
         let (mut read, mut again_at) = (0, env.now() + ASK_AFTER.0);
@@ -64,7 +82,7 @@ async fn verify(parts: &Parts) {
                 company.mark_unchanged();
                 (read, again_at) = (0, env.now() + ASK_AFTER.0);
             }
-            match pass(parts, read).await {
+            match pass(parts, tally, read).await {
                 Ok(Some(last)) => (read, retry) = (last, Backoff::default()),
                 Ok(None) => tokio::select! {
                     () = wake.notified() => {}
@@ -79,15 +97,15 @@ async fn verify(parts: &Parts) {
             }
         }
     };
-    unless(listen(env, plane, HOOKS, &wake), work).await;
+    unless(join(listen(env, plane, HOOKS, &wake), answer), work).await;
 }
 
 /// Handles the oldest webhooks after a revision. Returns the revision of the last one. `None`: the queue is empty.
-async fn pass(parts: &Parts, after: u64) -> Result<Option<u64>, Error> {
+async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<u64>, Error> {
     let hooks = on!(&parts.plane, store => store.inbox().posted(after, HOOKS_MAX).await)?;
     let Some(applied) = parts.runtime.current() else { return Ok(None) };
     for rows in hooks.chunks(HOOKS_TOGETHER) {
-        handle(parts, &applied, rows).await?;
+        handle(parts, tally, &applied, rows).await?;
     }
     Ok(hooks.last().map(|row| row.revision))
 }
@@ -95,7 +113,7 @@ async fn pass(parts: &Parts, after: u64) -> Result<Option<u64>, Error> {
 /// Handles some webhooks. Those that only a newer company can verify stay.
 ///
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
-async fn handle(parts: &Parts, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
+async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
     let Parts { env, plane, local, .. } = parts;
     let now = plane.time(env);
     let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
@@ -113,6 +131,9 @@ async fn handle(parts: &Parts, applied: &Applied, rows: &[Row<Posted>]) -> Resul
                 let is_known = applied.company.integrations.contains_key(integration);
                 WEBHOOKS_REFUSED.add(&[if is_known { "signature" } else { "unknown_integration" }], 1);
                 tracing::warn!(integration, why, "webhook_dropped");
+                if is_known {
+                    tally.lock().add(integration, row.record.hook.at, &why);
+                }
                 row
             })),
             Ok(false) => (parts.outdated)(applied.epoch),

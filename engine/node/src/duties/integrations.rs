@@ -9,6 +9,7 @@ mod hooks;
 pub(crate) mod operate;
 mod pass;
 mod plan;
+mod reason;
 #[cfg(test)]
 mod tests;
 mod wanted;

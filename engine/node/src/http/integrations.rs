@@ -14,6 +14,7 @@ use super::auth::{Operator, Viewer};
 use super::deliveries::check;
 use super::{ApiError, Plane};
 use crate::control::Control;
+use crate::duties::ingress;
 use crate::duties::integrations::operate::{self, IntegrationView};
 
 /// The integrations, by name.
@@ -31,7 +32,11 @@ pub(super) async fn list(_viewer: Viewer, Plane(control): Plane) -> Result<Json<
     let deps = control.deps();
     let applied =
         deps.runtime.current().ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured"))?;
-    let integrations = operate::list(&deps.plane, applied).await.map_err(ApiError::unavailable)?;
+    let (listed, tally) = tokio::join!(operate::list(&deps.plane, applied), ingress::dropped(&deps.env, &deps.plane));
+    let mut integrations = listed.map_err(ApiError::unavailable)?;
+    for one in &mut integrations {
+        one.dropped = tally.as_ref().and_then(|tally| tally.of(&one.name));
+    }
     Ok(Json(IntegrationList { integrations }))
 }
 

@@ -10,7 +10,7 @@ use coordproto::record::registration::{Finding, Phase, Registration};
 use engine::slots::table::{Change, Row};
 
 use super::hooks::UNREACHABLE;
-use super::wanted::{Wanted, is_registered};
+use super::wanted::{Sent, Wanted, is_registered};
 use super::{Parts, Surface, plan};
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
@@ -25,6 +25,7 @@ pub(super) type Stored = Option<Row<Registration>>;
 pub(super) async fn run(
     parts: &Parts,
     surface: &dyn Surface,
+    sent: &Sent,
     applied: &Applied,
     name: &str,
     stored: Stored,
@@ -32,10 +33,19 @@ pub(super) async fn run(
     let Parts { env, node, plane, .. } = parts;
     let Row { mut record, revision } = stored.unwrap_or_else(|| Row { record: Registration::new(name), revision: 0 });
     if !is_registered(applied, name) {
+        sent.forget(name);
         return forget(plane, &record, revision).await;
     }
     let wanted = Wanted::of(applied, name);
-    record.activated_at = applied.activated_at;
+    // A holder with an older company may disconnect. That must not allow it to connect.
+    if record.disconnect.is_none() || record.activated_at < applied.activated_at {
+        record.activated_at = applied.activated_at;
+    }
+    if let Some(hook) = &mut record.hook
+        && !wanted.as_ref().is_ok_and(|wanted| sent.has(name, wanted))
+    {
+        hook.digest.clear();
+    }
     let record = plan::begun(record, wanted.as_ref().ok(), node, env.wall());
     let revision = match write(plane, &record, revision).await? {
         Change::Applied(revision) => revision,
@@ -48,17 +58,25 @@ pub(super) async fn run(
             None
         } else {
             let known = record.hook.as_ref().filter(|hook| wanted.is(hook)).map(|hook| hook.id.as_str());
-            Some(surface.connect(&wanted, &record.tried, known).await?)
+            let id = surface.connect(&wanted, &record.tried, known).await?;
+            sent.note(name, &wanted);
+            if known.is_some_and(|known| known != id) {
+                tracing::warn!(integration = name, "integration_hook_restored");
+            }
+            Some(id)
         };
         Ok::<_, Finding>((wanted, id))
     };
     let late = || Finding::new(UNREACHABLE, format!("the sender took more than {} s", ATTEMPT_WITHIN.as_secs()));
     let asked = env.within(env.now() + ATTEMPT_WITHIN, asked).await.unwrap_or_else(|_| Err(late()));
+    let is_routine = record.phase == Phase::Ready && asked.is_ok();
     let record = match asked {
         Ok((wanted, id)) => plan::succeeded(record, &wanted, id, env.wall()),
         Err(finding) => plan::failed(record, finding, env),
     };
-    log(&record);
+    if !is_routine {
+        log(&record);
+    }
     Ok(match write(plane, &record, revision).await? {
         Change::Applied(revision) => Some(Row { record, revision }),
         // The other writer has kept the intent, so the next attempt finds this one's hook.

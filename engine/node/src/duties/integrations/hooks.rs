@@ -1,7 +1,7 @@
 //! The one [`Surface`]: a list of hooks over HTTP, in the form that GitHub and Gitea share.
 //!
-//! The fleet's hooks are those that call one of its addresses. A finding quotes neither a reply nor an error of the client,
-//! because both can contain a secret. Uses `reqwest`. Tests: `integrations/tests/requests.rs`.
+//! The fleet's hooks are those that call one of its addresses. A finding quotes no error of the client, and a reply only
+//! through `reason`, because both can contain a secret. Uses `reqwest`. Tests: `integrations/tests/requests.rs`.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
-use super::Surface;
 use super::wanted::Wanted;
+use super::{Surface, reason};
 use crate::support::outbound;
 
 /// How long one request may take, with its reply.
@@ -94,7 +94,7 @@ impl Hooks {
     async fn list(&self, wanted: &Wanted, addresses: &[String]) -> Result<Vec<Listed>, Finding> {
         let (mut url, mut ours, mut seen) = (wanted.url.clone(), Vec::new(), 0);
         for _ in 0..PAGES_MAX {
-            let reply = self.send(wanted, Method::GET, url.clone(), None).await?.accepted()?;
+            let reply = self.send(wanted, Method::GET, url.clone(), None).await?.accepted(wanted)?;
             let Ok(page) = serde_json::from_slice::<Vec<Value>>(&reply.body) else {
                 return Err(bad_reply("the reply to GET is not a JSON array of hooks; check register.url"));
             };
@@ -140,10 +140,10 @@ impl Hooks {
         }
         let reply = self.send(wanted, Method::POST, wanted.url.clone(), Some(&body)).await?;
         if let Some(old) = old.filter(|old| old.is_here && reply.says_duplicate()) {
-            self.send(wanted, Method::PATCH, below(&wanted.url, &old.id), Some(&body)).await?.accepted()?;
+            self.send(wanted, Method::PATCH, below(&wanted.url, &old.id), Some(&body)).await?.accepted(wanted)?;
             return Ok(old.id.clone());
         }
-        id_of(&serde_json::from_slice(&reply.accepted()?.body).unwrap_or_default())
+        id_of(&serde_json::from_slice(&reply.accepted(wanted)?.body).unwrap_or_default())
     }
 
     async fn delete(&self, wanted: &Wanted, addresses: &[String], hooks: &[Listed]) -> Result<(), Finding> {
@@ -153,7 +153,7 @@ impl Hooks {
             let is_gone = reply.status == StatusCode::NOT_FOUND
                 && self.list(wanted, addresses).await?.iter().all(|hook| hook.id != *id);
             if !is_gone {
-                reply.accepted()?;
+                reply.accepted(wanted)?;
             }
         }
         Ok(())
@@ -192,20 +192,27 @@ impl Hooks {
 
 impl Reply {
     /// The reply, if its status says success.
-    fn accepted(self) -> Result<Reply, Finding> {
+    fn accepted(self, wanted: &Wanted) -> Result<Reply, Finding> {
         if self.says_rate_limit() {
             let detail = format!("the sender answered {} with {}: its rate limit", self.method, self.status.as_u16());
             return Err(Finding::new(RATE_LIMITED, detail));
         }
+        // Gitea has the same path, and needs `type` instead.
+        let lacks_name =
+            wanted.url.path().contains("/orgs/") && !["name", "type"].iter().any(|key| wanted.body.contains_key(*key));
         let advice = match self.status.as_u16() {
             200..=299 => return Ok(self),
             300..=399 => "; a node follows no redirect, so put the final URL into register.url",
             401 | 403 => "; check the credentials in register.headers",
             404 => "; check register.url, and what the credentials may do",
+            422 if lacks_name => "; a GitHub organisation needs `name: web` in register.body",
             400 | 422 => "; check register.body and public_url",
             _ => "",
         };
-        Err(Finding::new(REFUSED, format!("the sender answered {} with {}{advice}", self.method, self.status.as_u16())))
+        let status = self.status.as_u16();
+        let reason = matches!(status, 400 | 422).then(|| reason::of(wanted, &self.body)).flatten();
+        let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
+        Err(Finding::new(REFUSED, format!("the sender answered {} with {status}{reason}{advice}", self.method)))
     }
 
     /// GitHub also answers 403 at a limit, and then may name it only in the body.

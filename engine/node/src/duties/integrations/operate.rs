@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordproto::answer::{Error, Unknown};
+use coordproto::record::delivery::dropped::Dropped;
 use coordproto::record::registration::{Disconnect, Finding, Phase, Registration};
 use engine::slots::table::{Change, Row};
 use engine::tasks;
@@ -39,6 +40,8 @@ pub(crate) struct IntegrationView {
     pub(crate) attempted_at: Option<Timestamp>,
     /// When the next attempt is due, although nothing changed.
     pub(crate) next_attempt_at: Option<Timestamp>,
+    /// Its webhooks that failed their verification. Only the list has them, if the node that verifies answers.
+    pub(crate) dropped: Option<Dropped>,
 }
 
 /// Every integration of the company, and every other one that still has a record, by name.
@@ -91,19 +94,26 @@ fn view(applied: &Applied, name: String, record: Option<Registration>) -> Integr
         None if is_registered => Phase::Pending,
         None => Phase::Manual,
         // A hook for an earlier company must not read as ready, also while no node has the duty.
-        Some(record)
-            if record.phase == Phase::Ready
-                && is_registered
-                && record.activated_at < applied.activated_at
-                && plan::is_outdated(applied, record) =>
-        {
+        Some(record) if record.phase == Phase::Ready && is_registered && record.activated_at < applied.activated_at => {
             Phase::Pending
         }
         Some(record) => record.phase.clone(),
     };
     let seat = applied.company.integrations.get(&name).map(|integration| integration.seat.clone());
-    let Registration { hook, findings, disconnect, node, attempted_at, next_attempt_at, .. } =
-        record.unwrap_or_default();
+    let next_attempt_at = record.as_ref().and_then(plan::next_attempt_at);
+    let Registration { hook, findings, disconnect, node, attempted_at, .. } = record.unwrap_or_default();
     let (address, hook_id) = hook.map(|hook| (hook.address, hook.id)).unzip();
-    IntegrationView { name, seat, phase, address, hook_id, findings, disconnect, node, attempted_at, next_attempt_at }
+    IntegrationView {
+        name,
+        seat,
+        phase,
+        address,
+        hook_id,
+        findings,
+        disconnect,
+        node,
+        attempted_at,
+        next_attempt_at,
+        dropped: None,
+    }
 }

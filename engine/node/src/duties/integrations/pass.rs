@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use tokio::sync::Notify;
 
 use super::attempt::{self, Stored};
-use super::wanted::{is_registered, registered};
+use super::wanted::{Sent, is_registered, registered};
 use super::{Parts, Surface, TICK, list, plan};
 use crate::observe::faults::Faults;
 use crate::plane::on;
@@ -29,6 +29,7 @@ pub(super) const ATTEMPTS_MAX: usize = 16;
 /// What one listing found, and what the attempts since have changed.
 struct Pass {
     applied: Arc<Applied>,
+    sent: Sent,
     /// Whether the pointer named `applied` after the listing.
     is_current: bool,
     /// The integrations that need work, by the time when they do.
@@ -45,6 +46,7 @@ pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notif
     let mut fault = Fault { faults: &parts.faults, named: None };
     let (mut running, mut attempts) = (Running::new(), FuturesUnordered::new());
     let (mut pass, mut list_at, mut outages) = (None::<Pass>, env.now(), 0_u32);
+    let sent = Sent::default();
     let after_outage = |error: &Unknown, outages: &mut u32| {
         tracing::warn!(%error, "integration_pass_unknown");
         *outages = outages.saturating_add(1);
@@ -57,7 +59,7 @@ pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notif
             if pass.take().is_some() {
                 outages = 0;
             }
-            match Pass::begin(parts, applied, &mut running).await {
+            match Pass::begin(parts, applied, sent.clone(), &mut running).await {
                 Ok(None) => return,
                 Ok(found) => (pass, list_at) = (found, env.now() + parts.plane.bursts().align(TICK)),
                 Err(unknown) => list_at = after_outage(&unknown, &mut outages),
@@ -76,8 +78,9 @@ pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notif
                 let ((_, name), stored) = first.remove_entry();
                 running.insert(name.clone(), None);
                 let (parts, surface, applied) = (parts.clone(), surface.clone(), pass.applied.clone());
+                let sent = sent.clone();
                 let attempt = tasks::spawn(async move {
-                    let result = Box::pin(attempt::run(&parts, &*surface, &applied, &name, stored)).await;
+                    let result = Box::pin(attempt::run(&parts, &*surface, &sent, &applied, &name, stored)).await;
                     (name, result)
                 });
                 attempts.push(attempt.join());
@@ -114,9 +117,14 @@ fn newer(one: Stored, other: Stored) -> Stored {
 
 impl Pass {
     /// Lists the records, and finds what is due. `None`: the company has no `register`, and nothing is left to do.
-    async fn begin(parts: &Parts, applied: Arc<Applied>, running: &mut Running) -> Result<Option<Pass>, Unknown> {
+    async fn begin(
+        parts: &Parts,
+        applied: Arc<Applied>,
+        sent: Sent,
+        running: &mut Running,
+    ) -> Result<Option<Pass>, Unknown> {
         let rows = list(&parts.plane).await?;
-        let mut pass = Pass { applied, is_current: false, queue: BTreeMap::new(), failing: BTreeSet::new() };
+        let mut pass = Pass { applied, sent, is_current: false, queue: BTreeMap::new(), failing: BTreeSet::new() };
         if rows.is_empty() && running.is_empty() && pass.has_no_register() {
             return Ok(None);
         }
@@ -152,7 +160,7 @@ impl Pass {
     fn note(&mut self, name: String, stored: Stored, now: Timestamp) {
         self.count(&name, &stored);
         let record = stored.as_ref().map(|row| &row.record);
-        if let Some(at) = plan::due(&self.applied, self.is_current, &name, record, now) {
+        if let Some(at) = plan::due(&self.applied, &self.sent, self.is_current, &name, record, now) {
             self.queue.insert((at, name), stored);
         }
     }

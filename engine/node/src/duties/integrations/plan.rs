@@ -10,7 +10,7 @@ use engine::env::Env;
 use jiff::Timestamp;
 
 use super::hooks::RATE_LIMITED;
-use super::wanted::{Wanted, is_registered};
+use super::wanted::{Sent, Wanted, is_registered};
 use crate::runtime::Applied;
 
 /// The wait after the first failure. It doubles with each further one.
@@ -19,6 +19,9 @@ pub(super) const RETRY_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// When a success is checked once more, if an earlier attempt may still be applied at the sender.
 pub(super) const SETTLED_AFTER: Duration = Duration::from_secs(60);
+
+/// How often a ready hook is looked up at its sender, where an operator may have deleted it.
+pub(super) const CHECK_EVERY: Duration = Duration::from_secs(3600);
 
 /// The finding of a hook at a sender that the company no longer names.
 const LEFT_BEHIND: &str = "hook_left_behind";
@@ -32,6 +35,7 @@ const AT_ONCE: Timestamp = Timestamp::UNIX_EPOCH;
 /// `is_current` says whether the pointer named `applied` after the record was read.
 pub(super) fn due(
     applied: &Applied,
+    sent: &Sent,
     is_current: bool,
     name: &str,
     record: Option<&Registration>,
@@ -43,24 +47,31 @@ pub(super) fn due(
         // A newer company may have added or removed it, so only the current one creates or forgets a record.
         _ => return is_current.then_some(AT_ONCE),
     };
-    if !is_current && record.activated_at > applied.activated_at {
+    let hooks = Wanted::of(applied, name).ok().zip(record.hook.as_ref());
+    let (is_newer, disconnects) = (record.activated_at > applied.activated_at, record.disconnect.is_some());
+    let may_disconnect = disconnects && hooks.as_ref().is_some_and(|(wanted, hook)| wanted.hook.sender == hook.sender);
+    if !is_current && is_newer && !may_disconnect {
         return None;
     }
+    let was_tried = record.activated_at == applied.activated_at || (is_newer && disconnects);
+    let is_as_wanted = hooks.is_some_and(|(wanted, hook)| wanted.is(hook) && sent.has(name, &wanted));
+    let longest = if record.next_attempt_at.is_some() { RETRY_MAX } else { CHECK_EVERY };
     // A time beyond the longest wait comes from a wrong clock.
-    let next = record.next_attempt_at.map(|at| if at > now + 2 * RETRY_MAX { AT_ONCE } else { at });
+    let next = next_attempt_at(record).map(|at| if at > now + 2 * longest { AT_ONCE } else { at });
     match record.phase {
         Phase::Disconnecting => Some(FIRST),
         Phase::Disconnected => next,
-        Phase::Ready if !is_outdated(applied, record) => next,
+        Phase::Ready if was_tried && is_as_wanted && record.attempts == 0 => next,
         // An activation may bring the repair, so it ends the wait.
-        Phase::Failing if record.activated_at == applied.activated_at => next.or(Some(AT_ONCE)),
+        Phase::Failing if was_tried => next.or(Some(AT_ONCE)),
         _ => Some(AT_ONCE),
     }
 }
 
-/// Whether the company asks for another hook than the record has.
-pub(super) fn is_outdated(applied: &Applied, record: &Registration) -> bool {
-    !matches!((Wanted::of(applied, &record.integration), &record.hook), (Ok(wanted), Some(hook)) if wanted.is(hook))
+/// When the next attempt is due, although nothing changed.
+pub(super) fn next_attempt_at(record: &Registration) -> Option<Timestamp> {
+    let checked_at = record.attempted_at.filter(|_| record.phase == Phase::Ready);
+    record.next_attempt_at.or_else(|| checked_at?.checked_add(CHECK_EVERY).ok())
 }
 
 /// The record while an attempt runs. It names every address at which a hook may exist afterwards.
@@ -80,7 +91,8 @@ pub(super) fn begun(mut record: Registration, wanted: Option<&Wanted>, node: &st
     if record.attempts == 0 && record.next_attempt_at.is_some_and(|at| at > now) {
         record.attempts = 1;
     }
-    if record.phase != Phase::Failing {
+    let is_check = record.phase == Phase::Ready && record.hook.as_ref().is_some_and(|hook| !hook.digest.is_empty());
+    if record.phase != Phase::Failing && !is_check {
         record.phase = waiting(&record);
     }
     record.attempts = record.attempts.saturating_add(1);

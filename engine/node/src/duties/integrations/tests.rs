@@ -201,6 +201,11 @@ impl Fleet {
         self.outside.lock().hooks.iter().map(|(address, secret)| format!("{address} {secret}")).collect()
     }
 
+    /// Whether each call only checked a hook.
+    fn checks(&self) -> Vec<bool> {
+        self.outside.lock().calls.iter().map(|(_, has_current)| *has_current).collect()
+    }
+
     /// The node of each call since the last look.
     fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.outside.lock().calls).into_iter().map(|(node, _)| node).collect()
@@ -208,7 +213,7 @@ impl Fleet {
 }
 
 #[tokio::test(start_paused = true)]
-async fn hook_follows_the_company_and_a_converged_one_gets_no_request() {
+async fn hook_follows_the_company_and_a_converged_one_is_only_checked() {
     let fleet = Fleet::new(&company(&["shop"], A, "first-word")).await;
     assert_eq!((fleet.view("shop").await.phase, fleet.view("by-hand").await.phase), (Phase::Pending, Phase::Manual));
     let (n1, n2) = (fleet.start("n1", Posture::Serve).await, fleet.start("n2", Posture::Serve).await);
@@ -220,8 +225,9 @@ async fn hook_follows_the_company_and_a_converged_one_gets_no_request() {
 
     fleet.activate(&company(&["shop"], A, "first-word"), &[&n1, &n2]).await;
     let _before = (n1.counted.take(), n2.counted.take());
-    fleet.env.sleep(HOUR).await;
-    assert_eq!(fleet.calls(), ["n1"]);
+    fleet.env.sleep(HOUR + TICK).await;
+    assert_eq!(fleet.checks(), [false, true, true]);
+    assert_eq!(fleet.calls(), ["n1"; 3]);
     let (holder, other) = (n1.counted.take().total(), n2.counted.take().total());
     assert!(holder <= 6 * 60 && other <= 2 * 60, "{holder} and {other} requests in an hour");
 
@@ -241,6 +247,38 @@ async fn hook_follows_the_company_and_a_converged_one_gets_no_request() {
     assert_eq!(fleet.view("shop").await.findings, [Finding::new("hook_left_behind", detail)]);
     fleet.ask("shop", false).await;
     assert_eq!((fleet.view("shop").await.findings, fleet.calls().len()), (Vec::new(), 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn hook_deleted_at_the_sender_returns_at_an_activation_and_after_an_hour() {
+    let document = company(&["shop"], A, "s");
+    let fleet = Fleet::new(&document).await;
+    let n1 = fleet.start("n1", Posture::Serve).await;
+    fleet.outside.lock().hooks.clear();
+    fleet.activate(&document, &[&n1]).await;
+    assert_eq!(fleet.hooks().len(), 1);
+    fleet.outside.lock().hooks.clear();
+    fleet.env.sleep(HOUR + TICK).await;
+    assert_eq!(fleet.hooks().len(), 1);
+
+    fleet.outside.lock().slow.insert("shop".to_owned(), 5 * SECOND);
+    fleet.activate(&document, &[&n1]).await;
+    assert_eq!(fleet.view("shop").await.phase, Phase::Ready, "also during a check");
+}
+
+#[tokio::test(start_paused = true)]
+async fn secret_is_sent_again_after_a_change_a_failed_change_and_a_hand_over() {
+    let fleet = Fleet::new(&company(&["shop"], A, "s1")).await;
+    let n1 = fleet.start("n1", Posture::Serve).await;
+    fleet.activate(&company(&["shop"], A, "s2"), &[&n1]).await;
+    drop(n1.stop);
+    n1.task.join().await;
+    let n2 = fleet.start("n2", Posture::Serve).await;
+    fleet.outside.lock().failing.insert("shop".to_owned());
+    fleet.activate(&company(&["shop"], A, "s3"), &[&n2]).await;
+    fleet.outside.lock().failing.clear();
+    fleet.activate(&company(&["shop"], A, "s2"), &[&n2]).await;
+    assert_eq!(fleet.checks(), [false; 5]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -291,6 +329,8 @@ async fn lagging_holder_undoes_nothing_and_honours_a_disconnect() {
 
     fleet.ask("same", true).await;
     assert_eq!(fleet.view("same").await.phase, Phase::Disconnected);
+    fleet.ask("same", false).await;
+    assert_eq!(fleet.view("same").await.phase, Phase::Pending);
     drop(n2);
 }
 
@@ -341,7 +381,7 @@ async fn holder_that_is_cut_off_after_its_request_leaves_no_hook_at_an_old_addre
     assert_eq!(fleet.hooks(), ["https://a.example/webhooks/shop s"]);
     fleet.env.sleep(TICK + 30 * SECOND).await;
     assert_eq!(fleet.hooks(), ["https://b.example/webhooks/shop s"]);
-    fleet.env.sleep(HOUR).await;
+    fleet.env.sleep(plan::CHECK_EVERY - 2 * TICK).await;
     // The last call is the one check after the doubt.
     let calls = [("n1", false), ("n2", false), ("n2", true)].map(|(node, current)| (node.to_owned(), current));
     assert_eq!(fleet.outside.lock().calls, calls);

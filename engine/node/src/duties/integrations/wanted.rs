@@ -2,9 +2,13 @@
 //!
 //! Uses [`crate::runtime::values`]. Tests: `integrations/tests/plans.rs`.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use coordproto::company::Template;
 use coordproto::record::registration::{Finding, Hook};
 use hmac::{Hmac, KeyInit, Mac};
+use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value};
@@ -26,6 +30,24 @@ pub(super) struct Wanted {
     pub(super) secret: Zeroizing<String>,
     /// What a record may say about it. The id is empty.
     pub(super) hook: Hook,
+}
+
+/// The signing secret that this holder of the duty has given to each sender. No record may have even a digest of it.
+#[derive(Clone, Default)]
+pub(super) struct Sent(Arc<Mutex<BTreeMap<String, Zeroizing<String>>>>);
+
+impl Sent {
+    pub(super) fn has(&self, name: &str, wanted: &Wanted) -> bool {
+        self.0.lock().get(name) == Some(&wanted.secret)
+    }
+
+    pub(super) fn note(&self, name: &str, wanted: &Wanted) {
+        self.0.lock().insert(name.to_owned(), wanted.secret.clone());
+    }
+
+    pub(super) fn forget(&self, name: &str) {
+        self.0.lock().remove(name);
+    }
 }
 
 /// Whether the company asks for a hook of this name.
@@ -76,17 +98,17 @@ impl Wanted {
         hook.address = format!("{}/webhooks/{name}", base.trim_end_matches('/'));
         // New credentials in the headers or the query leave the sender and its hook as they are.
         hook.sender = digest(name, &(url.origin().ascii_serialization(), url.path().trim_end_matches('/')));
-        hook.digest = digest(&secret, &(&hook.sender, &hook.address, &body));
+        hook.digest = digest(name, &(&hook.sender, &hook.address, &body));
         Ok(Wanted { url, headers, body, secret, hook })
     }
 
-    /// Whether a confirmed hook was made from the same values.
+    /// Whether a confirmed hook was made from the same values, apart from the secret.
     pub(super) fn is(&self, hook: &Hook) -> bool {
         self.hook.digest == hook.digest
     }
 }
 
-/// The first 64 bits of an HMAC. They detect a change, and are too short to pass as a webhook's signature.
+/// The first 64 bits of an HMAC. They are stored, so no secret may enter them.
 fn digest(key: &str, value: &impl serde::Serialize) -> String {
     let mut mac = Hmac::<Sha256>::new_from_slice(key.as_bytes()).expect("a key has any length");
     mac.update(&serde_json::to_vec(value).expect("it has a JSON form"));

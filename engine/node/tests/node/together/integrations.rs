@@ -131,3 +131,23 @@ async fn operator_sees_a_failure_without_secrets_and_repairs_it() {
     let log = node.read("log");
     assert!(echo.split(' ').all(|secret| !log.contains(secret)), "{log}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn webhooks_with_a_wrong_signature_are_listed() {
+    let (dir, sender) = (tempfile::tempdir().unwrap(), Sender::start().await);
+    let node = Fleet::in_memory(dir.path()).start(0, &[("WHO", "header-word")]);
+    force(&node, &company(&sender, "https://a.example", "first-word")).await;
+    until_shop(&node, json!({"phase": "ready"})).await;
+    for body in ["one", "two"] {
+        let request = node.http.post(format!("{}/webhooks/by-hand", node.url)).body(body);
+        let request = request.header("X-Signature", crate::signature::sign("wrong-word", body));
+        assert_eq!(request.send().await.unwrap().status(), 202);
+    }
+    let is_counted = async || {
+        let told = run(&node, &["integrations"], "").await;
+        if told.contains("by-hand: dropped webhooks: 2 since ") { Ok(told) } else { Err(told) }
+    };
+    let told = node.eventually(is_counted).await;
+    let counts: Vec<_> = told.lines().take(3).filter_map(|line| line.split_whitespace().nth(3)).collect();
+    assert!(counts == ["DROPPED", "2", "0"] && told.ends_with(": its signature is wrong\n"), "{told}");
+}

@@ -1,6 +1,7 @@
 //! What is due, without a store.
 
 use super::*;
+use crate::duties::integrations::wanted::Sent;
 
 fn wanted(change: impl FnOnce(&mut Value)) -> Result<Wanted, Finding> {
     let mut document = company(&["shop"], A, "s1");
@@ -16,7 +17,11 @@ fn new_credentials_keep_the_hook_and_other_changes_replace_it() {
     assert!(keeps(|shop| shop["register"]["url"] = json!("https://sender.invalid/hooks/?token=new")));
     assert!(!keeps(|shop| shop["register"]["url"] = json!("https://sender.invalid/other")));
     assert!(!keeps(|shop| shop["register"]["body"] = json!({"events": ["issues"]})));
-    assert!(!keeps(|shop| shop["signing_secret"] = json!("s2")));
+}
+
+#[test]
+fn stored_hook_does_not_depend_on_the_secret() {
+    assert_eq!(wanted(|shop| shop["signing_secret"] = json!("s2")).unwrap().hook, wanted(|_| {}).unwrap().hook);
 }
 
 #[test]
@@ -51,11 +56,11 @@ fn register_body_needs_version_two_and_cannot_replace_the_config() {
 
 #[test]
 fn interrupted_change_leaves_no_hook_that_counts_as_current() {
-    let (one, two) = (wanted(|_| {}).unwrap(), wanted(|shop| shop["signing_secret"] = json!("s2")).unwrap());
+    let (one, two) = (wanted(|_| {}).unwrap(), wanted(|shop| shop["register"]["body"] = json!({"a": 1})).unwrap());
     let now = Timestamp::UNIX_EPOCH;
     let ready = plan::succeeded(Registration::new("shop"), &one, Some("1".to_owned()), now);
     assert!(one.is(plan::begun(ready.clone(), Some(&one), "n1", now).hook.as_ref().unwrap()));
-    // The sender may have the second secret when the company goes back to the first.
+    // The sender may have the second body when the company goes back to the first.
     assert!(!one.is(&plan::begun(ready, Some(&two), "n1", now).hook.unwrap()));
 }
 
@@ -84,6 +89,6 @@ fn wait_from_a_wrong_clock_ends_at_once() {
     (record.phase, record.activated_at) = (Phase::Failing, applied.activated_at);
     for (wait, due) in [(plan::RETRY_MAX, now + plan::RETRY_MAX), (HOUR, Timestamp::UNIX_EPOCH)] {
         record.next_attempt_at = Some(now + wait);
-        assert_eq!(plan::due(&applied, true, "shop", Some(&record), now), Some(due));
+        assert_eq!(plan::due(&applied, &Sent::default(), true, "shop", Some(&record), now), Some(due));
     }
 }

@@ -119,6 +119,27 @@ async fn refused_hook_leaves_the_old_one_and_its_finding_quotes_no_secret() {
 }
 
 #[tokio::test]
+async fn refused_hook_has_the_senders_reason_without_a_secret() {
+    let rig = Rig::new().await;
+    let mut wanted = rig.wanted("opensesame");
+    wanted.url.set_path("/orgs/acme/hooks");
+    wanted.body.clear();
+    rig.answer("GET", 200, &[], "[]");
+    let missing = json!({"message": "Validation Failed", "errors": [{"field": "name", "code": "missing_field"}]});
+    let echo = json!({"errors": ["bad url-word header-word 'opensesame' openses... b3BlbnNlc2FtZQ== \u{1b}[m é"]});
+    for (reply, reason) in [
+        (missing, "Validation Failed: name: missing_field".to_owned()),
+        (echo, format!("bad{}", " ***".repeat(7))),
+        (json!({"message": "no ".repeat(999)}), ["no"; 40].join(" ")),
+    ] {
+        rig.answer("POST", 422, &[], &reply.to_string());
+        let advice = "a GitHub organisation needs `name: web` in register.body";
+        let finding = rig.hooks.connect(&wanted, &[], None).await.unwrap_err();
+        assert_eq!(finding.detail, format!("the sender answered POST with 422 ({reason}); {advice}"));
+    }
+}
+
+#[tokio::test]
 async fn rate_limit_is_told_apart_from_wrong_credentials() {
     let rig = Rig::new().await;
     for (status, header, body, kind) in [

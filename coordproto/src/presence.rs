@@ -95,6 +95,14 @@ presence! {
     binds: bool,
     /// The version of its build. Releases before 0.3.0 lack the field: use [`Presence::release`].
     version: String,
+    /// The name of its broker's cluster.
+    cluster: String,
+    /// The `host:port` of its API.
+    api_address: String,
+    /// The `host:port` at which other brokers reach its own.
+    broker_address: String,
+    /// How many turns it completed in the last minute.
+    turns_per_minute: u64,
 }
 
 /// How an MCP server of the company stands on a node.

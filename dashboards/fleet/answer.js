@@ -1,6 +1,7 @@
 /* Draws the first line, its items and the tab's title. attention.js decides what they say. Tests: tests/browser. */
 
 import { byId, h, patch } from "./dom.js";
+import { fleetName } from "./inventory.js";
 import { liveNodes } from "./node-state.js";
 import { command } from "./parts.js";
 import { href } from "./route.js";
@@ -30,19 +31,21 @@ export function drawAnswer({ level, line, items, notes }, { now, readings: { fle
 
 /**
  * @param {Answer} answer
+ * @param {State} state
  * @param {number | null} at When a hidden tab last looked. Its title says so, because it is not live.
  */
-export function drawTitle({ level, line, items }, at) {
+export function drawTitle({ level, line, items }, { readings: { fleet } }, at) {
+  const name = fleetName(fleet.value);
   const more = items.length > 1 ? ` (+${items.length - 1})` : "";
-  const title = `${at === null ? "" : `At ${timeOfDay(at).slice(0, 5)}: `}${MARKS[level]} ${line}${more} – crewlet`;
+  const title = `${at === null ? "" : `At ${timeOfDay(at).slice(0, 5)}: `}${MARKS[level]} ${name && `${name}: `}${line}${more} – crewlet`;
   if (document.title !== title) document.title = title;
 }
 
 /** @param {Fleet} fleet */
 function summary(fleet) {
-  const { seats, free, unplaceable, target_epoch } = fleet, live = liveNodes(fleet);
+  const { seats, free, unplaceable } = fleet, live = liveNodes(fleet);
   const held = free && unplaceable ? `${count(seats.length)} of ${plural(seats.length + free.length + unplaceable.length, "seat")}` : plural(seats.length, "seat");
-  return `${plural(live.length, "live node")}, ${held} held${target_epoch === null ? "" : `, epoch ${target_epoch}`}.`;
+  return `${plural(live.length, "live node")}, ${held} held.`;
 }
 
 /**

@@ -33,7 +33,7 @@ export function applyItems(fleet, rollout, now) {
   const late = live.filter((node) => applyState(node, target) === "pending" && isLate(node)).map(({ id }) => id);
   return [
     ...failed.length > 0 ? [failedItem(failed, live, target)] : [],
-    ...late.length > 0 ? [lateItem(late, target)] : [],
+    ...late.length > 0 ? [lateItem(late)] : [],
   ];
 }
 
@@ -48,7 +48,7 @@ function failedItem(failed, live, target) {
   const where = failed.length === 1 ? `node ${names[0]}` : failed.length === live.length ? "every node" : `${count(failed.length)} of ${plural(live.length, "node")}`;
   const undo = crewlet("config", "undo", "--wait");
   return {
-    key: "apply_failed", level: "bad", title: `The rollout of epoch ${target} failed on ${where}`, route: ROLLOUT,
+    key: "apply_failed", level: "bad", title: `The rollout failed on ${where}`, route: ROLLOUT,
     details: quoted(failed.map(({ id, config_error }) => [id, config_error ?? "the node gave no reason"])),
     advice: worksElsewhere ? "Other nodes applied it. Repair the nodes that failed and reload, or undo the change."
       : "A failed apply changes nothing on a node. Undo the change, or correct the document and apply it.",
@@ -59,11 +59,10 @@ function failedItem(failed, live, target) {
 
 /**
  * @param {string[]} names
- * @param {number | null} target
  * @returns {Item}
  */
-const lateItem = (names, target) => ({
-  key: "apply_late", level: "warn", title: `${subject("node", names, "has", "have")} not applied epoch ${target}`,
+const lateItem = (names) => ({
+  key: "apply_late", level: "warn", title: `${subject("node", names, "has", "have")} not applied the current revision`,
   details: names.length > 1 ? [some(names)] : [], route: routeTo("nodes", names),
   advice: "An apply takes seconds. Ask the node what it waits for.", commands: [crewlet("explain", names[0] ?? "NODE")],
 });

@@ -208,7 +208,7 @@ function notesOf(fleet, areSettling, items) {
   const states = live.filter((node) => !node.draining).map((node) => applyState(node, fleet.target_epoch));
   const isRolling = states.includes("pending") && !items.some(({ key }) => key.startsWith("apply_"));
   return [
-    isRolling && `Epoch ${fleet.target_epoch} rolls out: ${count(states.filter((one) => one === "applied").length)} of ${plural(states.length, "node")}.`,
+    isRolling && `A revision rolls out: ${count(states.filter((one) => one === "applied").length)} of ${plural(states.length, "node")}.`,
     draining.length > 0 && `${subject("node", draining, "drains", "drain")}.`,
     areSettling && moving > 0 && `${plural(moving, "seat moves", "seats move")} to a node.`,
     Boolean(fleet.paused?.length) && `${subject("seat", fleet.paused?.map(({ seat }) => seat) ?? [], "is", "are")} paused.`,

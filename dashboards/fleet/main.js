@@ -7,6 +7,7 @@ import { attention } from "./attention.js";
 import * as budgets from "./budgets.js";
 import * as changes from "./changes.js";
 import { byId, h, patch } from "./dom.js";
+import { fleetName } from "./inventory.js";
 import * as nodes from "./nodes.js";
 import { staleNote } from "./parts.js";
 import * as rollout from "./rollout.js";
@@ -52,7 +53,7 @@ function start(token) {
     changed: drawSoon,
     looked: () => {
       const state = session && { ...session.state(), route: route() };
-      if (state) drawTitle(attention(state), state.now);
+      if (state) drawTitle(attention(state), state, state.now);
     },
     denied: signOut,
   });
@@ -68,6 +69,7 @@ function signOut(refusal) {
   storeToken(null);
   for (const id of ["forget", "fleet", "link"]) byId(id).hidden = true;
   byId("about").textContent = "";
+  byId("name").textContent = "crewlet";
   document.title = "A token is needed – crewlet";
   askForToken(refusal, start);
 }
@@ -86,13 +88,14 @@ function draw() {
   const state = { ...session.state(), route: route() }, answer = attention(state);
   drawLink(state);
   drawAnswer(answer, state);
-  drawTitle(answer, null);
+  drawTitle(answer, state, null);
   drawView(state);
 }
 
 /** @param {State} state */
-function drawLink({ link, readings: { health } }) {
+function drawLink({ link, readings: { health, fleet } }) {
   const isLost = link.state === "lost", node = health.value;
+  patch(byId("name"), fleetName(fleet.value) || "crewlet");
   patch(byId("about"), node && `node ${node.node} · ${node.version} · `, session?.token ? null : "no token · ",
     h("span", { class: `link ${link.state}` }, isLost ? "not connected" : link.state));
   byId("link").hidden = !isLost;

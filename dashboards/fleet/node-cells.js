@@ -1,8 +1,9 @@
 /* The cells of one node's row. What a silent or absent node reported last is not shown as its present. Tests: tests/browser. */
 
 import { h } from "./dom.js";
+import { inventoryOf } from "./inventory.js";
 import { BEHIND, applyState, entry } from "./node-state.js";
-import { badge, unknown } from "./parts.js";
+import { badge, number, unknown } from "./parts.js";
 import { count, some, span } from "./words.js";
 
 /** @import { SeenFault, Standing } from "./node-state.js" */
@@ -42,15 +43,33 @@ export function stateCell({ id, node, presence, silence }, faults) {
  * @param {Standing} standing
  * @param {number | null} target
  */
-export function epochCell({ node, presence }, target) {
+export function configCell({ node, presence }, target) {
   if (!node || presence !== "live") return [unknown()];
-  const epoch = node.config_epoch;
   switch (applyState(node, target)) {
-    case "applied": return [String(epoch)];
-    case "failed": return [badge("bad", `${epoch} failed`), h("span", { class: "error" }, node.config_error)];
-    case "pending": return [epoch === null ? unknown() : `${epoch}${node.config_status === "ok" ? "" : " failed"}`, h("span", { class: "soft" }, `, target ${target}`)];
-    default: return [epoch === null ? unknown() : `${epoch}, target unknown`];
+    case "applied": return ["current"];
+    case "failed": return [badge("bad", "failed"), h("span", { class: "error" }, node.config_error)];
+    case "pending": return [node.config_epoch === null ? unknown() : badge("soft", node.config_status === "ok" ? "behind" : "behind, failed")];
+    default: return [unknown()];
   }
+}
+
+/**
+ * An API on loopback tells no host from another, so the broker's address stands below it.
+ * @param {Standing} standing
+ * @param {Fleet} fleet
+ */
+export function addressCell({ id }, fleet) {
+  const { api_address: api, broker_address: broker } = inventoryOf(fleet, id) ?? {};
+  return api || broker ? [api && h("div", null, api), broker && h("div", { class: "soft route" }, `broker ${broker}`)] : [unknown()];
+}
+
+/**
+ * @param {Standing} standing
+ * @param {Fleet} fleet
+ */
+export function rateCell(standing, fleet) {
+  if (holdsNoSeats(standing)) return [none()];
+  return [standing.presence === "live" ? number(inventoryOf(fleet, standing.id)?.turns_per_minute) : unknown()];
 }
 
 /** @param {Standing} standing */

@@ -1,7 +1,8 @@
-/* The view Nodes: the brokers' margin, and one row for each node, those with a problem first. Tests: tests/browser. */
+/* The view Nodes: the fleet's figures, and one row for each node, those with a problem first. Tests: tests/browser. */
 
 import { h, patch } from "./dom.js";
-import { brokerCell, epochCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
+import { inventoryOf, lastBackup, throughput, versions } from "./inventory.js";
+import { addressCell, brokerCell, configCell, rateCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
 import { mountDetail } from "./node-detail.js";
 import { applyState, liveNodes, seenFaults, standings } from "./node-state.js";
 import { badge, facts, link, number, table, unknown } from "./parts.js";
@@ -14,7 +15,10 @@ import { count, plural, span } from "./words.js";
 const SEARCH_FROM = 9;
 
 /** @type {Parameters<typeof table>[1]} */
-const HEADS = ["Node", "State", "Epoch", { name: "Seats", number: true }, { name: "Turns", number: true }, "MCP servers", "Broker and replicas", "Version", { name: "Up for", number: true }];
+const HEADS = [
+  "Node", "Address", "State", "Config", { name: "Seats", number: true }, { name: "Turns", number: true }, { name: "Turns/min", number: true },
+  "MCP servers", "Broker and replicas", "Version", { name: "Up for", number: true },
+];
 
 /**
  * @param {HTMLElement} place
@@ -24,7 +28,7 @@ const HEADS = ["Node", "State", "Epoch", { name: "Seats", number: true }, { name
 export function mount(place, page) {
   const [overview, list, detail] = [h("div"), h("div"), mountDetail(page)];
   const search = h("input", { type: "search", id: "node-search", oninput: () => { if (last) update(last); } });
-  const tools = h("div", { class: "bar tools", hidden: true }, h("label", { for: "node-search" }, "Find a node by name, label or role"), search);
+  const tools = h("div", { class: "bar tools", hidden: true }, h("label", { for: "node-search" }, "Find a node by name, address, version, label or role"), search);
   /** @type {State | null} */
   let last = null;
   place.append(overview, detail.element, tools, list);
@@ -36,7 +40,7 @@ export function mount(place, page) {
     if (!fleet) return;
     const all = standings(fleet, state.readings.changes.value?.changes ?? []), faults = seenFaults(fleet.faults);
     const wanted = search.value.trim().toLowerCase();
-    const rows = all.filter((one) => searchText(one).includes(wanted)).map((one) => row(one, fleet, faults, state));
+    const rows = all.filter((one) => searchText(one, fleet).includes(wanted)).map((one) => row(one, fleet, faults, state));
     tools.hidden = all.length < SEARCH_FROM && wanted === "";
     patch(overview, summary(fleet, all));
     detail.update(state, fleet, all);
@@ -46,8 +50,14 @@ export function mount(place, page) {
   return { update };
 }
 
-/** @param {Standing} standing */
-const searchText = ({ id, node }) => [id, ...node?.roles ?? [], ...Object.entries(node?.labels ?? {}).map((label) => label.join("="))].join(" ").toLowerCase();
+/**
+ * @param {Standing} standing
+ * @param {Fleet} fleet
+ */
+function searchText({ id, node }, fleet) {
+  const place = inventoryOf(fleet, id), labels = Object.entries(node?.labels ?? {}).map((label) => label.join("="));
+  return [id, place?.api_address, place?.broker_address, node?.version, ...node?.roles ?? [], ...labels].join(" ").toLowerCase();
+}
 
 /**
  * @param {Standing} standing
@@ -60,16 +70,18 @@ function row(standing, fleet, faults, { now, route, readings: { fleet: { current
   const { id, node, presence } = standing, isLive = presence === "live";
   const cells = [
     [link("nodes", id), id === fleet.this_node && h("span", { class: "soft" }, " this node")],
+    addressCell(standing, fleet),
     stateCell(standing, faults),
-    epochCell(standing, fleet.target_epoch),
+    configCell(standing, fleet.target_epoch),
     number(node?.seats),
     turnsCell(standing),
+    rateCell(standing, fleet),
     serversCell(standing),
     brokerCell(standing, fleet, faults),
     node?.version ?? unknown(),
     isLive && node?.started_at ? span(readAt - Date.parse(node.started_at)) : unknown(),
   ];
-  // The cells have judged the node already. A rollout in progress has no badge, so it does not reorder the rows.
+  // The cells have judged the node already. A rollout in progress has only a soft badge, so it does not reorder the rows.
   const has = (/** @type {string} */ tone) => cells.flat(2).some((part) => part instanceof Element && part.matches(`.badge.${tone}`));
   return { key: id, cells, trouble: has("bad") ? 3 - Number(isLive) : Number(has("warn")), attributes: { "data-node": id, class: id === route.name ? "chosen" : null } };
 }
@@ -84,11 +96,18 @@ function summary(fleet, all) {
   const total = (/** @type {(number | null)[]} */ list) => list.reduce((sum, n) => sum === null || n === null ? null : sum + n, 0);
   const away = ["silent", "gone", "stopped"].map((state) => [state, all.filter(({ presence }) => presence === state).length]).filter(([, n]) => n !== 0);
   const applied = live.filter((node) => applyState(node, target) === "applied").length;
+  /** @type {(name: string, fact: import("./inventory.js").Fact) => Parameters<typeof facts>[0][number]} */
+  const card = (name, [figure, note]) => [name, figure ?? unknown(), note];
+  const isBehind = live.some((node) => node.config_epoch !== null && ["pending", "failed"].includes(applyState(node, target)));
+  const config = isBehind ? "behind" : applied > 0 && applied === live.length ? "current" : unknown();
   return facts([
     ["Live nodes", count(live.length), away.map(([state, n]) => `${n} ${state}`).join(", ") || (fleet.silent_seconds ? "none is silent" : "silence is unknown")],
     ["Seats held", count(fleet.seats.length), `without a holder: ${count(free && unplaceable && free.length + unplaceable.length)}`],
     ["Turns running", number(total(workers.map(({ turns }) => turns))), `limit: ${count(total(workers.map(({ max_concurrent }) => max_concurrent)))}`],
-    ["Target epoch", target ?? unknown(), target !== null && `applied on ${count(applied)} of ${plural(live.length, "node")}`],
+    card("Turns completed", throughput(fleet)),
+    ["Config", config, target !== null && `applied on ${count(applied)} of ${plural(live.length, "node")}`],
+    card("Version", versions(fleet)),
+    card("Last backup", lastBackup(fleet)),
     ["Members that may fail", ...margin(fleet.margin)],
   ]);
 }

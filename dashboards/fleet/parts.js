@@ -10,6 +10,8 @@ import { UNKNOWN, count, span } from "./words.js";
 
 /** Below this width, a table becomes a list of cards. */
 const NARROW = matchMedia("(max-width: 46rem)");
+/** The same for a table with many columns. */
+const MEDIUM = matchMedia("(max-width: 70rem)"), MANY_COLUMNS = 10;
 
 const COPIED_FOR_MS = 1500;
 
@@ -97,7 +99,7 @@ export function table(label, heads, rows) {
   const cell = (/** @type {Child} */ content, /** @type {number} */ i) => i === 0
     ? h("th", { scope: "row", role: "rowheader" }, content)
     : h("td", { role: "cell", class: columns[i]?.style, "data-name": columns[i]?.name }, h("div", null, content));
-  return h("table", { role: "table", class: NARROW.matches ? "folded" : null, "aria-label": label },
+  return h("table", { role: "table", class: (heads.length < MANY_COLUMNS ? NARROW : MEDIUM).matches ? "folded" : null, "aria-label": label },
     h("thead", { role: "rowgroup" }, h("tr", { role: "row" },
       columns.map(({ name, style }) => h("th", { scope: "col", role: "columnheader", class: style }, name)))),
     h("tbody", { role: "rowgroup" }, rows.map(({ key, cells, attributes }) => h("tr", { role: "row", key, ...attributes }, cells.map(cell)))));

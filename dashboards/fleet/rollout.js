@@ -89,7 +89,7 @@ function summary({ revision, epoch, activated_at, progress: state, nodes }, read
   const [tone, text] = entry(PROGRESS, state) ?? ["soft", state], applied = nodes.filter((node) => node.applied).length, left = confirmWithin(reading);
   return facts([
     ["Active revision", h("code", { id: "revision" }, revision), words],
-    ["Epoch", String(epoch), `activated ${moment(activated_at)}, ${span(now - Date.parse(activated_at))} ago`],
+    ["Epoch", h("span", { class: "epoch" }, String(epoch)), `activated ${moment(activated_at)}, ${span(now - Date.parse(activated_at))} ago`],
     ["Applied", `${count(applied)} of ${plural(nodes.length, "node")}`, [badge(tone, text), meter(applied / Math.max(1, nodes.length), tone)]],
     left === null ? ["Confirmation", "none due"] : ["Confirmation", reading.current ? `${span(left)} left` : unknown(), badge("warn", "then the fleet undoes it")],
   ]);

@@ -70,6 +70,15 @@
  * @property {Record<string, Fault[] | undefined>} faults
  * @property {Record<string, number | undefined> | null} silent_seconds
  * @property {Margin} [margin]
+ * @property {Inventory} [inventory] An anonymous reader gets none.
+ */
+
+/**
+ * @typedef {object} Inventory
+ * @property {string | null} company
+ * @property {string | null} cluster
+ * @property {{ age_seconds: number | null } | null} backup The age is null before the first backup.
+ * @property {Record<string, { api_address: string | null, broker_address: string | null, turns_per_minute: number | null } | undefined>} nodes
  */
 
 /**

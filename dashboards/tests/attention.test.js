@@ -45,10 +45,10 @@ test("a healthy rollout is well, with its new seats and its new server", () => {
     Object.assign(fleet, { target_epoch: 5, free: ["eve"] });
     Object.assign(fleet.nodes[0], { config_epoch: 5, mcp: [server("starting")], waits: [wait("tools", ["ada"])] });
     fleet.nodes[1].posture = "wait";
-  }, ["Epoch 5 rolls out: 1 of 3 nodes.", "1 seat moves to a node."]);
+  }, ["A revision rolls out: 1 of 3 nodes.", "1 seat moves to a node."]);
   // The fleet's reading can be the first to have the new epoch.
-  assertWell(({ fleet }) => { fleet.target_epoch = 5; }, ["Epoch 5 rolls out: 0 of 3 nodes."]);
-  assertWell(({ fleet }) => { fleet.nodes[2] = node("n3", { started_at: ago(3), config_epoch: null, config_status: null }); }, ["Epoch 4 rolls out: 2 of 3 nodes."]);
+  assertWell(({ fleet }) => { fleet.target_epoch = 5; }, ["A revision rolls out: 0 of 3 nodes."]);
+  assertWell(({ fleet }) => { fleet.nodes[2] = node("n3", { started_at: ago(3), config_epoch: null, config_status: null }); }, ["A revision rolls out: 2 of 3 nodes."]);
 });
 
 test("a pause, a drain and a node that stopped in order are well", () => {
@@ -185,9 +185,9 @@ test("no margin is an item of its own unless a fault explains it", () => {
 test("a failed apply has its error, and the command that fits", () => {
   const fail = (nodes) => nodes.forEach((one) => Object.assign(one, { config_status: "error", config_error: "KEY is not set", posture: "isolated" }));
   const all = only(({ fleet }) => fail(fleet.nodes));
-  assert.deepEqual([all.title, all.details, all.commands[0]], ["The rollout of epoch 4 failed on every node", ["n1, n2 and n3: KEY is not set"], "crewlet config undo --wait"]);
+  assert.deepEqual([all.title, all.details, all.commands[0]], ["The rollout failed on every node", ["n1, n2 and n3: KEY is not set"], "crewlet config undo --wait"]);
   const one = only(({ fleet }) => fail(fleet.nodes.slice(2)));
-  assert.deepEqual([one.title, one.commands[0]], ["The rollout of epoch 4 failed on node n3", "crewlet explain n3"]);
+  assert.deepEqual([one.title, one.commands[0]], ["The rollout failed on node n3", "crewlet explain n3"]);
 });
 
 test("an apply lags after a minute, or by its posture", () => {
@@ -196,8 +196,8 @@ test("an apply lags after a minute, or by its posture", () => {
     Object.assign(fleet.nodes[1], { config_epoch: 3, posture });
   });
   assert.deepEqual(lagging(59, "wait"), []);
-  assert.deepEqual(lagging(61, "wait"), ["Node n2 has not applied epoch 4"]);
-  assert.deepEqual(lagging(5, "shed"), ["Node n2 has not applied epoch 4"]);
+  assert.deepEqual(lagging(61, "wait"), ["Node n2 has not applied the current revision"]);
+  assert.deepEqual(lagging(5, "shed"), ["Node n2 has not applied the current revision"]);
 });
 
 test("an unconfirmed change counts down", () => {

@@ -35,7 +35,29 @@ test("a healthy fleet is all well, with each node and its seats", async (t) => {
   await shows(page.locator("#summary"), "3 live nodes, 18 of 18 seats held");
   for (const { id } of nodes) await shows(page.locator(`tr[data-node=${id}] [data-name=Seats]`), /^6$/);
   await shows(page.locator("tr[data-node=n1] [data-name=Version]"), /^\d+\.\d+\.\d+$/);
+  await shows(page.locator("#name"), "Acme · fleet");
+  assert.match(await page.title(), /^. Acme · fleet: /);
+  for (const { id, url } of nodes) await shows(page.locator(`tr[data-node=${id}] [data-name=Address]`), `${new URL(url).host}\nbroker 127.0.0.1:`);
+  await shows(page.locator("tr[data-node=n1] [data-name=Config]"), /^current$/);
+  await shows(page.locator("#view-nodes .facts"), /Last backup\s+none/);
   await picture(page, "well");
+  for (const width of [1130, 740, 375]) {
+    await page.setViewportSize({ width, height: 800 });
+    await page.locator(width > 1120 ? "table:not(.folded)" : "table.folded").waitFor();
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= document.documentElement.clientWidth), `at ${width} px`);
+    await picture(page, `well-${width}`);
+  }
+});
+
+test("an epoch of 16 digits stays on one line inside its card", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#rollout" });
+  for (const width of [1400, 1000, 740, 320]) {
+    await page.setViewportSize({ width, height: 800 });
+    assert.ok(await page.locator(".epoch").evaluate((epoch) => {
+      epoch.textContent = "1798480000000000";
+      return epoch.getClientRects().length === 1 && epoch.offsetWidth <= epoch.parentElement.clientWidth;
+    }), `at ${width} px`);
+  }
 });
 
 test("a budget's meter moves with each turn", async (t) => {
@@ -56,8 +78,8 @@ test("a broken rollout shows its error and its diff, and undo by keyboard mends 
   const broken = { ...company(llm.url), _summary: "Use the new key" };
   broken.providers.main.api_keys = ["${KEY_THAT_IS_NOT_SET}"];
   broken.providers.main.timeout_seconds = 77;
-  const { epoch } = await nodes[1].apply(broken);
-  await shows(page.locator("#answer"), `The rollout of epoch ${epoch} failed`);
+  await nodes[1].apply(broken);
+  await shows(page.locator("#answer"), "The rollout failed");
   await shows(page.locator("#attention"), /KEY_THAT_IS_NOT_SET[^]*crewlet config undo/);
   await shows(page.locator("tr[data-node=n3]"), "KEY_THAT_IS_NOT_SET");
   await tabTo(page, 'nav a[href="#rollout"]');
@@ -95,6 +117,8 @@ test("markup in names, messages and errors stays text, and every view passes axe
   await shows(page.locator("#seat-title"), hostile("link"));
   await page.goto(`${nodes[0].url}/dashboard#nodes/n2`);
   await shows(page.locator("#view-nodes"), hostile("label"));
+  await shows(page.locator("#name"), hostile("name"));
+  await shows(page.locator("#view-nodes .facts"), /Turns completed\s+[1-9]/);
 
   const expected = { nodes: "n3", seats: /orders-1\s+paused/, budgets: "billing-1", rollout: hostile("summary"), changes: hostile("pause") };
   for (const name of VIEWS) {

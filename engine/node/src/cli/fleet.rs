@@ -31,7 +31,7 @@ pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
     Ok(Exit::Done)
 }
 
-fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin }: &FleetReport) -> String {
+fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, .. }: &FleetReport) -> String {
     let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "VERSION"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));

@@ -16,9 +16,11 @@ use engine::lease::LeaseView;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::inventory::Inventory;
 use super::margin::{self, Margin};
 use super::placement::unheld;
 use super::{Control, Shared, UnplaceableView};
+use crate::cluster::backup::last;
 use crate::cluster::monitor::nodes::silence;
 use crate::observe::faults::Faults;
 use crate::plane::{Nodes, node_of, nodes_of, on};
@@ -186,12 +188,19 @@ pub(crate) struct FleetReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub(crate) margin: Option<Margin>,
+    /// Names, addresses, throughput and the backup's age, for a caller with a token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) inventory: Option<Inventory>,
 }
 
 /// The fleet now. The `own` faults replace those in this node's presence, which a fault can keep from being written.
 pub(crate) async fn report(control: &Control, own: &Faults, with_margin: bool) -> Result<FleetReport, engine::Error> {
     let Shared { deps, options, .. } = &*control.0;
-    let (mut report, present) = Box::pin(read(control)).await?;
+    let backup = async { Ok(Box::pin(last::age(&deps.env, &deps.plane)).await) };
+    let ((mut report, present), backup) = tokio::try_join!(Box::pin(read(control)), backup)?;
+    let company = deps.runtime.current().map(|applied| applied.company.name.clone());
+    report.inventory = Some(Inventory::new(company, &present, backup));
     let faults = own.all();
     // A leader that is cut off answers for up to 20 s more, with leases that seem to have ended.
     if faults.iter().any(|fault| fault.kind == Kind::NoQuorum) {
@@ -352,7 +361,7 @@ async fn read(control: &Control) -> Result<(FleetReport, Nodes), engine::Error> 
         target_epoch: target.ok().flatten().map(|target| target.epoch),
         inbox_full: full.ok(),
     };
-    Ok((FleetReport { fleet, faults, missing_roles, silent_seconds, margin: None }, about))
+    Ok((FleetReport { fleet, faults, missing_roles, silent_seconds, margin: None, inventory: None }, about))
 }
 
 /// The name of a lease without its class.

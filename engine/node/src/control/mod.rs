@@ -15,6 +15,7 @@ mod explain;
 mod fetch;
 mod fleet;
 mod history;
+mod inventory;
 pub(crate) mod lost_key;
 mod margin;
 mod observe;

@@ -49,6 +49,9 @@ pub(super) async fn fleet(
 }
 
 pub(super) fn redact_fleet(reader: &Reader, report: &mut FleetReport) {
+    if !reader.has_token() {
+        report.inventory = None;
+    }
     for group in report.fleet.nodes.iter_mut().flat_map(|node| node.waits.iter_mut().flatten()) {
         reader.redact(&mut group.wait);
     }

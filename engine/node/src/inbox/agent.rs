@@ -46,6 +46,9 @@ impl Agent for Agents {
         let turn = unless(at_work, turn).await.expect("the mark never ends");
         let ended =
             turn.unwrap_or_else(|_| Err(Stop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
+        if ended.is_ok() {
+            self.activity.complete();
+        }
         if matches!(ended, Ok(_) | Err(Stop::Failed { .. } | Stop::Refused(_))) {
             self.brakes.clear(seat.handle()).await;
         }

@@ -1,12 +1,14 @@
 //! What the seats of this node do now: the turns that run, and the work that outlives its seat. Tests: in this file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::{Env, Instant};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 /// The activity of a node. Clones share it.
 #[derive(Clone)]
@@ -15,6 +17,8 @@ pub struct Activity {
     turns: watch::Sender<usize>,
     /// Since when seats were given up whose work still runs, by the fencing token and the handle.
     ending: Arc<Mutex<BTreeMap<(u64, String), Instant>>>,
+    /// The turns that were completed in each of the last 60 busy seconds, the newest first.
+    completed: Arc<Mutex<VecDeque<(Instant, u64)>>>,
 }
 
 /// Something that runs until this is dropped.
@@ -30,7 +34,7 @@ impl<F: FnMut()> Drop for Running<F> {
 impl Activity {
     /// A node that holds no seat yet.
     pub fn new(env: Env) -> Activity {
-        Activity { env, turns: watch::Sender::new(0), ending: Arc::default() }
+        Activity { env, turns: watch::Sender::new(0), ending: Arc::default(), completed: Arc::default() }
     }
 
     /// Counts a turn, until the result is dropped.
@@ -52,6 +56,22 @@ impl Activity {
     /// How many turns run.
     pub fn turns(&self) -> watch::Receiver<usize> {
         self.turns.subscribe()
+    }
+
+    /// Counts a turn that has an outcome.
+    pub(crate) fn complete(&self) {
+        let (mut seconds, now) = (self.completed.lock(), self.env.now());
+        match seconds.front_mut() {
+            Some((began, turns)) if now.since(*began) < Duration::from_secs(1) => *turns += 1,
+            _ => seconds.push_front((now, 1)),
+        }
+        seconds.truncate(60);
+    }
+
+    /// How many turns were completed in the last minute.
+    pub(crate) fn turns_per_minute(&self) -> u64 {
+        let (seconds, now) = (self.completed.lock(), self.env.now());
+        seconds.iter().filter(|(began, _)| now.since(*began) < MINUTE).map(|(_, turns)| turns).sum()
     }
 
     /// How long the oldest work goes on whose seat was given up.

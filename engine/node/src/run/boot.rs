@@ -46,6 +46,7 @@ pub(super) async fn boot(
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
     let (by, has_api, faults) = (env.now() + BOOT_WITHIN, settings.api.is_some(), api.faults());
+    let announced = presence::located(&settings);
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
     let brokers = broker.members(&node);
     let members = brokers.iter().cloned().collect();
@@ -85,7 +86,7 @@ pub(super) async fn boot(
     // A node without the setting logs the fleet's.
     let seat_ttl = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl()));
     tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
-    let announced = presence::announced(env, &about, &brokers, replicas);
+    let announced = presence::announced(announced, env, &about, &brokers, replicas);
     Ok(Booted { node, about, announced, has_api, by, deps, site, members, tasks, server, monitor })
 }
 

@@ -43,6 +43,7 @@ impl Hosting {
             (seats.status(), activity.turns(), api.waits(), about.max_concurrent as usize);
         (says.servers, says.status, says.turns) = (Some(servers.rows()), Some(status.clone()), Some(turns.clone()));
         (says.waits, says.waits_changed) = (Some(waits.clone()), Some(waits.changes()));
+        says.activity = Some(activity.clone());
         api.watch_seats(SeatHost { host: seats.clone(), beat: beat.clone(), activity: activity.clone() });
         let options = seats::Options {
             about: Node {

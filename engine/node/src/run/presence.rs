@@ -2,6 +2,7 @@
 //!
 //! Uses a lease of [`engine::Coordination`]. Every value is read from memory, so none is late. Tests: in this file.
 
+use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -17,8 +18,10 @@ use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use super::RETRY_MAX;
+use crate::config::{Broker, Settings};
 use crate::control::ServerView;
 use crate::mcp::{Rows, summary};
+use crate::observe::activity::Activity;
 use crate::observe::faults;
 use crate::observe::waits::Waits;
 use crate::seal::Keyring;
@@ -52,6 +55,8 @@ pub(crate) struct About {
     pub(crate) draining: Option<watch::Receiver<bool>>,
     /// How many turns run. `None` on a node without seats.
     pub(crate) turns: Option<watch::Receiver<usize>>,
+    /// Counts the completed turns. `None` on a node without seats.
+    pub(crate) activity: Option<Activity>,
     /// Why its seats wait, and the signal of their changes. `None` on a node without seats.
     pub(crate) waits: Option<Waits>,
     pub(crate) waits_changed: Option<watch::Receiver<()>>,
@@ -66,9 +71,41 @@ pub(crate) struct About {
     pub(crate) known: Presence,
 }
 
+/// A presence with the node's cluster and addresses.
+pub(super) fn located(Settings { node, broker, api, .. }: &Settings) -> Presence {
+    let (mut about, mut own) = (Presence::default(), None);
+    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
+    let machine = machine.as_deref().map(str::trim);
+    if let Broker::Embedded(settings) = broker
+        && let Some(cluster) = &settings.cluster
+    {
+        let listed = cluster.peers.get(node);
+        own = listed.and_then(|listed| listed.rsplit_once(':')).map(|(host, _)| host);
+        let listens = || address(&cluster.listen.ip().to_string(), cluster.listen.port(), machine);
+        (about.cluster, about.broker_address) =
+            (Some(cluster.name.clone()), Some(listed.cloned().unwrap_or_else(listens)));
+    }
+    about.api_address = api.as_ref().map(|api| address(&api.host, api.port, own.or(machine)));
+    about
+}
+
+/// The address of a listener. `0.0.0.0` tells no node from another, so the node's `own` host replaces it.
+fn address(host: &str, port: u16, own: Option<&str>) -> String {
+    match (host.parse::<IpAddr>(), own) {
+        (Ok(ip), Some(own)) if ip.is_unspecified() => format!("{own}:{port}"),
+        (Ok(IpAddr::V6(_)), _) => format!("[{host}]:{port}"),
+        _ => format!("{host}:{port}"),
+    }
+}
+
 /// What a node that starts now says about itself for as long as it runs.
-pub(super) fn announced(env: &Env, file: &node_file::Node, brokers: &[String], replicas: Option<u8>) -> Presence {
-    let mut about = Presence::default();
+pub(super) fn announced(
+    mut about: Presence,
+    env: &Env,
+    file: &node_file::Node,
+    brokers: &[String],
+    replicas: Option<u8>,
+) -> Presence {
     (about.roles, about.labels) = (Some(file.roles.clone()), Some(file.labels.clone()));
     (about.max_concurrent, about.started_at) = (Some(file.max_concurrent), Some(env.wall()));
     (about.version, about.binds) = (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(true));
@@ -90,6 +127,7 @@ impl About {
         about.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
         about.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());
         about.turns = self.turns.as_mut().map(|turns| *turns.borrow_and_update());
+        about.turns_per_minute = self.activity.as_ref().map(Activity::turns_per_minute);
         if let Some((waits, changed)) = self.waits.as_ref().zip(self.waits_changed.as_mut()) {
             changed.mark_unchanged();
             about.waits = Some(waits.groups());
@@ -119,7 +157,10 @@ impl About {
     async fn changed(&mut self, env: &Env) {
         let turns = async {
             env.sleep(COUNT_EVERY).await;
-            change(&mut self.turns).await;
+            // A rate falls without a signal.
+            if matches!(self.known.turns_per_minute, None | Some(0)) {
+                change(&mut self.turns).await;
+            }
         };
         let waits = async {
             if let Some(at) = self.waits_at {
@@ -232,6 +273,28 @@ mod tests {
     use engine::tasks;
 
     use super::*;
+
+    #[test]
+    fn address_of_a_wildcard_listener_names_the_host() {
+        let shown = ["0.0.0.0", "::", "::1", "127.0.0.1", "api.example"].map(|host| address(host, 80, Some("own")));
+        assert_eq!(shown, ["own:80", "own:80", "[::1]:80", "127.0.0.1:80", "api.example:80"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rate_of_turns_falls_to_zero_and_then_wakes_nothing() {
+        let env = Env::seeded(1);
+        let activity = Activity::new(env.clone());
+        let mut about = About { activity: Some(activity.clone()), ..About::default() };
+        for _ in 0..200 {
+            env.sleep(Duration::from_millis(500)).await;
+            activity.complete();
+        }
+        let mut rates = vec![about.now().turns_per_minute];
+        while rates.len() < 9 && env.within(env.now() + 9 * COUNT_EVERY, about.changed(&env)).await.is_ok() {
+            rates.push(about.now().turns_per_minute);
+        }
+        assert_eq!(rates, [120, 90, 60, 30, 0].map(Some));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn presence_that_is_lost_is_announced_again_and_released_at_the_end() {

@@ -48,6 +48,10 @@ async fn views_are_the_replies_of_their_routes_and_unchanged_ones_are_left_out()
     let mut late = Stream::open(&node, "views=fleet&seat=bob").await;
     let views = late.views(&["fleet", "seat"], |_| true).await;
     assert_eq!(views["fleet"]["value"]["margin"], json!({"members": 1, "may_fail": 0, "reasons": []}));
+    let inventory = &views["fleet"]["value"]["inventory"];
+    assert_eq!(inventory["company"], get(&node, "/config").await["name"]);
+    assert_eq!(inventory["backup"], json!({"age_seconds": null}));
+    assert_eq!(inventory["nodes"]["n1"]["api_address"].as_str(), node.url.strip_prefix("http://"));
     let (status, mut refusal) = node.get("/query/seats/bob/placement").await.unwrap();
     refusal["status"] = status.into();
     assert_eq!((status, &views["seat"]["error"]), (404, &refusal));
@@ -75,6 +79,7 @@ async fn views_hide_from_an_anonymous_reader_what_their_routes_hide() {
         let views = Stream::of(&node, request).await.views(&NAMES, |_| true).await;
         assert!(!views.to_string().contains("hush") && !views.to_string().contains("ping"), "{views}");
         assert!(views["fleet"]["value"].to_string().contains("shown only with a token"), "{views}");
+        assert!(views["fleet"]["value"]["inventory"].is_null(), "{views}");
         for name in NAMES {
             let view = &views[name];
             if ["rollout", "dead_letters", "seat_log"].contains(&name) {

@@ -1,0 +1,53 @@
+/* The fleet's name, versions, throughput and backup as text. Tests: tests/inventory.test.js. */
+
+import { entry, liveNodes } from "./node-state.js";
+import { UNKNOWN, byName, count, groups, plural, span } from "./words.js";
+
+/** @import { Fleet } from "./types.js" */
+
+/**
+ * The company and the cluster. Empty if neither is known.
+ * @param {Fleet | null} fleet
+ */
+export const fleetName = (fleet) => [fleet?.inventory?.company, fleet?.inventory?.cluster].filter(Boolean).join(" · ");
+
+/**
+ * @param {Fleet} fleet
+ * @param {string} id
+ */
+export const inventoryOf = (fleet, id) => entry(fleet.inventory?.nodes ?? null, id);
+
+/** @typedef {[string | null, string | null]} Fact A figure, which is null if unknown, and its note. */
+
+/**
+ * @param {Fleet} fleet
+ * @returns {Fact}
+ */
+export function versions(fleet) {
+  const all = [...groups(liveNodes(fleet), ({ version }) => version ?? UNKNOWN)].sort(([a], [b]) => byName(a, b));
+  if (all.length > 1) return ["mixed", all.map(([version, nodes]) => `${version} on ${count(nodes.length)}`).join(", ")];
+  const only = all[0]?.[0] ?? UNKNOWN;
+  return only === UNKNOWN ? [null, null] : [only, "on every live node"];
+}
+
+/**
+ * A node of an earlier release reports no rate, so the sum is then a lower bound.
+ * @param {Fleet} fleet
+ * @returns {Fact}
+ */
+export function throughput(fleet) {
+  const workers = liveNodes(fleet).filter(({ roles }) => roles?.includes("seats") ?? true);
+  const rates = workers.flatMap(({ id }) => inventoryOf(fleet, id)?.turns_per_minute ?? []), sum = count(rates.reduce((a, b) => a + b, 0));
+  if (rates.length === workers.length) return [sum, "in the last minute"];
+  return rates.length === 0 ? [null, null] : [`≥ ${sum}`, `in the last minute; unknown on ${plural(workers.length - rates.length, "node")}`];
+}
+
+/**
+ * @param {Fleet} fleet
+ * @returns {Fact}
+ */
+export function lastBackup({ inventory }) {
+  const seconds = inventory?.backup?.age_seconds;
+  if (seconds === undefined) return [null, null];
+  return seconds === null ? ["none", "no backup is recorded"] : [`${span(seconds * 1000)} ago`, null];
+}

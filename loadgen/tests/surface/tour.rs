@@ -20,11 +20,12 @@ use crate::described::Strict;
 use crate::node::Node;
 use crate::{Facts, schema};
 
-const EVENTS: [&str; 8] = [
+const EVENTS: [&str; 9] = [
     "config_reloaded",
     "config_revision_applied",
     "config_revision_confirmed",
     "config_revision_undone",
+    "operator_action",
     "secret_revealed",
     "secret_unset",
     "turn_ended",

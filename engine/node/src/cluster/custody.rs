@@ -12,9 +12,10 @@ mod reader;
 #[cfg(test)]
 mod tests;
 
-use coordproto::events::{Question, Reply};
+use coordproto::events::{Event as Wire, Question, Reply};
 use engine::env::Env;
 use engine::tasks::{self, Task};
+use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use self::keeper::Keeper;
@@ -23,6 +24,7 @@ pub(crate) use self::peers::{from_wire, to_wire};
 use self::publisher::Publisher;
 pub(crate) use self::reader::{Listing, ReadError};
 use crate::local::Local;
+use crate::local::payload::Payload;
 use crate::observe::faults::Faults;
 use crate::plane::Plane;
 use crate::seal::Keyring;
@@ -44,6 +46,28 @@ pub(crate) struct Events {
     pub(crate) plane: Plane,
     pub(crate) local: Local,
     pub(crate) keyring: Keyring,
+}
+
+impl Events {
+    /// Records an event here, and sends it to the other nodes.
+    pub(crate) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
+        let (env, payload) = (&self.env, Value::from(payload));
+        let (id, timestamp) = (format!("evt-{:016x}", env.random()), env.wall());
+        let (kind, source) = (kind.to_owned(), self.node.clone());
+        let wire = Wire::new(id, kind, source, timestamp, failed, summary, payload);
+        let encoded = serde_json::to_vec(&wire).expect("it has a JSON form");
+        self.store(wire).await;
+        if let Err(unknown) = self.plane.broadcast().send(EVENTS, encoded.into()).await {
+            tracing::warn!(%unknown, "event_not_sent");
+        }
+    }
+
+    pub(crate) async fn store(&self, wire: Wire) {
+        let event = from_wire(wire);
+        if let Err(error) = self.local.record_event(&event).await {
+            tracing::warn!(%error, kind = event.row.kind, "event_not_stored");
+        }
+    }
 }
 
 /// The running service. Dropping it ends it.

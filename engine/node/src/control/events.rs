@@ -8,19 +8,18 @@ use std::time::Duration;
 use coordproto::events::Event as Wire;
 use coordproto::record::status::{ApplyStatus, StatusRecord, cut};
 use jiff::SignedDuration;
-use serde_json::Value;
 
 use super::stage::Stage;
 use super::{Dependencies, Shared, reload, secrets, trial};
-use crate::cluster::custody::{CatchUp, EVENTS, Events, from_wire};
+use crate::cluster::custody::{CatchUp, EVENTS, Events};
 use crate::local::payload::{Payload, RevisionApplied};
-use crate::local::{TRIGGER_SKIPPED, TURN_ENDED};
+use crate::local::{OPERATOR_ACTION, TRIGGER_SKIPPED, TURN_ENDED};
 
 /// The event after each apply.
 const APPLIED: &str = "config_revision_applied";
 
 /// The types of the events that this build records.
-pub(crate) const EVENT_TYPES: [&str; 8] = [
+pub(crate) const EVENT_TYPES: [&str; 9] = [
     APPLIED,
     trial::CONFIRMED,
     trial::UNDONE,
@@ -29,6 +28,7 @@ pub(crate) const EVENT_TYPES: [&str; 8] = [
     secrets::UNSET,
     TURN_ENDED,
     TRIGGER_SKIPPED,
+    OPERATOR_ACTION,
 ];
 
 /// How long a node keeps events and scheduled runs.
@@ -69,28 +69,21 @@ impl Shared {
 
     /// Records an event here, and sends it to the other nodes.
     pub(super) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
-        let (env, payload) = (&self.deps.env, Value::from(payload));
-        let (id, timestamp) = (format!("evt-{:016x}", env.random()), env.wall());
-        let (kind, source) = (kind.to_owned(), self.options.node.clone());
-        let wire = Wire::new(id, kind, source, timestamp, failed, summary, payload);
-        let encoded = serde_json::to_vec(&wire).expect("it has a JSON form");
-        self.store(wire).await;
-        if let Err(unknown) = self.deps.plane.broadcast().send(EVENTS, encoded.into()).await {
-            tracing::warn!(%unknown, "event_not_sent");
-        }
+        self.deps.events(&self.options.node).record(kind, failed, summary, payload).await;
     }
 
     /// Records the events of all nodes, those that this node missed included.
     pub(super) async fn record_events(&self) {
         // It listens first, so that no event falls between the two.
         let mut events = self.topic(EVENTS).listener().await;
-        let catch_up = CatchUp::new(self.deps.events(&self.options.node));
+        let log = self.deps.events(&self.options.node);
+        let catch_up = CatchUp::new(log.clone());
         let record = async {
             while let Some(message) = events.next().await {
                 match serde_json::from_slice::<Wire>(&message.payload) {
                     Ok(wire) if wire.source != self.options.node => {
                         catch_up.note_peer();
-                        self.store(wire).await;
+                        log.store(wire).await;
                     }
                     Ok(_) => {}
                     Err(error) => tracing::debug!(%error, "event_of_another_build"),
@@ -109,13 +102,6 @@ impl Shared {
                 Err(error) => tracing::warn!(%error, "events_not_swept"),
             }
             env.sleep(SWEEP_EVERY).await;
-        }
-    }
-
-    async fn store(&self, wire: Wire) {
-        let event = from_wire(wire);
-        if let Err(error) = self.deps.local.record_event(&event).await {
-            tracing::warn!(%error, kind = event.row.kind, "event_not_stored");
         }
     }
 }

@@ -155,6 +155,11 @@ pub(super) async fn identify(State(api): State<Api>, mut request: Request, next:
     next.run(request).await
 }
 
+/// The id of the token that [`identify`] accepted.
+pub(super) fn token_id(request: &Request) -> Option<&str> {
+    request.extensions().get::<Bearer>().map(|bearer| &*bearer.id)
+}
+
 fn refuse(error: &'static str) -> Response {
     let mut response = ApiError::new(StatusCode::UNAUTHORIZED, error)
         .hint("send `Authorization: Bearer` with a token of `api.auth.tokens`")

@@ -45,7 +45,7 @@ impl From<EventRow> for Row {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Filter {
-    /// Only events of this type.
+    /// Only events of this type. The audit events, `operator_action`, are listed only by their type.
     #[serde(rename = "type")]
     kind: Option<String>,
     /// Only events of this node.
@@ -83,11 +83,12 @@ impl From<ReadError> for ApiError {
     responses((status = 200, body = Rows), (status = 404, body = ApiError))
 )]
 pub(super) async fn events(
-    _reader: Reader,
+    reader: Reader,
     Plane(control): Plane,
     Query(filter): Query<Filter>,
 ) -> Result<(Warnings, Json<Rows>), ApiError> {
     let Filter { kind, source, limit, before } = filter;
+    super::audit::admit(&reader, kind.as_deref())?;
     let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
     let log = control.deps().events(control.node());
@@ -133,11 +134,12 @@ pub(crate) struct Event {
     responses((status = 200, body = Event), (status = 404, body = ApiError))
 )]
 pub(super) async fn event(
-    _reader: Reader,
+    reader: Reader,
     Plane(control): Plane,
     Path(id): Path<String>,
 ) -> Result<Json<Event>, ApiError> {
     let event = Box::pin(control.deps().events(control.node()).get(&id)).await?;
     let event = event.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "no_such_event"))?;
+    super::audit::admit(&reader, Some(&event.row.kind))?;
     Ok(Json(Event { row: event.row.into(), payload: event.payload }))
 }

@@ -3,6 +3,7 @@
 //! The server listens before the node is connected, so that `/health` answers while a node waits for its broker. Uses
 //! [`crate::control`]. Tests: `engine/node/tests/http/main.rs`.
 
+mod audit;
 pub mod auth;
 mod backup;
 mod charges;
@@ -359,6 +360,7 @@ impl Api {
             .layer(from_fn_with_state(self.clone(), trust::guard))
             .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn(doubt::name_doubt))
+            .layer(from_fn_with_state(audit::Audit::new(self), audit::record))
             .layer(from_fn_with_state(self.clone(), auth::identify))
             .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
             .layer(map_response(limits::name_time))

@@ -144,6 +144,7 @@ pub(super) async fn stream(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let names = selection.names()?;
+    super::audit::admit(&reader, selection.kind.as_deref())?;
     let busy = |what: String| {
         let why = format!("the node has reached its limit of {what} at once");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "busy").detail(why).hint("try again in a moment")

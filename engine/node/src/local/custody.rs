@@ -129,7 +129,7 @@ impl Local {
         let limit = limit.min(EventQuery::LIMIT_MAX);
         self.read(move |db| {
             let mut given: Vec<(&str, &dyn ToSql)> = vec![(":limit", &limit)];
-            let mut filters = String::new();
+            let mut filters = super::events::audit_filter(kind.as_deref());
             for (name, value, sql) in [
                 (":kind", &kind, " AND kind = :kind"),
                 (":source", &source, " AND source = :source"),

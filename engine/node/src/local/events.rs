@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use rusqlite::{OptionalExtension, Row, ToSql, Transaction};
 use serde_json::Value;
 
-use super::records::{SKIPS_MAX, TRIGGER_SKIPPED};
+use super::records::{OPERATOR_ACTION, SKIPS_MAX, TRIGGER_SKIPPED};
 use super::{
     Event, EventQuery, EventRow, Fault, LOCAL_TYPES, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos,
     unreadable,
@@ -43,7 +43,7 @@ impl Local {
         let EventQuery { kind, source, before, without_turns, limit } = query.clone();
         self.read(move |db| {
             let (mut given, limit) = (Vec::<(&str, &dyn ToSql)>::new(), limit.min(EventQuery::LIMIT_MAX));
-            let mut filters = String::new();
+            let mut filters = audit_filter(kind.as_deref());
             for (name, value, sql) in [
                 (":kind", &kind, " AND kind = :kind"),
                 (":source", &source, " AND source = :source"),
@@ -115,6 +115,11 @@ impl Local {
         }
         Ok(swept)
     }
+}
+
+/// The condition that keeps audit events out of a listing without a type.
+pub(super) fn audit_filter(kind: Option<&str>) -> String {
+    if kind.is_some() { String::new() } else { format!(" AND kind <> '{OPERATOR_ACTION}'") }
 }
 
 /// Adds an event to the log. Returns whether it is new.

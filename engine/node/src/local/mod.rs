@@ -34,6 +34,7 @@ use rusqlite::Transaction;
 use tokio::sync::{Notify, oneshot, watch};
 
 pub use fault::{Fault, LocalError};
+pub(crate) use records::OPERATOR_ACTION;
 pub use records::{
     Active, BootstrapSecret, Event, EventQuery, EventRow, Revision, RevisionRow, ScheduledRun, TURN_ENDED, TURNS_MAX,
 };

@@ -21,6 +21,7 @@ pub(crate) enum Payload {
     Undone(RevisionUndone),
     Kept(RevisionKept),
     Secret(SecretUsed),
+    Action(OperatorAction),
 }
 
 impl From<Payload> for Value {
@@ -115,4 +116,20 @@ pub(crate) struct SecretUsed {
     /// The secret, or the revision that was exported without masks.
     pub(crate) name: String,
     pub(crate) by: String,
+}
+
+/// The payload of `operator_action`.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct OperatorAction {
+    /// The id of the token.
+    pub(crate) by: String,
+    pub(crate) method: String,
+    /// The route, such as `/seats/{handle}/pause`.
+    pub(crate) route: String,
+    /// The path as it was sent, without the query and without the key of a conversation.
+    pub(crate) path: String,
+    /// The status of the reply. Without it, the request ended early, and its result is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(crate) status: Option<u16>,
 }

@@ -108,13 +108,16 @@ pub(super) const SKIPS_MAX: u32 = 10_000;
 /// The types of the events that one node keeps. Every data node records the others.
 pub(crate) const LOCAL_TYPES: &[&str] = &[TURN_ENDED, TRIGGER_SKIPPED];
 
+/// The type of an audit event. A listing without a type leaves it out, because clients take the newest event for an apply's.
+pub(crate) const OPERATOR_ACTION: &str = "operator_action";
+
 /// How many turns a node remembers, and up to 100 more. A busy node would otherwise fill its disk.
 pub const TURNS_MAX: u32 = 10_000;
 
 /// Selects events. An absent field selects all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EventQuery {
-    /// Only events of this type.
+    /// Only events of this type. The audit events, `operator_action`, are listed only by their type.
     pub kind: Option<String>,
     /// Only events from this node.
     pub source: Option<String>,

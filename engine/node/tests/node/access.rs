@@ -1,6 +1,7 @@
 //! Who reaches the API, and how: HTTPS, scopes, proxies, and commands that find no node.
 #![cfg(target_os = "linux")]
 
+mod audit;
 mod https;
 mod proxy;
 mod scopes;

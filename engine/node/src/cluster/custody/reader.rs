@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::old::Newest;
 use super::peers::{Peer, wrong_reply};
 use super::{CUSTODY, Events, ROLE, from_wire, to_wire};
-use crate::local::{Completeness, Event, EventQuery, EventRow, LocalError, newest};
+use crate::local::{Completeness, Event, EventQuery, EventRow, LocalError, OPERATOR_ACTION, newest};
 
 /// How long a peer may take for a listing.
 const LIST_WITHIN: Duration = Duration::from_secs(5);
@@ -83,7 +83,7 @@ impl Events {
         }
         // A node of release 0.1.0 selects nothing.
         rows.extend(events.into_iter().map(|event| event.row).filter(|row| {
-            kind.as_ref().is_none_or(|kind| *kind == row.kind)
+            kind.as_ref().map_or(row.kind != OPERATOR_ACTION, |kind| *kind == row.kind)
                 && source.as_ref().is_none_or(|source| *source == row.source)
                 && before.as_ref().is_none_or(|(at, id)| (row.timestamp, &row.id) < (*at, id))
         }));

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::message::{Empty, Frame, Message, Why};
 use crate::http::{Api, Plane};
-use crate::local::{Cursor, EventRow, Gap, Page};
+use crate::local::{Cursor, EventRow, Gap, OPERATOR_ACTION, Page};
 
 /// The wait after a new event, so that a busy node reads its log for a client at most ten times a second.
 const GATHER: Duration = Duration::from_millis(100);
@@ -101,8 +101,13 @@ impl Follower {
         if self.owes_cursor {
             frame.extend(Message::Cursor(Empty {}).frame(Some(start)));
         }
-        let (mut told, mut reached) = (start, start);
+        let (mut told, mut reached, mut read) = (start, start, start);
         for (after, row) in events {
+            read = after;
+            // Only a client that asks for audit events gets a message for one.
+            if row.kind == OPERATOR_ACTION && self.filter.kind.as_deref() != Some(OPERATOR_ACTION) {
+                continue;
+            }
             reached = after;
             if self.filter.admits(&row) {
                 frame.extend(Message::Event(row.into()).frame(Some(after)));
@@ -113,7 +118,7 @@ impl Follower {
         if told != reached {
             frame.extend(Message::Cursor(Empty {}).frame(Some(reached)));
         }
-        (self.cursor, self.owes_cursor) = (Some(reached), false);
+        (self.cursor, self.owes_cursor) = (Some(read), false);
         frame
     }
 }

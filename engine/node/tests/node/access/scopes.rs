@@ -107,7 +107,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
 /// Each token is its own id, and names its scopes. `all` has no list.
 const TOKENS: [&str; 6] = ["read", "send", "read+send", "coordinate", "operate", "all"];
 
-fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
+pub(super) fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
     let token = |name: &str| match name {
         "all" => json!({"id": name, "token": name}),
         _ => json!({"id": name, "token": name, "scopes": name.split('+').collect::<Vec<_>>()}),
@@ -118,7 +118,7 @@ fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
 }
 
 /// The status and the body. Each parameter of the path names something that does not exist.
-async fn ask(node: &Node, route: &str, token: Option<&str>) -> (u16, String) {
+pub(super) async fn ask(node: &Node, route: &str, token: Option<&str>) -> (u16, String) {
     let (method, path) = route.split_once(' ').unwrap();
     let url = format!("{}{}", node.url, path.replace(['{', '}'], ""));
     let request = node.http.request(Method::from_bytes(method.as_bytes()).unwrap(), url).timeout(kit::SOON);

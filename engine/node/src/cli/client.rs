@@ -254,6 +254,7 @@ impl Client {
         match answered.await {
             Ok((status, answer)) if status.is_success() => Ok(Some(answer)),
             Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT, _)) | Err(_) if may_wait => Ok(None),
+            Ok((StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT, _)) if may_wait => Ok(None),
             Ok((status, answer)) => Err(refused(status, &String::from_utf8_lossy(&answer))),
             Err(error) => Err(self.unreachable(&error)),
         }
@@ -396,9 +397,23 @@ pub(crate) fn usage(what: &str) -> Exit {
     Exit::Usage
 }
 
+/// A refusal that no node wrote.
+fn foreign(status: StatusCode) -> ApiError {
+    let hint = match status {
+        StatusCode::PAYLOAD_TOO_LARGE => "Let the proxy accept bodies of 4 MiB. In nginx: `client_max_body_size 4m`.",
+        StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
+            "The proxy has no reply from a node. A change may still have been made."
+        }
+        _ => "Check the address in --api or CREWLET_API, and the proxy's rules.",
+    };
+    ApiError::new(status, "not a crewlet node")
+        .detail(format!("a proxy or another server answered {status}"))
+        .hint(hint)
+}
+
 /// Prints the node's refusal: the text, what to do, and every problem.
 fn refused(status: StatusCode, text: &str) -> Exit {
-    let answer: ApiError = serde_json::from_str(text).unwrap_or_else(|_| ApiError::new(status, "not a crewlet node"));
+    let answer: ApiError = serde_json::from_str(text).unwrap_or_else(|_| foreign(status));
     let code = &*answer.error;
     // The detail of a document's refusal repeats its problems.
     let has_rules = code == "invalid_company" && !answer.problems.is_empty();

@@ -21,6 +21,9 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 /// The most records in one request of a restore. A broker may sync its disk for each, and the request has 30 s.
 const PAGE_RECORDS: u64 = 512;
 
+/// Half of what nginx accepts in a request by default. A larger record travels alone.
+const PAGE_BYTES: usize = 512 << 10;
+
 fn path_of(dir: &Path, part: &str) -> PathBuf {
     dir.join(format!("{part}.records"))
 }
@@ -141,7 +144,7 @@ impl Reader {
             && let Some(head) = self.head()?
         {
             let (start, size) = (page.len(), frame::size(head).map_err(|why| self.damaged(why))?);
-            if start + size > frame::BYTES_MAX {
+            if start > 0 && start + size > PAGE_BYTES {
                 self.next = Some(head);
                 break;
             }

@@ -260,7 +260,7 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
     if verb == Verb::Import && args.stopped.is_named() {
         match args.stopped.find().await? {
             Found::Stopped(node) if can_wait => {
-                return args.stopped.import(*node, output, &document, &summary, allowed).await;
+                return args.stopped.import(*node, output, &document, (&summary, args.allow_removal), allowed).await;
             }
             Found::Stopped(node) => {
                 node.0.local.close().await;
@@ -276,7 +276,13 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
     } else if can_wait && client.is_stopped_here().await {
         return args
             .stopped
-            .import(args.stopped.open(client.address()).await?, output, &document, &summary, allowed)
+            .import(
+                args.stopped.open(client.address()).await?,
+                output,
+                &document,
+                (&summary, args.allow_removal),
+                allowed,
+            )
             .await;
     } else {
         args.stopped.warn_of_no_effect();

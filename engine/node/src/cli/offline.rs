@@ -107,13 +107,17 @@ impl Stopped {
         (node, path): Opened,
         output: Output,
         document: &Document,
-        summary: &str,
+        (summary, allow_removal): (&str, bool),
         allowed: impl Fn(&Plan) -> CommandResult<()>,
     ) -> CommandResult<Exit> {
         let refused = |error| refused(document, error);
         let Preview { plan, warnings, .. } = node.preview(document.value()).await.map_err(refused)?;
         allowed(&plan)?;
-        let imported = node.import(document.value().clone(), summary, login()).await.map_err(refused)?;
+        let imported = match allow_removal {
+            true => node.import(document.value().clone(), summary, login()).await,
+            false => node.import_guarded(document.value().clone(), summary, login()).await,
+        };
+        let imported = imported.map_err(refused)?;
         node.local.close().await;
         for warning in warnings.iter().filter(|_| output == Output::Text) {
             tell!("warning: {warning}");
@@ -125,6 +129,11 @@ impl Stopped {
         });
         if imported.is_some() {
             next(self.node_file.as_deref(), "activates it");
+            if !allow_removal {
+                tell!(
+                    "  If that removes too many of the fleet's seats, the node logs `local_revision_refused` instead."
+                );
+            }
         }
         Ok(Exit::Done)
     }

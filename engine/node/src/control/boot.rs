@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
+use coordproto::company::{Company, plan};
 use coordproto::record::config::Proposal;
 use coordproto::record::secret::{Sealed, Secret};
 use engine::backoff::Backoff;
@@ -15,10 +16,10 @@ use serde_json::Value;
 
 use super::activate::{ActivateError, Author, AuthorKind, Change, Expect};
 use super::apply::is_about_the_record;
-use super::document::{self, Format, TextError};
+use super::document::{self, Content, Format, TextError};
 use super::secrets::purpose;
 use super::{SecretError, Shared, fetch};
-use crate::local::{Active, BootstrapSecret};
+use crate::local::{Active, BootstrapSecret, Revision};
 use crate::plane::on;
 
 /// The longest wait between two reads of a store that is away.
@@ -121,6 +122,13 @@ impl Shared {
             return Ok(target);
         }
         let Ok(Some(stored)) = self.deps.local.revision(&own.revision).await else { return Ok(target) };
+        if let Some(fleet) = &target
+            && self.is_unchecked_import(&own, &stored, fleet).await
+            && let Some(why) = self.refusal_of_removal(&stored, fleet).await?
+        {
+            tracing::error!(own = own.revision, fleet = fleet.revision, why, "local_revision_refused");
+            return self.pointer().await;
+        }
         let proposal = Proposal {
             expect: target.as_ref().map(|target| target.revision.clone()),
             expect_absent: target.is_none(),
@@ -139,6 +147,44 @@ impl Shared {
             Err(error) => tracing::info!(%error, own = own.revision, "local_revision_superseded"),
         }
         self.pointer().await
+    }
+
+    /// Whether this is an offline import without consent, which no command has compared with the fleet's revision.
+    async fn is_unchecked_import(&self, own: &Active, stored: &Revision, fleet: &Target) -> bool {
+        let local = &self.deps.local;
+        let is_import = own.epoch.is_none() && stored.source == "import";
+        if !is_import || local.removal_allowed().await.is_ok_and(|allowed| allowed.as_ref() == Some(own)) {
+            return false;
+        }
+        // The command compared each import with its parent.
+        let mut parent = stored.parent.clone();
+        while let Some(id) = parent {
+            if id == fleet.revision {
+                return false;
+            }
+            let earlier = local.revision(&id).await.ok().flatten();
+            parent = earlier
+                .filter(|it| it.source == "import" && it.created_at > fleet.activated_at)
+                .and_then(|it| it.parent);
+        }
+        true
+    }
+
+    /// Why a revision needs the operator's consent to replace the fleet's.
+    async fn refusal_of_removal(&self, stored: &Revision, fleet: &Target) -> Result<Option<String>, Unknown> {
+        let before = match self.content(fleet).await {
+            Ok((_, content)) => content.ok(),
+            Err(ActivateError::Unknown(unknown)) if !is_about_the_record(&unknown.cause) => return Err(unknown),
+            Err(error) => return Ok(Some(error.to_string())),
+        };
+        let company = |content: Option<Content>| Company::adopt(&content?.document().ok()?).ok();
+        let next = Content::open(&self.deps.keyring, &stored.body).ok();
+        let Some((before, next)) = company(before).zip(company(next)) else {
+            return Ok(Some("this node cannot read both revisions, so the removed seats are unknown".to_owned()));
+        };
+        let plan = plan(Some(&before), &next);
+        let (removed, all) = (plan.seats_removed.len(), plan.seats_before);
+        Ok(plan.needs_consent().then(|| format!("it removes {removed} of the fleet's {all} seats")))
     }
 
     /// Activates the company file where nothing is active, or where the operator asked to import it.

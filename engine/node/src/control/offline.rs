@@ -49,6 +49,18 @@ impl Offline {
     /// As [`Offline::plan`].
     pub async fn import(
         &self,
+        document: Value,
+        summary: &str,
+        author: Author,
+    ) -> Result<Option<String>, ActivateError> {
+        let imported = self.import_guarded(document, summary, author).await?;
+        self.local.allow_removal().await?;
+        Ok(imported)
+    }
+
+    /// As [`Offline::import`], but the node's start refuses a revision that removes too many of the fleet's seats.
+    pub(crate) async fn import_guarded(
+        &self,
         mut document: Value,
         summary: &str,
         author: Author,

@@ -128,6 +128,20 @@ impl Local {
         .await
     }
 
+    /// The offline import that may remove any number of seats.
+    pub(crate) async fn removal_allowed(&self) -> Result<Option<Active>, LocalError> {
+        self.read(|db| claim(db, "removal_allowed")).await
+    }
+
+    /// Lets the active revision remove any number of seats, if the fleet does not have it yet.
+    pub(crate) async fn allow_removal(&self) -> Result<(), LocalError> {
+        self.write(|db| match claim(db, "active")? {
+            Some(active) if active.epoch.is_none() => set_claim(db, "removal_allowed", &active),
+            Some(_) | None => Ok(()),
+        })
+        .await
+    }
+
     /// The revision that this node applied last. It starts with this one when the active revision cannot be built.
     ///
     /// # Errors

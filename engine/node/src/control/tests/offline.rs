@@ -66,3 +66,33 @@ async fn import_is_later_than_an_activation_by_a_faster_clock() {
     let node = fleet.node("n1").await;
     fleet.until("the import is active", Duration::from_secs(20), || node.serves().as_deref() == Some("two")).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn import_that_removes_seats_unknown_to_its_node_needs_consent() {
+    let with_seats = |name: &str, seats: usize| {
+        let roles: serde_json::Map<_, _> = (0..seats).map(|seat| (format!("s{seat}"), json!({}))).collect();
+        json!({"name": name, "roles": roles})
+    };
+    for (seats, consents, served) in [(1, false, "grown"), (1, true, "old"), (20, false, "old")] {
+        let fleet = Fleet::new();
+        let (node, other) = (fleet.node("n1").await, fleet.node("n2").await);
+        fleet.converged(&[&node, &other], node.apply("one").await.epoch).await;
+        node.end().await;
+        let mut grow = change("grown");
+        grow.document = with_seats("grown", 21);
+        other.control.activate(grow).await.unwrap();
+        fleet.env.sleep(Duration::from_secs(2)).await;
+
+        let local = Local::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+        let offline = Offline { env: fleet.env.clone(), local, keyring: Keyring::default() };
+        let author = Author { name: "grace".into(), kind: AuthorKind::Operator };
+        offline.import_guarded(with_seats("old", seats), "", author.clone()).await.unwrap();
+        if consents {
+            assert_eq!(offline.import(with_seats("old", seats), "", author).await.unwrap(), None);
+        }
+        offline.local.close().await;
+        let node = fleet.node("n1").await;
+        let is_served = || [&node, &other].iter().all(|node| node.serves().as_deref() == Some(served));
+        fleet.until(served, Duration::from_secs(20), is_served).await;
+    }
+}

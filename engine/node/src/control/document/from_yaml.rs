@@ -31,6 +31,9 @@ pub(super) fn build(text: &str) -> Result<Builder, Flaw> {
                     None => builder.scalar(at, value, style)?,
                     Some(tag) => tagged(&mut builder, &span, &tag, value)?,
                 };
+                if style == Style::Plain && text.get(offset(&span.end)..).is_some_and(begins_with_hash_word) {
+                    builder.tree.before_hash.push(id);
+                }
                 (anchor_id, id)
             }
             Event::SequenceStart { anchor_id, tag, .. } | Event::MappingStart { anchor_id, tag, .. } => {
@@ -69,6 +72,12 @@ pub(super) fn build(text: &str) -> Result<Builder, Flaw> {
     }
     builder.tree.root = content;
     Ok(builder)
+}
+
+/// A comment that is meant as one has a space after its `#`, or stands apart. The colon is that of a key.
+fn begins_with_hash_word(rest: &str) -> bool {
+    let comment = rest.strip_prefix(':').unwrap_or(rest).strip_prefix(" #");
+    comment.is_some_and(|comment| comment.starts_with(|first: char| !first.is_whitespace() && first != '#'))
 }
 
 fn tagged(builder: &mut Builder, span: &Span, tag: &Tag, value: &str) -> Result<Id, Flaw> {

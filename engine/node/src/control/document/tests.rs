@@ -66,3 +66,23 @@ fn body_keeps_the_document_byte_for_byte() {
     assert!(matches!(Content::open(&keyring, b"{}"), Err(SealError::Format)));
     assert!(!format!("{content:?}").contains("\"b\""));
 }
+
+#[test]
+fn text_that_a_hash_cuts_short_gets_a_warning() {
+    for (value, warns) in [
+        ("Post in #support, and never refund.", true),
+        ("Grüße,\n      see #12", true),
+        ("#support is yours", true),
+        ("Post. # a comment", false),
+        ("Post.   #aligned", false),
+        ("Write C#.", false),
+        ("'Post in #support' #comment", false),
+        ("|\n      Post in #support", false),
+        ("#comment\n      Post.", false),
+    ] {
+        let text = format!("name: a\nroles: #all\n  ada:\n    instructions: {value}\n    max_rounds: 3 #few\n");
+        let warnings = parse(text.as_bytes(), Syntax::Yaml, Kind::Company).unwrap().warnings(&[]);
+        let places: Vec<_> = warnings.iter().map(|warning| (warning.line, &*warning.path)).collect();
+        assert_eq!(places, Vec::from_iter(warns.then_some((4, "roles.ada.instructions"))), "{value}");
+    }
+}

@@ -87,6 +87,8 @@ pub(super) struct Tree {
     texts: String,
     items: Vec<Id>,
     entries: Vec<(Id, Id)>,
+    /// The YAML scalars, in order, after which a word such as `#support` begins a comment.
+    pub(super) before_hash: Vec<Id>,
     /// `None` for a text without content.
     pub(super) root: Option<Id>,
 }

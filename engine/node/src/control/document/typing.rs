@@ -42,6 +42,9 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn value(&mut self, id: Id, expected: &Expected) -> Value {
         let tree = self.tree;
+        if expected.kind() == &Kind::Prose {
+            self.check_comment(id);
+        }
         match tree.view(id) {
             View::Scalar(..) if tree.is_null(id) => Value::Null,
             View::Scalar(text, style) => self.scalar(text, style, expected.kind()),
@@ -66,6 +69,15 @@ impl Walk<'_> {
                 }
                 Value::Object(object)
             }
+        }
+    }
+
+    fn check_comment(&mut self, id: Id) {
+        // A comment in the place of the whole value follows the key.
+        let key = self.steps.last().map(|(key, _)| *key).filter(|_| self.tree.is_null(id));
+        if self.tree.before_hash.binary_search(&key.unwrap_or(id)).is_ok() {
+            let rule = "the text ends before the #, which begins a comment; quote the text, or put a space after the #";
+            self.warn(rule.to_owned());
         }
     }
 

@@ -67,6 +67,8 @@ pub enum Kind {
     RoleMissing,
     /// The fleet cannot register or remove the webhook of an integration.
     IntegrationFailing,
+    /// The node has reconnected to an external NATS server that is too old.
+    BrokerVersion = 30,
     /// The brokers answer, but too slowly.
     Overloaded = 18,
     /// The clock of a member or of this node differs from the others.
@@ -94,6 +96,7 @@ impl Kind {
         Kind::KeyMissing,
         Kind::LogDropped,
         Kind::WriteRefused,
+        Kind::BrokerVersion,
         Kind::RoleMissing,
         Kind::EventsDropped,
         Kind::IntegrationFailing,
@@ -118,6 +121,7 @@ impl Kind {
             Kind::KeyMissing => "key_missing",
             Kind::LogDropped => "log_dropped",
             Kind::WriteRefused => "write_refused",
+            Kind::BrokerVersion => "broker_version",
             Kind::EventsDropped => "events_dropped",
             Kind::RoleMissing => "role_missing",
             Kind::IntegrationFailing => "integration_failing",

@@ -50,6 +50,10 @@ export const FAULTS = {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",
   },
+  broker_version: {
+    level: "bad", title: () => "A server of the external NATS is too old",
+    advice: "Upgrade every server. An old one can lose acknowledged writes.",
+  },
   integration_failing: {
     level: "warn", title: () => "A webhook cannot be registered or removed",
     advice: "Read the findings. Repair the integration's “register”, or its sender.",

@@ -100,6 +100,14 @@ impl Broadcast {
         }
     }
 
+    /// The version of the server that the connection reached last. `None` in memory.
+    pub fn server_version(&self) -> Option<String> {
+        match &self.medium {
+            Medium::Nats(jetstream) => Some(jetstream.server().version),
+            _ => None,
+        }
+    }
+
     /// The largest message in bytes.
     pub fn payload_max(&self) -> usize {
         match &self.medium {

@@ -57,7 +57,7 @@ pub use node::{NodeBroker, NodeSettings};
 pub use node_settings::{ClusterSettings, RouteTls, SECRET_BYTES_MIN};
 pub use owner::LoneData;
 pub use process::Exit;
-pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, is_supported, resolve};
+pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, VERSION_MIN, is_supported, resolve};
 pub use restart::{ServerState, Troubles};
 pub use routes::{Route, Routes};
 pub use secret::Secret;

@@ -79,6 +79,7 @@ pub struct NodeBroker {
     state: watch::Receiver<ServerState>,
     system: System,
     troubles: watch::Receiver<Troubles>,
+    knows_format: bool,
     directory: Directory,
 }
 
@@ -182,7 +183,17 @@ impl NodeBroker {
         let restarts = tasks::spawn(supervisor.run());
         let (brings_data, delivered) = watch::channel(brings_data);
         let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));
-        Ok(NodeBroker { _restarts: restarts, _file: file, brings_data, server, state, system, troubles, directory })
+        Ok(NodeBroker {
+            _restarts: restarts,
+            _file: file,
+            brings_data,
+            server,
+            state,
+            system,
+            troubles,
+            knows_format,
+            directory,
+        })
     }
 
     /// How clients on this host connect. It stays the same when the server is started again.
@@ -208,6 +219,11 @@ impl NodeBroker {
     /// What is wrong with the server's store.
     pub fn troubles(&self) -> watch::Receiver<Troubles> {
         self.troubles.clone()
+    }
+
+    /// Whether the node knows the record format of the server's version. If not, damage can stay unseen.
+    pub fn verifies_store(&self) -> bool {
+        self.knows_format
     }
 
     /// The server's system account.

@@ -20,7 +20,10 @@ pub enum Error {
     #[error(transparent)]
     Connect(#[from] ConnectError),
     /// The server is too old, or its version cannot be read.
-    #[error("nats-server {version}: version 2.15.1 or newer is needed, because earlier ones lose acknowledged writes")]
+    #[error(
+        "nats-server {version}: version {} or newer is needed, because earlier ones lose acknowledged writes",
+        crate::broker::VERSION_MIN
+    )]
     ServerVersion {
         /// The server's version.
         version: String,

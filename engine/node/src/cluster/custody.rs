@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 
 use self::keeper::Keeper;
 pub(crate) use self::missed::CatchUp;
-pub(crate) use self::peers::{from_wire, to_wire};
+use self::peers::{from_wire, to_wire};
 use self::publisher::Publisher;
 pub(crate) use self::reader::{Listing, ReadError};
 use crate::local::Local;

@@ -180,6 +180,7 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         suspects.judge(round, env.now(), &options.faults);
         if let Some(plane) = plane.filter(|_| options.members.is_empty()) {
             name_refusals(&options.faults, plane);
+            name_old_server(&options.faults, plane);
         }
 
         let lease_ttl = plane.map_or(options.lease_ttl, |plane| on!(plane, store => store.lease_ttl()));
@@ -234,6 +235,14 @@ fn name_refusals(faults: &Faults, plane: &Plane) {
     let advice = "Raise its size in stream.bucket_mib or the account's storage, or check the server's disk";
     let refused = plane.broadcast().refused_writes(REFUSAL_NAMED_FOR).into_iter();
     faults.set(Kind::WriteRefused, refused.map(|(bucket, words)| (bucket, format!("{words}. {advice}"))));
+}
+
+/// Only the first connection refuses an old server. A reconnect can reach any other.
+fn name_old_server(faults: &Faults, plane: &Plane) {
+    let old = plane.broadcast().server_version().filter(|version| engine::broker::is_supported(version) != Some(true));
+    let least = engine::broker::VERSION_MIN;
+    let detail = || format!("the connected nats-server can lose acknowledged writes. Upgrade it to {least} or newer");
+    faults.set(Kind::BrokerVersion, old.map(|version| (version, detail())));
 }
 
 fn name_damage(faults: &Faults, damage: Option<&Damage>) {

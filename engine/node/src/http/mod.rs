@@ -138,6 +138,7 @@ struct Progress {
     /// The broker that the node runs.
     broker: Option<watch::Receiver<ServerState>>,
     seats: Option<SeatHost>,
+    unverified: Vec<&'static str>,
 }
 
 /// What `/health` says about a node's seats.
@@ -196,6 +197,11 @@ impl Api {
     /// Shows the state of the node's own broker in `/health`.
     pub fn watch_broker(&self, state: watch::Receiver<ServerState>) {
         self.0.progress.lock().broker = Some(state);
+    }
+
+    /// Says in `/health` what the node cannot check.
+    pub(crate) fn name_unverified(&self, what: &'static str) {
+        self.0.progress.lock().unverified.push(what);
     }
 
     /// Shows the node's seats in `/health`.

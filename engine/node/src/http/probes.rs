@@ -55,6 +55,9 @@ pub(super) struct Health {
     inbox_full: Vec<Full>,
     /// The faults that the node knows of.
     faults: Vec<Fault>,
+    /// What the node cannot check about its broker. The status does not cover it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unverified: Vec<&'static str>,
     /// What the node waits for before it can work.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -119,6 +122,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     let seats_waiting = seats.as_ref().map(|_| api.waits().counts());
     let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());
     let faults = api.faults().all();
+    let unverified = api.0.progress.lock().unverified.clone();
     Json(Health {
         status: match probe.health() {
             "ok" if is_blocked => "seats_blocked",
@@ -145,6 +149,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
         stall_lag_seconds: seats.as_ref().and_then(|seats| seats.beat.age()).map(|age| age.as_secs_f64()),
         unproven_seconds: seats.map(|seats| seats.activity.longest_end().as_secs_f64()),
         faults,
+        unverified,
         waiting_for,
         broker_fault: api.broker_fault(),
         store_fault: control.and_then(|control| control.deps().local.fault()).map(|fault| fault.to_string()),

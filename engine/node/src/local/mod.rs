@@ -34,7 +34,6 @@ use rusqlite::Transaction;
 use tokio::sync::{Notify, oneshot, watch};
 
 pub use fault::{Fault, LocalError};
-pub(crate) use records::OPERATOR_ACTION;
 pub use records::{
     Active, BootstrapSecret, Event, EventQuery, EventRow, Revision, RevisionRow, ScheduledRun, TURN_ENDED, TURNS_MAX,
 };
@@ -46,7 +45,7 @@ use self::file::Check;
 pub(crate) use self::file::is_of_first_release;
 use self::owner::{Access, Message, Owner, Sender};
 use self::recent::Recent;
-pub(crate) use self::records::{LOCAL_TYPES, TRIGGER_SKIPPED};
+pub(crate) use self::records::{LOCAL_TYPES, OPERATOR_ACTION, TRIGGER_SKIPPED};
 
 /// The node's own database. Clones share it. It closes with the last one.
 #[derive(Clone)]

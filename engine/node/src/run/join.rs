@@ -49,7 +49,13 @@ impl Fleet<'_> {
                 let memory = Memory::new(self.env.clone());
                 return Ok((None, Coordination::open(self.env.clone(), &memory, options).await?.into()));
             }
-            Broker::External(access) => return Ok((None, self.connect(&access, self.replicas, api).await?)),
+            Broker::External(access) => {
+                let note = "a client cannot see whether an external NATS has `sync_interval: always`. Without it, \
+                    a power failure loses acknowledged writes";
+                tracing::info!(note, "broker_sync_not_verified");
+                api.name_unverified(note);
+                return Ok((None, self.connect(&access, self.replicas, api).await?));
+            }
             Broker::Embedded(settings) => *settings,
         };
         let export = Box::pin(self.pack(&settings, api)).await?;
@@ -57,6 +63,9 @@ impl Fleet<'_> {
         (joining.previous_secret, joining.brings_data) = (self.previous_secret.clone(), export.is_some());
         let server = self.start(settings, joining, api).await.map_err(grow::name_unfinished)?;
         api.watch_broker(server.state());
+        if !server.verifies_store() {
+            api.name_unverified("the node verifies no checksums, because it does not know this nats-server's files");
+        }
         let mut replicas = self.replicas;
         if in_cluster {
             wait_for(api, "the fleet's broker");

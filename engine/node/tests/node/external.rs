@@ -5,6 +5,7 @@ mod domain;
 mod lame_duck;
 mod limits;
 mod logins;
+mod version;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -101,4 +101,5 @@ async fn records_of_a_later_server_are_unknown_and_no_damage() {
     start(&fleet, &mut node, &[("CREWLET_NATS_SERVER", later.to_str().unwrap())]).await;
     fleet_says(&node, "paused the seat ada").await;
     assert!(node.read("log").contains("broker_store_not_verified"));
+    assert!(node.get("/health").await.unwrap().1["unverified"].to_string().contains("checksums"));
 }

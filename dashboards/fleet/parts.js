@@ -11,7 +11,7 @@ import { UNKNOWN, count, span } from "./words.js";
 /** Below this width, a table becomes a list of cards. */
 const NARROW = matchMedia("(max-width: 46rem)");
 /** The same for a table with many columns. */
-const MEDIUM = matchMedia("(max-width: 70rem)"), MANY_COLUMNS = 10;
+const MEDIUM = matchMedia("(max-width: 73rem)"), MANY_COLUMNS = 10;
 
 const COPIED_FOR_MS = 1500;
 

@@ -41,9 +41,9 @@ test("a healthy fleet is all well, with each node and its seats", async (t) => {
   await shows(page.locator("tr[data-node=n1] [data-name=Config]"), /^current$/);
   await shows(page.locator("#view-nodes .facts"), /Last backup\s+none/);
   await picture(page, "well");
-  for (const width of [1130, 740, 375]) {
+  for (const width of [1170, 740, 375]) {
     await page.setViewportSize({ width, height: 800 });
-    await page.locator(width > 1120 ? "table:not(.folded)" : "table.folded").waitFor();
+    await page.locator(width > 1168 ? "table:not(.folded)" : "table.folded").waitFor();
     assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= document.documentElement.clientWidth), `at ${width} px`);
     await picture(page, `well-${width}`);
   }
@@ -51,7 +51,7 @@ test("a healthy fleet is all well, with each node and its seats", async (t) => {
 
 test("an epoch of 16 digits stays on one line inside its card", async (t) => {
   const page = await open(t, browser, nodes[0], { hash: "#rollout" });
-  for (const width of [1400, 1000, 740, 320]) {
+  for (const width of [1170, 1000, 740, 320]) {
     await page.setViewportSize({ width, height: 800 });
     assert.ok(await page.locator(".epoch").evaluate((epoch) => {
       epoch.textContent = "1798480000000000";

@@ -67,12 +67,18 @@ pub enum Kind {
     RoleMissing,
     /// The fleet cannot register or remove the webhook of an integration.
     IntegrationFailing,
-    /// The node has reconnected to an external NATS server that is too old.
-    BrokerVersion = 30,
     /// The brokers answer, but too slowly.
     Overloaded = 18,
     /// The clock of a member or of this node differs from the others.
     ClockOffset = 19,
+    /// A certificate expires soon.
+    CertificateExpiring = 20,
+    /// A certificate cannot work.
+    CertificateInvalid = 21,
+    /// The last scheduled backup of this node failed.
+    BackupFailing = 22,
+    /// The node has reconnected to an external NATS server that is too old.
+    BrokerVersion = 23,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -102,6 +108,9 @@ impl Kind {
         Kind::IntegrationFailing,
         Kind::Overloaded,
         Kind::ClockOffset,
+        Kind::CertificateExpiring,
+        Kind::CertificateInvalid,
+        Kind::BackupFailing,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -127,6 +136,9 @@ impl Kind {
             Kind::IntegrationFailing => "integration_failing",
             Kind::Overloaded => "overloaded",
             Kind::ClockOffset => "clock_offset",
+            Kind::CertificateExpiring => "certificate_expiring",
+            Kind::CertificateInvalid => "certificate_invalid",
+            Kind::BackupFailing => "backup_failing",
             Kind::Other => "other",
         }
     }

@@ -46,6 +46,18 @@ export const FAULTS = {
     level: "warn", title: (_, hosts) => `${subject("node", hosts, "has", "have")} a wrong clock`,
     advice: "Set the host's clock, and check its time service. The node needs no restart.",
   },
+  certificate_expiring: {
+    level: "warn", title: () => "A certificate expires soon",
+    advice: "Renew it, and reload the node. The node needs no restart.",
+  },
+  certificate_invalid: {
+    level: "bad", title: () => "A certificate cannot work",
+    advice: "Replace it, and reload the node. Stop no node before that: it may not connect again.",
+  },
+  backup_failing: {
+    level: "warn", title: () => "A scheduled backup failed",
+    advice: "Correct the cause on that node. Its next backup ends the fault.",
+  },
   write_refused: {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",

@@ -136,11 +136,29 @@ groups:
           description: A host of {{ $labels.job }} is more than 500 ms from the members' time.
           runbook: docs/operating/runbook.md#crewletclockoffset
 
+      - alert: CrewletCertificate
+        expr: group by (job, instance, kind) (crewlet_faults{kind=~"certificate_expiring|certificate_invalid"} > 0)
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: A certificate expires soon, or cannot work.
+          description: "{{ $labels.instance }} has the fault {{ $labels.kind }}."
+          runbook: docs/operating/runbook.md#crewletcertificate
+
+      - alert: CrewletBackupOld
+        expr: max by (job) (crewlet_fleet_last_backup_age_seconds) > 2 * min by (job) (crewlet_backup_interval_seconds)
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Scheduled backups have stopped.
+          description: The newest backup of {{ $labels.job }} is older than two intervals.
+          runbook: docs/operating/runbook.md#crewletbackupold
+
       - alert: CrewletFault
         # The first line has every kind without an alert of its own. A lost node explains those of the second.
         expr: |
           group by (job, kind) (
-            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent|clock_offset"} > 0
+            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent|clock_offset|certificate_expiring|certificate_invalid"} > 0
             unless (
               crewlet_faults{kind=~"member_unreachable|route_missing|replica_behind|members_differ"}
               and on (job) instance:crewlet_lost:group

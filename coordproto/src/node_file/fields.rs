@@ -18,7 +18,18 @@ pub(crate) const FILE: Shape = Shape::Fields(&[
     field("store", STORE, "The node's own database."),
     field("secrets", SECRETS, "The keys that seal documents, secrets and conversations."),
     field("api", API, "The operator's API and the probes."),
+    field("backup", BACKUP, "Scheduled backups. The nodes with this section take turns."),
     field("logging", LOGGING, "The log."),
+]);
+
+const BACKUP: Shape = Shape::Fields(&[
+    field("path", FREE, "The directory of this node's backups.").required(),
+    field(
+        "every_seconds",
+        Shape::Count(1, 31 * 86_400),
+        "The age of the fleet's newest backup at which the next one is due. A day by default.",
+    ),
+    field("keep", Shape::Count(1, 10_000), "How many backups stay in the directory. 7 by default."),
 ]);
 
 const NODE: Shape = Shape::Fields(&[
@@ -197,7 +208,7 @@ const TOKEN: Shape = Shape::Fields(&[
     field("token_file", FREE, "A file with the token."),
     field(
         "scopes",
-        Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "operate"])),
+        Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "backup", "operate"])),
         "What the token may do. `operate` includes the others. All by default.",
     ),
 ]);

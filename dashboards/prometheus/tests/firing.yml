@@ -318,6 +318,47 @@ tests:
         exp_samples:
           - { labels: '{alertname="CrewletNodeLost",job="crewlet",instance="n3"}', value: 1 }
 
+  - name: a certificate expires soon
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_faults{job="crewlet",instance="n2",kind="certificate_expiring"}', values: 1x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletCertificate",job="crewlet",instance="n2",kind="certificate_expiring"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletCertificate
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet, instance: n2, kind: certificate_expiring }
+            exp_annotations:
+              summary: A certificate expires soon, or cannot work.
+              description: n2 has the fault certificate_expiring.
+              runbook: docs/operating/runbook.md#crewletcertificate
+
+  - name: scheduled backups have stopped
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_backup_interval_seconds{job="crewlet",instance="n2"}', values: 3600x30 },
+      { series: 'crewlet_fleet_last_backup_age_seconds{job="crewlet",instance="n2"}', values: 7200+60x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletBackupOld",job="crewlet"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletBackupOld
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet }
+            exp_annotations:
+              summary: Scheduled backups have stopped.
+              description: The newest backup of crewlet is older than two intervals.
+              runbook: docs/operating/runbook.md#crewletbackupold
+
   - name: a clock is wrong
     interval: 1m
     input_series: [

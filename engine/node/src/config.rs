@@ -11,8 +11,9 @@ mod logging;
 mod references;
 mod report;
 mod store_dir;
+mod upkeep;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,7 +30,9 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
+use crate::cluster::certificates::Files;
 use crate::control::document::{self, Kind, Parsed, Syntax, TEXT_BYTES_MAX};
+use crate::duties::backups;
 use crate::http::auth::Tokens;
 use crate::http::tls::Certificate;
 use crate::seal::Keyring;
@@ -78,6 +81,13 @@ pub(crate) struct Additions {
     pub(crate) seat_ttl: Option<Duration>,
     /// The API's certificate. `None`: plain HTTP.
     pub(crate) certificate: Option<Certificate>,
+    /// The files of all certificates.
+    pub(crate) certificates: Vec<Files>,
+    pub(crate) backups: Option<backups::Schedule>,
+    /// A digest of each section, without what a reload applies.
+    pub(crate) fixed: BTreeMap<String, [u8; 32]>,
+    /// The node file and SIGHUP, in a node that reloads.
+    pub(crate) reloads: Option<(Option<PathBuf>, tokio::signal::unix::Signal)>,
     /// Whether the log is JSON.
     pub(crate) json_log: bool,
     /// The settings that have no effect, or another one than they seem to have.
@@ -254,6 +264,7 @@ impl<'a> Resolver<'a> {
         };
         self.value = value;
         let settings = self.settings(file);
+        self.upkeep(&settings);
         if self.is_check {
             self.check_start(&settings);
         }

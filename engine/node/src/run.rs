@@ -11,6 +11,7 @@ mod hosting;
 mod join;
 pub(crate) mod presence;
 mod pulse;
+mod reload;
 mod running;
 mod seat;
 
@@ -137,7 +138,7 @@ fn erased(
 
 async fn serve(
     env: Env,
-    (settings, additions): (Settings, Additions),
+    (settings, mut additions): (Settings, Additions),
     seed: Option<Seed>,
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
@@ -149,6 +150,9 @@ async fn serve(
     let options = http::Options { node: settings.node.clone(), tokens, anonymous_read, ingress };
     let api = Api::new(env.clone(), options, metrics::install());
     let counts = Export::new(api.sources());
+    let (files, faults, sources) = (additions.certificates.clone(), api.faults().clone(), api.sources().clone());
+    let _certificates = tasks::spawn(api.certificates().clone().watch(env.clone(), files, faults, sources));
+    let _reloads = reload::start(&env, &api, &settings, &mut additions);
     wait_for(&api, "its coordination store");
     let (end, ended) = oneshot::channel::<()>();
     let serving = match &settings.api {

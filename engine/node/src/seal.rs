@@ -8,6 +8,7 @@
 mod envelope;
 pub(crate) mod fleet;
 pub(crate) mod keeper;
+mod listed;
 pub(crate) mod source;
 mod stopped;
 mod wraps;
@@ -25,6 +26,7 @@ use tokio::sync::{Notify, watch};
 use zeroize::Zeroizing;
 
 use self::envelope::{COMPRESSED, ENVELOPE};
+use self::listed::Listed;
 use self::source::Source;
 
 /// Shorter text is not compressed.
@@ -46,9 +48,7 @@ pub struct Keyring(Arc<Shared>);
 /// The locks would take `UnwindSafe` from the keyring. No change of the state can panic halfway.
 #[derive(Default)]
 struct Shared {
-    /// The keys of `secrets.keys`, and `secrets.active_key_id`.
-    listed: BTreeMap<String, Material>,
-    listed_active: Option<String>,
+    listed: Listed,
     source: Source,
     state: AssertUnwindSafe<RwLock<State>>,
     /// Wakes the keeper.
@@ -64,6 +64,8 @@ struct State {
     /// The id of the key in the node's key file.
     own: Option<String>,
     mode: Mode,
+    /// The fleet's record, as this node saw it last.
+    record: Option<coordproto::record::keys::FleetKeys>,
     /// The keys that conversations lacked since the keeper's last look.
     missed: BTreeSet<String>,
 }
@@ -158,7 +160,7 @@ impl Keyring {
     }
 
     fn of(listed: BTreeMap<String, Material>, listed_active: Option<String>, source: Source) -> Keyring {
-        Keyring(Arc::new(Shared { listed, listed_active, source, ..Shared::default() }))
+        Keyring(Arc::new(Shared { listed: Listed::new(listed, listed_active), source, ..Shared::default() }))
     }
 
     /// The ids of all keys, sorted.
@@ -170,14 +172,14 @@ impl Keyring {
     pub fn active(&self) -> Option<&str> {
         match self.0.state.read().mode {
             Mode::Seals(id) => Some(id),
-            Mode::Old => self.0.listed_active.as_deref(),
+            Mode::Old => self.0.listed.active(),
             Mode::Blocked => None,
         }
     }
 
     /// The key that seals once every live node has it.
     pub(crate) fn wanted(&self) -> Option<&str> {
-        self.0.listed_active.as_deref().or_else(|| self.active())
+        self.0.listed.active().or_else(|| self.active())
     }
 
     /// Seals text for one purpose, for example `config` or `secret:JIRA_TOKEN`. Only [`Keyring::open`] with the same purpose
@@ -242,12 +244,12 @@ impl Keyring {
     }
 
     fn material(&self, id: &str) -> Option<Material> {
-        self.0.listed.get(id).cloned().or_else(|| self.0.state.read().learnt.get(id).cloned())
+        self.0.listed.get(id).or_else(|| self.0.state.read().learnt.get(id).cloned())
     }
 
     fn all(&self) -> BTreeMap<String, Material> {
         let mut all = self.0.state.read().learnt.clone();
-        all.extend(self.0.listed.clone());
+        all.extend(self.0.listed.all());
         all
     }
 

@@ -139,7 +139,12 @@ impl Block {
 pub(super) fn has_sound_settings(home: &Path, stream: &str) -> io::Result<bool> {
     let read = |name: &str| if_present(fs::read(home.join(STREAMS).join(stream).join(name)));
     let (Some(settings), Some(sum)) = (read("meta.inf")?, read("meta.sum")?) else { return Ok(false) };
-    Ok(format!("{:016x}", hasher(stream).hash64(&settings).swap_bytes()).as_bytes() == sum)
+    Ok(settings_sum(stream, &settings).as_bytes() == sum)
+}
+
+/// The content of a stream's `meta.sum`.
+pub(super) fn settings_sum(stream: &str, settings: &[u8]) -> String {
+    format!("{:016x}", hasher(stream).hash64(settings).swap_bytes())
 }
 
 fn hasher(name: &str) -> HighwayHasher {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::BrokerError;
+use super::{BrokerError, kept};
 use crate::env::Env;
 
 /// How long to wait for the lock. The members of a killed parent hold it until they have ended.
@@ -50,18 +50,10 @@ impl Directory {
         private(&path)?;
         let lock = lock(&path, env).await?;
         let size = path.join("members");
-        match fs::read_to_string(&size) {
-            Ok(written) if written.trim() == members.to_string() => {}
-            Ok(written) => {
-                return Err(BrokerError::OtherSize { path, written: written.trim().to_owned(), asked: members });
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                // Rename a complete file into place: a partial number would lock the owner out.
-                let mut fresh = tempfile::NamedTempFile::new_in(&path).map_err(failed("write in", &path))?;
-                writeln!(fresh, "{members}").map_err(failed("write", &size))?;
-                fresh.persist(&size).map_err(|error| failed("write", &size)(error.error))?;
-            }
-            Err(error) => return Err(failed("read", &size)(error)),
+        match kept::read_filled(&size, &members.to_string())? {
+            Some(written) if written == members.to_string() => {}
+            Some(written) => return Err(BrokerError::OtherSize { path, written, asked: members }),
+            None => kept::keep(&path, &size, &members.to_string())?,
         }
         Ok(Directory { path, lock, _temporary: None })
     }

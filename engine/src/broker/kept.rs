@@ -62,6 +62,19 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, BrokerError> {
     }
 }
 
+/// As [`read`]. An empty file is an error, which offers the `likely` content.
+pub(super) fn read_filled(path: &Path, likely: &str) -> Result<Option<String>, BrokerError> {
+    match read(path)? {
+        Some(text) if text.trim_matches('\0').is_empty() => {
+            let why = format!(
+                "the file is empty. If the settings have not changed since the last start, write {likely:?} into it"
+            );
+            Err(directory::failed("use", path)(io::Error::new(io::ErrorKind::InvalidData, why)))
+        }
+        text => Ok(text),
+    }
+}
+
 /// Renames a complete file into place, because a partial one would lock the owner out.
 pub(super) fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), BrokerError> {
     let mut fresh = tempfile::NamedTempFile::new_in(directory).map_err(directory::failed("write in", directory))?;

@@ -35,9 +35,11 @@ mod provision;
 mod ready;
 mod resolve;
 mod restart;
+mod route_certificates;
 mod routes;
 mod secret;
 mod server_file;
+mod survivor;
 mod system;
 mod wheel;
 
@@ -59,9 +61,11 @@ pub use owner::LoneData;
 pub use process::Exit;
 pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, VERSION_MIN, is_supported, resolve};
 pub use restart::{ServerState, Troubles};
+pub use route_certificates::RouteCertificates;
 pub use routes::{Route, Routes};
 pub use secret::Secret;
 pub use server_file::Joining;
+pub use survivor::Survivor;
 pub use system::System;
 
 /// The settings of a cluster.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
+use super::RouteCertificates;
 use super::access::Access;
 use super::blocks;
 use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER};
@@ -80,6 +81,7 @@ pub struct NodeBroker {
     system: System,
     troubles: watch::Receiver<Troubles>,
     knows_format: bool,
+    certificates: Option<RouteCertificates>,
     directory: Directory,
 }
 
@@ -128,8 +130,11 @@ impl NodeBroker {
             passwords.route = route_password(&cluster.secret);
         }
         let home = directory.member("server")?;
+        let mut files = None;
         if let Some(tls) = cluster.as_mut().and_then(|cluster| cluster.tls.as_mut()) {
+            let given = tls.clone();
             super::pem::for_server(tls, &home)?;
+            files = Some((given, tls.clone()));
         }
         let is_new = !home.join("data").exists();
         let Joining { previous_secret, brings_data, without_store } = joining;
@@ -183,6 +188,8 @@ impl NodeBroker {
         let restarts = tasks::spawn(supervisor.run());
         let (brings_data, delivered) = watch::channel(brings_data);
         let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));
+        let (home, slot) = (server.directory.clone(), server.slot.clone());
+        let certificates = files.map(|files| RouteCertificates { files, home, server: Membership::new(&server), slot });
         Ok(NodeBroker {
             _restarts: restarts,
             _file: file,
@@ -192,6 +199,7 @@ impl NodeBroker {
             system,
             troubles,
             knows_format,
+            certificates,
             directory,
         })
     }
@@ -224,6 +232,11 @@ impl NodeBroker {
     /// Whether the node knows the record format of the server's version. If not, damage can stay unseen.
     pub fn verifies_store(&self) -> bool {
         self.knows_format
+    }
+
+    /// The certificates of its routes. `None` without TLS.
+    pub fn certificates(&self) -> Option<RouteCertificates> {
+        self.certificates.clone()
     }
 
     /// The server's system account.

@@ -43,6 +43,11 @@ impl Alarm {
     }
 }
 
+/// The words of a line about a route that TLS refused. A probe of the port ends in EOF, and does not count.
+pub(super) fn failed_handshake(line: &str) -> Option<&str> {
+    line.split_once("TLS route handshake error: ").map(|(_, words)| words).filter(|words| words.contains("tls: "))
+}
+
 /// The last lines of one server run.
 #[derive(Default)]
 pub(super) struct Tail(VecDeque<String>);

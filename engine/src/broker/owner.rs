@@ -11,12 +11,12 @@ use coordproto::answer::BadArgument;
 
 use super::BrokerError;
 use super::directory::{Directory, failed};
-use super::kept::{keep, read, sync};
+use super::kept::{keep, read, read_filled, sync};
 use super::node::NodeSettings;
 use super::node_settings::ClusterSettings;
 use crate::env::Env;
 
-const ALONE: &str = "a node that runs alone";
+pub(super) const ALONE: &str = "a node that runs alone";
 /// The owner while the data moves aside. No server starts in this state.
 const MOVING: &str = "a node that is joining a cluster";
 
@@ -25,11 +25,16 @@ pub(super) fn of(name: &str, cluster: Option<&ClusterSettings>) -> String {
     cluster.map_or_else(|| ALONE.to_owned(), |cluster| format!("node {name} of cluster {}", cluster.name))
 }
 
+/// The cluster in the owner of this node's data.
+pub(super) fn cluster_of<'a>(owner: &'a str, name: &str) -> Option<&'a str> {
+    owner.strip_prefix(&format!("node {name} of cluster "))
+}
+
 /// Checks that the data in the directory belongs to this node, or records that. Another node's data would come back as a
 /// member that the cluster does not know. A cluster deletes the streams of a node that ran alone.
 pub(super) fn claim(directory: &Path, owner: &str) -> Result<(), BrokerError> {
     let path = directory.join("owner");
-    match read(&path)? {
+    match read_filled(&path, owner)? {
         None => keep(directory, &path, owner),
         Some(written) if written == owner => Ok(()),
         Some(written) => Err(BrokerError::OtherOwner { path: directory.to_owned(), written, asked: owner.to_owned() }),
@@ -141,6 +146,19 @@ mod tests {
             assert!(!dir.path().join("server").exists() && LoneData::find(&settings).await.unwrap().is_none());
             claim(dir.path(), "node n1 of cluster fleet").unwrap();
             claim(&dir.path().join("alone"), ALONE).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn empty_file_is_named_with_its_likely_content() {
+        for (name, likely) in [("members", "1"), ("owner", ALONE)] {
+            let directory = tempfile::tempdir().unwrap();
+            let open = async || claim(Directory::kept(directory.path(), 1, &Env::system()).await?.path(), ALONE);
+            fs::write(directory.path().join(name), "").unwrap();
+            let told = open().await.unwrap_err().to_string();
+            assert!(told.contains(&format!("/{name}")) && told.contains(&format!("write {likely:?}")), "{told}");
+            fs::write(directory.path().join(name), likely).unwrap();
+            open().await.unwrap();
         }
     }
 }

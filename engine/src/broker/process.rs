@@ -124,6 +124,8 @@ pub(super) struct Slot {
     exits: watch::Sender<Vec<Exit>>,
     /// The first alarm in the output of the current run.
     alarm: watch::Sender<Option<Alarm>>,
+    /// The last TLS handshake that failed.
+    handshake: Mutex<Option<(Instant, String)>>,
     launch: Mutex<Launches>,
 }
 
@@ -150,6 +152,7 @@ impl Slot {
             running: Mutex::new(None),
             exits,
             alarm: watch::Sender::default(),
+            handshake: Mutex::default(),
             launch: Mutex::default(),
         })
     }
@@ -198,6 +201,9 @@ impl Slot {
                     if let Some(alarm) = Alarm::of(&line).filter(|_| self.alarm.borrow().is_none()) {
                         self.alarm.send_replace(Some(alarm));
                     }
+                    if let Some(words) = super::output::failed_handshake(&line) {
+                        *self.handshake.lock() = Some((self.env.now(), words.to_owned()));
+                    }
                     tail.line(&self.member, line);
                 }
                 Err(error) => {
@@ -229,6 +235,10 @@ impl Slot {
             tracing::error!(member, pid, status, last_lines, "broker_member_exit_unexpected");
         }
         self.exits.send_modify(|exits| exits.push(exit));
+    }
+
+    pub(super) fn failed_handshake(&self, within: std::time::Duration) -> Option<String> {
+        self.handshake.lock().clone().filter(|(at, _)| self.env.now().since(*at) < within).map(|(_, words)| words)
     }
 
     /// The process id, if it runs.

@@ -1,46 +1,101 @@
-//! Process 1 of a container. It starts this command again as its only child, passes signals on, and reaps orphans.
+//! `crewlet init`: the files of a new cluster, of a further node, and new certificates.
 //!
-//! A node that reaped orphans itself would also take the exit statuses of its broker and its MCP servers. Tests:
-//! `engine/node/tests/node/process.rs`.
+//! Uses [`crate::cluster::setup`]. Tests: `engine/node/tests/node/unattended/init.rs`.
 
-use std::io;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitCode, ExitStatus};
+use std::path::PathBuf;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
-use signal_hook::iterator::Signals;
+use engine::env::Env;
 
-use super::exit::{self, Exit};
-use super::output::tell;
+use super::client::CommandResult;
+use super::exit::Exit;
+use super::output::{self, cell, tell, time};
+use super::values::{count, duration};
+use crate::cluster::setup::{Error, Host, Setup};
 
-const PASSED_ON: [Signal; 6] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
+/// The text below the flags in `--help`.
+pub(crate) const AFTER_HELP: &str = "\
+A node is ID=HOST or ID=HOST:PORT, with the port of its broker, 6222 by default. Further names for its certificate follow after commas.
 
-/// Returns the exit code of the child.
-pub(super) fn run() -> ExitCode {
-    match supervise() {
-        Ok(status) => exit::code_of(status).into(),
-        Err(error) => {
-            tell!("crewlet: process 1 cannot run its child: {error}");
-            Exit::Failed.into()
-        }
-    }
+Exit codes:
+  0    done
+  1    a file cannot be read or written
+  2    invalid arguments
+  3    refused: the directory is not empty
+
+Examples:
+  crewlet init fleet n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+  crewlet init fleet --add w1=10.0.0.4,w1.example.com
+  crewlet init fleet --renew";
+
+#[derive(clap::Args)]
+#[command(group(clap::ArgGroup::new("action").required(true)))]
+pub(crate) struct Args {
+    /// The directory with one subdirectory for each node, and one for the operator
+    dir: PathBuf,
+    /// The three or five members of a new cluster
+    #[arg(group = "action", value_name = "ID=HOST")]
+    members: Vec<Host>,
+    /// Adds a node that is no member
+    #[arg(long, group = "action", value_name = "ID=HOST")]
+    add: Option<Host>,
+    /// Issues a new certificate for each node
+    #[arg(long, group = "action")]
+    renew: bool,
+    /// Gives the cluster a new name in each node file, before `crewlet recover`
+    #[arg(long, group = "action", value_name = "NAME", conflicts_with = "valid_for")]
+    rename: Option<String>,
+    /// The name of a new cluster
+    #[arg(long, default_value = "fleet", conflicts_with_all = ["add", "renew", "rename"])]
+    name: String,
+    /// The port of each node's API
+    #[arg(long, default_value_t = 8080, value_name = "PORT", value_parser = count::<u16, 1, 65535>)]
+    #[arg(conflicts_with_all = ["add", "renew", "rename"])]
+    api_port: u16,
+    /// How long the nodes' certificates last
+    #[arg(long, default_value = "730d", value_name = "TIME", value_parser = duration)]
+    valid_for: Duration,
 }
 
-fn supervise() -> io::Result<ExitStatus> {
-    let mut signals = Signals::new(PASSED_ON.into_iter().chain([Signal::CHILD]).map(Signal::as_raw))?;
-    let mut args = std::env::args_os();
-    let name = args.next().unwrap_or_default();
-    let program = std::env::current_exe().unwrap_or_else(|_| name.clone().into());
-    // In this group the child would get Ctrl-C twice, and a second signal ends a node at once.
-    let child = Pid::from_child(&Command::new(program).arg0(name).args(args).process_group(0).spawn()?);
-    loop {
-        for signal in signals.wait().filter_map(Signal::from_named_raw).filter(|signal| *signal != Signal::CHILD) {
-            kill_process(child, signal)?;
+/// Runs the command.
+pub(crate) fn run(args: Args) -> CommandResult<Exit> {
+    act(args).map(|told| output::write(&told)).map(|()| Exit::Done).map_err(|error| {
+        tell!("crewlet: {error}");
+        match error {
+            Error::Invalid(_) => Exit::Usage,
+            Error::Occupied(_) => Exit::Refused,
+            Error::Io { .. } | Error::Certificate(_) => Exit::Failed,
         }
-        while let Some((ended, status)) = wait(WaitOptions::NOHANG)? {
-            if ended == child {
-                return Ok(ExitStatus::from_raw(status.as_raw()));
-            }
-        }
-    }
+    })
+}
+
+fn act(Args { dir, members, add, renew, rename, name, api_port, valid_for }: Args) -> Result<String, Error> {
+    let (setup, dir) = (Setup::new(&dir, Env::system().wall(), valid_for)?, cell(&dir.to_string_lossy()));
+    let (until, start) = (time(setup.until()), |host: &Host| format!("  crewlet run {dir}/{}/node.toml\n", host.id));
+    Ok(if let Some(host) = add {
+        let told = format!(
+            "Its certificate lasts until {until}. Copy its directory to its host, and start it there:\n{}",
+            start(&host)
+        );
+        setup.add(host)?;
+        told
+    } else if let Some(name) = rename {
+        setup.rename(&name)?;
+        format!(
+            "The cluster is named {name}. Copy each {dir}/ID/node.toml to its host, and run `crewlet recover` on the survivor.\n"
+        )
+    } else if renew {
+        setup.renew()?;
+        format!(
+            "The new certificates last until {until}. Copy each {dir}/ID/node.pem to its host, and send SIGHUP to its node.\n"
+        )
+    } else {
+        let starts = String::from_iter(members.iter().map(start));
+        setup.create(name, members, api_port)?;
+        format!(
+            "Copy each node's directory to its host, and start it there:\n{starts}Then reach the fleet:\n  . {dir}/operator/env\n  crewlet fleet\n\
+             Keep {dir} in a safe place, and {dir}/operator off the hosts: it has the CA's key, and the secret that opens backups.\n\
+             The certificates last until {until}.\n"
+        )
+    })
 }

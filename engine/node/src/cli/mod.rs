@@ -27,7 +27,8 @@ mod lock;
 mod nats;
 mod offline;
 mod output;
-mod reload;
+mod process_one;
+mod recover;
 mod retire;
 mod run;
 mod schedules;
@@ -103,12 +104,18 @@ enum Command {
     /// Lists the nodes, and what needs attention in the fleet.
     #[command(after_help = EXIT_CODES)]
     Fleet(fleet::Args),
+    /// Writes the files of a new cluster, adds a node, or renews the certificates.
+    #[command(after_help = init::AFTER_HELP)]
+    Init(init::Args),
     /// Lists how far each integration's webhook is registered, and disconnects or connects one.
     #[command(after_help = EXIT_CODES)]
     Integrations(integrations::Args),
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
+    /// Makes the last member of a lost cluster the source of a new one.
+    #[command(after_help = recover::AFTER_HELP)]
+    Recover(recover::Args),
     /// Removes a stopped member from the brokers' cluster, once its replacement runs.
     #[command(after_help = EXIT_CODES)]
     Retire(retire::Args),
@@ -159,7 +166,7 @@ async fn read_and_dispatch() -> ExitCode {
     let cli = arguments();
     // These commands have children, whose orphans come to process 1.
     if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {
-        return init::run();
+        return process_one::run();
     }
     if let Command::Run(args) = &cli.command {
         args.choose_log_format();
@@ -220,6 +227,8 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Fleet(args) => ended(fleet::run(args)).await,
         Command::Integrations(args) => ended(integrations::run(args)).await,
         Command::OkToStop(args) => ended(stop::check(args)).await,
+        Command::Init(args) => ended(async { init::run(args) }).await,
+        Command::Recover(args) => ended(recover::run(args)).await,
         Command::Retire(args) => ended(retire::run(args)).await,
         Command::Restore(args) => ended(backup::restore(args)).await,
         Command::Schedules(args) => ended(schedules::run(args)).await,

@@ -11,6 +11,7 @@ use coordproto::node_file::ROLES;
 use engine::broker::BrokerError;
 use engine::env::Env;
 use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::signals::Interrupts;
@@ -31,8 +32,8 @@ Without FILE, the node runs alone: with its own broker, its data in the user's d
 127.0.0.1:8080.
 
 SIGTERM ends it in order: /ready answers 503 at once, and the API listens for 10 more seconds. SIGINT (Ctrl-C) skips that \
-wait. Running turns get node.drain_seconds. A second signal ends it at once. With api.tls, SIGHUP reads the \
-certificate again.
+wait. Running turns get node.drain_seconds. A second signal ends it at once. With api.tls or --reload-on-sighup, \
+SIGHUP reads certificates, tokens and keys again.
 
 Exit codes:
   0    ended as asked
@@ -60,6 +61,9 @@ pub(crate) struct Args {
     /// What the node does for the fleet, instead of `node.roles`
     #[arg(long, value_name = "ROLE", value_delimiter = ',', value_parser = PossibleValuesParser::new(ROLES))]
     roles: Vec<String>,
+    /// Reads certificates, tokens and keys again at SIGHUP, instead of stopping. A node with api.tls always does
+    #[arg(long)]
+    reload_on_sighup: bool,
 }
 
 impl Args {
@@ -83,7 +87,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     };
     // Only the fleet's state tells whether the file is needed. A pipe cannot be read again for the lines of a refusal.
     let company = args.company.or(args.import_company).zip(seed.as_ref().map(|seed| seed.text.clone()));
-    let (mut settings, additions) = match config::load_all(args.file.as_deref()) {
+    let (mut settings, mut additions) = match config::load_all(args.file.as_deref()) {
         Ok(loaded) => loaded,
         Err(error) => return usage(&error),
     };
@@ -99,8 +103,9 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     }
     additions.warn();
     let has_tls = additions.certificate.is_some();
-    let reload = || additions.certificate.clone().map(super::reload::on_hang_up).transpose();
-    let (mut interrupts, _reloads) = match Interrupts::listen().and_then(|interrupts| Ok((interrupts, reload()?))) {
+    let reloads = has_tls || args.reload_on_sighup;
+    let reload = || reloads.then(|| signal(SignalKind::hangup())).transpose();
+    let (mut interrupts, hang_ups) = match Interrupts::listen().and_then(|interrupts| Ok((interrupts, reload()?))) {
         Ok(listeners) => listeners,
         Err(error) => {
             tracing::error!(%error, "signals_unavailable");
@@ -108,6 +113,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         }
     };
 
+    additions.reloads = hang_ups.map(|signals| (args.file, signals));
     let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api, has_tls));
     let started = |control: &Control| {
         let is_new = control.deps().runtime.current().is_none();
@@ -119,14 +125,14 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let mut running = Box::pin(run::run_with(Env::system(), (settings, additions), seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
-        signal = interrupts.next_stop(has_tls) => {
+        signal = interrupts.next_stop(reloads) => {
             let linger = if signal.0 == Signal::TERM { DRAIN_MIN } else { Duration::ZERO };
             // An error means that the node ends already.
             let _ends = stop.send(linger);
             tokio::select! {
                 ended = &mut running => ended,
                 // Dropping the node kills and reaps its broker.
-                signal = interrupts.next_stop(has_tls) => return signal.status().into(),
+                signal = interrupts.next_stop(reloads) => return signal.status().into(),
             }
         }
     };

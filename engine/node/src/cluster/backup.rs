@@ -86,7 +86,7 @@ impl Error {
         matches!(self, Error::Running | Error::Superseded | Error::Store(answer::Error::Unknown(_)))
     }
 
-    fn io(path: &Path) -> impl Fn(io::Error) -> Error {
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Error {
         move |source| Error::Io { path: path.to_owned(), source }
     }
 }

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use coordproto::fault::Kind;
 use engine::broker::{
-    BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, ServerState, System, Troubles,
+    BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, RouteCertificates, ServerState, System,
+    Troubles,
 };
 use engine::env::Env;
 use engine::tasks::{self, Task};
@@ -57,6 +58,7 @@ struct Own {
     membership: Membership,
     state: watch::Receiver<ServerState>,
     troubles: watch::Receiver<Troubles>,
+    certificates: Option<RouteCertificates>,
 }
 
 /// What a node has once it has joined its fleet.
@@ -120,6 +122,7 @@ impl Monitor {
                         membership: server.membership(),
                         state: server.state(),
                         troubles: server.troubles(),
+                        certificates: server.certificates(),
                     };
                     self.parts.send_modify(|parts| parts.own = Some(own));
                     return Ok(server);
@@ -169,7 +172,8 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
         let mut round = of_broker.and(of_store).and(of_clocks);
         if let (Some(own), Some(plane), Some(view)) = (&own, plane, &view) {
-            let is_sound = round.is_empty() && options.faults.all().is_empty();
+            let is_harmless = |kind| matches!(kind, Kind::CertificateExpiring | Kind::BackupFailing);
+            let is_sound = round.is_empty() && options.faults.all().into_iter().all(|fault| is_harmless(fault.kind));
             Box::pin(leaders.look(options, own, view, &plane.offsets(env), is_sound)).await;
             Box::pin(clocks.save_budgets(env, plane)).await;
         }

@@ -13,6 +13,7 @@ use engine::input;
 use serde::Deserialize;
 
 use super::{Api, Resolver, own_token_file};
+use crate::cluster::certificates::Files;
 use crate::http::auth::{Scope, Scopes, Tokens};
 use crate::http::tls::{BadPair, Certificate};
 
@@ -80,7 +81,9 @@ impl Resolver<'_> {
 
     fn certificate(&mut self) -> Option<Certificate> {
         let files: TlsFiles = self.added("api.tls")?;
-        let read = Certificate::read(self.base.join(files.certificate), self.base.join(files.key));
+        let chain = self.base.join(files.certificate);
+        let read = Certificate::read(chain.clone(), self.base.join(files.key));
+        self.additions.certificates.extend(read.iter().map(|_| Files::Api(chain.clone())));
         let report = |error: BadPair| match error.is_missing() {
             true => self.lack(error.setting, error.to_string()),
             false => self.refuse(error.setting, error.to_string()),

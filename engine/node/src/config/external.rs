@@ -13,6 +13,7 @@ use engine::broker::{Access, ClientCertificate, Secret, Tls};
 use serde::Deserialize;
 
 use super::{Broker, Resolver};
+use crate::cluster::certificates::Files;
 
 /// The keys below `stream` that only an external NATS has.
 const KEYS: [&str; 5] = ["auth", "tls", "domain", "prefix", "bucket_mib"];
@@ -125,7 +126,9 @@ impl Resolver<'_> {
             self.refuse(missing, "missing; mutual TLS needs a certificate and its key");
         }
         let client = certificate.zip(key).map(|(certificate, key)| ClientCertificate { certificate, key });
-        (Tls { ca, client }, handshake_first)
+        let tls = Tls { ca, client };
+        self.additions.certificates.push(Files::External(tls.clone()));
+        (tls, handshake_first)
     }
 
     /// The path of a file that the connection reads later.

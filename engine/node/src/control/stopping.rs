@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use coordproto::api::info::ReplicaState;
 use coordproto::cluster::pairs;
+use coordproto::fault::Kind;
 use coordproto::placement::{Fleet, Node};
 use coordproto::presence::Presence;
 use engine::Acquire;
@@ -93,6 +94,7 @@ impl Control {
         let Some(about) = present.get(node) else { return Ok(None) };
         let mut reasons: Vec<StopReason> = self.0.seats_without_a_place(node, &present).await.into_iter().collect();
         reasons.extend(roles_left(node, about, &present));
+        reasons.extend(bad_certificates(node, about, &present));
         reasons.extend(self.0.keys_without_a_holder(node, &present).await);
         match about.brokers.clone() {
             None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
@@ -300,7 +302,7 @@ impl Shared {
 /// The roles that only this node has. Other checks cover its seats and its broker.
 fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReason> {
     let mut own: BTreeSet<String> = about.roles.iter().flatten().cloned().collect();
-    own.retain(|role| matches!(&**role, "ingress" | "workers"));
+    own.retain(|role| matches!(&**role, "ingress" | "workers" | "data"));
     let mut says_all = true;
     for (_, about) in present.iter().filter(|(id, _)| *id != node) {
         match &about.roles {
@@ -310,6 +312,15 @@ fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReaso
     }
     let reason = if says_all { no } else { unknown };
     (!own.is_empty()).then(|| reason(format!("no other live node reports {}", some("role", &own))))
+}
+
+/// The certificates that would keep the node from returning: its own, and those of the members.
+fn bad_certificates(node: &str, about: &Presence, present: &Nodes) -> Vec<StopReason> {
+    let needed = present.iter().filter(|(id, _)| *id == node || about.brokers.iter().any(|all| all.contains(*id)));
+    let faults = needed.flat_map(|(id, about)| about.faults.iter().flatten().map(move |fault| (id, fault)));
+    let bad =
+        faults.filter(|(_, fault)| fault.kind == Kind::CertificateInvalid && fault.subject.starts_with("stream."));
+    bad.map(|(id, fault)| no(format!("{node} could not connect again. On {id}, {}", fault.detail))).collect()
 }
 
 /// Whether a majority of the brokers is left.
@@ -385,5 +396,16 @@ mod tests {
         assert_eq!(why.collect::<Vec<_>>(), ["its broker has the only copy of the bucket a"]);
         let five = [&three[..], &[replica("n4", true, false), replica("n5", false, true)]].concat();
         assert_eq!(without_majority("n1", &[bucket("a", &five)]), []);
+    }
+
+    #[test]
+    fn only_node_with_the_role_data_must_not_stop() {
+        let node = |id: &str, role| (id.to_owned(), Presence::read(Some(&serde_json::json!({"roles": [role]}))));
+        for (other, reason) in
+            [("seats", Some(no("no other live node reports the role data".to_owned()))), ("data", None)]
+        {
+            let present = Nodes::from([node("n1", "data"), node("n2", other)]);
+            assert_eq!(roles_left("n1", &present["n1"], &present), reason);
+        }
     }
 }

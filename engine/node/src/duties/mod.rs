@@ -2,6 +2,7 @@
 //!
 //! `maintenance.rs` is an example. Uses [`crate::plane::duty`]. Tests: named in each module.
 
+pub(crate) mod backups;
 pub(crate) mod expiry;
 pub(crate) mod gauges;
 pub(crate) mod ingress;
@@ -27,6 +28,7 @@ const ALL: &[(On, After, Run)] = &[
     (On::Role("workers"), After::Company, |parts| Box::pin(schedule::run(parts))),
     (On::Role("workers"), After::Company, |parts| Box::pin(maintenance::run(parts))),
     (On::Role("workers"), After::Poll, |parts| Box::pin(integrations::run(parts))),
+    (On::Backups, After::Company, |parts| Box::pin(backups::run(parts))),
     (On::Api, After::Presence, |parts| Box::pin(gauges::run(parts))),
 ];
 
@@ -36,6 +38,8 @@ enum On {
     Role(&'static str),
     /// Nodes that serve `/metrics`.
     Api,
+    /// Nodes whose file has `backup`.
+    Backups,
 }
 
 enum After {
@@ -52,6 +56,7 @@ pub(crate) async fn run(parts: Parts, roles: &[String], has_api: bool, present: 
     let own = ALL.iter().filter(|(on, ..)| match on {
         On::Role(role) => roles.iter().any(|own| own == role),
         On::Api => has_api,
+        On::Backups => parts.backups.is_some(),
     });
     let start = |(_, after, run): &'static (On, After, Run)| {
         let (parts, mut company, mut present) = (parts.clone(), parts.runtime.watch(), present.clone());

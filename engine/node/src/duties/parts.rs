@@ -10,6 +10,8 @@ use coordproto::posture::gate::{Admission, Work};
 use engine::env::Env;
 use tokio::sync::watch;
 
+use super::backups::Schedule;
+use crate::cluster::backup::Site;
 use crate::control::{Control, Dependencies};
 use crate::local::Local;
 use crate::observe::faults::Faults;
@@ -30,6 +32,7 @@ pub(crate) struct Parts {
     pub(crate) posture: watch::Receiver<Decision>,
     pub(crate) faults: Faults,
     pub(crate) sources: Sources,
+    pub(crate) backups: Option<(Site, Schedule)>,
     /// Tells the control plane that the fleet has a newer epoch than this one.
     pub(crate) outdated: Arc<dyn Fn(u64) + Send + Sync>,
     /// The node drops the sender when it stops.
@@ -48,7 +51,7 @@ impl Parts {
             }
         });
         let (faults, sources, (stops, stop)) = (Faults::new(env.clone()), Sources::default(), watch::channel(()));
-        (Parts { env, node, plane, local, runtime, posture, faults, sources, outdated, stop }, stops)
+        (Parts { env, node, plane, local, runtime, posture, faults, sources, backups: None, outdated, stop }, stops)
     }
 
     /// Competes for a duty until the node stops.

@@ -27,6 +27,8 @@ pub(crate) enum Scope {
     Send,
     /// Holds and lists leases, and reads and charges budgets.
     Coordinate,
+    /// Takes backups, whose sealed records stay sealed.
+    Backup,
     /// Everything. A configuration can start programs on every node, so a narrower scope would promise too much.
     Operate,
 }
@@ -37,6 +39,7 @@ impl Scope {
             Scope::Read => "read",
             Scope::Send => "send",
             Scope::Coordinate => "coordinate",
+            Scope::Backup => "backup",
             Scope::Operate => "operate",
         }
     }
@@ -113,6 +116,9 @@ pub(super) struct Coordinator(pub(super) String);
 /// A token that may list leases and read one budget: it has the scope `coordinate` or `read`.
 pub(super) struct Observer;
 
+/// A token with the scope `backup`.
+pub(super) struct Copier;
+
 /// A token with the scope `read`.
 pub(super) struct Viewer;
 
@@ -145,9 +151,9 @@ impl Reader {
 pub(super) async fn identify(State(api): State<Api>, mut request: Request, next: Next) -> Response {
     if let Some(value) = request.headers().get(AUTHORIZATION) {
         let token = value.as_bytes().split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
-        match token.and_then(|(_, token)| api.0.tokens.bearer(token)) {
+        match token.and_then(|(_, token)| api.0.tokens.read().bearer(token).cloned()) {
             Some(bearer) => {
-                request.extensions_mut().insert(bearer.clone());
+                request.extensions_mut().insert(bearer);
             }
             None => return refuse("invalid_token"),
         }
@@ -223,6 +229,14 @@ impl FromRequestParts<Api> for Observer {
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Observer, Denied> {
         admit(parts, &[Scope::Coordinate, Scope::Read]).map(|_| Observer)
+    }
+}
+
+impl FromRequestParts<Api> for Copier {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Copier, Denied> {
+        admit(parts, &[Scope::Backup]).map(|_| Copier)
     }
 }
 

@@ -16,7 +16,7 @@ use coordproto::answer;
 use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 
 use super::Api;
-use super::auth::Operator;
+use super::auth::{Copier, Operator};
 use super::description::Raw;
 use super::error::ApiError;
 use super::extract::JsonBody;
@@ -60,7 +60,7 @@ impl Api {
 
 /// A page of a backup's part: one line of JSON, and then the records as they are stored.
 #[utoipa::path(get, path = "/backup/{part}", operation_id = "get_backup_page", tag = "backup",
-    security(("token" = ["operate"])),
+    security(("token" = ["backup"])),
     params(
         ("part" = String, Path, description = "The name of a part, such as `secrets`."),
         ("after" = Option<u64>, Query, description = "From `next` of the page before."),
@@ -74,7 +74,7 @@ impl Api {
     )
 )]
 pub(super) async fn page(
-    _: Operator,
+    _: Copier,
     State(api): State<Api>,
     Path(part): Path<String>,
     Query(cursor): Query<Cursor>,
@@ -86,12 +86,12 @@ pub(super) async fn page(
 
 /// What a restore needs to open a backup, whose pages named these key ids. It has no key in plain text.
 #[utoipa::path(post, path = "/backup-keys", operation_id = "get_backup_keys", tag = "backup",
-    security(("token" = ["operate"])),
+    security(("token" = ["backup"])),
     request_body = Vec<String>,
     responses((status = 200, body = Keys), (status = 409, body = ApiError))
 )]
 pub(super) async fn keys(
-    _: Operator,
+    _: Copier,
     State(api): State<Api>,
     JsonBody(ids): JsonBody<BTreeSet<String>>,
 ) -> Result<Json<Keys>, ApiError> {
@@ -100,12 +100,12 @@ pub(super) async fn keys(
 
 /// Records that the backup with this manifest is complete, for `crewlet_fleet_last_backup_age_seconds`. The newest one counts.
 #[utoipa::path(put, path = "/backup-record", operation_id = "record_backup", tag = "backup",
-    security(("token" = ["operate"])),
+    security(("token" = ["backup"])),
     request_body = Manifest,
     responses((status = 204))
 )]
 pub(super) async fn record(
-    _: Operator,
+    _: Copier,
     State(api): State<Api>,
     JsonBody(manifest): JsonBody<Manifest>,
 ) -> Result<StatusCode, ApiError> {

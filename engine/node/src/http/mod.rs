@@ -53,7 +53,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use engine::broker::ServerState;
 use jiff::Timestamp;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::limit::RequestBodyLimitLayer;
@@ -66,6 +66,7 @@ use self::auth::Tokens;
 pub use self::error::ApiError;
 use self::metrics::Render;
 use self::services::Services;
+use crate::cluster::certificates::Certificates;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
 use crate::inbox::intake::Builds;
@@ -107,7 +108,8 @@ pub struct Api(Arc<Inner>);
 struct Inner {
     env: engine::env::Env,
     node: String,
-    tokens: Tokens,
+    tokens: RwLock<Tokens>,
+    certificates: Certificates,
     anonymous_read: bool,
     ingress: bool,
     started_at: Timestamp,
@@ -163,7 +165,8 @@ impl Api {
             confirmed: trust::Confirmed::default(),
             env,
             node,
-            tokens,
+            tokens: tokens.into(),
+            certificates: Certificates::default(),
             anonymous_read,
             ingress,
             started_at,
@@ -222,6 +225,15 @@ impl Api {
     /// The faults that `/health` names.
     pub(crate) fn faults(&self) -> &Faults {
         &self.0.faults
+    }
+
+    pub(crate) fn certificates(&self) -> &Certificates {
+        &self.0.certificates
+    }
+
+    /// Admits only these tokens from now on.
+    pub(crate) fn set_tokens(&self, tokens: Tokens) {
+        *self.0.tokens.write() = tokens;
     }
 
     /// What `/metrics` reads at each scrape.

@@ -45,14 +45,9 @@ impl Certificate {
     }
 
     /// Reads both files again, for new connections. A bad pair leaves the old one in use. It blocks.
-    pub(crate) fn reload(&self) {
-        match configure(&self.chain, &self.key) {
-            Ok(config) => {
-                *self.current.lock() = config;
-                tracing::info!(certificate = %self.chain.display(), "api_certificate_reloaded");
-            }
-            Err(error) => tracing::error!(%error, "api_certificate_not_reloaded"),
-        }
+    pub(crate) fn reload(&self) -> Result<(), BadPair> {
+        *self.current.lock() = configure(&self.chain, &self.key)?;
+        Ok(())
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {

@@ -15,6 +15,7 @@ use crate::cluster::members::Members;
 use crate::cluster::monitor::{self, Joined, Monitor};
 use crate::config::{Additions, Broker, Settings};
 use crate::control::Dependencies;
+use crate::duties::backups::Schedule;
 use crate::http::Api;
 use crate::http::services::Services;
 use crate::local::Local;
@@ -32,6 +33,7 @@ pub(super) struct Booted {
     pub(super) by: Instant,
     pub(super) deps: Dependencies,
     pub(super) site: Site,
+    pub(super) backups: Option<Schedule>,
     pub(super) members: Option<Members>,
     /// Tasks that last as long as the node.
     pub(super) tasks: Vec<Task<()>>,
@@ -41,7 +43,7 @@ pub(super) struct Booted {
 
 pub(super) async fn boot(
     env: &Env,
-    (settings, Additions { previous_secret, local_leases, seat_ttl, .. }): (Settings, Additions),
+    (settings, Additions { previous_secret, local_leases, seat_ttl, backups, .. }): (Settings, Additions),
     api: &Api,
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
@@ -87,7 +89,7 @@ pub(super) async fn boot(
     let seat_ttl = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl()));
     tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
     let announced = presence::announced(announced, env, &about, &brokers, replicas);
-    Ok(Booted { node, about, announced, has_api, by, deps, site, members, tasks, server, monitor })
+    Ok(Booted { node, about, announced, has_api, by, deps, site, backups, members, tasks, server, monitor })
 }
 
 /// `coordination.type = "local"`: deletes the leases of the earlier process, which the lock of the broker's directory proves

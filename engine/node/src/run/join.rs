@@ -66,6 +66,7 @@ impl Fleet<'_> {
         if !server.verifies_store() {
             api.name_unverified("the node verifies no checksums, because it does not know this nats-server's files");
         }
+        api.certificates().set_broker(server.certificates());
         let mut replicas = self.replicas;
         if in_cluster {
             wait_for(api, "the fleet's broker");

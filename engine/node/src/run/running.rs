@@ -81,6 +81,7 @@ impl<'a> Running<'a> {
 
         let ((mut parts, hand_over), polls, roles) = (Parts::of(&control), control.clone(), about.roles.clone());
         (parts.faults, parts.sources) = (api.faults().clone(), api.sources().clone());
+        parts.backups = booted.backups.take().map(|schedule| (booted.site.clone(), schedule));
         let duties = async move {
             unless(parts.stop.changed(), polls.polled()).await;
             duties::run(parts, &roles, booted.has_api, present).await;

@@ -180,7 +180,10 @@ pub(crate) async fn retire<S: Store>(
         keyring.retire_others(&mut record, id)?;
         Ok(Some(record))
     });
-    Ok(record.await?.map(|record| keyring.missing(&record, [])))
+    let record = record.await?;
+    // The keeper tells the other nodes, which then accept a file without the earlier keys.
+    keyring.look_again();
+    Ok(record.map(|record| keyring.missing(&record, [])))
 }
 
 /// Takes a lost key out of the record.

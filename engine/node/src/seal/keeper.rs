@@ -174,7 +174,7 @@ impl Keeper {
     /// When to look again, if a fleet without a record may not begin to seal now.
     async fn waits_to_begin(&mut self, others: &Others, agreed_since: Option<Instant>) -> Result<Option<Next>, Error> {
         let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
-        let (source, is_listed) = (&keyring.0.source, keyring.0.listed_active.is_some());
+        let (source, is_listed) = (&keyring.0.source, keyring.0.listed.active().is_some());
         if source.keeps_old_format {
             self.tell("secrets.keep_old_format is set".to_owned());
             return Ok(Some(Next::AtRest));
@@ -268,7 +268,7 @@ impl Keeper {
             (
                 id,
                 format!(
-                    "records are sealed with this key, and wait for it. {remedy}. Then restart the node. See {page}"
+                    "records are sealed with this key, and wait for it. {remedy}. Then reload or restart the node. See {page}"
                 ),
             )
         };

@@ -15,7 +15,7 @@ impl Keyring {
     /// The key file, and why it cannot be read.
     pub(crate) fn with_source(&self, source: Source) -> Result<Keyring, String> {
         let own = source.read_key().map_err(|error| about_key_file(&source, &error))?;
-        let keyring = Keyring::of(self.0.listed.clone(), self.0.listed_active.clone(), source);
+        let keyring = Keyring::of(self.0.listed.all(), self.0.listed.active().map(str::to_owned), source);
         if let Some((id, material)) = own {
             keyring.0.state.write().own = Some(id.clone());
             keyring.add(id, material);
@@ -33,7 +33,7 @@ impl Keyring {
     /// A key that the database needs and the node lacks, or a file that cannot be used.
     pub(crate) async fn choose_offline(&self, local: &Local) -> Result<(), String> {
         let source = &self.0.source;
-        if self.0.listed_active.is_some() {
+        if self.0.listed.active().is_some() {
             return Ok(());
         }
         let copy = source.read_copy().map_err(|error| format!("the copy of the fleet's keys: {error}"))?;

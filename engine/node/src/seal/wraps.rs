@@ -117,7 +117,7 @@ impl Keyring {
     /// The key that this node's own files choose for sealing.
     pub(super) fn preferred(&self) -> Option<String> {
         let own = self.0.state.read().own.clone().filter(|_| self.0.source.shape == Shape::Alone);
-        self.0.listed_active.clone().or(own)
+        self.0.listed.active().map(str::to_owned).or(own)
     }
 
     /// The keys that this node has at its next start without the store.
@@ -161,7 +161,7 @@ impl Keyring {
         if !fits(stored, &active[0].1) {
             return Err(SealError::NotAuthentic { id: id.to_owned() });
         }
-        if self.0.listed.contains_key(id) {
+        if self.0.listed.get(id).is_some() {
             // An earlier key may have leaked, and must not open this one.
             stored.wraps.retain(|wrapper, _| is_secret(wrapper));
         }
@@ -178,12 +178,8 @@ impl Keyring {
     pub(super) fn choose(&self, record: &FleetKeys) {
         let chosen = self.preferred().into_iter().chain(record.current.clone()).find(|id| self.can_use(record, id));
         let mut state = self.0.state.write();
-        state.mode = match (chosen, state.mode) {
-            (None, _) => Mode::Blocked,
-            (Some(id), Mode::Seals(known)) if id == known => return,
-            // `Keyring::active` lends the id out. It changes a few times in the life of a process.
-            (Some(id), _) => Mode::Seals(id.leak()),
-        };
+        state.record = Some(record.clone());
+        state.mode = chosen.map_or(Mode::Blocked, |id| Mode::Seals(super::listed::lasting(id)));
     }
 
     /// What this node announces in its presence.
@@ -218,7 +214,7 @@ impl Keyring {
 
     /// What an operator has to keep beside a backup of this fleet.
     pub(crate) fn needed_for_restore(&self) -> String {
-        let needed = match (&self.0.listed_active, self.0.source.shape, self.0.source.key_file()) {
+        let needed = match (self.0.listed.active(), self.0.source.shape, self.0.source.key_file()) {
             (Some(_), ..) => "the keys in secrets.keys".to_owned(),
             _ if self.active().is_none() => return "This node has no key, and seals nothing.".to_owned(),
             (None, Shape::Cluster, _) => "stream.cluster.secret as it is now".to_owned(),

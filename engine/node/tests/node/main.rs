@@ -25,5 +25,6 @@ mod signature;
 mod stored;
 mod terminal;
 mod together;
+mod unattended;
 
 const CREWLET: &str = env!("CARGO_BIN_EXE_crewlet");

@@ -1,6 +1,7 @@
 //! The shipped alerts and boards, in a real Prometheus that scrapes three real nodes. `.ci/alerts` installs it.
 #![cfg(target_os = "linux")]
 
+mod certificates;
 mod server;
 mod shipped;
 

@@ -13,6 +13,9 @@ use super::pulse::Pulse;
 use super::{Options, Own, links};
 use crate::plane::Plane;
 
+/// How long a failed handshake may explain a missing link. Brokers dial every second.
+const HANDSHAKE_NAMED_FOR: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// Returns what a member knows of its streams.
 pub(super) async fn look(
     options: &Options,
@@ -46,7 +49,7 @@ pub(super) async fn look(
     }
     // A node that grows into a cluster first runs its broker alone.
     if view.as_ref().is_none_or(|view| view.disabled || view.meta.is_some()) {
-        look_at_links(options, &reached, plane, round).await;
+        look_at_links(options, own, &reached, plane, round).await;
     }
     match &view {
         Some(view) if !view.disabled => look_at_groups(&options.node, view, &reached, round),
@@ -58,7 +61,13 @@ pub(super) async fn look(
     view
 }
 
-async fn look_at_links(options: &Options, reached: &BTreeMap<String, bool>, plane: Option<&Plane>, round: &mut Round) {
+async fn look_at_links(
+    options: &Options,
+    own: &Own,
+    reached: &BTreeMap<String, bool>,
+    plane: Option<&Plane>,
+    round: &mut Round,
+) {
     let those = |did: bool| reached.iter().filter(move |(_, reached)| **reached == did).map(|(name, _)| name);
     let (linked, silent): (BTreeSet<&String>, BTreeSet<&String>) = (those(true).collect(), those(false).collect());
     let (left, all) = (linked.len() + usize::from(options.is_member()), options.members.len());
@@ -73,6 +82,9 @@ async fn look_at_links(options: &Options, reached: &BTreeMap<String, bool>, plan
             |links: &Links| linked.iter().all(|by| silent.iter().all(|member| links.between(by, member).is_some()));
         seen = links::ask(&options.env, plane.broadcast(), BTreeSet::new(), is_complete).await;
     }
+    let handshake = own.certificates.as_ref().and_then(|routes| routes.failed_handshake(HANDSHAKE_NAMED_FOR));
+    let handshake =
+        handshake.map(|words| format!(". A TLS handshake of this broker has failed: {words}")).unwrap_or_default();
     for member in silent {
         let (kind, detail) = match linked.iter().find(|by| seen.between(by, member) == Some(true)) {
             Some(by) => (
@@ -83,7 +95,7 @@ async fn look_at_links(options: &Options, reached: &BTreeMap<String, bool>, plan
                 (Kind::MemberUnreachable, format!("the broker of {member} does not answer. Check its node and host"))
             }
         };
-        round.found(kind, member, BRIEFLY, detail);
+        round.found(kind, member, BRIEFLY, detail + &handshake);
     }
 }
 

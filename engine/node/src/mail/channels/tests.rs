@@ -254,7 +254,6 @@ async fn full_inbox_refuses_an_ask_and_takes_an_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "slow: stores 90,000 channels"]
 async fn full_bucket_refuses_a_new_ask() {
     let fleet = Fleet::new().await;
     for nth in 3..RECORDS_MAX {

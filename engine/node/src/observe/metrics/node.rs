@@ -14,6 +14,8 @@ pub(super) const ALL: &[&Metric] = &[
     &DRAINING,
     &FAULTS,
     &CLOCK_OFFSET,
+    &CERTIFICATE_EXPIRY,
+    &BACKUP_INTERVAL,
     &LOG_LINES_DROPPED,
     &EVENTS_DROPPED,
     &POSTURE,
@@ -77,6 +79,25 @@ pub(crate) const CLOCK_OFFSET: Metric =
     Metric::gauge("crewlet_clock_offset_seconds", "The largest offset between this node's clock and a member's.")
         .absent("while the node starts, and without a broker")
         .note("It is positive if the node is ahead. The time of a request does not count.");
+
+pub(crate) const CERTIFICATE_EXPIRY: Metric = Metric::gauge(
+    "crewlet_certificate_expiry_seconds",
+    "The time until a certificate in use expires. Negative after that.",
+)
+.labels(&[Label::new("setting", || {
+    vec![
+        "api.tls.certificate",
+        "stream.cluster.tls.certificate",
+        "stream.cluster.tls.ca",
+        "stream.tls.certificate",
+        "stream.tls.ca",
+    ]
+})])
+.absent("without that setting");
+
+pub(crate) const BACKUP_INTERVAL: Metric =
+    Metric::gauge("crewlet_backup_interval_seconds", "The time between two scheduled backups.")
+        .absent("without that setting, and before the first company");
 
 pub(crate) const LOG_LINES_DROPPED: Metric =
     Metric::counter("crewlet_log_lines_dropped_total", "Lines that standard error did not take.");

@@ -21,6 +21,7 @@ enum Needs {
     SendOrRead,
     Coordinate,
     CoordinateOrRead,
+    Backup,
     Operate,
 }
 
@@ -60,6 +61,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "GET /seats/{handle}/log",
         ],
     ),
+    (Needs::Backup, &["GET /backup/{part}", "POST /backup-keys", "PUT /backup-record"]),
     (Needs::Send, &["POST /seats/{handle}/messages"]),
     (Needs::Coordinate, &["POST /leases/{name}/acquire", "POST /leases/{name}/renew", "POST /leases/{name}/release"]),
     (Needs::Coordinate, &["POST /budgets/charge"]),
@@ -68,9 +70,6 @@ const ROUTES: &[(Needs, &[&str])] = &[
     (
         Needs::Operate,
         &[
-            "GET /backup/{part}",
-            "POST /backup-keys",
-            "PUT /backup-record",
             "PUT /restore/{run}",
             "PUT /restore/{run}/{part}/{offset}",
             "POST /restore/{run}/finish",
@@ -105,7 +104,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
 ];
 
 /// Each token is its own id, and names its scopes. `all` has no list.
-const TOKENS: [&str; 6] = ["read", "send", "read+send", "coordinate", "operate", "all"];
+const TOKENS: [&str; 7] = ["backup", "read", "send", "read+send", "coordinate", "operate", "all"];
 
 pub(super) fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
     let token = |name: &str| match name {
@@ -155,6 +154,7 @@ async fn every_route_admits_exactly_its_scopes() {
                 Needs::SendOrRead => &["send", "read"],
                 Needs::Coordinate => &["coordinate"],
                 Needs::CoordinateOrRead => &["coordinate", "read"],
+                Needs::Backup => &["backup"],
                 Needs::Operate => &["operate"],
             };
             let (method, path) = route.split_once(' ').unwrap();

@@ -42,7 +42,11 @@ impl Prometheus {
         let mut config =
             shipped::read("dashboards/prometheus/prometheus.yml").replace("_interval: 15s", "_interval: 2s");
         for (number, node) in (1..).zip(nodes) {
-            config = config.replace(&format!("n{number}.example.com:8080"), node.url.trim_start_matches("http://"));
+            config = config.replace(&format!("n{number}.example.com:8080"), node.url.split_once("://").unwrap().1);
+        }
+        if nodes[0].url.starts_with("https") {
+            fs::copy(nodes[0].home.join("ca.pem"), dir.join("ca.pem")).unwrap();
+            config = config.replace("# scheme", "scheme").replace("# tls_config", "tls_config");
         }
         assert!(!config.contains("example.com"), "a target is not one of the nodes: {config}");
         fs::write(dir.join("prometheus.yml"), config).unwrap();

@@ -1,0 +1,59 @@
+//! `crewlet recover`: prepares the last member of a lost cluster, so that its next start fills a new one.
+//!
+//! Uses [`engine::broker::Survivor`]. Tests: `engine/node/tests/node/unattended/recovery.rs`.
+
+use std::path::PathBuf;
+
+use engine::broker::{BrokerError, NodeSettings, Survivor};
+use engine::env::Env;
+
+use super::client::{CommandResult, usage};
+use super::exit::Exit;
+use super::output::{self, cell, or_dash, tell, time};
+use crate::cluster::backup::cold;
+use crate::config::{self, Broker};
+
+/// The text below the flags in `--help`.
+pub(crate) const AFTER_HELP: &str = "\
+Use it only if a majority of the members has lost its data. First stop every node, and give the cluster a new name.
+
+Exit codes:
+  0    done
+  1    a file cannot be read or written: run it again
+  2    invalid arguments or node file
+  3    refused: the node runs, the cluster has its old name, or the directory lacks the member's data";
+
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// The node file of the stopped member
+    #[arg(value_name = "NODE_FILE")]
+    file: PathBuf,
+}
+
+/// Runs the command.
+pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
+    let (settings, _) = config::load_all(Some(&file)).map_err(|error| usage(&error.to_string()))?;
+    let Broker::Embedded(broker) = settings.broker else { return Err(usage("this node runs no broker of its own")) };
+    let env = Env::system();
+    let survivor = Survivor::find(&broker, &env).await.map_err(failed)?;
+    // The import into the new cluster raises the floors. The note does so if the node is started alone instead.
+    cold::write_note(&cold::note_of(&settings.store), env.wall())?;
+    let kept = survivor.recover().map_err(failed)?;
+    let written = NodeSettings { directory: Some(kept.clone()), ..*broker }.last_written().map_err(failed)?;
+    let (node, kept, written) = (settings.node, cell(&kept.to_string_lossy()), or_dash(written.map(time)));
+    output::write(&format!(
+        "{node} is ready to fill the new cluster. Its data from before stays in {kept}.\n\
+         It wrote its last record at {written}. All that it had not stored by then is lost:\n  \
+         later messages, secrets and revisions are gone, and budgets count less than was paid;\n  \
+         messages that waited then run again, with their tool calls;\n  \
+         a member that was catching up can also lack older records.\n\
+         All leases have ended. Fencing tokens and epochs will continue above every earlier one.\n\
+         Start this node, and all others with empty data directories. Never start a node with the old cluster's name again.\n"
+    ));
+    Ok(Exit::Done)
+}
+
+fn failed(error: BrokerError) -> Exit {
+    tell!("crewlet: {error}");
+    if matches!(error, BrokerError::Settings(_) | BrokerError::InUse { .. }) { Exit::Refused } else { Exit::Failed }
+}

@@ -1,0 +1,87 @@
+//! Watches the certificates that a node has loaded: the source of their faults and their metric.
+//!
+//! Uses `files`. Tests: in `files`, and `engine/node/tests/node/unattended/certificates.rs`.
+
+mod files;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::fault::Kind;
+use engine::broker::RouteCertificates;
+use engine::env::Env;
+use engine::tasks;
+use parking_lot::Mutex;
+
+pub(crate) use self::files::{Files, Inspected};
+use crate::observe::faults::Faults;
+use crate::observe::metrics::Sources;
+use crate::observe::metrics::node::CERTIFICATE_EXPIRY;
+
+/// How often the dates are compared with the clock, and after how many of those looks the files of a client are read again.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LOOKS_PER_READ: usize = 60;
+
+/// The certificates in use. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Certificates(Arc<Mutex<InUse>>);
+
+#[derive(Default)]
+struct InUse {
+    by_setting: BTreeMap<&'static str, Inspected>,
+    broker: Option<RouteCertificates>,
+}
+
+impl Certificates {
+    /// Notes that these certificates are in use from now on.
+    pub(crate) fn loaded(&self, all: Vec<Inspected>) {
+        self.0.lock().by_setting.extend(all.into_iter().map(|one| (one.setting, one)));
+    }
+
+    pub(crate) fn set_broker(&self, broker: Option<RouteCertificates>) {
+        self.0.lock().broker = broker;
+    }
+
+    /// `None` until the node's broker runs with TLS.
+    pub(crate) fn broker(&self) -> Option<RouteCertificates> {
+        self.0.lock().broker.clone()
+    }
+
+    /// Keeps the faults and the metric current. It ends at once for a node without certificates.
+    pub(crate) async fn watch(self, env: Env, mut files: Vec<Files>, faults: Faults, sources: Sources) {
+        if files.is_empty() {
+            return;
+        }
+        let (all, clock) = (self.clone(), env.clone());
+        let _shown = sources.add(move |page| {
+            for (setting, one) in &all.0.lock().by_setting {
+                let left = one.valid.map(|(_, until)| clock.wall().duration_until(until).as_secs_f64());
+                page.set_known(&CERTIFICATE_EXPIRY, &[*setting], left);
+            }
+        });
+        loop {
+            for files in files.clone() {
+                self.loaded(tasks::blocking(move || files.inspect()).await);
+            }
+            // A client reads its files at each connection. The servers keep theirs until a reload.
+            files.retain(|files| matches!(files, Files::External(_)));
+            for _ in 0..LOOKS_PER_READ {
+                self.name_faults(&env, &faults);
+                env.sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    fn name_faults(&self, env: &Env, faults: &Faults) {
+        let troubles = Vec::from_iter(
+            self.0.lock().by_setting.values().filter_map(|one| Some((one.setting, one.trouble(env.wall())?))),
+        );
+        let advice = "Replace it, and reload the node: see docs/operating/certificates.md";
+        for kind in [Kind::CertificateExpiring, Kind::CertificateInvalid] {
+            let own = troubles.iter().filter(|(_, (of, _))| *of == kind);
+            faults
+                .set(kind.clone(), own.map(|(setting, (_, why))| ((*setting).to_owned(), format!("{why}. {advice}"))));
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Writes the directories of a fleet's hosts, and keeps its CA. It never loses the content of a file. Every function blocks.
+//!
+//! Uses `plan` and `rcgen`. Tests: `engine/node/tests/node/unattended/init.rs`.
+
+mod plan;
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use coordproto::backup::hex;
+use coordproto::slot::days;
+use jiff::Timestamp;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+
+pub(crate) use self::plan::Host;
+use self::plan::Plan;
+
+/// The subdirectory that stays with the operator.
+const OPERATOR: &str = "operator";
+
+const CA_VALID_FOR: Duration = days(20 * 365);
+
+/// A certificate begins a tenth of its life early, up to this, because clocks differ.
+const EARLY_MAX: Duration = Duration::from_secs(3600);
+
+const UNIT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/deploy/crewlet.service"));
+
+/// Why files were not written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{}: the directory is not empty, and nothing was written", .0.display())]
+    Occupied(PathBuf),
+    #[error("{}: {source}", path.display())]
+    Io { path: PathBuf, source: io::Error },
+    #[error("cannot make a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+}
+
+/// One run of the command in a fleet's directory.
+pub(crate) struct Setup {
+    dir: PathBuf,
+    operator: PathBuf,
+    now: Timestamp,
+    valid_for: Duration,
+}
+
+impl Setup {
+    pub(crate) fn new(dir: &Path, now: Timestamp, valid_for: Duration) -> Result<Setup, Error> {
+        if !(Duration::from_secs(1)..=CA_VALID_FOR).contains(&valid_for) {
+            return Err(Error::Invalid("--valid-for: from a second to 20 years, the life of the CA".to_owned()));
+        }
+        let dir = std::path::absolute(dir).map_err(at(dir))?;
+        Ok(Setup { operator: dir.join(OPERATOR), dir, now, valid_for })
+    }
+
+    /// When the certificates of this run expire.
+    pub(crate) fn until(&self) -> Timestamp {
+        self.now + self.valid_for
+    }
+
+    pub(crate) fn create(&self, name: String, members: Vec<Host>, api_port: u16) -> Result<(), Error> {
+        let plan = Plan { name, api_port, members, others: Vec::new() };
+        plan.check().map_err(Error::Invalid)?;
+        [&self.dir, &self.operator].into_iter().try_for_each(|dir| empty_directory(dir))?;
+        let (key, secret) =
+            (KeyPair::generate()?, || random::<32>().map(|bytes| hex(&bytes) + "\n").map_err(at(&self.operator)));
+        let (api, here) = (plan.members[0].address(api_port), self.operator.to_string_lossy().replace('\'', r"'\''"));
+        let env = format!(
+            "export CREWLET_API='https://{api}'\nexport CREWLET_API_CA='{here}/ca.pem'\nexport CREWLET_API_TOKEN=\"$(cat '{here}/token')\"\n"
+        );
+        let ca = self.authority()?.self_signed(&key)?.pem();
+        for (name, text) in [
+            ("ca.key", key.serialize_pem()),
+            ("ca.pem", ca),
+            ("cluster-secret", secret()?),
+            ("token", secret()?),
+            ("env", env),
+        ] {
+            write_new(&self.operator.join(name), &text)?;
+        }
+        plan.members.iter().try_for_each(|host| self.write_host(&plan, host))?;
+        write_new(&self.operator.join("fleet.json"), &json(&plan))
+    }
+
+    pub(crate) fn add(&self, host: Host) -> Result<(), Error> {
+        let mut plan = self.plan()?;
+        plan.others.push(host.clone());
+        plan.check().map_err(Error::Invalid)?;
+        self.write_host(&plan, &host)?;
+        self.replace(vec![(self.operator.join("fleet.json"), json(&plan))])
+    }
+
+    /// Each node keeps its key, so one rename changes its pair, and no secret has to travel.
+    pub(crate) fn renew(&self) -> Result<(), Error> {
+        let renewed = |host: &Host| {
+            let dir = self.dir.join(&host.id);
+            Ok((dir.join("node.pem"), self.issue(host, &read_key(&dir.join("node.key"))?)?))
+        };
+        self.replace(self.plan()?.hosts().map(renewed).collect::<Result<_, Error>>()?)
+    }
+
+    pub(crate) fn rename(&self, name: &str) -> Result<(), Error> {
+        let (mut plan, mut files) = (self.plan()?, Vec::new());
+        let old = plan.name_lines();
+        name.clone_into(&mut plan.name);
+        plan.check().map_err(Error::Invalid)?;
+        for path in plan.hosts().map(|host| self.dir.join(&host.id).join("node.toml")) {
+            let text = read(&path)?.replace(&old, &plan.name_lines());
+            if !text.contains(&plan.name_lines()) {
+                return Err(Error::Invalid(format!(
+                    "{}: its stream.cluster.name was edited. Change the files yourself",
+                    path.display()
+                )));
+            }
+            files.push((path, text));
+        }
+        files.push((self.operator.join("fleet.json"), json(&plan)));
+        self.replace(files)
+    }
+
+    fn plan(&self) -> Result<Plan, Error> {
+        let path = self.operator.join("fleet.json");
+        serde_json::from_str(&read(&path)?).map_err(io::Error::from).map_err(at(&path))
+    }
+
+    fn write_host(&self, plan: &Plan, host: &Host) -> Result<(), Error> {
+        let (dir, key, unit) = (
+            self.dir.join(&host.id),
+            KeyPair::generate()?,
+            UNIT.replace("/etc/crewlet/node.toml", "/var/lib/crewlet/node.toml"),
+        );
+        let mut files = vec![
+            ("node.pem", self.issue(host, &key)?),
+            ("node.key", key.serialize_pem()),
+            ("node.toml", plan.node_file(host)),
+            ("crewlet.service", unit),
+        ];
+        for name in ["ca.pem", "cluster-secret", "token"] {
+            files.push((name, read(&self.operator.join(name))?));
+        }
+        empty_directory(&dir)?;
+        files.iter().try_for_each(|(name, text)| write_new(&dir.join(name), text))
+    }
+
+    fn certificate(&self, name: &str, hosts: Vec<String>, valid_for: Duration) -> Result<CertificateParams, Error> {
+        let (mut params, now) = (CertificateParams::new(hosts)?, SystemTime::from(self.now));
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.not_before, params.not_after) =
+            ((now - EARLY_MAX.min(valid_for / 10)).into(), (now + valid_for).into());
+        // The default follows from the key, and a browser refuses two certificates with one number.
+        params.serial_number = Some(random::<16>().map_err(at(&self.operator))?.to_vec().into());
+        Ok(params)
+    }
+
+    fn authority(&self) -> Result<CertificateParams, Error> {
+        let mut params = self.certificate("Crewlet fleet CA", Vec::new(), CA_VALID_FOR)?;
+        (params.is_ca, params.key_usages) =
+            (IsCa::Ca(BasicConstraints::Constrained(0)), vec![KeyUsagePurpose::KeyCertSign]);
+        Ok(params)
+    }
+
+    fn issue(&self, host: &Host, key: &KeyPair) -> Result<String, Error> {
+        let issuer = Issuer::new(self.authority()?, read_key(&self.operator.join("ca.key"))?);
+        let mut params = self.certificate(&host.id, host.names(), self.valid_for)?;
+        (params.is_ca, params.key_usages) = (IsCa::ExplicitNoCa, vec![KeyUsagePurpose::DigitalSignature]);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok(params.signed_by(key, &issuer)?.pem())
+    }
+
+    /// Replaces each file in one step, and keeps its earlier content beside it.
+    fn replace(&self, files: Vec<(PathBuf, String)>) -> Result<(), Error> {
+        for (path, text) in files {
+            let [earlier, new] = ["before", "new"]
+                .map(|kind| path.with_added_extension(format!("{kind}-{}", self.now.as_millisecond())));
+            if path.exists() {
+                fs::copy(&path, &earlier).map_err(at(&earlier))?;
+            }
+            write_new(&new, &text)?;
+            fs::rename(&new, &path).map_err(at(&path))?;
+        }
+        Ok(())
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Io { path: path.to_owned(), source }
+}
+
+fn json(plan: &Plan) -> String {
+    serde_json::to_string_pretty(plan).expect("it has a JSON form") + "\n"
+}
+
+fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
+    let mut bytes = [0; BYTES];
+    getrandom::fill(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    let bytes = fs::read(path).map_err(at(path))?;
+    coordproto::input::text(&bytes).map(String::from).map_err(io::Error::other).map_err(at(path))
+}
+
+fn read_key(path: &Path) -> Result<KeyPair, Error> {
+    KeyPair::from_pem(&read(path)?).map_err(io::Error::other).map_err(at(path))
+}
+
+fn empty_directory(path: &Path) -> Result<(), Error> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
+    fs::read_dir(path).map_err(at(path))?.next().map_or(Ok(()), |_| Err(Error::Occupied(path.to_owned())))
+}
+
+/// Writes a file that only its owner reads.
+fn write_new(path: &Path, text: &str) -> Result<(), Error> {
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at(path))
+}

@@ -1,0 +1,151 @@
+//! The nodes of a fleet that `crewlet init` has set up, and the node file of each.
+//!
+//! No I/O. Tests: `engine/node/tests/node/unattended/init.rs`.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::str::FromStr;
+
+use coordproto::node_file;
+use engine::broker::{ClusterSettings, SECRET_BYTES_MIN, Secret};
+use rustls::pki_types::ServerName;
+use serde::{Deserialize, Serialize};
+
+/// A node, and where the others reach it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Host {
+    pub(crate) id: String,
+    host: String,
+    port: u16,
+    other_names: Vec<String>,
+}
+
+impl FromStr for Host {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Host, String> {
+        let (id, names) = text.trim().split_once('=').ok_or("a node is ID=HOST, such as n1=10.0.0.1")?;
+        node_file::check_id(id)?;
+        let (address, others) = names.split_once(',').unwrap_or((names, ""));
+        let (host, port) = match address.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'))
+        {
+            Some((host, port)) => {
+                (host, port.parse().ok().filter(|port| *port > 0).ok_or("a port is a number from 1 to 65535")?)
+            }
+            None => (address, 6222),
+        };
+        let name = |name: &str| {
+            let name = name.trim_matches(['[', ']']).to_ascii_lowercase();
+            let is_dialable =
+                ServerName::try_from(&*name).is_ok_and(|_| !name.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()));
+            if is_dialable { Ok(name) } else { Err(format!("{name:?} is not the name or IP address of a host")) }
+        };
+        let other_names = others.split_terminator(',').map(name).collect::<Result<_, _>>()?;
+        Ok(Host { id: id.to_owned(), host: name(host)?, port, other_names })
+    }
+}
+
+impl Host {
+    /// The names in its certificate. Commands on its own machine use loopback.
+    pub(super) fn names(&self) -> Vec<String> {
+        let own = [&self.host, "localhost", "127.0.0.1"].map(str::to_owned);
+        Vec::from_iter(BTreeSet::from_iter(own.into_iter().chain(self.other_names.clone())))
+    }
+
+    pub(super) fn address(&self, port: u16) -> String {
+        if self.host.contains(':') { format!("[{}]:{port}", self.host) } else { format!("{}:{port}", self.host) }
+    }
+
+    /// Where its API listens. An address that others dial may belong to a NAT.
+    fn listens_on(&self) -> &str {
+        match self.host.parse::<IpAddr>() {
+            Ok(ip) if ip.is_loopback() => &self.host,
+            Ok(IpAddr::V6(_)) => "::",
+            _ if self.host == "localhost" => "127.0.0.1",
+            _ => "0.0.0.0",
+        }
+    }
+}
+
+/// What later runs of the command need to know.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Plan {
+    pub(super) name: String,
+    pub(super) api_port: u16,
+    pub(super) members: Vec<Host>,
+    pub(super) others: Vec<Host>,
+}
+
+impl Plan {
+    pub(super) fn hosts(&self) -> impl Iterator<Item = &Host> {
+        self.members.iter().chain(&self.others)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        node_file::check_id(&self.name).map_err(|rule| format!("the cluster's name: {rule}"))?;
+        let (mut ids, mut addresses) = (BTreeSet::from([super::OPERATOR.to_owned()]), BTreeSet::new());
+        for host in self.hosts() {
+            if !ids.insert(host.id.to_ascii_lowercase()) {
+                return Err(format!("the id {} is taken", host.id));
+            }
+            if let Some(twice) = [self.api_port, host.port]
+                .map(|port| host.address(port))
+                .iter()
+                .find(|it| !addresses.insert((*it).clone()))
+            {
+                return Err(format!(
+                    "{twice} is used twice. On one machine, use the hosts 127.0.0.1, 127.0.0.2 and 127.0.0.3"
+                ));
+            }
+        }
+        let peers = self.members.iter().map(|host| (host.id.clone(), host.address(host.port))).collect();
+        let (listen, secret) = ((Ipv4Addr::UNSPECIFIED, 1).into(), Secret::new("-".repeat(SECRET_BYTES_MIN)));
+        ClusterSettings { name: self.name.clone(), listen, peers, secret, tls: None }
+            .check()
+            .map_err(|error| error.to_string())
+    }
+
+    /// The lines of a node file with the cluster's name.
+    pub(super) fn name_lines(&self) -> String {
+        format!("[stream.cluster]\nname = {:?}\n", self.name)
+    }
+
+    /// All values are checked, so none needs an escape.
+    pub(super) fn node_file(&self, own: &Host) -> String {
+        let peers = String::from_iter(
+            self.members.iter().map(|host| format!("{:?} = {:?}\n", host.id, host.address(host.port))),
+        );
+        let (Host { id, port, .. }, name_lines, host, api_port) =
+            (own, self.name_lines(), own.listens_on(), self.api_port);
+        let is_member = self.members.iter().any(|member| member.id == *id);
+        let backup = if is_member { "\n[backup]\npath = \"backups\"\nevery_seconds = 21600\nkeep = 7\n" } else { "" };
+        format!(
+            r#"# Paths begin at this file's directory.
+
+[node]
+id = "{id}"
+
+[store]
+path = "data/node.db"
+
+[stream]
+store_dir = "data/broker"
+
+{name_lines}port = {port}
+secret_file = "cluster-secret"
+tls = {{ certificate = "node.pem", key = "node.key", ca = "ca.pem" }}
+
+[stream.cluster.peers]
+{peers}
+[api]
+host = "{host}"
+port = {api_port}
+tls = {{ certificate = "node.pem", key = "node.key" }}
+
+[[api.auth.tokens]]
+id = "operator"
+token_file = "token"
+{backup}"#
+        )
+    }
+}

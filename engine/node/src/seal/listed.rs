@@ -1,0 +1,70 @@
+//! The keys of the node file, which a reload replaces.
+//!
+//! Uses the fleet's record of keys. Tests: `engine/node/tests/node/unattended/reload.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
+
+use parking_lot::{Mutex, RwLock};
+
+use super::{Keyring, Material};
+
+/// `secrets.keys`, and `secrets.active_key_id`.
+#[derive(Default)]
+pub(super) struct Listed(AssertUnwindSafe<RwLock<Keys>>);
+
+#[derive(Clone, Default)]
+struct Keys {
+    all: BTreeMap<String, Material>,
+    active: Option<&'static str>,
+}
+
+/// [`Keyring::active`] lends an id out, so each stays for the life of the process, once.
+pub(super) fn lasting(id: String) -> &'static str {
+    static IDS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    let mut ids = IDS.lock();
+    let id = ids.get(&*id).copied().unwrap_or_else(|| id.leak());
+    ids.insert(id);
+    id
+}
+
+impl Listed {
+    pub(super) fn new(all: BTreeMap<String, Material>, active: Option<String>) -> Listed {
+        Listed(AssertUnwindSafe(Keys { all, active: active.map(lasting) }.into()))
+    }
+
+    pub(super) fn active(&self) -> Option<&'static str> {
+        self.0.read().active
+    }
+
+    pub(super) fn get(&self, id: &str) -> Option<Material> {
+        self.0.read().all.get(id).cloned()
+    }
+
+    pub(super) fn all(&self) -> BTreeMap<String, Material> {
+        self.0.read().all.clone()
+    }
+}
+
+impl Keyring {
+    /// Takes the keys of the keyring that a restart would have. It refuses one that opens less.
+    pub(crate) fn relist(&self, next: &Keyring) -> Result<(), String> {
+        let record = self.0.state.read().record.clone();
+        record.iter().for_each(|record| next.learn(record));
+        let lost = match &record {
+            Some(record) => next.missing(record, []).into_iter().find(|id| self.can_use(record, id)),
+            None => self.active().filter(|id| next.material(id) != self.material(id)).map(str::to_owned),
+        };
+        if let Some(id) = lost {
+            return Err(format!(
+                "secrets.keys: records need the key {id:?}, which is gone or has another material. Run `crewlet secrets rekey` first"
+            ));
+        }
+        let learnt = next.0.state.read().learnt.clone();
+        self.0.state.write().learnt.extend(learnt);
+        *self.0.listed.0.write() = next.0.listed.0.read().clone();
+        self.0.learnt.send_replace(());
+        self.look_again();
+        Ok(())
+    }
+}

@@ -1,0 +1,46 @@
+//! SIGHUP with other tokens and keys in the node file.
+
+use kit::Fleet;
+
+use super::*;
+
+#[tokio::test]
+async fn bad_file_changes_no_token_or_key_and_a_good_one_changes_both() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut file, path) = (Fleet::in_memory(dir.path()).files.remove(0), dir.path().join("node.yaml"));
+    let key = |id: &str, letter: &str| json!({"id": id, "material": format!("{}=", letter.repeat(43))});
+    file["secrets"] = json!({"keys": [key("old", "A")]});
+    fs::write(&path, file.to_string()).unwrap();
+    let port = u16::try_from(file["api"]["port"].as_u64().unwrap()).unwrap();
+    let mut node = Node::start(dir.path(), &[text(&path), "--reload-on-sighup"], port, Some(kit::TOKEN), &[]);
+    node.logged("node_started", 1).await;
+    assert_eq!(node.crewlet(&["secrets", "set", "NAME"], "a value").await.0, 0);
+
+    file["api"]["auth"]["tokens"][0]["token"] = "the next token".into();
+    file["node"]["max_concurrent"] = 5.into();
+    let with = |keys: Value, active: &str| {
+        let mut file = file.clone();
+        file["secrets"] = json!({"keys": keys, "active_key_id": active});
+        file.to_string()
+    };
+    for (written, words) in [
+        ("node: [".to_owned(), "node.yaml"),
+        ("node: {id: n1}".to_owned(), "no token any more"),
+        (with(json!([key("new", "E")]), "new"), "rekey"),
+        (with(json!([key("old", "E")]), "old"), "another material"),
+    ] {
+        fs::write(&path, written).unwrap();
+        let logged = reload(&node).await;
+        assert!(logged.contains("tokens_and_keys_not_reloaded") && logged.contains(words), "{words}: {logged}");
+        assert_eq!(node.get("/secrets?reveal=true").await.unwrap().0, 200);
+    }
+    fs::write(&path, with(json!([key("old", "A"), key("new", "E")]), "new")).unwrap();
+    assert!(reload(&node).await.contains("settings_need_a_restart"));
+    assert_eq!(node.get("/secrets").await.unwrap().0, 401);
+    node.token = "the next token".to_owned();
+    assert_eq!(node.crewlet(&["secrets", "rekey"], "").await.0, 0);
+    fs::write(&path, with(json!([key("new", "E")]), "new")).unwrap();
+    assert!(reload(&node).await.contains("tokens_and_keys_reloaded"));
+    let secrets = node.get("/secrets?reveal=true").await.unwrap().1.to_string();
+    assert!(secrets.contains("a value") && secrets.contains("\"new\""), "{secrets}");
+}

@@ -150,7 +150,10 @@ impl Setup {
     }
 
     fn certificate(&self, name: &str, hosts: Vec<String>, valid_for: Duration) -> Result<CertificateParams, Error> {
-        let (mut params, now) = (CertificateParams::new(hosts)?, SystemTime::from(self.now));
+        let (mut params, now) = (
+            CertificateParams::new(hosts)?,
+            SystemTime::UNIX_EPOCH + Duration::from_secs(self.now.as_second().unsigned_abs()),
+        );
         params.distinguished_name.push(DnType::CommonName, name);
         (params.not_before, params.not_after) =
             ((now - EARLY_MAX.min(valid_for / 10)).into(), (now + valid_for).into());

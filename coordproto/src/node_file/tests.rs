@@ -141,8 +141,9 @@ fn every_field_about_a_file_is_a_path() {
     keys(&fields::FILE, "", &mut rows);
     for row in rows.lines() {
         let name = row.split('`').nth(1).unwrap().rsplit('.').next().unwrap();
-        let is_about_a_file =
-            ["file with", "file of", "` file", "keeps its data"].iter().any(|words| row.contains(words));
+        let is_about_a_file = ["file with", "file of", "` file", "keeps its data", "The directory of"]
+            .iter()
+            .any(|words| row.contains(words));
         assert_eq!(prepare::is_path(name), is_about_a_file, "{row}");
     }
 }

@@ -28,6 +28,8 @@ const CA_VALID_FOR: Duration = days(20 * 365);
 /// A certificate begins a tenth of its life early, up to this, because clocks differ.
 const EARLY_MAX: Duration = Duration::from_secs(3600);
 
+const TEXT_BYTES_MAX: usize = 1 << 20;
+
 const UNIT: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/deploy/crewlet.service"));
 
 /// Why files were not written.
@@ -208,8 +210,7 @@ fn random<const BYTES: usize>() -> io::Result<[u8; BYTES]> {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    let bytes = fs::read(path).map_err(at(path))?;
-    coordproto::input::text(&bytes).map(String::from).map_err(io::Error::other).map_err(at(path))
+    engine::input::text(path, TEXT_BYTES_MAX).map_err(at(path))
 }
 
 fn read_key(path: &Path) -> Result<KeyPair, Error> {

@@ -102,7 +102,7 @@ spec:
       containers:
         - name: crewlet
           image: crewlet:local
-          args: [run, /etc/crewlet/node.toml]
+          args: [run, /etc/crewlet/node.toml, --reload-on-sighup]
           env:
             - name: CREWLET_NODE_ID
               valueFrom:

@@ -48,6 +48,8 @@ pub(super) struct Content {
     /// The highest sequence of its sound records. `None` if the block does not tell how far its stream was: it is compressed,
     /// or has only tombstones. The server may then have compacted the newest record away.
     pub(super) last_seq: Option<u64>,
+    /// The time of its newest record that is not deleted, in nanoseconds since 1970.
+    pub(super) newest: Option<u64>,
     pub(super) flaw: Option<Flaw>,
 }
 
@@ -158,7 +160,7 @@ fn number(bytes: &[u8]) -> u64 {
 }
 
 fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
-    let (mut at, mut last_seq, mut has_records) = (0, 0, false);
+    let (mut at, mut last_seq, mut has_records, mut newest) = (0, 0, false, None);
     let told = |last_seq: u64, has_records: bool| (has_records || last_seq == 0).then_some(last_seq);
     while at < bytes.len() {
         let rest = &bytes[at..];
@@ -175,12 +177,13 @@ fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
                 None if bytes.len().is_multiple_of(SECTOR) || bytes.len() < HEAD => Flaw::Interrupted(at),
                 None => Flaw::Cut(at),
             };
-            return Content { last_seq: told(last_seq, has_records), flaw: Some(flaw) };
+            return Content { last_seq: told(last_seq, has_records), newest, flaw: Some(flaw) };
         };
         (at, last_seq) = (at + length, last_seq.max(seq & !FLAGS));
         has_records |= seq & IS_TOMBSTONE == 0;
+        newest = newest.max((seq & FLAGS == 0).then(|| number(&rest[12..20])));
     }
-    Content { last_seq: told(last_seq, has_records), flaw: None }
+    Content { last_seq: told(last_seq, has_records), newest, flaw: None }
 }
 
 /// The sequence and the flags of a record with the right checksum.
@@ -207,7 +210,7 @@ mod tests {
     fn verify_tells_a_crash_from_damage() {
         let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2")).flaw;
         let many = TOMBSTONE.repeat(20);
-        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: None, flaw: None });
+        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: None, newest: None, flaw: None });
         assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
         assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));
         assert_eq!(flaw(&[&many[..512], &[0; 88]].concat()), Some(Flaw::Interrupted(510)));

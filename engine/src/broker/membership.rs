@@ -54,6 +54,8 @@ struct Refusal {
     code: u16,
     #[serde(default)]
     err_code: u16,
+    #[serde(default)]
+    description: String,
 }
 
 /// Selects the servers that reply to a request for all.
@@ -223,6 +225,7 @@ impl Membership {
             let payload = Some(serde_json::to_vec(request).map_err(garbage)?).filter(|json| json != b"null");
             let options = access.connect_options().await.map_err(|_| Cause::Disconnected)?;
             let client = options.connect(access.urls()).await.map_err(|_| Cause::Disconnected)?;
+            let subject_is_reload = subject.ends_with(".RELOAD");
             let subject = subject.replace("{own}", &client.server_info().server_id);
             let reply = client.request(subject, payload.unwrap_or_default().into()).await;
             let reply = reply.map_err(|error| match error.kind() {
@@ -230,7 +233,11 @@ impl Membership {
                 _ => Cause::Timeout,
             })?;
             match serde_json::from_slice::<Reply>(&reply.payload).map_err(garbage)?.error {
-                Some(Refusal { code, err_code }) => Err(Cause::Unavailable { code, err_code }),
+                // Only JetStream numbers its errors. A refused reload has its cause in words.
+                Some(Refusal { err_code: 0, description, .. }) if subject_is_reload => {
+                    Err(Cause::Garbage(description.into()))
+                }
+                Some(Refusal { code, err_code, .. }) => Err(Cause::Unavailable { code, err_code }),
                 None => serde_json::from_slice(&reply.payload).map_err(garbage),
             }
         });

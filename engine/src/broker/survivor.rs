@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use coordproto::answer::BadArgument;
 use coordproto::backup::BUCKETS;
+use jiff::Timestamp;
 use serde_json::{Map, Value};
 
 use super::blocks::{self, STREAMS, if_present};
@@ -71,6 +72,21 @@ impl Survivor {
             }
         }
         Ok(Survivor { directory, member, kept, is_done: owner == ALONE })
+    }
+
+    /// The time of the newest record in the data that [`Survivor::recover`] has `kept`. A start without a quorum changes the times
+    /// of the files, but not this one. It blocks.
+    ///
+    /// # Errors
+    /// A file that cannot be read.
+    pub fn last_record(kept: &Path) -> Result<Option<Timestamp>, BrokerError> {
+        let home = kept.join("server");
+        let newest = blocks::list(&home).and_then(|all| {
+            let mut of_streams = all.iter().filter(|block| block.path.starts_with(STREAMS));
+            of_streams.try_fold(None, |newest: Option<u64>, block| Ok(newest.max(block.read(&home)?.newest)))
+        });
+        let newest = newest.map_err(failed("read the store in", &home))?;
+        Ok(newest.map(|nanos| Timestamp::UNIX_EPOCH + std::time::Duration::from_nanos(nanos)))
     }
 
     /// Moves the data aside, and copies its streams back with one replica. Returns where the data is kept. It blocks.

@@ -8,12 +8,13 @@ use super::tree;
 const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
 
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
-const ALLOWED: [(&str, &str); 16] = [
+const ALLOWED: [(&str, &str); 17] = [
     ("engine/src/input.rs", "the reader itself"),
     ("engine/src/broker/blocks.rs", "the broker's data"),
     ("engine/src/broker/damage.rs", "the broker's data"),
     ("engine/src/broker/directory.rs", "the broker's own notes"),
     ("engine/src/broker/kept.rs", "the broker's own notes"),
+    ("engine/src/broker/survivor.rs", "the broker's data"),
     ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),

@@ -82,7 +82,8 @@ fn act(Args { dir, members, add, renew, rename, name, api_port, valid_for }: Arg
     } else if let Some(name) = rename {
         setup.rename(&name)?;
         format!(
-            "The cluster is named {name}. Copy each {dir}/ID/node.toml to its host, and run `crewlet recover` on the survivor.\n"
+            "The cluster is named {name}. Copy each {dir}/ID/node.toml to its host, and run `crewlet recover` on the survivor.\n\
+             If a host has an edited file, change only the name there: it may have the only copy of your secrets.keys.\n"
         )
     } else if renew {
         setup.renew()?;

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use engine::broker::{BrokerError, NodeSettings, Survivor};
+use engine::broker::{BrokerError, Survivor};
 use engine::env::Env;
 
 use super::client::{CommandResult, usage};
@@ -39,7 +39,7 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
     // The import into the new cluster raises the floors. The note does so if the node is started alone instead.
     cold::write_note(&cold::note_of(&settings.store), env.wall())?;
     let kept = survivor.recover().map_err(failed)?;
-    let written = NodeSettings { directory: Some(kept.clone()), ..*broker }.last_written().map_err(failed)?;
+    let written = Survivor::last_record(&kept).map_err(failed)?;
     let (node, kept, written) = (settings.node, cell(&kept.to_string_lossy()), or_dash(written.map(time)));
     output::write(&format!(
         "{node} is ready to fill the new cluster. Its data from before stays in {kept}.\n\

@@ -39,6 +39,13 @@ impl Certificates {
         self.0.lock().by_setting.extend(all.into_iter().map(|one| (one.setting, one)));
     }
 
+    /// Notes that a reload has refused the file of this setting. The next start would read it.
+    pub(crate) fn refused(&self, setting: &str, why: &str) {
+        if let Some(in_use) = self.0.lock().by_setting.get_mut(setting) {
+            in_use.flaw = Some(format!("the earlier one stays in use until a restart, because of {why}"));
+        }
+    }
+
     pub(crate) fn set_broker(&self, broker: Option<RouteCertificates>) {
         self.0.lock().broker = broker;
     }
@@ -77,7 +84,7 @@ impl Certificates {
         let troubles = Vec::from_iter(
             self.0.lock().by_setting.values().filter_map(|one| Some((one.setting, one.trouble(env.wall())?))),
         );
-        let advice = "Replace it, and reload the node: see docs/operating/certificates.md";
+        let advice = "Replace it as docs/operating/certificates.md says";
         for kind in [Kind::CertificateExpiring, Kind::CertificateInvalid] {
             let own = troubles.iter().filter(|(_, (of, _))| *of == kind);
             faults

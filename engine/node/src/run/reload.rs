@@ -10,7 +10,7 @@ use coordproto::fault::Kind;
 use engine::env::Env;
 use engine::tasks::{self, Task};
 
-use crate::cluster::certificates::Files;
+use crate::cluster::certificates::{Files, Inspected};
 use crate::config::{self, Additions, Settings};
 use crate::http::Api;
 use crate::http::tls::Certificate;
@@ -70,6 +70,15 @@ impl Reload {
     async fn certificate(&self, files: &Files) -> Result<(), String> {
         let read = files.clone();
         let found = tasks::blocking(move || read.inspect()).await;
+        let applied = self.apply(files, &found).await;
+        match (&applied, found.first()) {
+            (Err(why), Some(own)) => self.api.certificates().refused(own.setting, why),
+            _ => self.api.certificates().loaded(found),
+        }
+        applied
+    }
+
+    async fn apply(&self, files: &Files, found: &[Inspected]) -> Result<(), String> {
         if let Some((_, why)) = found
             .iter()
             .filter_map(|one| one.trouble(self.env.wall()))
@@ -89,7 +98,6 @@ impl Reload {
             // A client reads its files at its next connection.
             _ => {}
         }
-        self.api.certificates().loaded(found);
         Ok(())
     }
 

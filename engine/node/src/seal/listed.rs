@@ -51,10 +51,13 @@ impl Keyring {
     pub(crate) fn relist(&self, next: &Keyring) -> Result<(), String> {
         let record = self.0.state.read().record.clone();
         record.iter().for_each(|record| next.learn(record));
-        let lost = match &record {
-            Some(record) => next.missing(record, []).into_iter().find(|id| self.can_use(record, id)),
-            None => self.active().filter(|id| next.material(id) != self.material(id)).map(str::to_owned),
-        };
+        let mut dropped = self.0.listed.all().into_keys().filter(|id| next.material(id) != self.material(id));
+        if let (None, Some(id)) = (&record, dropped.next()) {
+            return Err(format!(
+                "secrets.keys: the fleet has no record of its keys, so only a restart removes or changes {id:?}"
+            ));
+        }
+        let lost = record.and_then(|record| next.missing(&record, []).into_iter().find(|id| self.can_use(&record, id)));
         if let Some(id) = lost {
             return Err(format!(
                 "secrets.keys: records need the key {id:?}, which is gone or has another material. Run `crewlet secrets rekey` first"
@@ -66,5 +69,21 @@ impl Keyring {
         self.0.learnt.send_replace(());
         self.look_again();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keyring_without_a_record_takes_a_new_key_and_drops_none() {
+        let of = |ids: &[&str]| {
+            let all = ids.iter().map(|id| ((*id).to_owned(), Material::from([id.as_bytes()[0]; 32])));
+            Keyring::of(all.collect(), Some(ids[0].to_owned()), Default::default())
+        };
+        let keyring = of(&["old"]);
+        keyring.relist(&of(&["new", "old"])).unwrap();
+        assert!(keyring.relist(&of(&["new"])).unwrap_err().contains("old"));
     }
 }

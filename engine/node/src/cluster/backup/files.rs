@@ -24,6 +24,19 @@ const PAGE_RECORDS: u64 = 512;
 /// Half of what nginx accepts in a request by default. A larger record travels alone.
 const PAGE_BYTES: usize = 512 << 10;
 
+/// Fails if the disk is known to have less than `spared` bytes free.
+pub(super) fn check_space(dir: &Path, spared: u64) -> Result<(), Error> {
+    if rustix::fs::statvfs(dir)
+        .is_ok_and(|disk| disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < spared)
+    {
+        return Err(Error::io(dir)(std::io::Error::other(format!(
+            "less than {} MiB of the disk are free",
+            spared >> 20
+        ))));
+    }
+    Ok(())
+}
+
 fn path_of(dir: &Path, part: &str) -> PathBuf {
     dir.join(format!("{part}.records"))
 }

@@ -63,9 +63,14 @@ impl Steps for Site {
 
 /// Takes a backup. Without its manifest, the directory is not one.
 pub(crate) async fn take<N: Steps>(node: &N, dir: &Path) -> Result<Manifest, N::Error> {
+    take_sparing(node, dir, 0).await
+}
+
+/// As [`take`], but it fails when the disk has less than `spared` bytes free.
+pub(crate) async fn take_sparing<N: Steps>(node: &N, dir: &Path, spared: u64) -> Result<Manifest, N::Error> {
     let owned = dir.to_owned();
     blocking(move || files::prepare(&owned)).await?;
-    let mut copy = Copying { node, dir, manifest: Manifest::default(), ids: BTreeSet::new(), began_at: None };
+    let mut copy = Copying { node, dir, spared, manifest: Manifest::default(), ids: BTreeSet::new(), began_at: None };
     let mut copied = Vec::new();
     for part in parts() {
         copied.push((part, copy.pages(part, None).await?));
@@ -88,6 +93,7 @@ pub(crate) async fn take<N: Steps>(node: &N, dir: &Path) -> Result<Manifest, N::
 struct Copying<'a, N> {
     node: &'a N,
     dir: &'a Path,
+    spared: u64,
     manifest: Manifest,
     ids: BTreeSet<String>,
     began_at: Option<Timestamp>,
@@ -129,8 +135,9 @@ impl<N: Steps> Copying<'_, N> {
             self.manifest.highest = self.manifest.highest.max(page.highest);
             self.ids.extend(page.key_ids);
             // The file begins with the first page, so that a node that refuses leaves the directory empty.
-            let dir = self.dir.to_owned();
+            let (dir, spared) = (self.dir.to_owned(), self.spared);
             let append = move || {
+                files::check_space(&dir, spared)?;
                 let mut writer = open.map_or_else(|| Writer::create(&dir, part), Ok)?;
                 writer.append(&frames, records).map(|()| writer)
             };
@@ -218,6 +225,8 @@ mod tests {
         };
         let node = Busy(site, fleet.join("n2").await);
         charge(&node.1, "early").await;
+        let full = take_sparing(&node, fleet.dir.path(), u64::MAX).await.unwrap_err();
+        assert!(full.to_string().contains("are free"), "{full}");
         take(&node, fleet.dir.path()).await.unwrap();
         files::verify(fleet.dir.path()).unwrap();
         let frames = frame::split(std::fs::read(fleet.dir.path().join("ledger.records")).unwrap().into()).unwrap();

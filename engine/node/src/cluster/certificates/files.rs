@@ -41,7 +41,7 @@ pub(crate) struct Inspected {
     /// From when until when. `None` if that cannot be read.
     pub(super) valid: Option<(Timestamp, Timestamp)>,
     /// Why it cannot work at any time.
-    flaw: Option<String>,
+    pub(super) flaw: Option<String>,
 }
 
 impl Inspected {
@@ -80,7 +80,9 @@ impl Files {
             Files::Routes(RouteTls { certificate, key, ca }, host) => {
                 let (mut own, chain) = own("stream.cluster.tls.certificate", certificate, Some(key));
                 let (ca, roots) = authorities("stream.cluster.tls.ca", ca, chain.last());
-                own.valid = chain.iter().filter_map(validity).min_by_key(|(_, until)| *until);
+                // A verifier needs nothing after the first certificate that one of its CAs has signed.
+                let unsigned = chain.iter().take_while(|one| !roots.iter().any(|ca| may_sign(ca, Some(one)))).count();
+                own.valid = chain.iter().take(unsigned + 1).filter_map(validity).min_by_key(|(_, until)| *until);
                 own.flaw = own.flaw.or_else(|| route_flaw(&chain, roots, host.as_deref()));
                 vec![own, ca]
             }
@@ -113,12 +115,13 @@ fn own(setting: &'static str, path: &Path, key: Option<&PathBuf>) -> (Inspected,
 
 /// A file of CAs lasts as long as the last one that may have signed `signed`.
 fn authorities(setting: &'static str, path: &Path, signed: Option<&CertificateDer<'_>>) -> (Inspected, Chain) {
-    let ((mut file, all), signed) = (read(setting, path), signed.and_then(parse));
-    let may_sign = |ca: &&CertificateDer<'_>| {
-        signed.as_ref().zip(parse(ca)).is_none_or(|(signed, ca)| signed.issuer().as_raw() == ca.subject().as_raw())
-    };
-    file.valid = all.iter().filter(may_sign).filter_map(validity).max_by_key(|(_, until)| *until);
+    let (mut file, all) = read(setting, path);
+    file.valid = all.iter().filter(|ca| may_sign(ca, signed)).filter_map(validity).max_by_key(|(_, until)| *until);
     (file, all)
+}
+
+fn may_sign(ca: &CertificateDer<'_>, signed: Option<&CertificateDer<'_>>) -> bool {
+    signed.and_then(parse).zip(parse(ca)).is_none_or(|(signed, ca)| signed.issuer().as_raw() == ca.subject().as_raw())
 }
 
 fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {

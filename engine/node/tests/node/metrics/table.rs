@@ -47,13 +47,13 @@ fn missing_rows(page: &str) -> BTreeMap<String, String> {
     rows.into_iter().map(|(name, (_, meaning))| (name, meaning)).collect()
 }
 
-/// Waits until the page has every row.
+/// Waits until the page has every row but the two of `prometheus/certificates.rs`, which need their settings.
 async fn complete_page(node: &Node) -> String {
     let by = node.env.now() + ROUTED;
     loop {
         let page = page(node).await;
         let missing = missing_rows(&page);
-        if missing.is_empty() {
+        if missing.keys().eq(["crewlet_backup_interval_seconds", "crewlet_certificate_expiry_seconds"]) {
             return page;
         }
         assert!(node.env.now() < by, "the page lacks {:?}", missing.keys());

@@ -66,6 +66,9 @@ async fn expired_certificates_are_named_forbid_a_stop_and_are_renewed_without_a_
     made.separate_apis();
     let mut nodes = made.start_all(&provider.url).await;
     made.until(&nodes[0], &["ok-to-stop", "n3"], "", 0).await;
+    fs::copy(made.path("n2/node.pem"), made.path("n1/node.pem")).unwrap();
+    reload(&nodes[0]).await;
+    until_fault(&nodes[0], "certificate_invalid", "stays in use until a restart").await;
     made.renew(&nodes, "20s").await;
     until_fault(&nodes[0], "certificate_invalid", "node.pem: it expired").await;
     let is_refused =

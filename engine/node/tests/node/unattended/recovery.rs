@@ -54,8 +54,13 @@ async fn survivor_that_was_behind_gives_no_token_twice_and_the_old_members_stay_
         child.kill().unwrap();
         println!("at {reached}: {}", child.wait().unwrap());
     }
+    let block = broker.join(format!("before-recovery-fleet/{streams}/KV_crewlet_config/msgs/1.blk"));
+    fs::File::open(block)
+        .unwrap()
+        .set_modified("2222-01-01T00:00:00Z".parse::<jiff::Timestamp>().unwrap().into())
+        .unwrap();
     for _ in 0..2 {
-        recover(0, "is lost").await;
+        recover(0, "its last record at 20").await;
     }
     assert!(broker.join("before-recovery-fleet/server/data/jetstream/SYS").is_dir());
 

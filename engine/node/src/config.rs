@@ -170,7 +170,7 @@ fn lines(mistakes: &[String]) -> String {
 /// # Errors
 /// All mistakes, each with its key and its place. Never a secret. A key that [`Settings`] has no field for is a mistake here.
 pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    let (settings, additions) = load_with(file, &|name| Ok(environment(name)))?;
+    let (settings, additions) = load_with(file, &|name| Ok(environment(name)), &[])?;
     additions.warn();
     let unsupported = |key| format!("{key}: only `crewlet run` supports this key");
     let mistakes: Vec<_> = additions.keys.iter().map(unsupported).collect();
@@ -179,10 +179,19 @@ pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -
 
 /// As [`load`], with every key and the variables of this process. The caller logs the warnings.
 pub(crate) fn load_all(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
-    load_with(file, &input::exact_variable)
+    load_with(file, &input::exact_variable, &[])
 }
 
-fn load_with(file: Option<&Path>, variables: Variables<'_>) -> Result<(Settings, Additions), ConfigError> {
+/// As [`load_all`], but it accepts bad certificate files, which must not keep a leaked token valid.
+pub(crate) fn load_tokens_and_keys(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
+    load_with(file, &input::exact_variable, &["api.tls.", "stream.cluster.tls.", "stream.tls."])
+}
+
+fn load_with(
+    file: Option<&Path>,
+    variables: Variables<'_>,
+    ignored: &[&str],
+) -> Result<(Settings, Additions), ConfigError> {
     let failed = |mistakes| ConfigError::of(file, mistakes);
     let mut parsed = file.map(read).transpose().map_err(|mistake| failed(vec![mistake]))?;
     // The broker and other child processes have working directories of their own.
@@ -193,7 +202,8 @@ fn load_with(file: Option<&Path>, variables: Variables<'_>) -> Result<(Settings,
     let mut resolver = Resolver::new(value, base, variables, is_flawed);
     let settings = resolver.resolve();
     let Resolver { problems, lacks, mut additions, .. } = resolver;
-    let problems = report::sorted([problems, lacks].concat());
+    let mut problems = report::sorted([problems, lacks].concat());
+    problems.retain(|problem| !ignored.iter().any(|keys| problem.path.starts_with(keys)));
     if let Some(settings) = settings.filter(|_| problems.is_empty() && !is_flawed) {
         let of_reader = parsed.iter().flat_map(|parsed| parsed.warnings(&[]));
         additions.warnings.extend(of_reader.map(|finding| Problem { path: finding.path, rule: finding.rule }));

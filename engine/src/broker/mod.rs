@@ -186,7 +186,7 @@ pub enum BrokerError {
         source: io::Error,
     },
     /// The directory has the data of another node, or of the same node outside this cluster.
-    #[error("broker directory {}: holds the data of {written}, not of {asked}: use another directory", path.display())]
+    #[error("broker directory {}: holds the data of {written}, not of {asked}: use another directory. If this is the last member of a lost cluster, run `crewlet recover` instead", path.display())]
     OtherOwner {
         /// The directory.
         path: PathBuf,

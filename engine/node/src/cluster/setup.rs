@@ -110,6 +110,9 @@ impl Setup {
 
     pub(crate) fn rename(&self, name: &str) -> Result<(), Error> {
         let (mut plan, mut files) = (self.plan()?, Vec::new());
+        if plan.name == name {
+            return Err(Error::Invalid(format!("the cluster is named {name} already")));
+        }
         let old = plan.name_lines();
         name.clone_into(&mut plan.name);
         plan.check().map_err(Error::Invalid)?;

@@ -203,6 +203,12 @@ impl Shared {
             let node = self.options.node.clone();
             let mut rekeyed = Rekeyed { key_id: key.to_string(), ..Rekeyed::default() };
             match self.deps.keyring.sealing_with(&key) {
+                Some(_) if self.deps.keyring.has_wrong(&key) => {
+                    rekeyed.left(
+                        format!("the history of {node}"),
+                        format!("the node has another material for the key {key:?}"),
+                    );
+                }
                 Some(keyring) => {
                     if let Err(error) = self.rekey_history(&keyring, &mut rekeyed).await {
                         rekeyed.left(format!("the history of {node}"), error);
@@ -213,7 +219,7 @@ impl Shared {
             // The record of keys has just changed.
             self.deps.keyring.look_again();
             if self.deps.keyring.wanted() != Some(&key) {
-                let why = "the node seals with another key: set `secrets.active_key_id` in its file, and restart it";
+                let why = "the node seals with another key: set `secrets.active_key_id` in its file, and reload or restart it";
                 rekeyed.left(format!("what {node} will write"), why);
             }
             Some(json(&Answer { node, rekeyed }))

@@ -186,7 +186,7 @@ impl IntoResponse for Denied {
         let scope = needed.iter().map(|scope| scope.name()).collect::<Vec<_>>().join("` or `");
         let mut response = ApiError::new(StatusCode::FORBIDDEN, "missing_scope")
             .detail(format!("the token {id:?} lacks the scope `{scope}`"))
-            .hint("use another token, or add the scope to its `scopes` in `api.auth.tokens` and restart the node")
+            .hint("use another token, or add the scope to its `scopes` in `api.auth.tokens`, and reload or restart the node")
             .into_response();
         let challenge = format!(r#"Bearer error="insufficient_scope", scope="{}""#, needed[0].name());
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge.parse().expect("the names are ASCII"));
@@ -236,7 +236,7 @@ impl FromRequestParts<Api> for Copier {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Copier, Denied> {
-        admit(parts, &[Scope::Backup]).map(|_| Copier)
+        admit(parts, &[Scope::Operate, Scope::Backup]).map(|_| Copier)
     }
 }
 

@@ -30,7 +30,8 @@ struct Reload {
 
 /// Reloads at each signal, until the task is dropped. `None` for a node that SIGHUP stops.
 pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Option<Task<()>> {
-    let ((file, mut signals), certificates) = (additions.reloads.take()?, additions.certificates.clone());
+    let ((file, mut signals), mut certificates) = (additions.reloads.take()?, additions.certificates.clone());
+    certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
     let reload = Arc::new(Reload {
         env: env.clone(),
         api: api.clone(),
@@ -43,8 +44,17 @@ pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut A
     });
     Some(tasks::spawn(async move {
         while signals.recv().await.is_some() {
+            // Only the broker's checks know the node's address. The API may share its file, so it comes last.
+            let mut refused = None;
             for files in &certificates {
-                match (files, reload.certificate(files).await) {
+                let loaded = match (files, &refused) {
+                    (Files::Api(chain), Some((path, why))) if chain == path => Err(String::clone(why)),
+                    _ => reload.certificate(files).await,
+                };
+                if let (Files::Routes(tls, _), Err(why)) = (files, &loaded) {
+                    refused = Some((tls.certificate.clone(), why.clone()));
+                }
+                match (files, loaded) {
                     (Files::Api(chain), Ok(())) => {
                         tracing::info!(certificate = %chain.display(), "api_certificate_reloaded")
                     }
@@ -107,7 +117,7 @@ impl Reload {
             return Err(format!("{}: it is gone, or is a pipe", file.display()));
         }
         let (settings, Additions { fixed, .. }) =
-            config::load_all(self.file.as_deref()).map_err(|error| error.to_string())?;
+            config::load_tokens_and_keys(self.file.as_deref()).map_err(|error| error.to_string())?;
         // A file that is cut off is often still valid.
         if (settings.node.clone(), settings.store.clone()) != self.identity
             || self.lists_tokens && !lists_tokens(&settings)

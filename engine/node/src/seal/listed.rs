@@ -47,6 +47,12 @@ impl Listed {
 }
 
 impl Keyring {
+    /// Whether the fleet's key of this id is known to differ from this node's.
+    pub(crate) fn has_wrong(&self, id: &str) -> bool {
+        let record = self.0.state.read().record.clone();
+        record.is_some_and(|record| record.keys.contains_key(id) && !self.can_use(&record, id))
+    }
+
     /// Takes the keys of the keyring that a restart would have. It refuses one that opens less.
     pub(crate) fn relist(&self, next: &Keyring) -> Result<(), String> {
         let record = self.0.state.read().record.clone();

@@ -94,7 +94,7 @@ impl Plan {
                 .find(|it| !addresses.insert((*it).clone()))
             {
                 return Err(format!(
-                    "{twice} is used twice. On one machine, use the hosts 127.0.0.1, 127.0.0.2 and 127.0.0.3"
+                    "{twice} is used twice. The port after a host is its broker's. On one machine, use the hosts 127.0.0.1, 127.0.0.2 and 127.0.0.3"
                 ));
             }
         }

@@ -91,6 +91,14 @@ async fn fleet_names_its_missing_role_what_it_rebuilt_and_the_runs_of_another_no
 
     reply(&nodes[0], "/ready", |ready| ready["ready"] == true).await;
     names_workers_everywhere(&nodes[0]).await;
+
+    nodes[2].signal(Signal::INT);
+    nodes[0]
+        .eventually(async || match nodes[0].crewlet(&["drain", "n2"], "").await {
+            (14, told) if told.lines().any(|line| line.contains("the role") && line.contains("data")) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
 }
 
 #[tokio::test]

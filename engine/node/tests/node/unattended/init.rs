@@ -30,6 +30,7 @@ async fn files_are_private_and_valid_and_no_run_loses_one() {
     for (below, args, status, words) in [
         ("", "a=h1 b=h2 c=h3", 3, "not empty"),
         ("", "--add N1=h4", 2, "is taken"),
+        ("", "--rename fleet", 2, "already"),
         ("new", "--renew", 1, "fleet.json"),
         ("new", "a=h1 b=h2", 2, "three or five"),
         ("new", "a=h1 b=h1:7000 c=h3", 2, "h1:8080 is used twice"),

@@ -44,3 +44,17 @@ async fn bad_file_changes_no_token_or_key_and_a_good_one_changes_both() {
     let secrets = node.get("/secrets?reveal=true").await.unwrap().1.to_string();
     assert!(secrets.contains("a value") && secrets.contains("\"new\""), "{secrets}");
 }
+
+#[tokio::test]
+async fn files_of_another_node_reach_no_listener_and_keep_no_token_valid() {
+    let made = Made::new("1d").await;
+    let node = made.start(1);
+    until_fault(&node, "member_unreachable", "").await;
+    fs::write(made.path("n1/token"), "the next token").unwrap();
+    for file in ["node.pem", "node.key"] {
+        fs::copy(made.path("n2").join(file), node.home.join(file)).unwrap();
+        let logged = reload(&node).await;
+        assert_eq!(logged.matches("certificate_not_reloaded").count(), 2, "{logged}");
+        assert_eq!(node.get("/secrets").await.unwrap().0, 401, "{logged}");
+    }
+}

@@ -200,10 +200,13 @@ fn load_with(
     let value = parsed.as_mut().map_or_else(|| Map::new().into(), |parsed| parsed.value.take());
     let is_flawed = parsed.as_ref().is_some_and(|parsed| !parsed.findings(&[]).is_empty());
     let mut resolver = Resolver::new(value, base, variables, is_flawed);
+    resolver
+        .unknown
+        .extend(ignored.iter().flat_map(|tls| ["certificate", "key", "ca"].map(|file| format!("{tls}{file}"))));
     let settings = resolver.resolve();
     let Resolver { problems, lacks, mut additions, .. } = resolver;
-    let mut problems = report::sorted([problems, lacks].concat());
-    problems.retain(|problem| !ignored.iter().any(|keys| problem.path.starts_with(keys)));
+    let problems = report::sorted([problems, lacks].concat());
+
     if let Some(settings) = settings.filter(|_| problems.is_empty() && !is_flawed) {
         let of_reader = parsed.iter().flat_map(|parsed| parsed.warnings(&[]));
         additions.warnings.extend(of_reader.map(|finding| Problem { path: finding.path, rule: finding.rule }));

@@ -55,10 +55,7 @@ async fn survivor_that_was_behind_gives_no_token_twice_and_the_old_members_stay_
         println!("at {reached}: {}", child.wait().unwrap());
     }
     let block = broker.join(format!("before-recovery-fleet/{streams}/KV_crewlet_config/msgs/1.blk"));
-    fs::File::open(block)
-        .unwrap()
-        .set_modified("2222-01-01T00:00:00Z".parse::<jiff::Timestamp>().unwrap().into())
-        .unwrap();
+    fs::File::open(block).unwrap().set_modified(std::time::UNIX_EPOCH + coordproto::slot::days(150 * 365)).unwrap();
     for _ in 0..2 {
         recover(0, "its last record at 20").await;
     }

@@ -8,11 +8,10 @@ use super::tree;
 const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
 
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
-const ALLOWED: [(&str, &str); 17] = [
+const ALLOWED: [(&str, &str); 16] = [
     ("engine/src/input.rs", "the reader itself"),
     ("engine/src/broker/blocks.rs", "the broker's data"),
     ("engine/src/broker/damage.rs", "the broker's data"),
-    ("engine/src/broker/directory.rs", "the broker's own notes"),
     ("engine/src/broker/kept.rs", "the broker's own notes"),
     ("engine/src/broker/survivor.rs", "the broker's data"),
     ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),

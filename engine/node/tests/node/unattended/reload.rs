@@ -48,9 +48,9 @@ async fn bad_file_changes_no_token_or_key_and_a_good_one_changes_both() {
 #[tokio::test]
 async fn files_of_another_node_reach_no_listener_and_keep_no_token_valid() {
     let made = Made::new("1d").await;
-    let node = made.start(1);
+    let node = made.start(3);
     until_fault(&node, "member_unreachable", "").await;
-    fs::write(made.path("n1/token"), "the next token").unwrap();
+    fs::write(made.path("n3/token"), "the next token").unwrap();
     for file in ["node.pem", "node.key"] {
         fs::copy(made.path("n2").join(file), node.home.join(file)).unwrap();
         let logged = reload(&node).await;

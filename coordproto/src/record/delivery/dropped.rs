@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// So many integrations fit into one answer.
+/// The most integrations in one answer.
 const COUNTED: usize = 1000;
 
 /// The dropped webhooks of one integration.

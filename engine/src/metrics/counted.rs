@@ -48,17 +48,27 @@ struct Timer<'a> {
 }
 
 impl Timer<'_> {
+    // Otherwise the cost of each operation depends on how the compiler divides the crate.
+    #[inline(always)]
     fn end(&mut self, answer: Option<Answer>) {
         if let (Some(began), Some(answer)) = (self.began.take(), answer) {
             self.answers.add(answer);
             self.times.add(self.env.now().since(began));
         }
     }
+
+    #[cold]
+    fn cancel(&mut self) {
+        self.end(Some(Answer::Cancelled));
+    }
 }
 
 impl Drop for Timer<'_> {
+    #[inline]
     fn drop(&mut self) {
-        self.end(Some(Answer::Cancelled));
+        if self.began.is_some() {
+            self.cancel();
+        }
     }
 }
 

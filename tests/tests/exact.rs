@@ -36,6 +36,9 @@ fn table() -> (PathBuf, String) {
 /// Repetitions of each operation. A few of them allocate a buffer for many later ones, so the table has the median.
 const TIMES: usize = 21;
 
+/// A charge has two writes, so only one in four has the lowest count of allocations. Of 21, too few would in 2 % of the runs.
+const CHARGES: usize = 81;
+
 /// How many seats `renew_all` renews and a listing lists.
 const SEATS: usize = 100;
 
@@ -123,17 +126,21 @@ impl Found {
         Found { rows: Vec::new(), counting }
     }
 
+    async fn of(&mut self, operation: &str, once: impl AsyncFnMut(usize) -> Counts) {
+        self.repeated(TIMES, operation, once).await;
+    }
+
     /// Repeats an operation, passes each run its number, and takes the median of each count. Of the allocations it takes a low
     /// one: the client library allocates twice more when its hash map returns two headers in the other order.
-    async fn of(&mut self, operation: &str, mut once: impl AsyncFnMut(usize) -> Counts) {
-        let mut every = Vec::with_capacity(TIMES);
-        for n in 0..TIMES {
+    async fn repeated(&mut self, times: usize, operation: &str, mut once: impl AsyncFnMut(usize) -> Counts) {
+        let mut every = Vec::with_capacity(times);
+        for n in 0..times {
             every.push(once(n).await);
         }
         let mut taken: Counts = std::array::from_fn(|at| {
             let mut counts: Vec<u64> = every.iter().map(|counts| counts[at]).collect();
             counts.sort_unstable();
-            counts[if at + 1 == every[0].len() { TIMES / 10 } else { TIMES / 2 }]
+            counts[if at + 1 == every[0].len() { 2 } else { times / 2 }]
         });
         let [.., allocations] = &mut taken;
         *allocations -= self.counting;
@@ -300,7 +307,7 @@ async fn charges<S: Store>(found: &mut Found, gauge: &Gauge, env: &Env, budgets:
     let windows = Windows::at(at, &zone).expect("an instant within the calendar");
     let caps = Caps { org: Ceilings::parse([("month", 9_999_999)]).expect("a ceiling"), seat: Ceilings::default() };
     found
-        .of("charge a seat and its company", async |_| {
+        .repeated(CHARGES, "charge a seat and its company", async |_| {
             let (charge, counts) = gauge.counted(budgets.charge("alpha", 10_000, &windows, &caps, at)).await;
             assert!(matches!(charge, Ok(charge) if charge.gate == Gate::Admitted));
             counts

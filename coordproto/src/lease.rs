@@ -164,6 +164,21 @@ impl LeaseRecord {
     pub fn released(self) -> LeaseRecord {
         LeaseRecord { owner: None, claim: None, acquired_at: None, ..self }
     }
+
+    /// The record that bars this one's renewals, `age_ms` after its write. To a holder of any release it is another owner's.
+    #[must_use]
+    pub fn barred(self, age_ms: u64) -> LeaseRecord {
+        let ttl_ms = self.ttl_ms.saturating_sub(age_ms);
+        LeaseRecord { owner: self.owner.map(|owner| owner + BARRED), claim: None, ttl_ms, ..self }
+    }
+}
+
+/// What a bar appends to the owner.
+const BARRED: &str = " (barred)";
+
+/// The holder that a record's owner names, and whether its renewals are barred.
+pub fn split_bar(owner: &str) -> (&str, bool) {
+    owner.strip_suffix(BARRED).map_or((owner, false), |holder| (holder, true))
 }
 
 /// What a version of a presence's key says about a seat that is bound to it.

@@ -96,6 +96,31 @@ impl Under {
     }
 }
 
+/// A `meta` that belongs to one tenure: a repeated claim cannot replace it, and the next tenure does not inherit it.
+#[derive(Serialize, Deserialize)]
+pub struct TenureValue<'a> {
+    tenure_value: &'a str,
+    /// A claim of release 0.2.0 inherits any `meta`, so a reader compares the owner.
+    owner: &'a str,
+}
+
+impl TenureValue<'_> {
+    /// The `meta` for a claim by `owner`.
+    pub fn meta(owner: &str, value: &str) -> Value {
+        serde_json::to_value(TenureValue { tenure_value: value, owner }).expect("two strings always encode")
+    }
+
+    /// Whether [`TenureValue::meta`] made this.
+    pub fn is(meta: &Value) -> bool {
+        meta.get("tenure_value").is_some()
+    }
+
+    /// The value in `meta`, if `owner` attached it.
+    pub fn of<'a>(owner: &str, meta: &'a Value) -> Option<&'a str> {
+        TenureValue::deserialize(meta).ok().filter(|value| value.owner == owner).map(|value| value.tenure_value)
+    }
+}
+
 impl LeaseRecord {
     /// Writes a bound seat. `counter` is as in [`LeaseRecord::encode_with_counter`].
     pub fn encode_under(&self, under: &Under, counter: Option<u64>) -> Bytes {

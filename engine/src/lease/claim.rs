@@ -19,7 +19,7 @@ use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::lease::{LeaseRequest, Step, THREE_WRITES_PROTOCOL, ends_by_age, step};
 use coordproto::listing::Version;
-use coordproto::record::lease::LeaseRecord;
+use coordproto::record::lease::{LeaseRecord, TenureValue};
 use futures_util::future::{join, try_join, try_join3};
 use jiff::Timestamp;
 
@@ -350,7 +350,7 @@ impl<B: Bucket> Attempt<'_, B> {
             ttl_ms: millis(terms),
             protocol: self.inner.gate.protocol,
             preferred: terms.preferred.clone().or(record.preferred),
-            meta: terms.meta.clone().or(record.meta),
+            meta: terms.meta.clone().filter(|meta| !TenureValue::is(meta)).or(record.meta),
             ..record
         };
         self.write_lease(record.encode(), revision, epoch).await
@@ -365,7 +365,7 @@ impl<B: Bucket> Attempt<'_, B> {
         // An earlier round may have set these.
         (record.epoch, record.acquired_at) = (None, None);
         if self.terms.meta.is_none() {
-            record.meta = before.and_then(|r| r.meta);
+            record.meta = before.and_then(|r| r.meta).filter(|meta| !TenureValue::is(meta));
         }
         (stands, last)
     }

@@ -8,6 +8,8 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use coordproto::lease::split_bar;
+use coordproto::record::lease::TenureValue;
 use engine::env::Instant;
 use engine::lease::{Grant, LeaseView, Occupant};
 use jiff::Timestamp;
@@ -35,6 +37,10 @@ pub(crate) struct AcquireLease {
     /// What makes the caller the holder: 16 to 128 random bytes, new after each release. Default: the node draws one.
     #[schema(min_length = 16, max_length = 128)]
     pub(crate) secret: Option<String>,
+    /// What observers read, such as the holder's address: at most 1,024 bytes. It is fixed for the tenure.
+    #[schema(max_length = 1024)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
 }
 
 /// What proves a holder. Other fields are ignored, so the reply of an acquire serves as it is.
@@ -105,6 +111,27 @@ pub(crate) struct ListedLease {
     pub(crate) acquired_at: Option<Timestamp>,
     /// When it ends without a renewal, on the broker's clock.
     pub(crate) ends_at: Timestamp,
+    /// The value of the acquire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
+    /// Whether an operator has barred its renewals. Absent means false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) barred: bool,
+}
+
+impl From<LeaseView> for ListedLease {
+    fn from(view: LeaseView) -> ListedLease {
+        let (owner, barred) = split_bar(&view.owner);
+        ListedLease {
+            name: view.resource.name().to_owned(),
+            holder: node_of(owner),
+            token: view.epoch,
+            acquired_at: view.acquired_at,
+            ends_at: view.deadline,
+            value: view.meta.as_ref().and_then(|meta| TenureValue::of(owner, meta)).map(str::to_owned),
+            barred,
+        }
+    }
 }
 
 /// How long to wait.
@@ -153,7 +180,7 @@ pub(super) async fn acquire(
     Clients { leases, .. }: Clients,
     Path(name): Path<String>,
     Query(Waiting { wait }): Query<Waiting>,
-    JsonBody(AcquireLease { ttl_ms, holder, secret }): JsonBody<AcquireLease>,
+    JsonBody(AcquireLease { ttl_ms, holder, secret, value }): JsonBody<AcquireLease>,
 ) -> Result<Response, Failure> {
     let (arrived, name) = (api.0.env.now(), Name::parse(&name)?);
     let (wait, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
@@ -163,7 +190,7 @@ pub(super) async fn acquire(
     let secret = secret.map_or_else(leases::new_secret, Ok);
     let secret = secret.map_err(|error| Failure::undecided("unavailable", error, false))?;
     let ttl = ttl_ms.map_or(TTL_DEFAULT, Duration::from_millis);
-    let terms = Terms { holder: holder.as_deref().unwrap_or(&caller), secret: &secret, ttl };
+    let terms = Terms { holder: holder.as_deref().unwrap_or(&caller), secret: &secret, ttl, value: value.as_deref() };
     let acquired = leases.acquire(&name, &terms, arrived + wait.min(WAIT_MAX), || api.is_draining());
     let reply = match bounded(&api, true, Box::pin(acquired)).await? {
         Ok(grant) => held(&name, &grant, secret, arrived),
@@ -230,14 +257,7 @@ pub(super) async fn list(
     Query(OfClass { class }): Query<OfClass>,
 ) -> Result<Json<LeaseList>, Failure> {
     let views = bounded(&api, false, Box::pin(leases.list(class.as_deref().unwrap_or(DEFAULT_CLASS)))).await?;
-    let listed = |view: LeaseView| ListedLease {
-        name: view.resource.name().to_owned(),
-        holder: node_of(&view.owner),
-        token: view.epoch,
-        acquired_at: view.acquired_at,
-        ends_at: view.deadline,
-    };
-    Ok(Json(LeaseList { leases: views.into_iter().map(listed).collect() }))
+    Ok(Json(LeaseList { leases: views.into_iter().map(ListedLease::from).collect() }))
 }
 
 /// The client sent its request before `arrived`, so its own sum ends before the grant does.

@@ -66,7 +66,7 @@ impl Claim {
     pub(super) fn new(nodes: Nodes, ttl: Duration) -> Result<Claim, Failed> {
         let secret = new_secret().map_err(|error| Failed { status: NOT_STARTED, why: error.to_string() })?;
         let ttl_ms = Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        let body = AcquireLease { ttl_ms, holder: None, secret: Some(secret) };
+        let body = AcquireLease { ttl_ms, holder: None, secret: Some(secret), value: None };
         Ok(Claim { nodes: Arc::new(nodes), body, ttl, in_doubt: false })
     }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::{Class, Resource};
 use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
+use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
 use engine::env::{Env, Instant};
 use engine::lease::{Grant, LeaseView, Occupant};
@@ -39,6 +40,9 @@ pub(crate) const TTL_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The longest name of a holder and the longest secret, in bytes.
 const TEXT_BYTES_MAX: usize = 128;
+
+/// The longest value, in bytes. Each renewal writes it again.
+const VALUE_BYTES_MAX: usize = 1024;
 
 /// The shortest secret, in bytes. Two clients with one secret would be one holder.
 const SECRET_BYTES_MIN: usize = 16;
@@ -115,18 +119,22 @@ pub(crate) struct Terms<'a> {
     pub(crate) holder: &'a str,
     pub(crate) secret: &'a str,
     pub(crate) ttl: Duration,
+    /// What observers read. A repeat keeps the first one.
+    pub(crate) value: Option<&'a str>,
 }
 
 impl Terms<'_> {
     fn request(&self, name: &Name) -> Result<LeaseRequest, BadArgument> {
         check_length("holder", self.holder, 1..=TEXT_BYTES_MAX)?;
         check_secret(self.secret)?;
+        check_length("value", self.value.unwrap_or_default(), 0..=VALUE_BYTES_MAX)?;
         if !(TTL_MIN..=DUTY_TTL_MAX).contains(&self.ttl) {
             let rule = format!("from {} to {} ms", TTL_MIN.as_millis(), DUTY_TTL_MAX.as_millis());
             return Err(BadArgument::new("ttl_ms", self.ttl.as_millis().to_string(), rule));
         }
         let owner = format!("{}:{}", self.holder, name.digest(self.ttl, self.secret));
-        Ok(LeaseRequest::new(name.0.clone(), owner, self.ttl))
+        let meta = self.value.map(|value| TenureValue::meta(&owner, value));
+        Ok(LeaseRequest { meta, ..LeaseRequest::new(name.0.clone(), owner, self.ttl) })
     }
 }
 

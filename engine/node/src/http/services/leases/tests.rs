@@ -42,7 +42,7 @@ impl Fleet {
     }
 
     async fn wait(&self, node: usize, secret: &str, wait: Duration) -> Result<Answer, LeaseError> {
-        let terms = Terms { holder: "job", secret, ttl: TTL };
+        let terms = Terms { holder: "job", secret, ttl: TTL, value: None };
         Box::pin(self.nodes[node].acquire(&self.name, &terms, self.env.now() + wait, || false)).await
     }
 
@@ -110,7 +110,7 @@ fn terms_are_accepted_at_their_limits_and_refused_past_them() {
         (1, 20, TTL_MIN - ms, Some("ttl_ms")),
         (1, 20, DUTY_TTL_MAX + ms, Some("ttl_ms")),
     ] {
-        let error = Terms { holder: &text(holder), secret: &text(secret), ttl }.request(&name).err();
+        let error = Terms { holder: &text(holder), secret: &text(secret), ttl, value: None }.request(&name).err();
         assert_eq!(error.as_ref().map(|error| error.what), refused, "{holder} {secret} {ttl:?}");
         assert!(!format!("{error:?}").contains("xxx"), "{error:?} quotes a secret");
     }
@@ -125,7 +125,7 @@ async fn only_the_secret_makes_a_holder() {
     for seen in [&*owner, &owner["job:".len()..], BOB] {
         assert_eq!((f.renew(1, 1, seen).await, f.release(1, 1, seen).await), (Err(Some(1)), Err(Some(1))));
     }
-    let shorter = Terms { holder: "job", secret: ANN, ttl: SECOND };
+    let shorter = Terms { holder: "job", secret: ANN, ttl: SECOND, value: None };
     assert_eq!(tokens(f.nodes[1].acquire(&f.name, &shorter, f.env.now(), || false).await), Err(Some(1)));
     assert_eq!((f.acquire(1, ANN).await, f.renew(1, 1, ANN).await, f.release(0, 1, ANN).await), (Ok(1), Ok(1), Ok(1)));
     assert_eq!(f.release(0, 1, ANN).await, Err(None));
@@ -279,7 +279,7 @@ async fn wait_ends_with_the_expiry_or_a_release_or_its_time() {
 async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() {
     let (f, is_stopping) = (Fleet::new().await, AtomicBool::new(false));
     assert_eq!(f.acquire(0, ANN).await, Ok(1));
-    let (terms, until) = (Terms { holder: "job", secret: BOB, ttl: TTL }, f.env.now() + WAIT_MAX);
+    let (terms, until) = (Terms { holder: "job", secret: BOB, ttl: TTL, value: None }, f.env.now() + WAIT_MAX);
     let waiter = |_| Box::pin(f.nodes[1].acquire(&f.name, &terms, until, || is_stopping.load(Ordering::Relaxed)));
     let stop = async {
         f.env.sleep(SECOND).await;

@@ -110,8 +110,12 @@ pub enum Reply {
 
 /// Judges the charges of a batch by the spend before it.
 pub fn judge(before: Option<ByPeriod<Spend>>, items: &[Item]) -> Vec<Charged> {
-    let record = before.map(|slots| BudgetRecord { slots, batches: Batches::default(), newer: Map::new() });
+    let record = before.map(bare);
     charge_all(record.as_ref(), items.iter().map(Item::charge)).1
+}
+
+pub(crate) fn bare(slots: ByPeriod<Spend>) -> BudgetRecord {
+    BudgetRecord { slots, batches: Batches::default(), newer: Map::new() }
 }
 
 /// Whether a record contains a batch: `None` if it does not.
@@ -130,6 +134,17 @@ pub fn count<'a>(
     written: Timestamp,
     batches: impl IntoIterator<Item = (&'a Batch, bool)>,
 ) -> (Option<BudgetRecord>, Vec<Reply>) {
+    count_with(record, revision, written, batches, |_, _| {})
+}
+
+/// As [`count`]. It calls `also` after the charges of each new batch, with its position.
+pub(crate) fn count_with<'a>(
+    record: Option<&BudgetRecord>,
+    revision: u64,
+    written: Timestamp,
+    batches: impl IntoIterator<Item = (&'a Batch, bool)>,
+    mut also: impl FnMut(usize, &mut Tally),
+) -> (Option<BudgetRecord>, Vec<Reply>) {
     let mut tally = Tally { record: record.cloned(), changed: false };
     let mut names = tally.record.as_mut().map(|record| std::mem::take(&mut record.batches)).unwrap_or_default();
     let mut replies = Vec::new();
@@ -146,6 +161,7 @@ pub fn count<'a>(
         for item in &batch.items {
             tally.take(&item.charge());
         }
+        also(replies.len() - 1, &mut tally);
         let Some(after) = tally.record.as_ref().filter(|_| named && tally.changed) else { continue };
         let month = before.map(|slots| slots.month).filter(|month| month.label == after.slots.month.label);
         let counted = Counted {
@@ -186,6 +202,9 @@ fn known(
 /// The spend before a batch, from the spend now: later charges added the same tokens to every slot. `None` if a window has ended
 /// since.
 fn before(last: &Counted, slots: &ByPeriod<Spend>, items: &[Item]) -> Option<ByPeriod<Spend>> {
+    if items.is_empty() {
+        return Some(*slots);
+    }
     if items.iter().any(|item| item.windows[Period::Month].label != slots.month.label) {
         return None;
     }

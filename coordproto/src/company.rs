@@ -17,6 +17,7 @@ mod preview;
 pub(crate) mod problem;
 mod redact;
 mod requests;
+mod reservations;
 mod rules;
 pub(crate) mod schema;
 pub(crate) mod shape;
@@ -82,6 +83,7 @@ fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
             Ok(mut company) => {
                 rules::check(&company, &mut problems);
                 requests::check(&company, &mut problems);
+                reservations::check(&company, &mut problems);
                 if problems.is_empty() {
                     company.warnings = warnings::of(&company, sound);
                     collect(&fields::COMPANY, sound, &At::Root, &mut company);

@@ -27,6 +27,7 @@
 //! - [`posture`]: what a node does about its own work while it is behind the company's current epoch.
 //! - [`cluster`]: what the brokers of a cluster report, and how many of them may fail.
 //! - [`batch`]: counts the charges of several processes in one write, each once.
+//! - [`reserve`]: holds tokens before a call, so that calls in flight cannot pass a ceiling.
 //! - [`backup`]: the files of a backup, the marker of a restore, and its floor.
 //! - [`terminal`]: escapes what a terminal would obey.
 //! - [`api`]: JetStream's requests and replies, and the table from error codes to the three answers.
@@ -53,6 +54,7 @@ pub mod placement;
 pub mod posture;
 pub mod presence;
 pub mod record;
+pub mod reserve;
 pub mod runs;
 pub mod slot;
 pub mod tally;

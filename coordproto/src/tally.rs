@@ -232,7 +232,7 @@ impl Tally {
     }
 
     /// The record with every slot moved to its current window. Every charge begins with this.
-    fn rolled(&mut self, windows: &Windows) -> &mut BudgetRecord {
+    pub(crate) fn rolled(&mut self, windows: &Windows) -> &mut BudgetRecord {
         self.changed = true;
         let record = self.record.get_or_insert_with(|| BudgetRecord {
             slots: ByPeriod::from_fn(|period| Spend::none(windows[period].label)),
@@ -264,7 +264,7 @@ fn judge(record: &mut BudgetRecord, windows: &Windows, ceilings: &Ceilings, toke
     Verdict::Admitted
 }
 
-fn count(record: &mut BudgetRecord, tokens: u64) {
+pub(crate) fn count(record: &mut BudgetRecord, tokens: u64) {
     for period in Period::ALL {
         let slot = &mut record.slots[period];
         slot.spent = slot.spent.saturating_add(tokens);

@@ -76,7 +76,7 @@ function gauge(window) {
   const part = share(window), state = fill(window);
   if (part === null) return h("span", { class: "soft" }, "no ceiling");
   const words = state === "fine" ? percent(part) : badge(TONES[state], state === "spent" ? `spent, ${percent(part)}` : percent(part));
-  return [h("span", { class: "gauge" }, h("span", { class: "soft" }, `of ${count(window.ceiling)}`), h("span", null, words)), meter(part, TONES[state])];
+  return [h("span", { class: "gauge" }, h("span", { class: "soft" }, `${window.reserved ? `and ${count(window.reserved)} reserved, ` : ""}of ${count(window.ceiling)}`), h("span", null, words)), meter(part, TONES[state])];
 }
 
 /**

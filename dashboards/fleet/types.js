@@ -82,7 +82,7 @@
  */
 
 /**
- * @typedef {{ period: string, ends_at: string, ceiling: number | null, spent: number, refused_at: string | null }} BudgetWindow
+ * @typedef {{ period: string, ends_at: string, ceiling: number | null, spent: number, reserved?: number, refused_at: string | null }} BudgetWindow
  * @typedef {{ seat: string | null, windows: BudgetWindow[] }} Budget
  * @typedef {{ at: string, kind: string, node: string, names: string[], more?: number, why?: string }} Change
  * @typedef {{ id: string, seat: string, error: string, given_up_at: string }} DeadLetter

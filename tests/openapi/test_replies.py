@@ -47,8 +47,8 @@ def company(node, api):
     with provider() as base_url:
         company = {
             "name": "Acme",
-            "budget": {"day": 1_000_000},
-            "providers": {"p": {"base_url": base_url, "model": "m", "api_keys": ["a-key"]}},
+            "budget": {"day": 1_000_000, "reserve": True},
+            "providers": {"p": {"base_url": base_url, "model": "m", "api_keys": ["a-key"], "body": {"max_tokens": 9}}},
             "public_url": "https://a.example",
             # The provider is no sender, so the registration has a finding.
             "integrations": {
@@ -158,6 +158,11 @@ def test_leases_and_charges(node, api, company):
     api.call(node, "charge_budget", 200, body={"tokens": 5, "seat": "ada", "id": "c1"})
     api.call(node, "charge_budget", 422, body={"tokens": 6, "id": "c1"})
     api.call(node, "charge_budget", 409, body={"tokens": 900_000, "seat": "ada"})
+    api.call(node, "reserve_budget", 200, body={"tokens": 5, "id": "r1"})
+    api.call(node, "reserve_budget", 409, body={"tokens": 5, "seat": "ada", "id": "r2"})
+    api.call(node, "get_spent", 200)
+    api.call(node, "settle_budget", 200, body={"tokens": 3, "id": "r1"})
+    api.call(node, "settle_budget", 404, body={"tokens": 3, "id": "r2"})
     api.call(node, "get_spent", 200, query={"seat": "ada"})
 
 

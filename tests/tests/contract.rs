@@ -451,6 +451,9 @@ contract! {
         an_unreadable_record_is_unknown_and_stays
         a_record_without_an_answer_may_stand
     }
+    reservations {
+        exactly_the_reservations_that_fit_are_held
+    }
     charges {
         one_attempt_has_an_id
         charge_without_a_seat_is_judged_on_the_company
@@ -554,6 +557,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("rate", include_str!("../src/cases/rate.rs")),
         ("delivery_claims", include_str!("../src/cases/delivery_claims.rs")),
         ("ledger", include_str!("../src/cases/ledger.rs")),
+        ("reservations", include_str!("../src/cases/reservations.rs")),
         ("charges", include_str!("../src/cases/charges.rs")),
         ("cooldowns", include_str!("../src/cases/cooldowns.rs")),
         ("company", include_str!("../src/cases/company.rs")),

@@ -2,7 +2,7 @@
 //!
 //! `company/fields.rs` has the rules of each field. Tests: `company/tests.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
@@ -49,6 +49,9 @@ pub struct Company {
     /// Only the roles that differ from the default.
     #[serde(skip)]
     pub(super) agents: BTreeMap<String, Agent>,
+    /// The company's `budget.reserve`, and the seats that have their own.
+    #[serde(skip)]
+    pub(super) reserving: (bool, BTreeSet<String>),
     /// Each `events`, by integration.
     #[serde(skip)]
     events: BTreeMap<String, Vec<String>>,
@@ -287,11 +290,14 @@ impl Company {
     /// Decodes the parts of a document that keep the rules of their fields.
     pub(super) fn typed(sound: &Value) -> Result<Company, serde_json::Error> {
         let mut company = Company::deserialize(sound)?;
+        company.reserving.0 = sound["budget"]["reserve"] == true;
         for (name, template) in sound["templates"].as_object().into_iter().flatten() {
             company.templates.insert(name.clone(), Role::deserialize(template)?);
         }
         for (handle, role) in sound["roles"].as_object().into_iter().flatten() {
             company.inherit(handle, role);
+            let budget = role.get("budget").or_else(|| sound["templates"][role["template"].as_str()?].get("budget"));
+            company.reserving.1.extend(budget.filter(|budget| budget["reserve"] == true).map(|_| handle.clone()));
             let agent = Agent::deserialize(role)?;
             if agent != Agent::default() {
                 company.agents.insert(handle.clone(), agent);

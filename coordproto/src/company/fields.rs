@@ -65,6 +65,12 @@ const BUDGET: Shape = Shape::Fields(&[
     field("day", Shape::Count(1, COUNT_MAX), "From midnight to midnight."),
     field("week", Shape::Count(1, COUNT_MAX), "From Monday."),
     field("month", Shape::Count(1, COUNT_MAX), "The calendar month."),
+    field(
+        "reserve",
+        Shape::Flag,
+        "Reserves the most that a call can cost before it is made, so that no call passes a ceiling.",
+    )
+    .since(3),
 ]);
 
 const PROVIDER: Shape = Shape::Fields(&[

@@ -36,7 +36,7 @@ pub struct Plan {
     pub own_children_outdated: Vec<String>,
     /// Ceilings that change.
     pub budgets: Vec<BudgetChange>,
-    /// Seats whose next turn has another `rate`, other `tools`, `asks` or own MCP servers, or another `body` or `headers`, of the role or of its provider.
+    /// Seats whose next turn has another `rate` or `budget.reserve`, other `tools`, `asks` or own MCP servers, or another `body` or `headers`, of the role or of its provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub agents_changed: Vec<String>,
 }
@@ -140,6 +140,7 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
         let ((old_name, old), (new_name, new)) = (from.provider(earlier).unzip(), to.provider(role).unzip());
         if *other_additions.entry((old_name, new_name)).or_insert_with(|| additions(old) != additions(new))
             || from.agent(handle) != to.agent(handle)
+            || from.reserves(Some(handle)) != to.reserves(Some(handle))
             || earlier.mcp_servers.keys().ne(role.mcp_servers.keys())
         {
             plan.agents_changed.push(handle.clone());

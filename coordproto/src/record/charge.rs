@@ -28,6 +28,20 @@ pub struct ChargeRecord {
     pub tokens: u64,
     /// How far the attempt got.
     pub progress: Progress,
+    /// Its part in a reservation. `None` for a charge.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stage: Option<Stage>,
+}
+
+/// The two records of a reservation's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Stage {
+    /// Under `charge.<id>.reserve`.
+    Reserve,
+    /// Under `charge.<id>.settle`.
+    Settle,
 }
 
 /// How far an attempt got.
@@ -43,6 +57,10 @@ pub enum Progress {
     InDoubt,
     /// The tokens are counted.
     Counted(Receipt),
+    /// The tokens are reserved until this time.
+    Reserved(Timestamp),
+    /// The tokens are counted, and their reservation has ended.
+    Settled,
 }
 
 /// The result of a charge.
@@ -91,6 +109,10 @@ pub struct SpentWindow {
     pub ceiling: Option<NonZeroU64>,
     /// Tokens spent.
     pub spent: u64,
+    /// Tokens of open reservations. Absent without any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, nullable = false))]
+    pub reserved: Option<NonZeroU64>,
     /// When the window last refused a charge.
     pub refused_at: Option<Timestamp>,
 }
@@ -106,7 +128,7 @@ impl Receipt {
 impl ChargeRecord {
     /// The record of an attempt that begins.
     pub fn begun(attempt: String, seat: Option<String>, tokens: u64) -> ChargeRecord {
-        ChargeRecord { attempt, seat, tokens, progress: Progress::Begun }
+        ChargeRecord { attempt, seat, tokens, progress: Progress::Begun, stage: None }
     }
 
     /// Whether this attempt may write its record over `found`.
@@ -140,10 +162,19 @@ pub fn is_key(key: &str) -> bool {
 /// # Errors
 /// An id that is empty or longer than [`ID_BYTES_MAX`].
 pub fn key(id: &str) -> Result<Key, BadArgument> {
+    key_of(id, None)
+}
+
+/// The key of a charge, or of one stage of a reservation.
+///
+/// # Errors
+/// As [`key`].
+pub fn key_of(id: &str, stage: Option<Stage>) -> Result<Key, BadArgument> {
     if id.is_empty() || id.len() > ID_BYTES_MAX {
         return Err(BadArgument::new("id", format!("{} bytes", id.len()), format!("from 1 to {ID_BYTES_MAX} bytes")));
     }
-    Key::from_segments("id", id, ["charge", id].into_iter())
+    let stage = stage.map(|stage| if stage == Stage::Reserve { "reserve" } else { "settle" });
+    Key::from_segments("id", id, ["charge", id].into_iter().chain(stage))
 }
 
 #[cfg(test)]

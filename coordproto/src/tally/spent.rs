@@ -13,6 +13,7 @@ impl Spent {
                 ends_at: usage[*period].window.end,
                 ceiling: ceilings.of(*period),
                 spent: usage[*period].spent,
+                reserved: None,
                 refused_at: usage[*period].refused_at,
             };
             Period::ALL.iter().map(window).collect()

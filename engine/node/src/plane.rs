@@ -20,8 +20,7 @@ use engine::{Coordination, Error, Unknown, election};
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// How long a node goes on with a charge that has no result: as long as the ledger keeps its id.
-pub(crate) const SETTLE_WITHIN: std::time::Duration = coordproto::slot::days(7);
+pub(crate) use engine::coordination::once::SETTLE_WITHIN;
 
 /// How old the names of the nodes may be. The seat host reads them every 5 s, so they cost no request.
 pub(crate) const NAMES_WITHIN: std::time::Duration = std::time::Duration::from_secs(6);

@@ -9,6 +9,8 @@ mod connect;
 mod error;
 pub mod keeper;
 mod metrics;
+pub mod once;
+mod reservations;
 #[cfg(test)]
 mod tests;
 mod watch;

@@ -14,16 +14,17 @@
 
 mod company;
 mod counter;
+mod meters;
+mod reservations;
 mod restamp;
 mod room;
 
 use std::future::Future;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::batch::Item;
-use coordproto::key::{Filter, Key};
+use coordproto::key::Key;
 use coordproto::record::budget::Scope;
 use coordproto::slot::BUDGETS;
 use coordproto::tally::{self, Ceilings, Charged, Refusal, Usage, Verdict};
@@ -32,11 +33,11 @@ use futures_util::future::try_join;
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
+pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
 use crate::election;
 use crate::metrics::answers::{Answer, Failure};
 use crate::slots::Settings;
-use crate::slots::budgets::counter::{Caller, Counter, record};
-use crate::store::listing::{LIST_WITHIN, paced};
+use crate::slots::budgets::counter::{Caller, Counter, Job, record};
 use crate::store::{Bucket, OpenError, Store, operation};
 use crate::tasks;
 
@@ -323,7 +324,8 @@ impl<S: Store> Budgets<S> {
             let stamp = async |place: &Place, ceilings: Ceilings| {
                 let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
                 let (counter, at) = (self.counter.clone(), place.key.clone());
-                let stamped = outliving(|caller| async move { counter.count(&at, refusal, Some(caller)).await });
+                let stamped =
+                    outliving(|caller| async move { counter.count(&at, Job::Charge(refusal), Some(caller)).await });
                 let stamped = stamped.await.unwrap_or_else(|| Err(ended("refuse", &place.scope)));
                 let Verdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
                 else {
@@ -379,25 +381,7 @@ impl<S: Store> Budgets<S> {
     /// Unknown, also when one record cannot be read; the error names it.
     /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
-        operation::list(&self.counter.bucket, async {
-            const OP: &str = "usage";
-            let bucket = &self.counter.bucket;
-            let told = |unknown: Unknown| unknown.during(OP, bucket.name());
-            let by = bucket.env().now() + LIST_WITHIN;
-            let listing = paced::list(bucket, &Filter::every(), by).await.map_err(told)?;
-            let mut usage = Vec::with_capacity(listing.entries.len());
-            for (key, version) in listing.entries {
-                // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
-                tokio::task::coop::consume_budget().await;
-                // Ignore keys that name no scope.
-                let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
-                let place = Place { scope, key };
-                let record = record(Some(&value)).map_err(|cause| place.undecodable(OP, cause))?;
-                usage.push((place.scope, tally::used(record.as_ref(), windows)));
-            }
-            Ok(usage)
-        })
-        .await
+        operation::list(&self.counter.bucket, self.list(|record| Ok(tally::used(record, windows)))).await
     }
 
     /// Counts a charge on the company and then on the seat.
@@ -415,10 +399,10 @@ impl<S: Store> Budgets<S> {
         }
         let (counter, seat) = (self.counter.clone(), seat.clone());
         let counted = outliving(|caller| async move {
-            let company = counter.count(&org.key, org_share, Some(caller)).await;
+            let company = counter.count(&org.key, Job::Charge(org_share), Some(caller)).await;
             let company = company.map_err(|unknown| org.told(op, unknown))?;
             let tokens = seat_share.tokens;
-            match counter.count(&seat.key, seat_share, None).await {
+            match counter.count(&seat.key, Job::Charge(seat_share), None).await {
                 Ok(own) => Ok((company, own)),
                 Err(unknown) => {
                     let unknown = seat.told(op, unknown);
@@ -443,7 +427,7 @@ impl<S: Store> Budgets<S> {
             return self.nothing(op, &place, &share).await;
         }
         let (counter, at) = (self.counter.clone(), place.key.clone());
-        let counted = outliving(|caller| async move { counter.count(&at, share, Some(caller)).await });
+        let counted = outliving(|caller| async move { counter.count(&at, Job::Charge(share), Some(caller)).await });
         let counted = counted.await.unwrap_or_else(|| Err(ended(op, &place.scope)));
         counted.map_err(|unknown| place.told(op, unknown))
     }
@@ -456,10 +440,7 @@ impl<S: Store> Budgets<S> {
     }
 
     async fn read(&self, op: &'static str, place: &Place, windows: &Windows) -> Result<Usage, Unknown> {
-        let version = self.counter.bucket.get(&place.key).await.map_err(|unknown| place.told(op, unknown))?;
-        let value: Option<Bytes> = version.and_then(|version| version.value);
-        let record = record(value.as_ref()).map_err(|cause| place.undecodable(op, cause))?;
-        Ok(tally::used(record.as_ref(), windows))
+        self.show(op, place, |record| Ok(tally::used(record, windows))).await
     }
 }
 

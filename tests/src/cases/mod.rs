@@ -38,6 +38,7 @@ pub mod pauses;
 pub mod positions;
 pub mod rate;
 pub mod rebases;
+pub mod reservations;
 pub mod sandbox_runs;
 pub mod secrets;
 pub mod size_limits;

@@ -25,7 +25,7 @@ use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
 use engine::slots::Settings;
 use engine::slots::brakes::Brakes;
-use engine::slots::budgets::{Budgets, Caps, Gate};
+use engine::slots::budgets::{Budgets, Caps, Gate, Terms};
 use engine::slots::changes::Journals;
 use engine::slots::channels::{Channels, Close, Passage};
 use engine::slots::config::{Activation, Activations, Payload};
@@ -456,6 +456,9 @@ async fn budgets(counted: &mut Counted, store: &Nats, settings: &Settings) {
     assert_eq!(refused.unwrap(), None);
     let asked = counted.of("ask for room", budgets.has_room("alpha", &windows, &room)).await;
     assert_eq!(asked, Ok(true));
+    let terms = Terms::new(Some("alpha"), 1, room);
+    let held = counted.of("reserve", budgets.reserve(&terms, &windows, later)).await.unwrap().unwrap();
+    counted.of("settle", budgets.settle(held, 0, &windows, later)).await.unwrap();
     assert_eq!(counted.of("read both counters", budgets.used("alpha", &windows)).await.unwrap().org.day.spent, 121);
     for name in names().skip(2) {
         budgets.post_charge_seat(&name, 1, &windows).await.unwrap();

@@ -4,7 +4,7 @@
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
-use super::output::{or_dash, print, table, time};
+use super::output::{cell, or_dash, print, table, time};
 use crate::control::BudgetView;
 
 #[derive(clap::Args)]
@@ -37,5 +37,9 @@ fn describe(budgets: &[BudgetView]) -> String {
             [who.to_owned(), window.period.clone(), spent, ceiling, time(window.ends_at), refused_at]
         })
     });
-    table(["SEAT", "PERIOD", "SPENT", "CEILING", "RENEWED AT", "LAST REFUSAL"], windows)
+    let reserved = budgets.iter().filter_map(|scope| {
+        let (who, tokens) = (cell(scope.seat.as_deref().unwrap_or("(company)")), scope.windows.first()?.reserved?);
+        Some(format!("{who}: calls in flight have reserved {tokens} more\n"))
+    });
+    table(["SEAT", "PERIOD", "SPENT", "CEILING", "RENEWED AT", "LAST REFUSAL"], windows) + &String::from_iter(reserved)
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use coordproto::record::budget::Scope;
+use coordproto::reserve::Meter;
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::window::{Period, Windows};
 use jiff::Timestamp;
@@ -35,6 +36,10 @@ pub struct WindowView {
     pub ceiling: Option<NonZeroU64>,
     /// Tokens spent.
     pub spent: u64,
+    /// Tokens of open reservations. Absent without any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>, nullable = false)]
+    pub reserved: Option<NonZeroU64>,
     /// When a call was refused last in it.
     pub refused_at: Option<Timestamp>,
 }
@@ -48,9 +53,10 @@ impl Control {
         let deps = &self.0.deps;
         let Some(applied) = deps.runtime.current() else { return Ok(None) };
         let company = &applied.company;
-        let windows = Windows::at(deps.plane.time(&deps.env), &company.time_zone)?;
-        let used = on!(&deps.plane, store => store.budgets().usage(&windows).await)?;
-        let mut used: BTreeMap<Scope, Usage> = used.into_iter().collect();
+        let now = deps.plane.time(&deps.env);
+        let windows = Windows::at(now, &company.time_zone)?;
+        let used = on!(&deps.plane, store => store.budgets().meters(&windows, now).await)?;
+        let mut used: BTreeMap<Scope, Meter> = used.into_iter().collect();
         let ceilings = company.roles.iter().map(|(handle, role)| (Scope::Seat(handle.as_str().into()), role.budget));
         let mut scopes: BTreeMap<Scope, Ceilings> = ceilings.collect();
         scopes.insert(Scope::Org, company.budget);
@@ -67,14 +73,14 @@ impl Control {
                     Scope::Org => None,
                     Scope::Seat(handle) => Some(handle.into()),
                 },
-                windows: window_views(&usage.unwrap_or(unspent), &ceilings),
+                windows: window_views(usage.map_or((unspent, 0), |meter| (meter.usage, meter.reserved)), &ceilings),
             })
         };
         Ok(Some(scopes.into_iter().filter_map(view).collect()))
     }
 }
 
-fn window_views(usage: &Usage, ceilings: &Ceilings) -> Vec<WindowView> {
+fn window_views((usage, reserved): (Usage, u64), ceilings: &Ceilings) -> Vec<WindowView> {
     let view = |period: &Period| {
         let used = &usage[*period];
         WindowView {
@@ -82,6 +88,7 @@ fn window_views(usage: &Usage, ceilings: &Ceilings) -> Vec<WindowView> {
             ends_at: used.window.end,
             ceiling: ceilings.of(*period),
             spent: used.spent,
+            reserved: NonZeroU64::new(reserved),
             refused_at: used.refused_at,
         }
     };

@@ -25,8 +25,10 @@ use crate::local::OPERATOR_ACTION;
 use crate::local::payload::{OperatorAction, Payload};
 
 /// The work of clients, and a plan, which changes nothing.
-const EXEMPT: [&str; 7] = [
+const EXEMPT: &[&str] = &[
     "/budgets/charge",
+    "/budgets/reserve",
+    "/budgets/settle",
     "/config/plan",
     "/leases/{name}/acquire",
     "/leases/{name}/release",

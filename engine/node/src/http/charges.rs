@@ -24,7 +24,7 @@ use crate::http::services::charges::BudgetError;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChargeBudget {
-    /// How many.
+    /// How many, at most 10^15.
     #[schema(value_type = u64, minimum = 1)]
     tokens: NonZeroU64,
     /// The seat that is charged beside the company.
@@ -64,6 +64,14 @@ impl From<BudgetError> for Failure {
                     .detail(error.to_string())
                     .hint("give each charge an id of its own"),
             ),
+            BudgetError::ReservationsOff => Failure::Request(
+                ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "reservations_off")
+                    .detail(error.to_string())
+                    .hint("set `reserve: true` in a budget of the company document"),
+            ),
+            BudgetError::NoSuchReservation => {
+                Failure::Request(ApiError::new(StatusCode::NOT_FOUND, "no_such_reservation").detail(error.to_string()))
+            }
             BudgetError::BadArgument(error) => Error::BadArgument(error).into(),
             BudgetError::Unanswered(_) => Failure::undecided("unavailable", error, false),
             BudgetError::InDoubt(_) => Failure::undecided("unavailable", error, true),

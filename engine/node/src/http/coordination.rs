@@ -23,7 +23,9 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
     let others = OpenApiRouter::new()
         .routes(routes!(leases::list))
         .routes(routes!(charges::spent))
-        .routes(routes!(charges::charge));
+        .routes(routes!(charges::charge))
+        .routes(routes!(super::reservations::reserve))
+        .routes(routes!(super::reservations::settle));
     let limited = |class, most| api.limited(class, BODY_BYTES_MAX, most);
     // An acquire keeps its place while it waits. Full queues must leave places for the acquires of free leases.
     limited(acquires, WAITERS_MAX + CLIENTS_MAX)

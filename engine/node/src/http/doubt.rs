@@ -22,7 +22,7 @@ use super::error::{ApiError, Code};
 const ANSWER_WITHIN: Duration = Duration::from_secs(27);
 
 /// The paths of these routes begin with these.
-const PATHS: [&str; 3] = ["/leases", "/budgets/spent", "/budgets/charge"];
+const PATHS: [&str; 2] = ["/leases", "/budgets/"];
 
 /// The refusals that a node gives before a route has begun.
 const BEFORE_ANY_WRITE: [&str; 5] = ["company_outdated", "starting", "draining", "busy", "restore_unfinished"];

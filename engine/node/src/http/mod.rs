@@ -30,6 +30,7 @@ mod parameters;
 pub(crate) mod pauses;
 mod probes;
 mod problem;
+mod reservations;
 pub(crate) mod runs;
 pub(crate) mod secrets;
 pub mod server;

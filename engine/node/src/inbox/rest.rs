@@ -108,7 +108,8 @@ impl<'a> Rest<'a> {
                 Scope::Seat(handle) => company.roles.get(&**handle).map(|role| role.budget),
             };
             let ceiling = ceilings.and_then(|ceilings| ceilings.of(refusal.window.label.period()));
-            ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
+            let has_moved = company.time_zone.window(refusal.window.label) != refusal.window;
+            has_moved || ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
         };
         let ends = async {
             loop {
@@ -130,10 +131,13 @@ impl<'a> Rest<'a> {
                 }
             }
         };
-        let mut company = runtime.watch();
+        let (mut company, mut next) = (runtime.watch(), self.company.clone());
+        // Any new company may make the reservation smaller.
+        let reserves = runtime.current().is_some_and(|applied| applied.company.reserves(Some(self.seat.handle())));
         tokio::select! {
             () = ends => {}
             () = emptied => {}
+            _changed = next.changed(), if reserves => {}
             _raised = company.wait_for(has_room) => {}
         }
     }

@@ -244,7 +244,7 @@ async fn seat_without_budget_waits_for_a_higher_ceiling_or_the_next_window() {
     fleet.send(&["a"]).await;
     let asked = fleet.turns.clone();
     let _working = fleet.work(&Seat::new("ada", 1, []), move |texts| match asked.lock().len() {
-        1 | 3 => Some(Ended::NoBudget(Box::new(refused.clone()))),
+        1 | 3 | 5 => Some(Ended::NoBudget(Box::new(refused.clone()))),
         _ => done(texts),
     });
     let hours = Duration::from_secs(5 * 3600);
@@ -259,6 +259,13 @@ async fn seat_without_budget_waits_for_a_higher_ceiling_or_the_next_window() {
     fleet.send(&["b"]).await;
     fleet.env.sleep(hours).await;
     assert_eq!(fleet.turns.lock().len(), 3);
+    let moved = json!({"name": "acme", "time_zone": "Pacific/Kiritimati", "roles": {"ada": {"budget": {"day": 5}}}});
+    fleet.runtime.publish(company(&moved));
+    fleet.until("another time zone ends the wait", async || fleet.is_empty().await).await;
+    fleet.runtime.publish(budget(5));
+    fleet.send(&["c"]).await;
+    fleet.env.sleep(hours / 5).await;
+    assert_eq!(fleet.turns.lock().len(), 5);
     fleet.env.set_forward(Duration::from_secs(24 * 3600));
     fleet.until("the next day has room", async || fleet.is_empty().await).await;
 }

@@ -53,6 +53,7 @@ pub(super) struct Seen {
     pub(super) applied: [u64; NODES],
     /// The month's spend of each scope.
     spent: BTreeMap<String, u64>,
+    pub(super) cap: Option<super::cap::Cap>,
     /// By process and seat.
     bills: BTreeMap<(String, String), Bill>,
 }
@@ -139,9 +140,15 @@ impl Checks {
                 self.seen.ended.insert(id.clone());
             }
             ("budgets", [scope], Some(value)) => {
-                let spent = BudgetRecord::decode(value).unwrap().slots.month.spent;
+                let record = BudgetRecord::decode(value).unwrap();
+                if scope == "org" {
+                    self.cap_counted(&record);
+                }
+                let spent = record.slots.month.spent;
                 let before = self.seen.spent.insert(scope.clone(), spent).unwrap_or(0);
                 let billed: u64 = self.bills(scope).map(|(_, bill)| bill.tokens).sum();
+                // A reservation without a settlement is spent, and has no bill.
+                let billed = if self.seen.cap.is_some() { u64::MAX } else { billed };
                 let failure = format_args!("spend: {scope} went from {before} to {spent}, of {billed} billed");
                 self.expect((before..=billed).contains(&spent), failure);
             }
@@ -223,6 +230,7 @@ impl Checks {
 
     pub(super) fn billed(&mut self, process: &Process, seat: &str, tokens: u64) {
         self.bill(process, seat).tokens += tokens;
+        self.cap_billed(tokens);
     }
 
     fn bill(&mut self, process: &Process, seat: &str) -> &mut Bill {

@@ -65,7 +65,10 @@ impl World {
             "mcp_servers": {"shop": {"url": "http://tool.invalid/mcp"}},
             "roles": Map::from_iter((0..self.plan.seats).map(role)),
         });
-        if let Some(ceiling) = ceiling {
+        if let Some(cap) = &self.checks().seen.cap {
+            company["budget"] = json!({"month": cap.ceiling, "reserve": true});
+            company["providers"]["main"]["body"] = json!({"max_tokens": 100});
+        } else if let Some(ceiling) = ceiling {
             company["budget"] = json!({"day": ceiling});
             company["roles"]["s0"]["budget"] = json!({"day": ceiling / 4});
         }

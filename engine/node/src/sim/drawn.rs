@@ -75,6 +75,10 @@ pub(super) fn plan(draws: &Env, replicas: u8) -> Plan {
 }
 
 pub(super) async fn run(world: &World) {
+    let spenders = if world.below(5) == 0 { 60 } else { 0 };
+    if spenders > 0 {
+        world.cap_at(40_000);
+    }
     world.bring_up().await;
     world.sleep(SECOND * 5).await;
     let (calm, ends) = (requests(world, &[0, 1, 2]).await, world.now() + FAULTS_FOR);
@@ -85,7 +89,14 @@ pub(super) async fn run(world: &World) {
         faults(world, ends).await;
         heal(world).await
     };
-    let (_, sound) = join(clients, faults).await;
+    let spend = async |number| {
+        world.sleep(world.up_to(FAULTS_FOR)).await;
+        world.spend(format!("r{number}")).await;
+    };
+    let (_, sound) = join(join(clients, join_all((0..spenders).map(spend))), faults).await;
+    if spenders > 0 {
+        world.cap_at(1 << 40);
+    }
     world.until("a company is active", SECOND * 300, async || world.activate(None).await).await;
     world.until_worked(&sound).await;
     let is_calm = async || requests(world, &sound).await <= calm * 5 / 4;

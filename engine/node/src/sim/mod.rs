@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a run that meets an error ends with it")]
 
 mod batch;
+mod cap;
 mod checks;
 mod clients;
 mod drawn;

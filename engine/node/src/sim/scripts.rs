@@ -108,3 +108,29 @@ fn customers_of_three_seats_stay_apart_through_a_kill() {
         futures_util::future::join(join_all(customers), kill).await;
     });
 }
+
+#[test]
+fn seats_and_clients_keep_a_ceiling_through_a_kill() {
+    let crowd = |draws: &Env, replicas| Plan { seats: 30, is_embedded: true, ..plan(draws, replicas) };
+    play_on(crowd, "seats_and_clients_keep_a_ceiling_through_a_kill", async |world| {
+        let cap_at = async |ceiling| {
+            world.cap_at(ceiling);
+            world.until("the ceiling is active", SECOND * 60, async || world.activate(None).await).await;
+            world.until_worked(&[0, 1, 2]).await;
+        };
+        cap_at(60_000).await;
+        let client = async |number: usize| {
+            world.sleep(world.up_to(SECOND * 20)).await;
+            world.send(number % 30, &format!("t{number}")).await;
+            world.spend(format!("r{number}")).await;
+        };
+        let kill = async {
+            world.sleep(SECOND * 5).await;
+            world.kill(world.holder(0).unwrap());
+        };
+        futures_util::future::join(join_all((0..100).map(client)), kill).await;
+        let billed = world.checks().seen.cap.as_ref().unwrap().billed;
+        assert!(billed > 30_000, "{billed}");
+        cap_at(1 << 40).await;
+    });
+}

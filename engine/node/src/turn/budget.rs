@@ -1,5 +1,7 @@
 //! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: in this file, and `turn/tests`.
 
+mod reserved;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,7 +11,7 @@ use coordproto::company::Company;
 use coordproto::wait::Reason;
 use coordproto::window::Windows;
 use engine::env::{Env, Instant};
-use engine::slots::budgets::{Caps, Charge, ChargeError, FailsClosed, Round};
+use engine::slots::budgets::{Caps, FailsClosed, Reservation, Round};
 use engine::{election, tasks};
 use futures_util::future::{BoxFuture, FutureExt};
 use jiff::Timestamp;
@@ -57,6 +59,7 @@ pub(super) struct Budget<'a> {
     pub(super) doubts: &'a Doubts,
     /// Whether this attempt's first read or last charge showed room under every ceiling.
     pub(super) left_room: AtomicBool,
+    pub(super) reservation: Mutex<Option<Reservation>>,
 }
 
 impl Budget<'_> {
@@ -68,6 +71,9 @@ impl Budget<'_> {
 
     /// Stops the turn before a call that would be refused for certain. The refusal is recorded.
     pub(super) async fn has_room(&self) -> Result<(), Stop> {
+        if self.reserves() {
+            return Ok(());
+        }
         // Without a ceiling, the read only shows that the next charge can be counted.
         let has_room = self.caps == Caps::default() || self.left_room.load(Ordering::Relaxed);
         if self.doubts.is_empty() && (has_room || shows_room(self.env, self.plane, self.company, self.seat).await) {
@@ -84,6 +90,9 @@ impl Budget<'_> {
 
     /// Counts the tokens of a round. Stops the turn if they were above a ceiling.
     pub(super) async fn charge(&self, tokens: u64) -> Result<(), Stop> {
+        if self.reserves() {
+            return self.settle(tokens).await;
+        }
         let (windows, now) = self.windows()?;
         let (plane, seat, caps) = (self.plane.clone(), self.seat.to_owned(), self.caps);
         let charge =
@@ -109,17 +118,17 @@ impl Budget<'_> {
 }
 
 /// A charge without a result yet. The tokens are spent, so it goes on when its turn drops this.
-struct GoesOn(Option<BoxFuture<'static, Result<Charge, ChargeError>>>);
+struct GoesOn<T: 'static>(Option<BoxFuture<'static, T>>);
 
-impl GoesOn {
-    async fn within(&mut self, env: &Env, time: Duration) -> Option<Result<Charge, ChargeError>> {
+impl<T> GoesOn<T> {
+    async fn within(&mut self, env: &Env, time: Duration) -> Option<T> {
         let result = env.within(env.now() + time, self.0.as_mut()?).await.ok()?;
         self.0 = None;
         Some(result)
     }
 }
 
-impl Drop for GoesOn {
+impl<T> Drop for GoesOn<T> {
     fn drop(&mut self) {
         if let Some(charge) = self.0.take() {
             tasks::detach(charge.map(drop));
@@ -131,7 +140,7 @@ impl Drop for GoesOn {
 pub(crate) async fn shows_room(env: &Env, plane: &Plane, company: &Company, seat: &str) -> bool {
     let Some(role) = company.roles.get(seat) else { return false };
     let caps = Caps { org: company.budget, seat: role.budget };
-    if caps == Caps::default() {
+    if caps == Caps::default() || company.reserves(Some(seat)) {
         return false;
     }
     let read = async {
@@ -154,6 +163,9 @@ impl Drop for Unanswered<'_> {
             return;
         }
         tracing::warn!(seat, tokens, "provider_answer_lost");
+        if self.budget.reserves() {
+            return self.budget.settle_later(tokens);
+        }
         let plane = self.budget.plane.clone();
         let windows = Windows::at(plane.time(self.budget.env), &self.budget.company.time_zone);
         // The tokens are spent, also if the turn has ended.

@@ -2,11 +2,13 @@
 //!
 //! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
 
+use bytes::Bytes;
 use coordproto::chat::{Answer, Owner};
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::Entry;
 use coordproto::wait::Reason;
+use parking_lot::Mutex;
 
 use super::budget::{Budget, Unanswered};
 use super::client::{Inquiry, NoAnswer, Provider, Test, estimate};
@@ -41,9 +43,11 @@ impl Requests<'_> {
         let (mut refusal_of_all_tools, mut proved) = (None, None);
         loop {
             self.budget.has_room().await?;
+            let request = self.fitting(entries, tools, is_last)?;
+            Box::pin(self.budget.reserve(request.len())).await?;
             is_held(self.seat)?;
             let earlier = refusal_of_all_tools.take();
-            let mut none = match self.ask(entries, tools, is_last, proved).await {
+            let mut none = match self.ask(&request, entries, tools, is_last, proved).await {
                 Ok(answer) => {
                     refusals.clear(seat);
                     if let Some(refusal) = &earlier {
@@ -77,6 +81,25 @@ impl Requests<'_> {
         }
     }
 
+    /// The next request, shortened until its reservation is below every ceiling.
+    fn fitting(&mut self, entries: &[Entry], tools: &Toolbox, is_last: bool) -> Result<Bytes, Stop> {
+        let Requests { budget, provider, prompt, .. } = self;
+        loop {
+            let request = provider.request(&prompt.messages(entries, provider.name()), &tools.offered, is_last);
+            let Some(no_room) = budget.never_fits(request.len())? else { return Ok(request) };
+            // If the smallest request is too large as well, no message is at fault.
+            if let Some(no_room) =
+                budget.never_fits(provider.request(&prompt.probe(), &tools.offered, is_last).len())?
+            {
+                return Err(Stop::Waits(Reason::Configuration, no_room.to_string()));
+            }
+            if !prompt.shorten(entries) {
+                return Err(Stop::Refused(no_room.to_string()));
+            }
+            tracing::warn!(seat = budget.seat, why = %no_room, "conversation_shortened");
+        }
+    }
+
     fn first(&self) -> &str {
         self.deliveries.first().map_or("", |delivery| &delivery.id)
     }
@@ -84,6 +107,7 @@ impl Requests<'_> {
     /// Sends one request with its tests. It charges the tests, and an answer that did not come.
     async fn ask(
         &mut self,
+        request: &Bytes,
         entries: &[Entry],
         tools: &Toolbox,
         is_last: bool,
@@ -91,23 +115,30 @@ impl Requests<'_> {
     ) -> Result<Answer, NoAnswer> {
         let is_due = self.shared.refusals.is_due(self.seat.handle(), self.first());
         let Requests { shared, budget, provider, prompt, spent, .. } = self;
-        let request = provider.request(&prompt.messages(entries, provider.name()), &tools.offered, is_last);
+        let (budget, reserved) = (&**budget, budget.terms(request.len()).map(|terms| terms.tokens));
         // The node may lose the seat while it waits.
-        let [mut unanswered, mut tested] = [estimate(request.len()), 0].map(|tokens| Unanswered { budget, tokens });
+        let mut unanswered = Unanswered { budget, tokens: reserved.unwrap_or_else(|| estimate(request.len())) };
+        let tested = Mutex::new(0);
         let inquiry = Inquiry {
             short: &|| provider.request(&prompt.probe(), &tools.offered, is_last),
             has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && prompt.can_shorten(entries),
             is_due,
             proved,
-            tokens: &mut tested.tokens,
+            charge: &|tokens| {
+                *tested.lock() += tokens;
+                Box::pin(async move {
+                    // A refusal or an outage stops the next round.
+                    let _charged = budget.charge(tokens).await;
+                    matches!(budget.reserve(request.len()).await, Ok(()))
+                })
+            },
         };
-        let answer = shared.providers.ask(provider, &request, inquiry).await;
-        unanswered.tokens = answer.as_ref().map_or_else(|none| none.tokens, |answer| answer.tokens);
-        spent.tokens += unanswered.tokens + tested.tokens;
-        if tested.tokens > 0 {
-            // A refusal or an outage stops the next request.
-            let _charged = Box::pin(budget.charge(std::mem::take(&mut tested.tokens))).await;
+        let mut answer = shared.providers.ask(provider, request, inquiry).await;
+        if let (Err(NoAnswer { tokens: tokens @ 1.., .. }), Some(reserved)) = (&mut answer, reserved) {
+            *tokens = reserved.max(*tokens);
         }
+        unanswered.tokens = answer.as_ref().map_or_else(|none| none.tokens, |answer| answer.tokens);
+        spent.tokens += unanswered.tokens + *tested.lock();
         match &answer {
             Ok(_) => (spent.rounds, unanswered.tokens) = (spent.rounds + 1, 0),
             Err(none) => spent.estimated += none.tokens,

@@ -43,7 +43,16 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let work = work::of(plane, handle, conversation, deliveries).await?;
     let mut tools = Toolbox::of(&shared.options.servers, applied, handle).await;
     let left_room = (pace.has_room_under(applied.epoch) && env.now().since(began) < READ_WITHIN).into();
-    let budget = Budget { env, plane, company, seat: handle, caps, doubts: &shared.budget_doubts, left_room };
+    let budget = Budget {
+        env,
+        plane,
+        company,
+        seat: handle,
+        caps,
+        doubts: &shared.budget_doubts,
+        left_room,
+        reservation: None.into(),
+    };
     if shared.tool_limits.has(handle, applied.epoch) {
         tools.shorten();
     }

@@ -13,6 +13,7 @@ mod open_work;
 mod outages;
 mod owners;
 mod providers;
+mod reservations;
 mod tools;
 
 use std::sync::Arc;

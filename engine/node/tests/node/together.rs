@@ -10,6 +10,7 @@ mod integrations;
 mod lock;
 mod race;
 mod relay;
+mod reservations;
 mod roles;
 mod tenures;
 mod texts;

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::batch::{self, Batch, Item, Reply};
+use coordproto::batch::{Item, Reply};
 use coordproto::key::Key;
+use coordproto::reserve::{self, Order, Replied};
 use coordproto::tally::Charged;
 use futures_util::StreamExt;
 use jiff::{SignedDuration, Timestamp};
@@ -88,7 +89,7 @@ struct State {
 
 /// A batch to write.
 struct Waiting {
-    batch: Arc<Batch>,
+    order: Arc<Order>,
     /// Whether other processes may have it too.
     shared: bool,
     /// The process that should have counted it.
@@ -100,7 +101,7 @@ struct Waiting {
 
 enum Answer {
     /// This process made the batch.
-    Here(oneshot::Sender<Result<Reply, Unknown>>),
+    Here(oneshot::Sender<Result<Replied, Unknown>>),
     /// Another process did, and waits for the reply.
     There(Asked),
     /// Another process did. It knows that the write takes long, and will ask again.
@@ -134,15 +135,14 @@ impl<B: Bucket> Company<B> {
     ///
     /// # Errors
     /// Unknown for all of them.
-    pub(super) async fn count(self: &Arc<Self>, items: Vec<Item>) -> Result<Vec<Charged>, Unknown> {
+    pub(super) async fn count(self: &Arc<Self>, mut order: Order) -> Result<Vec<Charged>, Unknown> {
         let env = self.bucket.env();
         let until = election::deadline(env.now() + CHARGE_WITHIN);
-        let (mut batch, mut to) = {
+        let (mut order, mut to) = {
             let mut state = self.state.lock();
             state.number += 1;
-            // No process has it yet, so no removed entry can be about it.
-            let batch = Batch { sender: self.name, number: state.number, since: u64::MAX, items };
-            (Arc::new(batch), state.counter(env.now()))
+            (order.batch.sender, order.batch.number) = (self.name, state.number);
+            (Arc::new(order), state.counter(env.now()))
         };
         let unknown = |landing, cause| Unknown { op: "charge", resource: self.key.as_str().into(), cause, landing };
         let (mut message, mut silent) = (None::<Bytes>, None::<Silent>);
@@ -150,8 +150,8 @@ impl<B: Bucket> Company<B> {
             let reply = if let Some(counter) = to.take() {
                 let known = self.state.lock().revision;
                 let message = message.get_or_insert_with(|| {
-                    Arc::make_mut(&mut batch).since = known;
-                    serde_json::to_vec(&*batch).expect("numbers and texts").into()
+                    Arc::make_mut(&mut order).batch.since = known;
+                    order.encode()
                 });
                 match self.ask(counter, message, until).await {
                     Ok(reply) => reply,
@@ -163,12 +163,12 @@ impl<B: Bucket> Company<B> {
                     }
                 }
             } else {
-                let written = self.write_here(batch.clone(), message.is_some(), silent.clone()).await;
+                let written = self.write_here(order.clone(), message.is_some(), silent.clone()).await;
                 let after = if message.is_some() { Landing::InFlight } else { Landing::Settled };
                 written.map_err(|unknown| unknown.after(after))?
             };
-            match reply {
-                Reply::Counted { before, .. } => return Ok(batch::judge(before, &batch.items)),
+            match reply.reply {
+                Reply::Counted { before, .. } => return Ok(order.judge(before, &reply.refused)),
                 Reply::Elsewhere(counter) => to = Some(counter).filter(|counter| *counter != self.name),
                 Reply::Busy => {}
                 Reply::Forgotten => {
@@ -185,7 +185,7 @@ impl<B: Bucket> Company<B> {
     }
 
     /// Sends a batch to the process that counts.
-    async fn ask(&self, counter: u64, message: &Bytes, until: Instant) -> Result<Reply, Ended> {
+    async fn ask(&self, counter: u64, message: &Bytes, until: Instant) -> Result<Replied, Ended> {
         let env = self.bucket.env();
         let patience = until.min(env.now() + BUSY_FOR);
         loop {
@@ -194,11 +194,11 @@ impl<B: Bucket> Company<B> {
                 Ok(reply) => reply,
                 Err(unknown) => return Err(Ended(unknown.cause == Cause::NoResponders)),
             };
-            match serde_json::from_slice(&reply) {
-                Ok(Reply::Busy) if env.now() < patience => {}
-                Ok(Reply::Busy) | Err(_) => return Err(Ended(false)),
+            match Replied::decode(&reply) {
+                Ok(Replied { reply: Reply::Busy, .. }) if env.now() < patience => {}
+                Ok(Replied { reply: Reply::Busy, .. }) | Err(_) => return Err(Ended(false)),
                 Ok(reply) => {
-                    if let Reply::Counted { revision, .. } = reply {
+                    if let Reply::Counted { revision, .. } = reply.reply {
                         let mut state = self.state.lock();
                         state.revision = state.revision.max(revision);
                         state.counter = Some((counter, env.now()));
@@ -212,12 +212,12 @@ impl<B: Bucket> Company<B> {
     /// Writes a batch of this process, with those of others that wait here.
     async fn write_here(
         self: &Arc<Self>,
-        batch: Arc<Batch>,
+        order: Arc<Order>,
         shared: bool,
         silent: Option<Silent>,
-    ) -> Result<Reply, Unknown> {
+    ) -> Result<Replied, Unknown> {
         let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { batch, shared, silent, answer: Answer::Here(answer), until: election::until() };
+        let waiting = Waiting { order, shared, silent, answer: Answer::Here(answer), until: election::until() };
         if self.submit(waiting) && self.write_waiting().await {
             self.write_on();
         }
@@ -228,10 +228,10 @@ impl<B: Bucket> Company<B> {
     /// Adds a batch to write. Returns whether the caller has to write it, because no task does.
     fn submit(&self, waiting: Waiting) -> bool {
         let mut state = self.state.lock();
-        let earlier = state.inbox.iter_mut().find(|earlier| earlier.batch.sender == waiting.batch.sender);
+        let earlier = state.inbox.iter_mut().find(|earlier| earlier.order.batch.sender == waiting.order.batch.sender);
         match earlier {
             // A late copy. Its sender has a newer batch.
-            Some(earlier) if earlier.batch.number > waiting.batch.number => return false,
+            Some(earlier) if earlier.order.batch.number > waiting.order.batch.number => return false,
             Some(earlier) => *earlier = waiting,
             None => {
                 state.waits_since.get_or_insert_with(|| self.bucket.env().now());
@@ -263,10 +263,10 @@ impl<B: Bucket> Company<B> {
         let server = tasks::spawn(async move {
             while let Some(asked) = messages.next().await {
                 let Some(company) = company.upgrade() else { return };
-                match serde_json::from_slice::<Batch>(&asked.payload) {
-                    Ok(batch) => {
-                        let (batch, answer) = (Arc::new(batch), Answer::There(asked));
-                        if company.submit(Waiting { batch, shared: true, silent: None, answer, until: None }) {
+                match Order::decode(&asked.payload) {
+                    Ok(order) => {
+                        let (order, answer) = (Arc::new(order), Answer::There(asked));
+                        if company.submit(Waiting { order, shared: true, silent: None, answer, until: None }) {
                             company.write_on();
                         }
                     }
@@ -307,8 +307,8 @@ impl<B: Bucket> Company<B> {
             env.sleep_until(until).await;
         }
         let (mut set, for_others) = self.take_waiting();
-        let batches: Vec<(Arc<Batch>, bool)> =
-            set.iter().map(|waiting| (waiting.batch.clone(), waiting.shared)).collect();
+        let batches: Vec<(Arc<Order>, bool)> =
+            set.iter().map(|waiting| (waiting.order.clone(), waiting.shared)).collect();
         let silent = set.iter_mut().find_map(|waiting| waiting.silent.take());
         let until = set.iter().filter_map(|waiting| waiting.until).max();
         let mut writing = pin!(election::wait_until(until, self.write(&batches, silent)));
@@ -330,7 +330,7 @@ impl<B: Bucket> Company<B> {
         state.runs
     }
 
-    fn answer(&self, set: Vec<Waiting>, written: Result<Vec<Reply>, Unknown>) {
+    fn answer(&self, set: Vec<Waiting>, written: Result<Vec<Replied>, Unknown>) {
         let mut replies = match written {
             Ok(replies) => replies.into_iter(),
             Err(unknown) => {
@@ -347,7 +347,7 @@ impl<B: Bucket> Company<B> {
             // A sender that was told to wait has asked again.
             let again = {
                 let mut state = self.state.lock();
-                let place = state.inbox.iter().position(|other| *other.batch == *waiting.batch);
+                let place = state.inbox.iter().position(|other| other.order == waiting.order);
                 place.map(|place| state.inbox.swap_remove(place).answer)
             };
             if let Some(again) = again {
@@ -360,15 +360,15 @@ impl<B: Bucket> Company<B> {
     /// Counts all batches in one write, unless another process counts. Returns a reply to each.
     async fn write(
         self: &Arc<Self>,
-        batches: &[(Arc<Batch>, bool)],
+        batches: &[(Arc<Order>, bool)],
         silent: Option<Silent>,
-    ) -> Result<Vec<Reply>, Unknown> {
+    ) -> Result<Vec<Replied>, Unknown> {
         let env = self.bucket.env();
         let now = env.now();
         let counts = self.state.lock().counts_until.is_some_and(|until| now < until);
         let mut counts = (counts || silent.is_some()) && self.serve().await;
         // A refusal may write nothing. It then relies on the version, which must be current.
-        let refuses = batches.iter().any(|(batch, _)| batch.items.iter().any(Item::is_refusal));
+        let refuses = batches.iter().any(|(order, _)| order.batch.items.iter().any(Item::is_refusal));
         let (mut begin, avoided) = {
             let mut state = self.state.lock();
             let revision = state.revision;
@@ -404,15 +404,15 @@ impl<B: Bucket> Company<B> {
                         }
                         _ => {
                             elsewhere = Some(counter);
-                            let reply = |(batch, _): &(Arc<Batch>, bool)| {
-                                batch::find(record, revision, batch).unwrap_or(Reply::Elsewhere(counter))
+                            let reply = |(order, _): &(Arc<Order>, bool)| {
+                                Ok(order.find(record, revision)?.unwrap_or_else(|| Reply::Elsewhere(counter).into()))
                             };
-                            return Ok(Step::Keep(Some(batches.iter().map(reply).collect())));
+                            return Ok(Step::Keep(Some(batches.iter().map(reply).collect::<Result<_, Cause>>()?)));
                         }
                     }
                 }
-                let named = batches.iter().map(|(batch, shared)| (&**batch, *shared));
-                let (counted, replies) = batch::count(record.as_ref(), revision, written, named);
+                let named = Vec::from_iter(batches.iter().map(|(order, shared)| (&**order, *shared)));
+                let (counted, replies) = reserve::count(record.as_ref(), revision, written, &named)?;
                 let Some(mut counted) = counted else { return Ok(Step::Keep(Some(replies))) };
                 // A process that counts and is alive names itself again.
                 counted.batches.counter = if counts && beside.is_none() { self.name } else { 0 };
@@ -442,7 +442,7 @@ impl<B: Bucket> Company<B> {
             state.counts_until = Some(now + NEWS_FOR);
         }
         for reply in &mut replies {
-            if let Reply::Counted { revision: known, .. } = reply {
+            if let Reply::Counted { revision: known, .. } = &mut reply.reply {
                 *known = revision;
             }
         }
@@ -461,11 +461,11 @@ impl Silent {
 }
 
 impl Answer {
-    fn give(self, reply: Reply) {
+    fn give(self, reply: Replied) {
         match self {
             // The caller may be gone.
             Answer::Here(answer) => drop(answer.send(Ok(reply))),
-            Answer::There(asked) => asked.reply(serde_json::to_vec(&reply).expect("numbers and texts").into()),
+            Answer::There(asked) => asked.reply(reply.encode()),
             Answer::Busy => {}
         }
     }
@@ -474,7 +474,7 @@ impl Answer {
 impl Waiting {
     fn reply_busy(&mut self) {
         if let Answer::There(_) = self.answer {
-            std::mem::replace(&mut self.answer, Answer::Busy).give(Reply::Busy);
+            std::mem::replace(&mut self.answer, Answer::Busy).give(Reply::Busy.into());
         }
     }
 }

@@ -12,11 +12,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::batch::Item;
+use coordproto::batch::{Item, Reply};
 use coordproto::key::Key;
 use coordproto::listing::Version;
 use coordproto::record::budget::{BudgetRecord, Scope};
-use coordproto::tally::{Charged, charge_all};
+use coordproto::reserve::{self, Order};
+use coordproto::tally::Charged;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -43,9 +44,15 @@ pub(super) type Caller = Weak<()>;
 /// Receives the result of a charge.
 type Told = oneshot::Sender<Result<Charged, Unknown>>;
 
+/// A change of a record.
+pub(super) enum Job {
+    Charge(Item),
+    Reservation(reserve::Step),
+}
+
 /// A charge that waits for its write.
 struct Waiting {
-    item: Item,
+    job: Job,
     /// If this caller is gone, the charge is dropped. With `None` it always counts.
     caller: Option<Caller>,
     told: Told,
@@ -100,11 +107,11 @@ impl<B: Bucket> Counter<B> {
     pub(super) async fn count(
         self: &Arc<Self>,
         key: &Key,
-        item: Item,
+        job: Job,
         caller: Option<Caller>,
     ) -> Result<Charged, Unknown> {
         let (told, answer) = oneshot::channel();
-        let waiting = Waiting { item, caller, told, until: election::until() };
+        let waiting = Waiting { job, caller, told, until: election::until() };
         let begins = match self.queues.lock().entry(key.clone()) {
             Entry::Occupied(mut queue) => {
                 queue.get_mut().push_back(waiting);
@@ -140,22 +147,25 @@ impl<B: Bucket> Counter<B> {
     ///
     /// # Errors
     /// Unknown for all of them.
-    async fn write(&self, key: &Key, items: Vec<Item>) -> Result<Vec<Charged>, Unknown> {
+    async fn write(&self, key: &Key, order: Order) -> Result<Vec<Charged>, Unknown> {
         if let Some((company, counted)) = &self.company
             && company == key
         {
-            return counted.count(items).await;
+            return counted.count(order).await;
         }
         let remembered = self.seen.lock().get(key).cloned();
         // A refusal may write nothing. It then relies on the version, which must be current.
         let begin = match remembered {
-            Some(last) if !items.iter().any(Item::is_refusal) => Begin::Found(last),
+            Some(last) if !order.batch.items.iter().any(Item::is_refusal) => Begin::Found(last),
             _ => Begin::Reading,
         };
         let until = election::deadline(self.bucket.env().now() + CHARGE_WITHIN);
         let counted = change(&self.bucket, key, begin, Some(until), |stands| {
             let record = record(stands.and_then(|version| version.value.as_ref()))?;
-            let (written, answers) = charge_all(record.as_ref(), items.iter().map(Item::charge));
+            // This order gets no name, and at the earliest time the record forgets none.
+            let (written, replies) = reserve::count(record.as_ref(), 0, jiff::Timestamp::MIN, &[(&order, false)])?;
+            let Reply::Counted { before, .. } = replies[0].reply else { return Err(Cause::Refused) };
+            let answers = order.judge(before, &replies[0].refused);
             Ok(match written {
                 Some(written) => Step::Put(Write::Value(written.encode()), answers),
                 None => Step::Keep(answers),
@@ -215,9 +225,9 @@ impl<B: Bucket> Work<B> {
             // The other charges of a burst are ready to run, and then share the first write.
             tokio::task::yield_now().await;
         }
-        while let Some((items, callers)) = self.take() {
+        while let Some((order, callers)) = self.take() {
             // A caller may be gone.
-            match election::wait_until(self.until, self.counter.write(&self.key, items)).await {
+            match election::wait_until(self.until, self.counter.write(&self.key, order)).await {
                 Ok(answers) => callers.into_iter().zip(answers).for_each(|(told, answer)| drop(told.send(Ok(answer)))),
                 Err(unknown) => callers.into_iter().for_each(|told| drop(told.send(Err(unknown.clone())))),
             }
@@ -226,20 +236,32 @@ impl<B: Bucket> Work<B> {
 
     /// Takes the charges for the next write, and drops those whose caller is gone. `None` if no charge waits: the entry is then
     /// removed, and the next charge starts a new task.
-    fn take(&mut self) -> Option<(Vec<Item>, Vec<Told>)> {
+    fn take(&mut self) -> Option<(Order, Vec<Told>)> {
         let mut queues = self.counter.queues.lock();
-        let set: (Vec<Item>, Vec<Told>) = queues.get_mut(&self.key).map_or_else(Default::default, |queue| {
+        let (mut order, mut callers) = (Order::new(Vec::new(), Vec::new()), Vec::new());
+        if let Some(queue) = queues.get_mut(&self.key) {
             queue.retain(Waiting::is_wanted);
             let most = queue.len().min(self.counter.most);
             self.until = queue.range(..most).filter_map(|waiting| waiting.until).max();
-            queue.drain(..most).map(|waiting| (waiting.item, waiting.told)).unzip()
-        });
-        if set.0.is_empty() {
+            for Waiting { job, told, .. } in queue.drain(..most) {
+                match job {
+                    Job::Charge(item) => {
+                        callers.insert(order.batch.items.len(), told);
+                        order.batch.items.push(item);
+                    }
+                    Job::Reservation(step) => {
+                        callers.push(told);
+                        order.steps.push(step);
+                    }
+                }
+            }
+        }
+        if callers.is_empty() {
             queues.remove(&self.key);
             self.over = true;
             return None;
         }
-        Some(set)
+        Some((order, callers))
     }
 }
 

@@ -2,14 +2,25 @@
 //!
 //! Uses [`coordproto::record::charge`]. Tests: `tests/src/cases/charges.rs`.
 
-use coordproto::answer::Error;
-use coordproto::record::charge::{ChargeRecord, key};
+use coordproto::answer::{Error, Unknown};
+use coordproto::record::charge::{ChargeRecord, Stage, key_of};
 
 use super::Ledger;
 use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Store, Write, operation};
+use crate::store::{Bucket, Store, Write, operation};
 
 impl<S: Store> Ledger<S> {
+    /// The record that a reservation with this id has left.
+    pub(crate) async fn reservation(&self, id: &str) -> Result<Option<ChargeRecord>, Error> {
+        operation::read(&self.bucket, async {
+            let value = self.bucket.get(&key_of(id, Some(Stage::Reserve))?).await?.and_then(|version| version.value);
+            let record = value.map(|value| ChargeRecord::decode(&value)).transpose();
+            Ok(record.map_err(|cause| Unknown::settled("read reservation", id, cause))?)
+        })
+        .no_if(Option::is_none)
+        .await
+    }
+
     /// Writes an attempt's record under a charge's id. Returns `None` if it is stored, or else the record that stays.
     ///
     /// [`ChargeRecord::replaces`] decides. The first write of a new id takes one request.
@@ -18,7 +29,7 @@ impl<S: Store> Ledger<S> {
     /// An empty or too long id, before anything is sent. Unknown, also for a record that does not decode.
     pub async fn note_charge(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
         operation::write(&self.bucket, async {
-            let (key, value) = (key(id)?, record.encode());
+            let (key, value) = (key_of(id, record.stage)?, record.encode());
             let noted = modify(&self.bucket, &key, Begin::Writing, ("note charge", id), |found| {
                 Ok(match found.map(|found| ChargeRecord::decode(found)).transpose()? {
                     Some(found) if found == *record => Step::Keep(None),

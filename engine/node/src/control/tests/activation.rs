@@ -215,8 +215,10 @@ async fn document_of_a_newer_version_is_refused_beside_older_builds() {
         node._presence.describe(json!({ crate::control::COMPANY_VERSION: 2 })).await.unwrap();
     }
     nodes[0].control.0.check_builds(2).await.unwrap();
-    let rehearsal = nodes[0].control.rehearse(&json!({"name": "Acme", "templates": {"desk": {}}})).await;
-    assert!(matches!(rehearsal, Err(ActivateError::OlderNodes(_))), "{rehearsal:?}");
+    for (field, value) in [("templates", json!({"desk": {}})), ("budget", json!({"day": 5, "reserve": true}))] {
+        let rehearsal = nodes[0].control.rehearse(&json!({"name": "Acme", field: value})).await;
+        assert!(matches!(rehearsal, Err(ActivateError::OlderNodes(_))), "{rehearsal:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

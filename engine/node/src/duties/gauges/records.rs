@@ -12,7 +12,8 @@ use super::Parts;
 use super::readings::{Reading, Readings, Topic};
 use crate::cluster::backup::last;
 use crate::observe::metrics::fleet::{
-    BUDGET_CEILING, BUDGET_SPENT, DEAD_LETTERS, DELIVERIES_WAITING, LAST_BACKUP_AGE, OLDEST_DELIVERY_AGE,
+    BUDGET_CEILING, BUDGET_RESERVED, BUDGET_SPENT, DEAD_LETTERS, DELIVERIES_WAITING, LAST_BACKUP_AGE,
+    OLDEST_DELIVERY_AGE,
 };
 use crate::plane::on;
 
@@ -72,9 +73,11 @@ pub(super) async fn budget(parts: &Parts, readings: &Readings) {
 
 async fn spend(parts: &Parts) -> Reading {
     let Some(applied) = parts.runtime.current() else { return Ok(Vec::new()) };
-    let windows = Windows::at(parts.plane.time(&parts.env), &applied.company.time_zone)?;
-    let used = on!(&parts.plane, store => store.budgets().used_org(&windows).await)?;
-    Ok(Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), used[period].spent as f64)).to_vec())
+    let now = parts.plane.time(&parts.env);
+    let windows = Windows::at(now, &applied.company.time_zone)?;
+    let meter = on!(&parts.plane, store => store.budgets().meter(None, &windows, now).await)?;
+    let spent = Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), meter.usage[period].spent as f64));
+    Ok(spent.into_iter().chain([(&BUDGET_RESERVED, None, meter.reserved as f64)]).collect())
 }
 
 pub(super) async fn backup(parts: &Parts, readings: &Readings) {

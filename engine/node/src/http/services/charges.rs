@@ -1,12 +1,11 @@
-//! Reads and charges budgets for HTTP clients, with the ceilings and the calendar of the applied company.
-//!
-//! A charge with an id writes its record first. Only the attempt that has written the record charges.
+//! Reads, charges and reserves budgets for HTTP clients, with the ceilings and the calendar of the applied company.
 //!
 //! Uses the slots `budgets` and `ledger`. See decision 52. Tests: `charges/tests.rs`.
 
 #[cfg(test)]
 mod tests;
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,20 +13,17 @@ use coordproto::answer::{BadArgument, Error, Landing, Unknown};
 use coordproto::clock::TOLERATED;
 use coordproto::record::budget::Scope;
 use coordproto::record::charge::{ChargeRecord, Progress, Receipt, Spent};
+use coordproto::reserve::{self, Hold};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Period, Windows};
-use engine::backoff::Backoff;
+use engine::coordination::once::IdError;
 use engine::env::Env;
-use engine::slots::budgets::{self, Caps, Gate};
-use engine::{election, tasks};
-use tokio::sync::oneshot;
+use engine::slots::budgets::{self, Caps, Gate, NoRoom, Terms};
+use futures_util::future::{OptionFuture, join};
+use jiff::Timestamp;
 
-use crate::plane::{Plane, SETTLE_WITHIN, on};
+use crate::plane::{Plane, on};
 use crate::runtime::{Applied, Runtime};
-
-/// How long a repeat waits for an attempt that is under way, and how often it looks.
-const RESULT_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why a budget was neither read nor charged.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -36,8 +32,12 @@ pub(crate) enum BudgetError {
     Unconfigured,
     #[error("the company has no seat {0:?}")]
     NoSuchSeat(String),
-    #[error("an earlier charge with this id has another seat or another number of tokens")]
+    #[error("an earlier request with this id has another seat or another number of tokens")]
     IdReused,
+    #[error("neither the company nor this seat has budget.reserve")]
+    ReservationsOff,
+    #[error("no reservation has this id")]
+    NoSuchReservation,
     #[error("this node's clock is in another day than those of the members. Charge through another node")]
     WrongClock,
     #[error(transparent)]
@@ -78,6 +78,17 @@ impl From<budgets::ChargeError> for BudgetError {
     }
 }
 
+impl From<IdError> for BudgetError {
+    fn from(error: IdError) -> BudgetError {
+        match error {
+            IdError::BadArgument(error) => error.into(),
+            IdError::Reused => BudgetError::IdReused,
+            IdError::Unanswered(unknown) => BudgetError::Unanswered(unknown),
+            in_doubt => BudgetError::InDoubt(in_doubt.to_string()),
+        }
+    }
+}
+
 type Charged = Result<Receipt, BudgetError>;
 
 /// The budgets of the applied company. Cheap to clone.
@@ -96,36 +107,76 @@ impl Charges {
     /// What the company has spent, and one of its seats.
     pub(crate) async fn spent(&self, seat: Option<&str>) -> Result<Spent, BudgetError> {
         let applied = self.applied()?;
-        let (org, windows) =
-            (&applied.company.budget, Windows::at(self.plane.time(&self.env), &applied.company.time_zone)?);
-        let Some(seat) = seat else {
-            let usage = on!(&self.plane, store => store.budgets().used_org(&windows).await)?;
-            return Ok(Spent::new((&usage, org), None));
-        };
-        let own = ceilings(&applied, seat)?;
-        let used = on!(&self.plane, store => Box::pin(store.budgets().used(seat, &windows)).await)?;
-        Ok(Spent::new((&used.org, org), Some((&used.seat, &own))))
+        let ((windows, now), own) = (self.windows(&applied)?, seat.map(|seat| ceilings(&applied, seat)).transpose()?);
+        let windows = &windows;
+        let meter =
+            |seat| async move { on!(&self.plane, store => Box::pin(store.budgets().meter(seat, windows, now)).await) };
+        let (org, of_seat) = join(meter(None), OptionFuture::from(seat.map(|_| meter(seat)))).await;
+        let (org, of_seat) = (org?, of_seat.transpose()?);
+        let mut spent =
+            Spent::new((&org.usage, &applied.company.budget), of_seat.as_ref().map(|it| &it.usage).zip(own.as_ref()));
+        for (windows, meter) in [(&mut spent.company, org)].into_iter().chain(spent.seat.as_mut().zip(of_seat)) {
+            windows.iter_mut().for_each(|window| window.reserved = NonZeroU64::new(meter.reserved));
+        }
+        Ok(spent)
     }
 
     /// Counts tokens on the company, and on a seat. With an id it goes on to its end when the caller drops the future.
     pub(crate) async fn charge(&self, seat: Option<String>, tokens: u64, id: Option<String>) -> Charged {
+        reserve::check_tokens(tokens)?;
+        let applied = self.for_writes()?;
+        let Some(id) = id else { return Box::pin(self.count(&applied, seat.as_deref(), tokens)).await };
+        let (charges, record) =
+            (self.clone(), ChargeRecord::begun(format!("{:016x}", self.env.random()), seat.clone(), tokens));
+        let count =
+            Box::pin(async move { charges.count(&applied, seat.as_deref(), tokens).await.map(Progress::Counted) });
+        let is_in_doubt = |error: &BudgetError| matches!(error, BudgetError::InDoubt(_));
+        match on!(&self.plane, store => store.count_once((id, record), count, is_in_doubt).await)? {
+            Progress::Counted(receipt) => Ok(receipt),
+            _ => Err(BudgetError::IdReused),
+        }
+    }
+
+    /// Holds tokens for a call. Without the setting, turns and older nodes would spend them.
+    pub(crate) async fn reserve(
+        &self,
+        id: &str,
+        seat: Option<&str>,
+        tokens: u64,
+        ttl: Option<Duration>,
+    ) -> Result<Result<Hold, NoRoom>, BudgetError> {
+        let applied = self.for_writes()?;
+        let own = seat.map(|seat| ceilings(&applied, seat)).transpose()?.unwrap_or_default();
+        if !applied.company.reserves(seat) {
+            return Err(BudgetError::ReservationsOff);
+        }
+        let (mut terms, (windows, now)) =
+            (Terms::new(seat, tokens, Caps { org: applied.company.budget, seat: own }), self.windows(&applied)?);
+        terms.ttl = ttl.unwrap_or(terms.ttl);
+        Ok(on!(&self.plane, store => Box::pin(store.reserve(id, &terms, &windows, now)).await)?)
+    }
+
+    /// Counts the real tokens of a reservation, also after its seat or the setting is gone.
+    pub(crate) async fn settle(&self, id: &str, tokens: u64) -> Result<Hold, BudgetError> {
+        let (windows, now) = self.windows(&*self.for_writes()?)?;
+        on!(&self.plane, store => Box::pin(store.settle(id, tokens, &windows, now)).await)?
+            .ok_or(BudgetError::NoSuchReservation)
+    }
+
+    /// The company, unless this node's clock is in another day.
+    fn for_writes(&self) -> Result<Arc<Applied>, BudgetError> {
         let applied = self.applied()?;
         let day = |now| Windows::at(now, &applied.company.time_zone).map(|windows| windows[Period::Day].label);
         let (own, fleet) = (self.env.wall(), self.plane.time(&self.env));
         if own.duration_since(fleet).unsigned_abs() > TOLERATED && day(own) != day(fleet) {
             return Err(BudgetError::WrongClock);
         }
-        let Some(id) = id else { return Box::pin(self.count(&applied, seat.as_deref(), tokens)).await };
-        let record = ChargeRecord::begun(format!("{:016x}", self.env.random()), seat, tokens);
-        let (charges, (reply, replied)) = (self.clone(), oneshot::channel());
-        let once = async move { Box::pin(charges.once(&applied, &id, record, reply)).await };
-        tasks::detach(election::wait(&self.env, once));
-        let why = match self.env.within(self.env.now() + election::OVER_WITHIN, replied).await {
-            Ok(Ok(charged)) => return charged,
-            Ok(Err(_)) => "the node is stopping",
-            Err(_) => "the store has not answered yet. The node goes on, and a repeat gets the result",
-        };
-        Err(BudgetError::InDoubt(why.to_owned()))
+        Ok(applied)
+    }
+
+    fn windows(&self, applied: &Applied) -> Result<(Windows, Timestamp), BadArgument> {
+        let now = self.plane.time(&self.env);
+        Ok((Windows::at(now, &applied.company.time_zone)?, now))
     }
 
     fn applied(&self) -> Result<Arc<Applied>, BudgetError> {
@@ -133,8 +184,7 @@ impl Charges {
     }
 
     async fn count(&self, applied: &Applied, seat: Option<&str>, tokens: u64) -> Charged {
-        let (org, now) = (applied.company.budget, self.plane.time(&self.env));
-        let windows = Windows::at(now, &applied.company.time_zone)?;
+        let (org, (windows, now)) = (applied.company.budget, self.windows(applied)?);
         let (gate, spent) = if let Some(seat) = seat {
             let caps = Caps { org, seat: ceilings(applied, seat)? };
             let budgets::Charge { gate, counters } =
@@ -152,88 +202,9 @@ impl Charges {
         };
         Ok(Receipt::new(spent, Some((seat, refused.refusal.window.label.period()))))
     }
-
-    /// One attempt at a charge with an id. A caller that has hung up misses the reply, and finds it in the record.
-    async fn once(&self, applied: &Applied, id: &str, mut record: ChargeRecord, reply: oneshot::Sender<Charged>) {
-        match self.begin(id, &record).await {
-            Ok(None) => {}
-            Ok(Some(earlier)) => return drop(reply.send(repeat(earlier, &record))),
-            Err(Error::BadArgument(error)) => return drop(reply.send(Err(error.into()))),
-            Err(Error::Unknown(unknown)) => {
-                // Without the record, nothing is known of earlier attempts.
-                drop(reply.send(Err(BudgetError::InDoubt(unknown.to_string()))));
-                if unknown.landing == Landing::InFlight {
-                    record.progress = Progress::Void;
-                    if !self.store(id, &record).await {
-                        self.keep_storing(id, &record).await;
-                    }
-                }
-                return;
-            }
-        }
-        let count = self.count(applied, record.seat.as_deref(), record.tokens);
-        let charged = election::wait_until(Some(self.env.now() + SETTLE_WITHIN), count).await;
-        record.progress = match &charged {
-            Ok(receipt) => Progress::Counted(receipt.clone()),
-            Err(BudgetError::InDoubt(_)) => Progress::InDoubt,
-            Err(_) => Progress::Void,
-        };
-        // The record comes first, so that a repeat after the reply finds the result.
-        let is_stored = election::wait_until(None, self.store(id, &record)).await;
-        drop(reply.send(charged));
-        if !is_stored {
-            self.keep_storing(id, &record).await;
-        }
-    }
-
-    /// Takes the id, or returns the record of an earlier attempt. It waits a moment for one that is under way.
-    async fn begin(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
-        let until = self.env.now() + RESULT_WITHIN;
-        loop {
-            match self.note(id, record).await? {
-                Some(earlier) if earlier.progress == Progress::Begun && self.env.now() < until => {}
-                found => return Ok(found),
-            }
-            self.env.sleep(LOOK_EVERY).await;
-        }
-    }
-
-    /// Writes the end of an attempt. Returns whether the store has answered.
-    async fn store(&self, id: &str, record: &ChargeRecord) -> bool {
-        let Err(error) = self.note(id, record).await else { return true };
-        tracing::debug!(%error, "charge_result_unanswered");
-        false
-    }
-
-    async fn keep_storing(&self, id: &str, record: &ChargeRecord) {
-        let (mut retry, until) = (Backoff::default(), self.env.now() + SETTLE_WITHIN);
-        while self.env.now() < until {
-            retry.wait(&self.env).await;
-            if self.store(id, record).await {
-                return;
-            }
-        }
-        tracing::warn!(id, "charge_result_not_stored");
-    }
-
-    async fn note(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
-        on!(&self.plane, store => Box::pin(store.ledger().note_charge(id, record)).await)
-    }
 }
 
 /// A misspelled handle would be a budget without ceilings.
 fn ceilings(applied: &Applied, seat: &str) -> Result<Ceilings, BudgetError> {
     applied.company.roles.get(seat).map(|role| role.budget).ok_or_else(|| BudgetError::NoSuchSeat(seat.to_owned()))
-}
-
-/// The answer to a charge whose id an earlier attempt has.
-fn repeat(earlier: ChargeRecord, asked: &ChargeRecord) -> Charged {
-    if (&earlier.seat, earlier.tokens) != (&asked.seat, asked.tokens) {
-        return Err(BudgetError::IdReused);
-    }
-    match earlier.progress {
-        Progress::Counted(receipt) => Ok(receipt),
-        Progress::Begun => Err(BudgetError::InDoubt("an earlier charge with this id has no result yet".to_owned())),
-        _ => Err(BudgetError::InDoubt("an earlier charge with this id ended in doubt, and stays so".to_owned())),
-    }
 }

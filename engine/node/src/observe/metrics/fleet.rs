@@ -49,6 +49,10 @@ pub(crate) const BUDGET_SPENT: Metric =
         .labels(PERIOD)
         .absent("on all nodes but the duty's holder, while unknown, and without a company");
 
+pub(crate) const BUDGET_RESERVED: Metric =
+    Metric::gauge("crewlet_fleet_budget_reserved_tokens", "Tokens that calls in flight have reserved.")
+        .absent("on all nodes but the duty's holder, while unknown, and without a company");
+
 pub(crate) const BUDGET_CEILING: Metric =
     Metric::gauge("crewlet_fleet_budget_ceiling_tokens", "The company's ceiling for a window.")
         .labels(PERIOD)
@@ -88,6 +92,7 @@ pub(super) const ALL: &[&Metric] = &[
     &OLDEST_DELIVERY_AGE,
     &DEAD_LETTERS,
     &BUDGET_SPENT,
+    &BUDGET_RESERVED,
     &BUDGET_CEILING,
     &MEMBERS,
     &MEMBERS_REACHABLE,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::chat::{Answer, Failure, Owner};
 use coordproto::record::cooldown::FLOOR;
+use futures_util::future::BoxFuture;
 
 use super::limits::Next;
 use super::{Client, Key, NoAnswer, Provider, Refused};
@@ -42,8 +43,8 @@ pub(crate) struct Inquiry<'a> {
     pub(crate) is_due: bool,
     /// The status that a longer form of this request has caused.
     pub(crate) proved: Option<u16>,
-    /// Gets the tokens of the short request.
-    pub(crate) tokens: &'a mut u64,
+    /// Charges the tokens of the short request. Returns whether the budget allows the caller's request again.
+    pub(crate) charge: &'a (dyn Fn(u64) -> BoxFuture<'a, bool> + Sync),
 }
 
 /// What the tests of a failure have shown.
@@ -90,7 +91,7 @@ impl Client {
         &self,
         provider: &Provider,
         request: &Bytes,
-        mut inquiry: Inquiry<'_>,
+        inquiry: Inquiry<'_>,
     ) -> Result<Answer, NoAnswer> {
         let (mut tries, mut last_words) = (vec![0; provider.keys.len()], String::new());
         let (mut result, mut tested) = (None::<NoAnswer>, 0);
@@ -129,7 +130,7 @@ impl Client {
             }
             tries[index] = TRIES_MAX;
             if result.as_ref().is_none_or(|result| result.test == Test::AllFail) {
-                match Box::pin(self.test(provider, key, (request, refused), &mut inquiry)).await {
+                match Box::pin(self.test(provider, key, (request, refused), &inquiry)).await {
                     Err(none) if none.owner == Owner::Key => continue,
                     Err(none) if none.test != Test::None => result = Some(none),
                     ended => return ended,
@@ -147,7 +148,7 @@ impl Client {
         provider: &Provider,
         key: &Key,
         (request, mut refused): (&Bytes, Refused),
-        inquiry: &mut Inquiry<'_>,
+        inquiry: &Inquiry<'_>,
     ) -> Result<Answer, NoAnswer> {
         let Failure { is_rate_limit, is_too_long, .. } = refused.failure;
         let is_oversized = is_rate_limit && self.with_seen(key, |seen| seen.is_oversized(request.len()));
@@ -163,7 +164,11 @@ impl Client {
             (tested, least) = (self.once(provider, key, &short).await?, PATIENCE);
         }
         match tested {
-            Ok(answer) => *inquiry.tokens += answer.tokens,
+            Ok(answer) => {
+                if !(inquiry.charge)(answer.tokens).await {
+                    return Err(refused.into_none(provider, Owner::Outage, Test::None));
+                }
+            }
             Err(also) if is_oversized && also.failure.is_rate_limit => {
                 return Err(also.into_none(provider, Owner::Outage, Test::AllFail));
             }

@@ -182,3 +182,20 @@ async fn turn_with_a_key_costs_one_read_more_at_any_number_of_conversations() {
         }
     }
 }
+
+#[tokio::test]
+async fn reserved_round_has_twice_the_writes_of_a_charged_one_and_no_read() {
+    for (reserve, expected) in [(false, &[Verb::Read, Verb::Put, Verb::Put][..]), (true, &[Verb::Put; 4])] {
+        let (fleet, provider) = (Fleet::new(), model().await);
+        let mut company = company(&provider.url);
+        company["budget"] = json!({"month": 1_000_000, "reserve": reserve});
+        company["providers"]["main"]["body"] = json!({"max_tokens": 500});
+        let (_holder, plane) = (fleet.holder(1, &company).await, fleet.plane("sender").await);
+        turn(&fleet, &plane, "first", "wait").await;
+        let requests = turn(&fleet, &plane, "second", "wait").await.into_iter();
+        assert_eq!(
+            Vec::from_iter(requests.filter(|(_, bucket, _)| bucket.ends_with("budgets")).map(|it| it.0)),
+            expected
+        );
+    }
+}

@@ -64,7 +64,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
     (Needs::Backup, &["GET /backup/{part}", "POST /backup-keys", "PUT /backup-record"]),
     (Needs::Send, &["POST /seats/{handle}/messages"]),
     (Needs::Coordinate, &["POST /leases/{name}/acquire", "POST /leases/{name}/renew", "POST /leases/{name}/release"]),
-    (Needs::Coordinate, &["POST /budgets/charge"]),
+    (Needs::Coordinate, &["POST /budgets/charge", "POST /budgets/reserve", "POST /budgets/settle"]),
     (Needs::CoordinateOrRead, &["GET /leases", "GET /budgets/spent"]),
     (Needs::SendOrRead, &["GET /seats/{handle}/messages/{id}"]),
     (

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 const HOUR_MS: u64 = 3_600_000;
 
-fn request(node: &Node, path: &str, body: &Value) -> RequestBuilder {
+pub(super) fn request(node: &Node, path: &str, body: &Value) -> RequestBuilder {
     node.http.post(format!("{}{path}", node.url)).bearer_auth(&node.token).timeout(ROUTED).json(body)
 }
 
@@ -29,7 +29,7 @@ async fn decided(node: &Node, path: &str, body: &Value) -> (u16, Value) {
     .await
 }
 
-async fn read(node: &Node, path: &str) -> Value {
+pub(super) async fn read(node: &Node, path: &str) -> Value {
     node.eventually(async || match node.get(path).await {
         Some((200, reply)) => Ok(reply),
         other => Err(format!("{other:?}")),
@@ -219,18 +219,27 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     let dir = tempfile::tempdir().unwrap();
     let node = Fleet::new(dir.path(), 1).start(0, &[]);
     connected(&node).await;
-    let (exit, told) = node.config(&["apply", "-", "--wait"], r#"{"name": "Acme", "roles": {"ada": {}}}"#).await;
+    let (exit, told) = node
+        .config(&["apply", "-", "--wait"], r#"{"name": "Acme", "roles": {"ada": {"budget": {"reserve": true}}}}"#)
+        .await;
     assert_eq!(exit, 0, "{told}");
-    let page = include_str!("../../../../../docs/operating/leases.md");
+    let page = [
+        include_str!("../../../../../docs/operating/leases.md"),
+        include_str!("../../../../../docs/operating/reservations.md"),
+    ]
+    .concat();
     let block =
         |title: &str| page.split_once(&format!("## {title}\n\n```sh\n")).unwrap().1.split("```").next().unwrap();
     let mut shell = tokio::process::Command::new("sh");
-    shell.args(["-ec", &[block("Leases"), block("Budgets"), block("Budgets")].concat()]).env("no_proxy", "*");
+    shell
+        .args(["-ec", &[block("Leases"), block("Budgets"), block("Budgets"), block("Reserve over HTTP")].concat()])
+        .env("no_proxy", "*");
     let output = shell.env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     let replies: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
     assert_eq!((&replies[0]["token"], &replies[1]), (&json!(1), &json!({"name": "lock:report", "token": 1})));
-    assert_eq!(Vec::from_iter(replies[2..].iter().map(|reply| &reply["seat"][2]["spent"])), [1200; 4]);
+    assert_eq!(Vec::from_iter(replies[2..6].iter().map(|reply| &reply["seat"][2]["spent"])), [1200; 4]);
+    assert_eq!(read(&node, "/budgets/spent").await["company"][2]["spent"], 1200 + 1730);
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Charges of clients through two nodes, over a store in memory with faults.
 
+mod reservations;
+
 use engine::store::faulty::{Fault, Verb};
 use futures_util::future::join_all;
 use serde_json::json;
@@ -73,8 +75,11 @@ async fn refused_charge_is_counted_and_names_its_window() {
     let company = f.nodes[1].spent(None).await.unwrap().company;
     assert_eq!((company[2].ceiling.unwrap().get(), company[0].ceiling), (100, None));
     assert!(company[0].ends_at.to_string().ends_with("T18:30:00Z"), "the day ends at the company's midnight");
-    assert!(refuser(charge(None, u64::MAX).await).is_some());
-    assert_eq!(f.spent().await.0, u64::MAX, "a counter never wraps");
+    for tokens in [u64::MAX, reserve::TOKENS_MAX + 1] {
+        assert!(matches!(charge(None, tokens).await, Err(BudgetError::BadArgument(_))));
+    }
+    assert!(refuser(charge(None, reserve::TOKENS_MAX).await).is_some());
+    assert_eq!(f.spent().await.0, reserve::TOKENS_MAX + 101);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,155 @@
+//! A batch of charges with the steps of reservations, and its reply.
+//!
+//! Without steps, both have the wire form of release 0.2.0. With them they are lists, which that release refuses to read.
+//! Uses [`crate::batch`]. Tests: `reserve/tests.rs`.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Open, Step, tightest};
+use crate::answer::Cause;
+use crate::batch::{self, Batch, Item, Reply};
+use crate::record::budget::{BudgetRecord, Spend};
+use crate::tally::{Charged, Verdict};
+use crate::window::ByPeriod;
+
+/// What one process writes to a record together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Order {
+    /// Its name, and its charges.
+    pub batch: Batch,
+    /// The steps, which follow the charges.
+    pub steps: Vec<Step>,
+}
+
+/// The reply to an order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Replied {
+    /// Whether it is counted.
+    pub reply: Reply,
+    /// The positions of the steps that had no room.
+    pub refused: Vec<usize>,
+}
+
+fn encode<T: Serialize>(first: &impl Serialize, more: &[T]) -> Bytes {
+    let encoded = if more.is_empty() { serde_json::to_vec(first) } else { serde_json::to_vec(&(first, more)) };
+    encoded.expect("numbers and texts").into()
+}
+
+fn decode<F: DeserializeOwned, T: DeserializeOwned>(message: &[u8]) -> serde_json::Result<(F, Vec<T>)> {
+    if message.starts_with(b"[") {
+        serde_json::from_slice(message)
+    } else {
+        Ok((serde_json::from_slice(message)?, Vec::new()))
+    }
+}
+
+impl Order {
+    /// An order that no other process has yet, so that no removed name can be about it.
+    pub fn new(items: Vec<Item>, steps: Vec<Step>) -> Order {
+        Order { batch: Batch { sender: 0, number: 0, since: u64::MAX, items }, steps }
+    }
+
+    /// Writes it as a message.
+    pub fn encode(&self) -> Bytes {
+        encode(&self.batch, &self.steps)
+    }
+
+    /// Reads a message.
+    ///
+    /// # Errors
+    /// One that does not decode.
+    pub fn decode(message: &[u8]) -> serde_json::Result<Order> {
+        decode(message).map(|(batch, steps)| Order { batch, steps })
+    }
+
+    /// As [`batch::find`].
+    ///
+    /// # Errors
+    /// Reservations that do not decode.
+    pub fn find(&self, record: &BudgetRecord, revision: u64) -> Result<Option<Replied>, Cause> {
+        batch::find(record, revision, &self.batch)
+            .map(|reply| Ok(self.replied(reply, &Open::of(Some(record))?)))
+            .transpose()
+    }
+
+    fn replied(&self, reply: Reply, open: &Open) -> Replied {
+        let own = open
+            .refused
+            .iter()
+            .find(|(sender, number, _)| (*sender, *number) == (self.batch.sender, self.batch.number));
+        Replied { reply, refused: own.map(|(.., refused)| refused.clone()).unwrap_or_default() }
+    }
+
+    /// The results of the charges, and then of the steps. A step has the counters from before the order.
+    pub fn judge(&self, before: Option<ByPeriod<Spend>>, refused: &[usize]) -> Vec<Charged> {
+        let mut results = batch::judge(before, &self.batch.items);
+        let record = before.map(batch::bare);
+        results.extend(self.steps.iter().enumerate().map(|(position, Step { hold, item, .. })| {
+            let usage = crate::tally::used(record.as_ref(), &item.windows);
+            let check = item.check.filter(|_| refused.contains(&position));
+            let refusal = check.and_then(|(ceilings, _)| tightest(&usage, &ceilings, hold.tokens));
+            Charged { verdict: refusal.map_or(Verdict::Admitted, Verdict::Refused), usage }
+        }));
+        results
+    }
+
+    fn time(&self) -> Option<Timestamp> {
+        let items = self.batch.items.iter().chain(self.steps.iter().map(|step| &step.item));
+        items.filter_map(|item| Some(item.check?.1)).max()
+    }
+}
+
+impl From<Reply> for Replied {
+    fn from(reply: Reply) -> Replied {
+        Replied { reply, refused: Vec::new() }
+    }
+}
+
+impl Replied {
+    /// Writes it as a message.
+    pub fn encode(&self) -> Bytes {
+        encode(&self.reply, &self.refused)
+    }
+
+    /// Reads a message.
+    ///
+    /// # Errors
+    /// One that does not decode.
+    pub fn decode(message: &[u8]) -> serde_json::Result<Replied> {
+        decode(message).map(|(reply, refused)| Replied { reply, refused })
+    }
+}
+
+/// As [`batch::count`], for orders. It first counts the reservations that have expired.
+///
+/// # Errors
+/// Reservations that do not decode.
+pub fn count(
+    record: Option<&BudgetRecord>,
+    revision: u64,
+    written: Timestamp,
+    orders: &[(&Order, bool)],
+) -> Result<(Option<BudgetRecord>, Vec<Replied>), Cause> {
+    let (mut open, mut record) = (Open::of(record)?, record.map(Cow::Borrowed));
+    if let Some(now) = orders.iter().filter_map(|(order, _)| order.time()).max() {
+        open.expire(&mut record, now);
+    }
+    let batches = orders.iter().map(|(order, named)| (&order.batch, *named));
+    let (mut counted, replies) = batch::count_with(record.as_deref(), revision, written, batches, |position, tally| {
+        let Order { batch, steps } = orders[position].0;
+        let refused = Vec::from_iter((0..steps.len()).filter(|step| !open.apply(tally, &steps[*step])));
+        open.refused.extend((!refused.is_empty()).then_some((batch.sender, batch.number, refused)));
+    });
+    let replies = orders.iter().zip(replies).map(|((order, _), reply)| order.replied(reply, &open)).collect();
+    if let Some(counted) = &mut counted {
+        open.store(counted);
+    }
+    Ok((counted, replies))
+}

@@ -1,0 +1,114 @@
+//! Reservations on one record with a ceiling of 100 tokens a day.
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::batch::{self, Batch, Reply};
+use crate::window::Zone;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn at(minute: i64) -> (Windows, Timestamp) {
+    let now = "2027-03-10T00:00:00Z".parse::<Timestamp>().unwrap() + jiff::SignedDuration::from_mins(minute);
+    (Windows::at(now, &Zone::parse("zone", "UTC").unwrap()).unwrap(), now)
+}
+
+fn take(tokens: u64, minute: i64) -> Step {
+    let (windows, now) = at(minute);
+    Step::take(Hold::new(tokens, MINUTE * 5, now).unwrap(), &windows, Ceilings::parse([("day", 100)]).unwrap(), now)
+}
+
+fn settle(taken: &Step, tokens: u64, minute: i64) -> Step {
+    Step::settle(taken.hold, tokens, &at(minute).0, at(minute).1)
+}
+
+#[derive(Default)]
+struct Stored(Option<BudgetRecord>, u64);
+
+impl Stored {
+    /// Sends the steps twice, as after a lost reply. Returns those that were refused.
+    fn write(&mut self, steps: &[Step]) -> Vec<usize> {
+        let mut order = Order::new(Vec::new(), steps.to_vec());
+        self.1 += 1;
+        (order.batch.sender, order.batch.number) = (1, self.1);
+        let order = Order::decode(&order.encode()).unwrap();
+        let (record, first) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
+        self.0 = Some(BudgetRecord::decode(&record.unwrap().encode()).unwrap());
+        let (record, again) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
+        assert!(record.is_none() && matches!(again[0].reply, Reply::Counted { .. }));
+        assert_eq!(order.find(self.0.as_ref().unwrap(), self.1).unwrap().unwrap().refused, first[0].refused);
+        Replied::decode(&again[0].encode()).unwrap().refused
+    }
+
+    /// The spend of the day and of the month, and what is reserved.
+    fn meter(&self, minute: i64) -> [u64; 3] {
+        let Meter { usage, reserved } = Meter::of(self.0.as_ref(), &at(minute).0, at(minute).1).unwrap();
+        [usage.day.spent, usage.month.spent, reserved]
+    }
+}
+
+#[test]
+fn refused_hold_costs_nothing_and_a_settled_one_frees_its_rest() {
+    let mut stored = Stored::default();
+    assert_eq!((stored.write(&[take(60, 0), take(41, 0), take(40, 0)]), stored.meter(0)), (vec![1], [0, 0, 100]));
+    stored.write(&[settle(&take(60, 0), 10, 1), settle(&take(40, 0), 45, 1)]);
+    assert_eq!(stored.meter(1), [55, 55, 0]);
+    assert!(stored.0.unwrap().newer.is_empty());
+}
+
+#[test]
+fn expired_hold_is_spent_and_a_late_settlement_only_adds() {
+    for (real, spent) in [(10, 60), (70, 70)] {
+        let mut stored = Stored::default();
+        stored.write(&[take(60, 0)]);
+        assert_eq!([5, 6].map(|minute| stored.meter(minute)), [[0, 0, 60], [60, 60, 0]]);
+        stored.write(&[settle(&take(60, 0), real, 6)]);
+        assert_eq!(stored.meter(6), [spent, spent, 0]);
+    }
+}
+
+#[test]
+fn hold_across_midnight_takes_room_in_the_new_day_and_an_expired_one_does_not() {
+    let mut stored = Stored::default();
+    stored.write(&[take(30, -6), take(60, -1)]);
+    assert_eq!((stored.write(&[take(41, 1)]), stored.meter(1)), (vec![0], [0, 30, 60]));
+    stored.write(&[settle(&take(60, -1), 50, 2)]);
+    assert_eq!(stored.meter(2), [50, 80, 0]);
+}
+
+#[test]
+fn released_functions_keep_the_holds_and_read_only_orders_without_steps() {
+    let (mut stored, item) = (Stored::default(), Item { tokens: 5, windows: at(0).0, check: None });
+    stored.write(&[take(60, 0)]);
+    let plain: Batch = serde_json::from_slice(&Order::new(vec![item], Vec::new()).encode()).unwrap();
+    stored.0 = batch::count(stored.0.as_ref(), 1, at(0).1, [(&plain, false)]).0;
+    assert_eq!(stored.meter(0), [5, 5, 60]);
+    assert!(serde_json::from_slice::<Batch>(&Order::new(Vec::new(), vec![take(1, 0)]).encode()).is_err());
+}
+
+#[test]
+fn hold_has_limits_for_its_tokens_and_its_ttl() {
+    let refused = |(tokens, ttl)| Hold::new(tokens, ttl, at(0).1).err().map(|error| error.what);
+    let tries = [(TOKENS_MAX, TTL_MAX), (TOKENS_MAX + 1, MINUTE), (1, TTL_MAX + MINUTE), (1, MINUTE / 61)];
+    assert_eq!(tries.map(refused), [None, Some("tokens"), Some("ttl"), Some("ttl")]);
+}
+
+proptest! {
+    #[test]
+    fn record_covers_every_call_and_keeps_the_ceiling_under_any_clocks(
+        calls in prop::collection::vec((1_u64..40, 0_i64..12, any::<bool>()), 0..40),
+    ) {
+        let (mut stored, mut open, mut billed) = (Stored::default(), Vec::<Step>::new(), 0);
+        for (tokens, minute, settles) in calls {
+            if settles && !open.is_empty() {
+                let taken = open.swap_remove(tokens as usize % open.len());
+                billed += tokens % taken.hold.tokens;
+                stored.write(&[settle(&taken, tokens % taken.hold.tokens, minute)]);
+            } else if stored.write(&[take(tokens, minute)]).is_empty() {
+                open.push(take(tokens, minute));
+            }
+            let ([spent, _, reserved], may_bill) = (stored.meter(0), open.iter().map(|it| it.hold.tokens).sum::<u64>());
+            prop_assert!(spent >= billed && (billed + may_bill..=100).contains(&(spent + reserved)));
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Counts tokens once for each id. An attempt writes the id's record first, and only the one that has written it counts.
+//!
+//! Uses the slot `ledger`. See decision 52. Tests: `engine/node/src/http/services/charges/tests.rs`.
+
+use std::time::Duration;
+
+use coordproto::answer::{BadArgument, Error, Landing, Unknown};
+use coordproto::record::charge::{ChargeRecord, Progress};
+use tokio::sync::oneshot;
+
+use super::Coordination;
+use crate::backoff::Backoff;
+use crate::store::Store;
+use crate::{election, tasks};
+
+/// How long a process goes on with a charge that has no result: as long as the ledger keeps its id.
+pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
+
+/// How long a repeat waits for an attempt that is under way, and how often it looks.
+const RESULT_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// Why a request with an id has neither a yes nor a no.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum IdError {
+    /// An invalid argument. Nothing was counted.
+    #[error(transparent)]
+    BadArgument(#[from] BadArgument),
+    /// The id belongs to another request.
+    #[error("an earlier request with this id has another seat or another number of tokens")]
+    Reused,
+    /// This request has counted nothing, and never will.
+    #[error(transparent)]
+    Unanswered(Unknown),
+    /// The tokens may be counted. Repeat the request.
+    #[error("{0}")]
+    InDoubt(String),
+}
+
+impl From<Error> for IdError {
+    fn from(error: Error) -> IdError {
+        match error {
+            Error::BadArgument(error) => error.into(),
+            Error::Unknown(unknown) if unknown.landing == Landing::Settled => IdError::Unanswered(unknown),
+            Error::Unknown(unknown) => IdError::InDoubt(unknown.to_string()),
+        }
+    }
+}
+
+impl<S: Store> Coordination<S> {
+    /// Runs `count` and stores its result, or returns the result of an earlier attempt with this id. It outlives its caller.
+    ///
+    /// An error of `count` frees the id, unless it `is_in_doubt`.
+    ///
+    /// # Errors
+    /// That of `count`, or an [`IdError`].
+    pub async fn count_once<E: From<IdError> + Send + 'static>(
+        &self,
+        (id, mut record): (String, ChargeRecord),
+        count: impl Future<Output = Result<Progress, E>> + Send + 'static,
+        is_in_doubt: fn(&E) -> bool,
+    ) -> Result<Progress, E> {
+        let (this, (reply, replied)) = (self.clone(), oneshot::channel());
+        tasks::detach(election::wait(self.env(), async move {
+            let is_stored = match this.take_id(&id, &record).await {
+                Ok(Some(earlier)) => return drop(reply.send(repeat(earlier, &record).map_err(E::from))),
+                Err(Error::BadArgument(error)) => return drop(reply.send(Err(IdError::from(error).into()))),
+                Err(Error::Unknown(unknown)) => {
+                    // Without the record, nothing is known of earlier attempts.
+                    drop(reply.send(Err(IdError::InDoubt(unknown.to_string()).into())));
+                    record.progress = Progress::Void;
+                    unknown.landing == Landing::Settled || this.store_result(&id, &record).await
+                }
+                Ok(None) => {
+                    let counted = election::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
+                    record.progress = match &counted {
+                        Ok(progress) => progress.clone(),
+                        Err(error) if is_in_doubt(error) => Progress::InDoubt,
+                        Err(_) => Progress::Void,
+                    };
+                    // The record comes first, so that a repeat after the reply finds the result.
+                    let is_stored = election::wait_until(None, this.store_result(&id, &record)).await;
+                    drop(reply.send(counted));
+                    is_stored
+                }
+            };
+            if !is_stored {
+                this.keep_storing(&id, &record).await;
+            }
+        }));
+        self.in_time(replied).await?
+    }
+
+    pub(super) fn env(&self) -> &crate::env::Env {
+        &self.0.env
+    }
+
+    /// The reply of a task that goes on without its caller.
+    pub(super) async fn in_time<T>(&self, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
+        let why = match self.env().within(self.env().now() + election::OVER_WITHIN, replied).await {
+            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Err(_)) => "the node is stopping",
+            Err(_) => "the store has not answered yet. The node goes on, and a repeat gets the result",
+        };
+        Err(IdError::InDoubt(why.to_owned()))
+    }
+
+    /// Takes the id, or returns the record of an earlier attempt. It waits a moment for one that is under way.
+    async fn take_id(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
+        let until = self.env().now() + RESULT_WITHIN;
+        loop {
+            match Box::pin(self.ledger().note_charge(id, record)).await? {
+                Some(earlier) if earlier.progress == Progress::Begun && self.env().now() < until => {}
+                found => return Ok(found),
+            }
+            self.env().sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Writes the end of an attempt. Returns whether the store has answered.
+    async fn store_result(&self, id: &str, record: &ChargeRecord) -> bool {
+        let Err(error) = Box::pin(self.ledger().note_charge(id, record)).await else { return true };
+        tracing::debug!(%error, "charge_result_unanswered");
+        false
+    }
+
+    async fn keep_storing(&self, id: &str, record: &ChargeRecord) {
+        let (mut retry, until) = (Backoff::default(), self.env().now() + SETTLE_WITHIN);
+        while self.env().now() < until {
+            retry.wait(self.env()).await;
+            if self.store_result(id, record).await {
+                return;
+            }
+        }
+        tracing::warn!(id, "charge_result_not_stored");
+    }
+}
+
+/// The answer to a request whose id an earlier attempt has.
+pub(super) fn repeat(earlier: ChargeRecord, asked: &ChargeRecord) -> Result<Progress, IdError> {
+    if (&earlier.seat, earlier.tokens) != (&asked.seat, asked.tokens) {
+        return Err(IdError::Reused);
+    }
+    let state = match earlier.progress {
+        Progress::Begun => "has no result yet",
+        Progress::InDoubt | Progress::Void => "ended in doubt, and stays so",
+        result => return Ok(result),
+    };
+    Err(IdError::InDoubt(format!("an earlier charge with this id {state}")))
+}

@@ -165,6 +165,11 @@ impl LeaseRecord {
         LeaseRecord { owner: None, claim: None, acquired_at: None, ..self }
     }
 
+    /// Whether [`LeaseRecord::barred`] made it.
+    pub fn is_barred(&self) -> bool {
+        self.claim.is_none() && self.owner.as_ref().is_some_and(|owner| owner.ends_with(BARRED))
+    }
+
     /// The record that bars this one's renewals, `age_ms` after its write. To a holder of any release it is another owner's.
     #[must_use]
     pub fn barred(self, age_ms: u64) -> LeaseRecord {

@@ -147,6 +147,17 @@ def test_written_requests(node, api, company):
         call("get_event", 200, id=event["id"])
 
 
+def test_operated_leases(node, api, company):
+    lease = api.call(node, "acquire_lease", 200, name="operated", body={"value": "port 80"}).json()
+    tenure = {"token": lease["token"]}
+    api.call(node, "end_lease", 400, name="operated", body=tenure)
+    for status in [200, 409]:
+        assert api.call(node, "renew_leases", 200, body={"leases": [lease]}).json()["leases"][0]["status"] == status
+        api.call(node, "bar_lease", status, name="operated", body=tenure)
+        api.call(node, "list_leases", 200)
+        api.call(node, "end_lease", status, name="operated", body=tenure | {"force": True})
+
+
 def test_leases_and_charges(node, api, company):
     lease = api.call(node, "acquire_lease", 200, name="report", body={}).json()
     api.call(node, "acquire_lease", 409, name="report", body={"holder": "other"})

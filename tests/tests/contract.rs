@@ -128,6 +128,7 @@ contract! {
     }
     lease_delegated {
         any_process_continues_a_tenure
+        bar_stops_a_library_holder_and_keeps_its_deadline
         expired_tenure_is_not_renewed
     }
     lease_renew {

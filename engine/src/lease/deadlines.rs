@@ -83,6 +83,14 @@ impl Deadlines {
         between(began, clock.min(proved)) >= ttl
             || last.asked.since(*stored_by) >= ttl + ttl / DRIFT + between(clock, last.clock)
     }
+
+    /// The milliseconds that a record has certainly lived: the longest TTL with which it would have ended.
+    pub(super) fn age_ms(&self, version: (u64, Timestamp), clock: Timestamp) -> u64 {
+        (0..u32::BITS).rev().fold(0, |age, bit| {
+            let longer = age | (1 << bit);
+            if self.has_ended(version, Duration::from_millis(longer), clock) { longer } else { age }
+        })
+    }
 }
 
 impl State {

@@ -47,11 +47,12 @@ pub struct Occupant {
     pub epoch: Option<u64>,
 }
 
-/// What a holder does with its tenure.
+/// What a holder or an operator does with a tenure.
 #[derive(Clone, Copy, PartialEq)]
 enum Act {
     Renew,
     Release,
+    Bar,
 }
 
 impl<S: Store> Leases<S> {
@@ -115,6 +116,15 @@ impl<S: Store> Delegated<'_, S> {
         self.0.counted(Family::Release, released).no_if(Result::is_err).await
     }
 
+    /// Bars the renewals of the tenure at `epoch`, and returns about how long it still lasts. Its last grant stays good.
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown. A repeat is safe.
+    pub async fn bar(&self, resource: &Resource, epoch: u64) -> Result<Result<Duration, Occupant>, Error> {
+        let barred = Box::pin(self.0.inner.act(Act::Bar, resource, epoch, |_, _| true)).await;
+        Ok(barred.map_err(|error| error.during("bar", resource.name()))?.map(|grant| grant.lasts))
+    }
+
     /// The live leases of a class, certified by a quorum. It writes a barrier.
     ///
     /// # Errors
@@ -151,7 +161,8 @@ impl<B: Bucket> Inner<B> {
             is_current |= record.as_ref().is_some_and(|record| record.epoch >= Some(epoch));
             let own = record.filter(|record| record.epoch == Some(epoch)).and_then(|record| {
                 let owner = record.owner.clone().filter(|owner| is_holder(owner, record.ttl()))?;
-                Some((owner, record))
+                // An `is_holder` that compares only a part of the owner must not renew past a bar.
+                (act != Act::Renew || !record.is_barred()).then_some((owner, record))
             });
             let (Some((owner, record)), Some(&Version { revision, written, .. })) = (own, found.as_ref()) else {
                 if is_current {
@@ -160,11 +171,19 @@ impl<B: Bucket> Inner<B> {
                 (found, is_current) = (self.by_quorum(resource).await?, true);
                 continue;
             };
-            let (is_live, lasts) =
+            let (is_live, mut lasts) =
                 (self.may_be_live(resource.class(), &record, revision, written).await?, lasts(record.ttl()));
             let next = if is_live && act == Act::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
+            } else if is_live && act == Act::Bar {
+                let (was_barred, clock) = (record.is_barred(), self.clock_of(resource.class()).await?);
+                let barred = record.barred(self.deadlines_of(resource.class()).age_ms((revision, written), clock));
+                lasts = barred.ttl();
+                if was_barred {
+                    return Ok(Ok(Grant { owner, epoch, sent: self.env.now(), lasts }));
+                }
+                barred
             } else {
                 // An expired record may be stale. A stored release proves it current, and shuts out a late renewal.
                 record.released()

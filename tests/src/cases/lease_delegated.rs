@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use engine::lease::{Grant, LeaseRequest, Occupant};
+use engine::lease::{Claim, Grant, LeaseRequest, Occupant, Renew};
 use engine::store::Store;
 use engine::store::counting::{Calls, Counting};
 
@@ -55,4 +55,23 @@ pub async fn expired_tenure_is_not_renewed<S: Store>(t: Fixture<S>) {
         .await;
     leases.names(&class("node")).await.unwrap();
     assert_eq!(told(leases.delegated().renew(&name, token, is_ann).await), Err(None));
+}
+
+/// A bar takes three requests, and its repeat writes nothing. The holder can neither renew nor claim past it.
+pub async fn bar_stops_a_library_holder_and_keeps_its_deadline<S: Store>(t: Fixture<S>) {
+    let (store, name) = (Counting::new(t.store.clone()), resource("lock:a"));
+    let (holder, operator) = (t.leases().await, t.leases_on(&store, t.config()).await);
+    let terms = LeaseRequest::new(name.clone(), "ann", LONG);
+    let Claim::Held(lease) = holder.claim(&terms).await.unwrap() else { panic!("it is free") };
+    let before = holder.get(&name).await.unwrap().unwrap();
+    operator.names(&class("node")).await.unwrap();
+    store.take();
+    for put in [1, 0] {
+        assert!(operator.delegated().bar(&name, 1).await.unwrap().is_ok());
+        t.costs(store.take(), Calls { read: 1, standing: 1, put, ..Calls::default() });
+    }
+    assert!(matches!(holder.claim(&terms).await, Ok(Claim::Refused(_))));
+    assert_eq!(holder.renew(&lease).await, Ok(Renew::Lost));
+    assert_eq!(told(holder.delegated().renew(&name, 1, |_, _| true).await), Err(Some("ann (barred)".to_owned())));
+    assert!(holder.get(&name).await.unwrap().unwrap().deadline >= before.deadline);
 }

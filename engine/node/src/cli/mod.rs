@@ -23,6 +23,7 @@ mod fleet;
 mod guard;
 mod init;
 mod integrations;
+mod leases;
 mod lock;
 mod nats;
 mod offline;
@@ -110,6 +111,9 @@ enum Command {
     /// Lists how far each integration's webhook is registered, and disconnects or connects one.
     #[command(after_help = EXIT_CODES)]
     Integrations(integrations::Args),
+    /// Lists the leases of a class, bars a holder's renewals, or ends a lease by force.
+    #[command(after_help = EXIT_CODES)]
+    Leases(leases::Args),
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
@@ -226,6 +230,7 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Explain(args) => ended(explain::run(args)).await,
         Command::Fleet(args) => ended(fleet::run(args)).await,
         Command::Integrations(args) => ended(integrations::run(args)).await,
+        Command::Leases(args) => ended(leases::run(args)).await,
         Command::OkToStop(args) => ended(stop::check(args)).await,
         Command::Init(args) => ended(async { init::run(args) }).await,
         Command::Recover(args) => ended(recover::run(args)).await,

@@ -30,6 +30,7 @@ const EXEMPT: &[&str] = &[
     "/budgets/reserve",
     "/budgets/settle",
     "/config/plan",
+    "/leases/renew",
     "/leases/{name}/acquire",
     "/leases/{name}/release",
     "/leases/{name}/renew",

@@ -1,4 +1,4 @@
-//! The routes of leases and charges, their limits, and the parts behind them.
+//! The routes of leases and charges, lease_bars, lease_renewals, their limits, and the parts behind them.
 //!
 //! Uses [`crate::http::services::leases`] and [`crate::http::services::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
@@ -22,14 +22,18 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
     let holders = OpenApiRouter::new().routes(routes!(leases::renew)).routes(routes!(leases::release));
     let others = OpenApiRouter::new()
         .routes(routes!(leases::list))
+        .routes(routes!(lease_bars::bar))
+        .routes(routes!(lease_bars::end))
         .routes(routes!(charges::spent))
         .routes(routes!(charges::charge))
         .routes(routes!(super::reservations::reserve))
         .routes(routes!(super::reservations::settle));
+    let batches = OpenApiRouter::new().routes(routes!(lease_renewals::renew));
     let limited = |class, most| api.limited(class, BODY_BYTES_MAX, most);
     // An acquire keeps its place while it waits. Full queues must leave places for the acquires of free leases.
     limited(acquires, WAITERS_MAX + CLIENTS_MAX)
         .merge(limited(holders, CLIENTS_MAX))
+        .merge(api.limited(batches, lease_renewals::BODY_BYTES_MAX, lease_renewals::REQUESTS_MAX))
         .merge(limited(others, CLIENTS_MAX))
 }
 

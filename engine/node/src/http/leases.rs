@@ -73,7 +73,7 @@ pub(crate) struct HeldLease {
 /// The caller does not hold the lease.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct LeaseRefusal {
-    /// `held` for an acquire, `not_held` for a renewal or a release.
+    /// `held` for an acquire, `not_held` for any other request.
     pub(crate) error: String,
     /// The same for people.
     pub(crate) detail: String,
@@ -260,18 +260,34 @@ pub(super) async fn list(
     Ok(Json(LeaseList { leases: views.into_iter().map(ListedLease::from).collect() }))
 }
 
-/// The client sent its request before `arrived`, so its own sum ends before the grant does.
-fn held(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> Response {
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or_default();
-    let (name, holder) = (name.as_str().to_owned(), node_of(&grant.owner));
-    let (waited_ms, valid_ms) = (millis(grant.sent.since(arrived)), millis(grant.lasts));
-    Json(HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }).into_response()
+impl HeldLease {
+    /// The client sent its request before `arrived`, so its own sum ends before the grant does.
+    pub(super) fn new(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> HeldLease {
+        let (name, holder) = (name.as_str().to_owned(), node_of(&grant.owner));
+        let (waited_ms, valid_ms) = (millis(grant.sent.since(arrived)), millis(grant.lasts));
+        HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }
+    }
 }
 
-fn refused(error: &str, name: &Name, occupant: &Occupant) -> Response {
-    let holder = occupant.owner.as_deref().map(node_of);
-    let state = holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {holder}"));
-    let detail = format!("{} is {state}", name.as_str());
-    let refusal = LeaseRefusal { error: error.to_owned(), detail, holder, token: occupant.epoch };
-    (StatusCode::CONFLICT, Json(refusal)).into_response()
+impl LeaseRefusal {
+    pub(super) fn new(error: &str, name: &Name, occupant: &Occupant) -> LeaseRefusal {
+        let (owner, barred) = occupant.owner.as_deref().map(split_bar).unzip();
+        let holder = owner.map(node_of);
+        let state = holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {holder}"));
+        let bar = if barred == Some(true) { " until its deadline: an operator has barred its renewals" } else { "" };
+        let detail = format!("{} is {state}{bar}", name.as_str());
+        LeaseRefusal { error: error.to_owned(), detail, holder, token: occupant.epoch }
+    }
+}
+
+pub(super) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or_default()
+}
+
+fn held(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> Response {
+    Json(HeldLease::new(name, grant, secret, arrived)).into_response()
+}
+
+pub(super) fn refused(error: &str, name: &Name, occupant: &Occupant) -> Response {
+    (StatusCode::CONFLICT, Json(LeaseRefusal::new(error, name, occupant))).into_response()
 }

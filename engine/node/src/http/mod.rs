@@ -20,6 +20,8 @@ pub(crate) mod events;
 pub(crate) mod extract;
 pub(crate) mod fleet;
 pub(crate) mod integrations;
+pub(crate) mod lease_bars;
+mod lease_renewals;
 pub(crate) mod leases;
 mod limits;
 mod members;

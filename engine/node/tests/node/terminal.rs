@@ -55,6 +55,9 @@ const COMMANDS: &[(&str, usize)] = &[
     ("integrations connect @", 1),
     ("integrations disconnect @", 1),
     ("integrations list", 9),
+    ("leases", 3),
+    ("leases bar @ 1", 1),
+    ("leases end @ 1 --force", 1),
     ("lock a --url nats://127.0.0.1:1 --token-file @/absent -- true", 1),
     ("ok-to-stop @", 2),
     ("recover @/absent.toml", 1),
@@ -143,6 +146,8 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
             "disconnect": {"by": t, "at": AT},
         }]}),
         ["integrations", _, _] => json!({"name": t, "phase": "pending", "findings": []}),
+        ["leases"] => json!({"leases": [{"name": t, "holder": t, "token": 1, "ends_at": AT, "value": t}]}),
+        ["leases", _, _] => json!({"name": t, "token": 1, "ends_in_ms": 1}),
         ["members", _, "retire"] => json!({"removed": true, "members": [t]}),
         ["dead-letters"] => json!({"dead_letters": [
             {"seat": t, "id": t, "from": t, "text": t, "at": AT, "error": t, "given_up_at": AT},

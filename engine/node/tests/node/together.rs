@@ -8,6 +8,7 @@ mod examples;
 mod http_leases;
 mod integrations;
 mod lock;
+mod operated_leases;
 mod race;
 mod relay;
 mod reservations;

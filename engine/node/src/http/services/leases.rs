@@ -138,7 +138,7 @@ impl Terms<'_> {
     }
 }
 
-fn check_secret(secret: &str) -> Result<(), BadArgument> {
+pub(crate) fn check_secret(secret: &str) -> Result<(), BadArgument> {
     check_length("secret", secret, SECRET_BYTES_MIN..=TEXT_BYTES_MAX)
 }
 
@@ -211,6 +211,16 @@ impl Leases {
     pub(crate) async fn renew(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
         Ok(on!(&self.plane, store => store.delegated().renew(&name.0, token, name.is_holder(secret)).await)?)
+    }
+
+    /// Bars the renewals of any holder, and returns about how long its lease still lasts.
+    pub(crate) async fn bar(&self, name: &Name, token: u64) -> Result<Result<Duration, Occupant>, LeaseError> {
+        Ok(on!(&self.plane, store => store.delegated().bar(&name.0, token).await)?)
+    }
+
+    /// Releases for any holder, which may still work.
+    pub(crate) async fn end(&self, name: &Name, token: u64) -> Result<Answer, LeaseError> {
+        Ok(on!(&self.plane, store => store.delegated().release(&name.0, token, |_, _| true).await)?)
     }
 
     pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {

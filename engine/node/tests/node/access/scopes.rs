@@ -62,6 +62,8 @@ const ROUTES: &[(Needs, &[&str])] = &[
         ],
     ),
     (Needs::Backup, &["GET /backup/{part}", "POST /backup-keys", "PUT /backup-record"]),
+    (Needs::Coordinate, &["POST /leases/renew"]),
+    (Needs::Operate, &["POST /leases/{name}/bar", "POST /leases/{name}/end"]),
     (Needs::Send, &["POST /seats/{handle}/messages"]),
     (Needs::Coordinate, &["POST /leases/{name}/acquire", "POST /leases/{name}/renew", "POST /leases/{name}/release"]),
     (Needs::Coordinate, &["POST /budgets/charge", "POST /budgets/reserve", "POST /budgets/settle"]),

@@ -40,7 +40,7 @@ async fn tried(api: &str, args: &str, code: i32, words: &str) {
 }
 
 /// Starts a command that works until its input ends, and waits until it runs.
-async fn holding(api: &str, args: &str) -> Child {
+pub(super) async fn holding(api: &str, args: &str) -> Child {
     let mut child = lock(api, args, "echo runs; cat").stdin(Stdio::piped()).spawn().unwrap();
     let line = BufReader::new(child.stdout.as_mut().unwrap()).lines().next_line().await.unwrap();
     assert!(line.is_some(), "{:?}", child.wait_with_output().await);
@@ -48,7 +48,7 @@ async fn holding(api: &str, args: &str) -> Child {
 }
 
 /// As [`ends`], for a command whose input stays open.
-async fn is_ended(mut child: Child, code: i32, words: &str) {
+pub(super) async fn is_ended(mut child: Child, code: i32, words: &str) {
     let _input = child.stdin.take();
     ends(child, code, words).await;
 }

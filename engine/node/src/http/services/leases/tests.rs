@@ -1,5 +1,7 @@
 //! Leases of clients through two nodes, over a store in memory with faults.
 
+mod operated;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;

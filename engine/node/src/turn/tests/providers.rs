@@ -26,7 +26,7 @@ impl Asker {
             has_remedy: &|failure| failure.is_too_long,
             is_due: false,
             proved: None,
-            tokens: &mut 0,
+            charge: &|_| Box::pin(async { true }),
         };
         self.client.ask(&self.provider, &request(text), inquiry).await
     }

@@ -1,4 +1,4 @@
-//! The routes of leases and charges, lease_bars, lease_renewals, their limits, and the parts behind them.
+//! The routes of leases and charges, their limits, and the parts behind them.
 //!
 //! Uses [`crate::http::services::leases`] and [`crate::http::services::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
@@ -8,7 +8,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use super::services::Clients;
-use super::{Api, ApiError, charges, leases};
+use super::{Api, ApiError, charges, lease_bars, lease_renewals, leases};
 use crate::http::services::leases::WAITERS_MAX;
 
 /// The most requests at once: acquires, renewals and releases, and the others. So waiting acquires cannot delay a renewal.

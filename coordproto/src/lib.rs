@@ -60,4 +60,5 @@ pub mod slot;
 pub mod tally;
 pub mod terminal;
 pub mod wait;
+pub mod waiters;
 pub mod window;

@@ -157,6 +157,8 @@ pub(super) enum Keeping {
     Own,
     /// Only the record. Other processes renew it, so this one cannot know when it ends.
     Delegated,
+    /// The same, and the first round tries [one write](super::handover) with this epoch.
+    Handover(u64),
 }
 
 pub(super) enum Round {
@@ -196,6 +198,12 @@ pub(super) struct Attempt<'a, B: Bucket> {
 impl<B: Bucket> Attempt<'_, B> {
     async fn round(&mut self, stands: Option<Version>) -> Result<Round, Error> {
         let (inner, resource) = (self.inner, &self.terms.resource);
+        if let Keeping::Handover(epoch) = self.keeping {
+            self.keeping = Keeping::Delegated;
+            if let Some(round) = Box::pin(self.in_one_write(epoch)).await? {
+                return Ok(round);
+            }
+        }
         let mut seen = self.look(stands).await?;
         if let Some(found) = &mut seen.found {
             if resource.class() == "seat" {

@@ -21,7 +21,7 @@ use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 
 /// The leases of holders outside this process. Seats and presence cannot be held in this way.
-pub struct Delegated<'a, S: Store>(&'a Leases<S>);
+pub struct Delegated<'a, S: Store>(pub(super) &'a Leases<S>);
 
 /// A stored write of a tenure.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,8 +68,16 @@ impl<S: Store> Delegated<'_, S> {
     /// # Errors
     /// As [`Leases::claim`], or a seat or a presence.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
+        self.claim_as(terms, Keeping::Delegated).await
+    }
+
+    pub(super) async fn claim_as(
+        &self,
+        terms: &LeaseRequest,
+        keeping: Keeping,
+    ) -> Result<Result<Grant, Occupant>, Error> {
         check(&terms.resource)?;
-        Ok(match Box::pin(self.0.claim_as(terms, Keeping::Delegated)).await? {
+        Ok(match Box::pin(self.0.claim_as(terms, keeping)).await? {
             Claim::Held(lease) => {
                 let owner = lease.owner().to_owned();
                 Ok(Grant { owner, epoch: lease.epoch(), sent: lease.confirmed(), lasts: lasts(terms.ttl) })
@@ -137,7 +145,7 @@ impl<S: Store> Delegated<'_, S> {
     }
 }
 
-fn check(resource: &Resource) -> Result<(), BadArgument> {
+pub(super) fn check(resource: &Resource) -> Result<(), BadArgument> {
     if ends_by_age(resource.class()) {
         return Err(BadArgument::new("resource", resource.name(), "only a node can hold a seat or a presence"));
     }
@@ -220,7 +228,7 @@ impl<B: Bucket> Inner<B> {
     }
 
     /// The record's version after a barrier. A deposed leader cannot supply it.
-    async fn by_quorum(&self, resource: &Resource) -> Result<Option<Version>, Unknown> {
+    pub(super) async fn by_quorum(&self, resource: &Resource) -> Result<Option<Version>, Unknown> {
         let (key, by) = (resource.key(), self.duties.deadline());
         // The barrier changes nothing, so no write of the holder is in doubt.
         let settled = |unknown: Unknown| Unknown::settled("read", resource.name(), unknown.cause);

@@ -17,8 +17,10 @@ mod deadlines;
 mod delegated;
 mod ended;
 mod guess;
+mod handover;
 mod held;
 mod leftovers;
+mod observe;
 mod operation;
 mod presences;
 mod renew;
@@ -51,6 +53,7 @@ use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsisten
 pub use claim::{Claim, Refusal};
 pub use coordproto::lease::LeaseRequest;
 pub use delegated::{Delegated, Grant, Occupant};
+pub use handover::NextToken;
 pub use held::{Lease, LeaseState};
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};

@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 
 use super::services::Clients;
 use super::{Api, ApiError, charges, lease_bars, lease_renewals, leases};
-use crate::http::services::leases::WAITERS_MAX;
+use crate::http::services::leases::{OBSERVERS_MAX, WAITERS_MAX};
 
 /// The most requests at once: acquires, renewals and releases, and the others. So waiting acquires cannot delay a renewal.
 const CLIENTS_MAX: usize = 256;
@@ -20,8 +20,8 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
     let acquires = OpenApiRouter::new().routes(routes!(leases::acquire));
     let holders = OpenApiRouter::new().routes(routes!(leases::renew)).routes(routes!(leases::release));
+    let reads = OpenApiRouter::new().routes(routes!(leases::list)).routes(routes!(super::lease_reads::read));
     let others = OpenApiRouter::new()
-        .routes(routes!(leases::list))
         .routes(routes!(lease_bars::bar))
         .routes(routes!(lease_bars::end))
         .routes(routes!(charges::spent))
@@ -34,6 +34,7 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
     limited(acquires, WAITERS_MAX + CLIENTS_MAX)
         .merge(limited(holders, CLIENTS_MAX))
         .merge(api.limited(batches, lease_renewals::BODY_BYTES_MAX, lease_renewals::REQUESTS_MAX))
+        .merge(limited(reads, OBSERVERS_MAX + CLIENTS_MAX))
         .merge(limited(others, CLIENTS_MAX))
 }
 

@@ -8,6 +8,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use coordproto::key::Class;
 use coordproto::lease::split_bar;
 use coordproto::record::lease::TenureValue;
 use engine::env::Instant;
@@ -19,9 +20,10 @@ use utoipa::{IntoParams, ToSchema};
 use super::auth::{Coordinator, Observer};
 use super::doubt::{Failure, Undecided, bounded};
 use super::extract::{self, JsonBody, Warnings};
+use super::lease_reads::Change;
 use super::services::Clients;
 use super::{Api, ApiError};
-use crate::http::services::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Terms, WAIT_MAX};
+use crate::http::services::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Target, Terms, WAIT_MAX};
 use crate::plane::node_of;
 
 /// The terms of a lease. After a 503 or a lost connection, send the same terms again, through any node.
@@ -96,6 +98,9 @@ pub(crate) struct ReleasedLease {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct LeaseList {
     pub(crate) leases: Vec<ListedLease>,
+    /// The `after` of the next request, through any node.
+    #[serde(default)]
+    pub(crate) version: String,
 }
 
 /// A lease as others see it.
@@ -161,7 +166,7 @@ impl From<LeaseError> for Failure {
                     .hint("use another class, such as `lock`"),
             ),
             LeaseError::Stopping => Failure::undecided("draining", error, false),
-            LeaseError::Busy { .. } => Failure::undecided("busy", error, false),
+            LeaseError::Busy { .. } | LeaseError::Crowded { .. } => Failure::undecided("busy", error, false),
             LeaseError::Store(error) => error.into(),
         }
     }
@@ -247,7 +252,7 @@ pub(super) async fn release(
 /// The live leases of a class. A quorum certifies that the list is complete.
 #[utoipa::path(get, path = "/leases", operation_id = "list_leases", tag = "coordination",
     security(("token" = ["coordinate"]), ("token" = ["read"])),
-    params(OfClass),
+    params(OfClass, Change),
     responses((status = 200, body = LeaseList), (status = 503, body = Undecided))
 )]
 pub(super) async fn list(
@@ -255,9 +260,12 @@ pub(super) async fn list(
     State(api): State<Api>,
     Clients { leases, .. }: Clients,
     Query(OfClass { class }): Query<OfClass>,
-) -> Result<Json<LeaseList>, Failure> {
-    let views = bounded(&api, false, Box::pin(leases.list(class.as_deref().unwrap_or(DEFAULT_CLASS)))).await?;
-    Ok(Json(LeaseList { leases: views.into_iter().map(ListedLease::from).collect() }))
+    Query(change): Query<Change>,
+) -> Result<(Warnings, Json<LeaseList>), Failure> {
+    let class = Class::parse(class.as_deref().unwrap_or(DEFAULT_CLASS)).map_err(LeaseError::from)?;
+    let (warnings, seen) = change.of(&api, &leases, Target::Class(class)).await?;
+    let leases = seen.leases.iter().cloned().map(ListedLease::from).collect();
+    Ok((warnings, Json(LeaseList { leases, version: seen.version.clone() })))
 }
 
 impl HeldLease {

@@ -21,6 +21,7 @@ pub(crate) mod extract;
 pub(crate) mod fleet;
 pub(crate) mod integrations;
 pub(crate) mod lease_bars;
+mod lease_reads;
 mod lease_renewals;
 pub(crate) mod leases;
 mod limits;

@@ -4,6 +4,7 @@
 //!
 //! Uses [`engine::lease::Delegated`]. See decision 52. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
 
+mod observers;
 mod queue;
 #[cfg(test)]
 mod tests;
@@ -12,15 +13,18 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::key::{Class, Resource};
+use coordproto::key::Resource;
 use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
 use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
+use coordproto::waiters::Notice;
 use engine::env::{Env, Instant};
-use engine::lease::{Grant, LeaseView, Occupant};
+use engine::lease::{Grant, Occupant};
 use sha2::{Digest, Sha256};
 
-use self::queue::Queues;
+use self::observers::Watches;
+pub(crate) use self::observers::{OBSERVERS_MAX, Snapshot, Target};
+use self::queue::{Cue, Queues, Waiter};
 use crate::plane::{Plane, on};
 
 /// The longest wait of one acquire. The rest of the request's time is for the last claim.
@@ -53,7 +57,7 @@ pub(crate) const DEFAULT_CLASS: &str = "lock";
 /// The classes in which the fleet claims. A node of a later release may have duties that this one does not know.
 const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
 
-/// The longest pause between two claims of a waiting acquire.
+/// The longest pause between two claims of the first waiter. No message announces an expiry, or a release by the library.
 const CLAIM_AGAIN: Duration = Duration::from_millis(250);
 
 /// Yes with the stored write, or no with the resource's holder.
@@ -68,6 +72,8 @@ pub(crate) enum LeaseError {
     Stopping,
     #[error("the lease is held, and the node has reached its limit of {most} acquires that wait for {what}")]
     Busy { most: usize, what: &'static str },
+    #[error("the node has reached its limit of {most} {what}")]
+    Crowded { most: usize, what: &'static str },
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -85,16 +91,14 @@ impl From<Unknown> for LeaseError {
 }
 
 /// A resource that a client may hold.
+#[derive(Clone)]
 pub(crate) struct Name(Resource);
 
 impl Name {
     pub(crate) fn parse(name: &str) -> Result<Name, LeaseError> {
         let whole = if name.contains(':') { name.to_owned() } else { format!("{DEFAULT_CLASS}:{name}") };
         let resource = Resource::parse(&whole)?;
-        // `Seat` is another class to the store, but not to a person who reads a listing.
-        if RESERVED.iter().any(|class| class.eq_ignore_ascii_case(resource.class())) {
-            return Err(LeaseError::Reserved(resource.class().to_owned()));
-        }
+        check_class(resource.class())?;
         Ok(Name(resource))
     }
 
@@ -142,6 +146,14 @@ pub(crate) fn check_secret(secret: &str) -> Result<(), BadArgument> {
     check_length("secret", secret, SECRET_BYTES_MIN..=TEXT_BYTES_MAX)
 }
 
+fn check_class(class: &str) -> Result<(), LeaseError> {
+    // `Seat` is another class to the store, but not to a person who reads a listing.
+    if RESERVED.iter().any(|reserved| reserved.eq_ignore_ascii_case(class)) {
+        return Err(LeaseError::Reserved(class.to_owned()));
+    }
+    Ok(())
+}
+
 /// The error has only the length, because the text may be a secret.
 fn check_length(what: &'static str, text: &str, bytes: RangeInclusive<usize>) -> Result<(), BadArgument> {
     if bytes.contains(&text.len()) {
@@ -168,11 +180,12 @@ pub(crate) struct Leases {
     env: Env,
     plane: Plane,
     queues: Queues,
+    watches: Watches,
 }
 
 impl Leases {
     pub(crate) fn new(env: Env, plane: Plane) -> Leases {
-        Leases { env, plane, queues: Queues::default() }
+        Leases { queues: Queues::new(env.clone(), plane.clone()), watches: Watches::default(), env, plane }
     }
 
     /// Claims a lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
@@ -184,24 +197,58 @@ impl Leases {
         is_stopping: impl Fn() -> bool,
     ) -> Result<Answer, LeaseError> {
         let (env, request) = (&self.env, terms.request(name)?);
-        // Every request claims once before it waits: a repeat may find its own lease.
-        let first = self.claim(&request).await?;
-        if first.is_ok() || env.now() >= until {
-            return Ok(first);
-        }
-        let queue = self.queues.join(name.as_str())?;
-        let _front = env.within(until, queue.front()).await;
-        loop {
-            if is_stopping() {
-                return Err(LeaseError::Stopping);
+        // A repeat may find its own lease, so it does not line up behind those who wait for that.
+        let lines_up = env.now() < until
+            && self.queues.has_waiters(name.as_str())
+            && !on!(&self.plane, store => store.delegated().names_owner(&request).await)?;
+        let waiter = if lines_up && let Ok(waiter) = self.queues.join(name.as_str()) {
+            waiter
+        } else {
+            let first = self.claim(&request).await?;
+            if first.is_ok() || env.now() >= until {
+                return Ok(first);
             }
-            let again = until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
-            let _either = env.within(again, queue.released()).await;
-            let answer = self.claim(&request).await?;
+            self.queues.join(name.as_str())?
+        };
+        Box::pin(self.wait_in_line(waiter, &request, until, is_stopping)).await
+    }
+
+    async fn wait_in_line(
+        &self,
+        waiter: Waiter<'_>,
+        request: &LeaseRequest,
+        until: Instant,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<Answer, LeaseError> {
+        let env = &self.env;
+        let _front = env.within(until, waiter.front()).await;
+        let pause = || until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
+        while !is_stopping() {
+            // A request whose time is over may not be the first, so it must not take the first one's cue.
+            let cue = if env.now() < until { waiter.cue(pause()).await } else { Some(Cue::Claim) };
+            let token = match cue {
+                None => continue,
+                Some(Cue::Claim) => None,
+                Some(Cue::Prepare) => {
+                    let token = on!(&self.plane, store => store.delegated().next_token(request).await);
+                    let again = pause();
+                    while waiter.cue(again).await == Some(Cue::Prepare) {}
+                    token.ok()
+                }
+            };
+            let answer = match token {
+                Some(token) => on!(&self.plane, store => store.delegated().claim_with(request, token).await)?,
+                None => self.claim(request).await?,
+            };
+            match &answer {
+                Ok(grant) => waiter.granted(grant.epoch),
+                Err(_) => waiter.stay(),
+            }
             if answer.is_ok() || env.now() >= until {
                 return Ok(answer);
             }
         }
+        Err(LeaseError::Stopping)
     }
 
     async fn claim(&self, request: &LeaseRequest) -> Result<Answer, Error> {
@@ -220,22 +267,26 @@ impl Leases {
 
     /// Releases for any holder, which may still work.
     pub(crate) async fn end(&self, name: &Name, token: u64) -> Result<Answer, LeaseError> {
-        Ok(on!(&self.plane, store => store.delegated().release(&name.0, token, |_, _| true).await)?)
+        self.hand_over(name, token, |_, _| true).await
     }
 
     pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        let answer =
-            on!(&self.plane, store => store.delegated().release(&name.0, token, name.is_holder(secret)).await)?;
-        if answer.is_ok() {
-            self.queues.wake(name.as_str());
-        }
-        Ok(answer)
+        self.hand_over(name, token, name.is_holder(secret)).await
     }
 
-    /// Every live lease of a class, also of the fleet's own.
-    pub(crate) async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
-        let class = Class::parse(class)?;
-        Ok(on!(&self.plane, store => store.delegated().list(&class).await)?)
+    /// Releases a lease. The first waiter gets its fencing token meanwhile.
+    async fn hand_over(
+        &self,
+        name: &Name,
+        token: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Answer, LeaseError> {
+        self.queues.tell(name.as_str(), &Notice::Releasing(token)).await;
+        let answer = on!(&self.plane, store => store.delegated().release(&name.0, token, is_holder).await)?;
+        if answer.is_ok() {
+            self.queues.tell(name.as_str(), &Notice::Released(token)).await;
+        }
+        Ok(answer)
     }
 }

@@ -67,7 +67,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
     (Needs::Send, &["POST /seats/{handle}/messages"]),
     (Needs::Coordinate, &["POST /leases/{name}/acquire", "POST /leases/{name}/renew", "POST /leases/{name}/release"]),
     (Needs::Coordinate, &["POST /budgets/charge", "POST /budgets/reserve", "POST /budgets/settle"]),
-    (Needs::CoordinateOrRead, &["GET /leases", "GET /budgets/spent"]),
+    (Needs::CoordinateOrRead, &["GET /leases", "GET /leases/{name}", "GET /budgets/spent"]),
     (Needs::SendOrRead, &["GET /seats/{handle}/messages/{id}"]),
     (
         Needs::Operate,

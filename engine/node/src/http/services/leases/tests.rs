@@ -5,6 +5,8 @@ mod operated;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;
+use coordproto::key::Class;
+use engine::lease::LeaseView;
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
 use engine::{Acquire, Coordination, coordination};
 use futures_util::future::{join, join_all};
@@ -71,6 +73,12 @@ impl Fleet {
         self.store.choose(move |call| {
             if call.verb == verb && is_record(call) { faults.next().unwrap_or(Fault::None) } else { Fault::None }
         });
+    }
+}
+
+impl Leases {
+    async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
+        Ok(self.observe(&Target::Class(Class::parse(class)?), "", Duration::ZERO, || false).await?.leases.clone())
     }
 }
 

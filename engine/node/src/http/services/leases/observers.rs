@@ -1,0 +1,204 @@
+//! Reads leases for observers. Those that wait for the same lease or class share one watch, and each of its reads.
+//!
+//! Uses [`engine::lease::Delegated`]. A quorum certifies every reply; see decision 52. Tests: `tests/watching.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use coordproto::key::{Class, Filter};
+use engine::env::{Env, Instant};
+use engine::lease::LeaseView;
+use engine::tasks::{self, Task};
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use tokio::sync::{Semaphore, watch};
+
+use super::{CLAIM_AGAIN, LeaseError, Leases, Name, check_class, check_length, hex};
+use crate::plane::{Plane, on};
+
+/// The most requests that wait on a node for a change.
+pub(crate) const OBSERVERS_MAX: usize = 512;
+
+/// The most leases and classes that a node watches. Each has a consumer on a broker.
+const WATCHES_MAX: usize = 128;
+
+/// The longest `after`, in bytes.
+const AFTER_BYTES_MAX: usize = 64;
+
+/// The longest time between two reads. A replica that is cut off delivers no change, and no error.
+pub(super) const CONFIRM_EVERY: Duration = Duration::from_secs(5);
+
+/// The shortest pause between two reads.
+const READ_PAUSE: Duration = Duration::from_millis(50);
+
+/// For how long a read or a failure also answers later requests.
+const REUSE_FOR: Duration = Duration::from_secs(1);
+
+/// What an observer reads.
+#[derive(Clone)]
+pub(crate) enum Target {
+    Lease(Name),
+    Class(Class),
+}
+
+/// The live leases of a target.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Snapshot {
+    pub(crate) leases: Vec<LeaseView>,
+    /// A digest of the names and fencing tokens, a dash, and the id of the watch that read them.
+    pub(crate) version: String,
+}
+
+impl Target {
+    fn filter(&self) -> Filter {
+        match self {
+            Target::Lease(name) => Filter::only(name.0.key()),
+            Target::Class(class) => class.filter(),
+        }
+    }
+
+    async fn read(&self, plane: &Plane, watch: u64) -> Result<Arc<Snapshot>, Error> {
+        let leases = match self {
+            Target::Lease(name) => Vec::from_iter(on!(plane, store => store.delegated().get(&name.0).await)?),
+            Target::Class(class) => on!(plane, store => store.delegated().list(class).await)?,
+        };
+        let mut digest = Sha256::new();
+        for lease in &leases {
+            digest.update(format!("{} {}\n", lease.resource.key(), lease.epoch));
+        }
+        Ok(Arc::new(Snapshot { leases, version: format!("{}-{watch:x}", hex(&digest.finalize()[..12])) }))
+    }
+}
+
+type ByFilter = Mutex<BTreeMap<String, (Arc<Watch>, Task<()>)>>;
+
+/// The watches of a node. Clones share them.
+#[derive(Clone)]
+pub(super) struct Watches(Arc<ByFilter>, Arc<Semaphore>);
+
+impl Default for Watches {
+    fn default() -> Watches {
+        Watches(Arc::default(), Arc::new(Semaphore::new(OBSERVERS_MAX)))
+    }
+}
+
+#[derive(Default)]
+struct Watch {
+    last: watch::Sender<Last>,
+    /// How many reads have begun.
+    begun: AtomicU64,
+    /// Each send asks for a read. It has the broker's time at the last change, once the consumer is open.
+    wanted: watch::Sender<Option<(Timestamp, Instant)>>,
+}
+
+/// The last read with its number and its start, or why the watch has ended.
+type Last = Option<Result<(u64, Instant, Arc<Snapshot>), Error>>;
+
+impl Leases {
+    /// Reads the target once its holders differ from those of the version `after`, or near the end of `wait`.
+    pub(crate) async fn observe(
+        &self,
+        target: &Target,
+        after: &str,
+        wait: Duration,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<Arc<Snapshot>, LeaseError> {
+        check_length("after", after, 0..=AFTER_BYTES_MAX)?;
+        if wait.is_zero() {
+            return Ok(Box::pin(target.read(&self.plane, 0)).await?);
+        }
+        if let Target::Class(class) = target {
+            check_class(class.as_str())?;
+        }
+        let full = |_| LeaseError::Crowded { most: OBSERVERS_MAX, what: "requests that wait for a change" };
+        let _place = self.watches.1.try_acquire().map_err(full)?;
+        let (env, (watch, mut reads)) = (&self.env, self.watch(target)?);
+        let (earlier, until) = (watch.begun.load(Ordering::SeqCst), env.now() + wait);
+        // A read near the end of a wait ends it, so that observers need no read of their own.
+        let ends_from = env.now() + (wait / 2).max(wait.saturating_sub(CONFIRM_EVERY));
+        let (holders, source) = after.split_once('-').unwrap_or_default();
+        while !is_stopping() {
+            let last = reads.borrow_and_update().clone();
+            if let Some((number, began, snapshot)) = last.transpose()? {
+                let (found, id) = snapshot.version.split_once('-').unwrap_or_default();
+                // A read from before the request may be older than a reply of another watch.
+                let is_current = number > earlier || (id == source && env.now() < began + REUSE_FOR);
+                if is_current && (found != holders || began >= ends_from) {
+                    return Ok(snapshot);
+                }
+                if (found != holders || env.now() >= until) && watch.begun.load(Ordering::SeqCst) == number {
+                    watch.wanted.send_modify(|_| ());
+                }
+            }
+            let again = env.now() + CLAIM_AGAIN;
+            let _either = env.within(if env.now() < until { again.min(until) } else { again }, reads.changed()).await;
+        }
+        Err(LeaseError::Stopping)
+    }
+
+    fn watch(&self, target: &Target) -> Result<(Arc<Watch>, watch::Receiver<Last>), LeaseError> {
+        let (mut all, filter) = (self.watches.0.lock(), target.filter());
+        if all.len() >= WATCHES_MAX && !all.contains_key(filter.as_str()) {
+            return Err(LeaseError::Crowded { most: WATCHES_MAX, what: "watched leases and classes" });
+        }
+        let (watch, _) = all.entry(filter.as_str().to_owned()).or_insert_with(|| {
+            let (watch, all) = (Arc::<Watch>::default(), Arc::downgrade(&self.watches.0));
+            (watch.clone(), tasks::spawn(watch.run(self.env.clone(), self.plane.clone(), target.clone(), all)))
+        });
+        Ok((watch.clone(), watch.last.subscribe()))
+    }
+}
+
+impl Watch {
+    async fn run(self: Arc<Watch>, env: Env, plane: Plane, target: Target, all: Weak<ByFilter>) {
+        let filter = target.filter();
+        // Observers subscribe under this lock, so none is left with a watch that has ended without an error.
+        let close = |has_failed: bool| {
+            let Some(all) = all.upgrade() else { return true };
+            let mut all = all.lock();
+            (has_failed || self.last.is_closed()) && all.remove(filter.as_str()).is_some()
+        };
+        let changed = |clock| self.wanted.send_modify(|last| *last = Some((clock, env.now())));
+        let follow = Box::pin(async { on!(&plane, store => store.delegated().follow(&filter, changed).await) });
+        let ended = tokio::select! {
+            biased;
+            unknown = follow => Err(unknown.into()),
+            ended = Box::pin(self.read_on(&env, &plane, &target, || close(false))) => ended,
+        };
+        if let Err(error) = ended {
+            self.last.send_replace(Some(Err(error)));
+            env.sleep(REUSE_FOR).await;
+            close(true);
+        }
+    }
+
+    /// Reads whenever a read is wanted or due, until the watch has been unused for a while and `close` succeeds.
+    async fn read_on(&self, env: &Env, plane: &Plane, target: &Target, close: impl Fn() -> bool) -> Result<(), Error> {
+        let (id, mut wanted, mut used) = (env.random(), self.wanted.subscribe(), env.now());
+        loop {
+            let clock = *wanted.borrow_and_update();
+            let Some((clock, clock_at)) = clock else {
+                let _open = wanted.changed().await;
+                continue;
+            };
+            let began = env.now();
+            if !self.last.is_closed() {
+                used = began;
+            } else if began >= used + CONFIRM_EVERY && close() {
+                return Ok(());
+            }
+            let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+            let snapshot = target.read(plane, id).await?;
+            // After an election, a lease can outlast its deadline. The pauses then double.
+            let is_overdue = snapshot.leases.iter().any(|lease| lease.deadline <= clock);
+            let pause = if is_overdue { began.since(clock_at).min(CONFIRM_EVERY) } else { CONFIRM_EVERY };
+            self.last.send_replace(Some(Ok((number, began, snapshot))));
+            env.sleep(READ_PAUSE).await;
+            let _either = env.within(began + pause, wanted.changed()).await;
+        }
+    }
+}

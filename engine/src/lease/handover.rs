@@ -1,0 +1,76 @@
+//! Claims a lease in one write after its release, with a fencing token that was issued during that release.
+//!
+//! Proof: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::key::Resource;
+use coordproto::lease::LeaseRequest;
+use coordproto::record::lease::LeaseRecord;
+use futures_util::future::try_join;
+
+use super::claim::{Attempt, Keeping, Round};
+use super::counter::counter_of;
+use super::delegated::check;
+use super::{Delegated, Grant, Occupant};
+use crate::priority::Priority;
+use crate::store::{Bucket, Store};
+
+/// A fencing token that no holder has yet. Dropping it leaves a gap in the lease's tokens.
+#[derive(Debug)]
+pub struct NextToken(Resource, u64);
+
+impl<S: Store> Delegated<'_, S> {
+    /// Issues the token for [`Delegated::claim_with`], in two requests. The current tenure is not affected.
+    ///
+    /// # Errors
+    /// As [`Delegated::claim`].
+    pub async fn next_token(&self, terms: &LeaseRequest) -> Result<NextToken, Error> {
+        let (inner, resource) = (&self.0.inner, &terms.resource);
+        check(resource)?;
+        terms.check(inner.lease_ttl)?;
+        let minted = Box::pin(async { inner.mint(terms, inner.counter(resource).await?, None).await });
+        Ok(NextToken(resource.clone(), Priority::Claim.run(minted).await?.0))
+    }
+
+    /// As [`Delegated::claim`]. It takes one write if the lease is released, and `token` is still the newest.
+    ///
+    /// # Errors
+    /// As [`Delegated::claim`].
+    pub async fn claim_with(&self, terms: &LeaseRequest, token: NextToken) -> Result<Result<Grant, Occupant>, Error> {
+        self.claim_as(terms, if token.0 == terms.resource { Keeping::Handover(token.1) } else { Keeping::Delegated })
+            .await
+    }
+
+    /// Whether the leader's record names the owner of `terms`, live or not. It is a hint, from one request.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn names_owner(&self, terms: &LeaseRequest) -> Result<bool, Unknown> {
+        let found = self.0.inner.duties.get(terms.resource.key()).await?;
+        let owner = found.and_then(|version| LeaseRecord::decode(&version.value?).ok()?.owner);
+        Ok(owner.as_deref() == Some(&*terms.owner))
+    }
+}
+
+impl<B: Bucket> Attempt<'_, B> {
+    /// Commits `epoch` over a released record. `None`, without a write, if the claim must take its usual steps.
+    pub(super) async fn in_one_write(&mut self, epoch: u64) -> Result<Option<Round>, Error> {
+        let (inner, resource) = (self.inner, &self.terms.resource);
+        let (version, counter) = try_join(inner.duties.get(resource.key()), inner.counter(resource)).await?;
+        let counter = counter_of(resource, counter.as_ref().map(|last| &last.version));
+        let Some(counter) = counter.ok().filter(|counter| counter.epoch == epoch) else { return Ok(None) };
+        let found = inner.judge(resource, version, None).await?;
+        let released = found.as_ref().and_then(|found| found.record.as_ref()).filter(|record| record.owner.is_none());
+        if released.and_then(|record| record.epoch).is_none_or(|last| last >= epoch) {
+            return Ok(None);
+        }
+        let (stands, last) = self.prepare(found);
+        self.pending.arm(last, stands);
+        let round = self.commit(stands, epoch, counter.preferred).await;
+        if matches!(round, Err(Error::BadArgument(_))) {
+            // The record was too large, and was not sent.
+            self.pending.disarm();
+        }
+        round.map(Some)
+    }
+}

@@ -1,0 +1,80 @@
+//! Reads one lease by a quorum, and tells an observer when to read again.
+//!
+//! Uses [`crate::store::watch`]. Tests: `engine/node/src/http/services/leases/tests/watching.rs`.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::key::{Filter, Key, Resource};
+use coordproto::lease::Expiry;
+use coordproto::listing::Version;
+use coordproto::record::lease::LeaseRecord;
+use coordproto::slot::DUTY_TTL_MAX;
+use jiff::Timestamp;
+
+use super::delegated::check;
+use super::operation::Family;
+use super::{Delegated, LeaseView};
+use crate::store::{Bucket, Store, Watch};
+
+impl<S: Store> Delegated<'_, S> {
+    /// The live lease on a resource, certified by a quorum. It writes a barrier.
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown.
+    pub async fn get(&self, resource: &Resource) -> Result<Option<LeaseView>, Error> {
+        check(resource)?;
+        let inner = &self.0.inner;
+        let read = Box::pin(async {
+            // A clock that is read after the record could end a lease that was renewed in between.
+            let clock = inner.clock_of(resource.class()).await?;
+            let found = inner.judge(resource, inner.by_quorum(resource).await?, Some(clock)).await?;
+            let live = found.filter(|found| found.live);
+            Ok::<_, Unknown>(live.and_then(|found| found.view(resource.clone(), Expiry::ByDeadline)))
+        });
+        Ok(self.0.counted(Family::Get, read).no_if(Option::is_none).await?)
+    }
+
+    /// Calls `changed` with the broker's time: at the start, and after each new holder, release or deadline, but no renewal.
+    ///
+    /// A call is a hint from one replica, so read the leases after it. It returns when it may have missed a change.
+    pub async fn follow(&self, filter: &Filter, changed: impl Fn(Timestamp)) -> Unknown {
+        let (env, bucket) = (&self.0.inner.env, &self.0.inner.duties);
+        let Watch { listing, mut changes } = match bucket.watch(filter, bucket.deadline()).await {
+            Ok(watch) => watch,
+            Err(unknown) => return unknown,
+        };
+        let mut held: HashMap<Key, (u64, Timestamp)> =
+            listing.entries.into_iter().filter_map(|(key, version)| Some((key, tenure(&version)?))).collect();
+        let (mut clock, mut due, mut is_news) = (listing.clock, listing.clock, true);
+        loop {
+            if due <= clock {
+                let before = held.len();
+                held.retain(|_, (_, deadline)| *deadline > clock);
+                is_news |= held.len() < before;
+                due = held.values().map(|(_, deadline)| *deadline).min().unwrap_or(Timestamp::MAX);
+            }
+            if std::mem::take(&mut is_news) {
+                changed(clock);
+            }
+            let pause = Duration::try_from(clock.duration_until(due)).unwrap_or_default().min(DUTY_TTL_MAX);
+            match env.within(env.now() + pause, changes.next()).await {
+                Ok(Ok((key, version))) => {
+                    let next = tenure(&version);
+                    is_news = held.remove(&key).map(|(epoch, _)| epoch) != next.map(|(epoch, _)| epoch);
+                    held.extend(next.map(|next| (key, next)));
+                    (clock, due) = (version.written, next.map_or(due, |(_, deadline)| due.min(deadline)));
+                }
+                Ok(Err(unknown)) => return unknown,
+                Err(_) => clock = clock.checked_add(pause).unwrap_or(clock),
+            }
+        }
+    }
+}
+
+/// The fencing token and the deadline of a record with a holder.
+fn tenure(version: &Version) -> Option<(u64, Timestamp)> {
+    let record = LeaseRecord::decode(version.value.as_ref()?).ok().filter(|record| record.owner.is_some())?;
+    Some((record.epoch?, record.deadline(version.written, Expiry::ByDeadline)))
+}

@@ -9,6 +9,7 @@
 //! - [`slot`]: the table of buckets and their retentions.
 //! - [`record`]: the record families and their codecs.
 //! - [`lease`]: whether a lease is held, by which owner, and the next step of a claim.
+//! - [`waiters`]: the messages between nodes that wait for one lease.
 //! - [`clock`]: which clock of a fleet is wrong, and which time a node decides by.
 //! - [`listing`]: what proves that a listing is complete.
 //! - [`window`]: the calendar windows of a token budget, on a company's clock.

@@ -1,4 +1,4 @@
-//! The order of the nodes that wait for one lease, and the messages that keep it. It is a hint: only the record grants a lease.
+//! The messages that order the nodes that wait for one lease. They are hints: only the record grants a lease.
 //!
 //! See decision 52. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
 

@@ -74,7 +74,7 @@ def confine(name, case):
     if name in ["apply_company", "patch_company"]:
         case.query = (case.query if isinstance(case.query, dict) else {}) | {"dry_run": "true"}
     # Generated requests meet each other's leases, and would wait for them.
-    if name == "acquire_lease" and isinstance(case.query, dict) and case.query.get("wait"):
+    if name in ("acquire_lease", "get_lease", "list_leases") and isinstance(case.query, dict) and case.query.get("wait"):
         case.query = case.query | {"wait": "10ms"}
     if name == "drain_node":
         case.path_parameters = {"node": f"not-{case.path_parameters['node']}"}
@@ -155,6 +155,8 @@ def test_operated_leases(node, api, company):
         assert api.call(node, "renew_leases", 200, body={"leases": [lease]}).json()["leases"][0]["status"] == status
         api.call(node, "bar_lease", status, name="operated", body=tenure)
         api.call(node, "list_leases", 200)
+    assert api.call(node, "get_lease", 200, name="report").json()["lease"]["token"] == lease["token"]
+    assert api.call(node, "get_lease", 200, name="never-held").json()["lease"] is None
         api.call(node, "end_lease", status, name="operated", body=tenure | {"force": True})
 
 

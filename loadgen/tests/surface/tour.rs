@@ -201,6 +201,7 @@ impl Guide {
         let lease = json!({"token": lease["token"], "secret": lease["secret"]});
         self.call("POST /leases/tour/acquire", json!({}), 409).await;
         self.call("GET /leases", Null, 200).await;
+        self.call("GET /leases/tour", Null, 200).await;
         for status in [200, 409] {
             self.call("POST /leases/tour/renew", lease.clone(), status).await;
             self.call("POST /leases/tour/release", lease.clone(), status).await;

@@ -16,3 +16,4 @@ mod roles;
 mod tenures;
 mod texts;
 mod valve;
+mod watched_leases;

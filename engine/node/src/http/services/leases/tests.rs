@@ -1,6 +1,8 @@
 //! Leases of clients through two nodes, over a store in memory with faults.
 
 mod operated;
+mod waiting;
+mod watching;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

@@ -1,0 +1,105 @@
+//! The order of waiters on different nodes, and the handover from a release to the next holder.
+
+use super::super::queue::SILENCE;
+use super::*;
+
+const TRIP: Duration = Duration::from_millis(10);
+
+#[tokio::test(start_paused = true)]
+async fn waiter_beside_a_looping_worker_gets_the_next_release() {
+    let f = Fleet::new().await;
+    let worker = async {
+        for round in 0..20 {
+            let secret = format!("the secret of round {round}");
+            let token = tokens(f.wait(0, &secret, WAIT_MAX).await).unwrap();
+            f.env.sleep(2 * TRIP).await;
+            assert_eq!(f.release(0, token, &secret).await, Ok(token));
+        }
+    };
+    let client = async {
+        f.env.sleep(5 * TRIP).await;
+        assert_eq!((tokens(f.wait(1, BOB, WAIT_MAX).await), f.release(1, 4, BOB).await), (Ok(4), Ok(4)));
+    };
+    join(worker, client).await;
+    f.env.sleep(WAIT_MAX).await;
+    assert!(!f.nodes.iter().any(|node| node.queues.listens()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_on_five_nodes_ask_as_one_and_are_served_in_order_of_arrival() {
+    let f = Fleet::new().await;
+    let node = async |node| Leases::new(f.env.clone(), f.plane(&format!("m{node}")).await);
+    let nodes = join_all((0..5).map(node)).await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let waiter = async |(at, node): (u32, usize)| {
+        f.env.sleep(at * TRIP).await;
+        // The wall clock does not follow the paused one.
+        f.env.set_forward(at * TRIP);
+        let (secret, wait) = (format!("the secret of waiter {at}"), if at == 2 { SECOND } else { WAIT_MAX });
+        let terms = Terms { holder: "job", secret: &secret, ttl: TTL, value: None };
+        let token = tokens(nodes[node].acquire(&f.name, &terms, f.env.now() + wait, || false).await).ok()?;
+        f.env.sleep(TRIP).await;
+        f.release(0, token, &secret).await.ok()
+    };
+    let count = async {
+        f.env.sleep(2 * SECOND).await;
+        f.counts.take();
+        f.env.sleep(5 * SECOND).await;
+        f.counts.take().total()
+    };
+    let began = f.env.now();
+    let (served, requests) = join(join_all((0..).zip([3, 3, 1, 4, 0, 3, 2, 4]).map(waiter)), count).await;
+    assert_eq!(served, [Some(2), Some(3), None, Some(4), Some(5), Some(6), Some(7), Some(8)]);
+    assert!(requests <= 80 && f.env.now().since(began) <= TTL + CLAIM_AGAIN + 7 * TRIP, "{requests}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn handover_to_another_node_takes_four_round_trips_with_its_release() {
+    let f = Fleet::new().await;
+    on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let release = async {
+        f.env.sleep(TRIP).await;
+        f.store.choose(|_| Fault::Delay(TRIP));
+        f.counts.take();
+        (f.env.now(), f.release(0, 1, ANN).await).0
+    };
+    let (next, began) = join(f.wait(1, BOB, WAIT_MAX), release).await;
+    let calls = f.counts.take();
+    assert_eq!((tokens(next), f.env.now().since(began), calls.put, calls.total()), (Ok(2), 4 * TRIP, 3, 7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn early_token_is_not_granted_beside_a_holder_or_after_a_later_tenure() {
+    for counter in [Fault::None, Fault::Stale] {
+        let f = Fleet::new().await;
+        let Plane::Faulty(store) = &f.nodes[1].plane else { unreachable!() };
+        let request = Terms { holder: "job", secret: BOB, ttl: TTL, value: None }.request(&f.name).unwrap();
+        let leases = store.delegated();
+        let early = leases.next_token(&request).await.unwrap();
+        assert_eq!((f.acquire(0, ANN).await, f.release(0, 2, ANN).await), (Ok(2), Ok(2)));
+        let mut fault = Some(counter);
+        f.store.choose(move |call| fault.take_if(|_| call.bucket.ends_with("epochs")).unwrap_or(Fault::None));
+        assert_eq!(leases.claim_with(&request, early).await.unwrap().unwrap().epoch, 3);
+
+        assert_eq!((f.release(0, 3, BOB).await, f.acquire(0, ANN).await), (Ok(3), Ok(4)));
+        let early = leases.next_token(&request).await.unwrap();
+        assert_eq!(leases.claim_with(&request, early).await.unwrap().unwrap_err().epoch, Some(4));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
+    let f = Fleet::new().await;
+    assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(1));
+    f.env.sleep(TRIP).await;
+    let dead = Notice::Waiting { node: "n3:1".to_owned(), since: Some(0), granted: 0 };
+    f.nodes[1].queues.tell(f.name.as_str(), &dead).await;
+    let died = f.env.now();
+    f.env.sleep(TRIP).await;
+    assert_eq!((tokens(f.wait(0, ANN, WAIT_MAX).await), f.release(0, 1, ANN).await), (Ok(1), Ok(1)), "a repeat");
+    assert_eq!((f.acquire(0, BOB).await, f.release(0, 2, BOB).await), (Ok(2), Ok(2)), "without a wait");
+    assert_eq!(f.env.now().since(died), TRIP);
+    assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(3));
+    assert!((SILENCE..=SECOND).contains(&f.env.now().since(died)));
+}

@@ -16,7 +16,7 @@ impl Company {
         let (own, (_, provider)) = (&self.agent(seat).body, self.provider(self.roles.get(seat)?)?);
         let number =
             |name: &str| own.get(name).or_else(|| provider.body.get(name))?.as_u64().filter(|number| *number > 0);
-        Some(number("max_tokens").max(number("max_completion_tokens"))?.saturating_mul(number("n").unwrap_or(1)))
+        number("max_tokens").max(number("max_completion_tokens"))
     }
 }
 
@@ -51,12 +51,12 @@ mod tests {
             "roles": {
                 "a": {"template": "t"},
                 "b": {"template": "t", "budget": {"day": 5}, "body": {"max_tokens": null}},
-                "c": {"budget": {"reserve": true}, "body": {"max_completion_tokens": 20, "n": 2}},
+                "c": {"budget": {"reserve": true}, "body": {"max_completion_tokens": 20}},
             },
         });
         let company = Company::read(&document).unwrap();
         let of = |seat| (company.reserves(Some(seat)), company.answer_tokens_max(seat));
-        assert_eq!(["a", "b", "c"].map(of), [(true, Some(10)), (false, None), (true, Some(40))]);
+        assert_eq!(["a", "b", "c"].map(of), [(true, Some(10)), (false, None), (true, Some(20))]);
         document["budget"] = json!({"reserve": true});
         assert!(Company::read(&document).unwrap_err().to_string().contains("of the seat b"));
     }

@@ -120,7 +120,7 @@ impl Guide {
             "roles": {
                 // A turn would wait for the broken server.
                 "alpha": {"budget": {"day": 1_000_000}, "tools": []},
-                "far": {"placement": {"labels": {"zone": "b"}}},
+                "far": {"budget": {"reserve": true}, "body": {"max_tokens": 9}, "placement": {"labels": {"zone": "b"}}},
             },
         });
         self.call("GET /ready", Null, 503).await;
@@ -207,7 +207,10 @@ impl Guide {
             self.call("POST /leases/tour/release", lease.clone(), status).await;
         }
         self.call("POST /budgets/charge", json!({"tokens": 1, "seat": "alpha", "id": "c1"}), 200).await;
+        self.call("POST /budgets/reserve", json!({"tokens": 2_000_000, "seat": "far", "id": "r1"}), 409).await;
+        self.call("POST /budgets/reserve", json!({"tokens": 2, "seat": "far", "id": "r1"}), 200).await;
         self.call("GET /budgets/spent?seat=alpha", Null, 200).await;
+        self.call("POST /budgets/settle", json!({"tokens": 1, "id": "r1"}), 200).await;
     }
 
     async fn observe(&mut self) {

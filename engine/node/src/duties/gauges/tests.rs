@@ -140,6 +140,7 @@ async fn holder_exports_the_state_of_the_fleet() {
         ("deliveries_waiting", 4.0),
         ("oldest_delivery_age_seconds", 200.0),
         ("dead_letters", 1.0),
+        ("budget_reserved_tokens", 0.0),
         ("budget_spent_tokens{period=day}", 70.0),
         ("budget_spent_tokens{period=week}", 70.0),
         ("budget_spent_tokens{period=month}", 70.0),

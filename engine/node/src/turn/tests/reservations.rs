@@ -57,6 +57,11 @@ async fn refused_request_costs_only_its_test_and_is_repeated_only_with_room() {
         let fleet = Fleet::new();
         let node = fleet.node("n1", &reserving(&provider, ceiling)).await;
         let ended = node.says(&seat("ada"), "one").await;
-        assert_eq!((provider.requests().len() > 2, settled(&fleet, &node).await), (is_repeated, 102), "{ended:?}");
+        assert!(provider.tokens() > 0);
+        assert_eq!(
+            (provider.requests().len() > 2, settled(&fleet, &node).await),
+            (is_repeated, provider.tokens()),
+            "{ended:?}"
+        );
     }
 }

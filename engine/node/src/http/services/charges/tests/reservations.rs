@@ -48,7 +48,7 @@ async fn refusal_leaves_the_id_free_and_a_silent_holder_has_spent_everything() {
     assert_eq!(f.reserve(1, "r2", 41).await, Ok(Err(Shortage::Reserved)));
     assert_eq!(f.reserve(1, "r2", 101).await, Ok(Err(Shortage::NeverFits)));
     assert_eq!(f.nodes[1].settle("r2", 1).await, Err(BudgetError::NoSuchReservation));
-    f.env.sleep(331 * SECOND).await;
+    f.env.set_forward(331 * SECOND);
     assert_eq!((f.meter().await, f.reserve(1, "r2", 41).await), ((60, 0), Ok(Err(Shortage::Spent))));
     f.reserve(1, "r2", 40).await.unwrap().unwrap();
     f.nodes[1].settle("r1", 5).await.unwrap();

@@ -220,7 +220,7 @@ impl Queue {
                         self.announce.notify_one();
                     }
                 }
-                () = env.sleep_until(check.unwrap_or(env.now() + LINGER)) => is_idle = check.is_none(),
+                () = env.sleep_until(check.unwrap_or_else(|| env.now() + LINGER)) => is_idle = check.is_none(),
             }
             let Some(by_name) = by_name.upgrade() else { return };
             let mut by_name = by_name.lock();

@@ -206,6 +206,14 @@ impl Guide {
             self.call("POST /leases/tour/renew", lease.clone(), status).await;
             self.call("POST /leases/tour/release", lease.clone(), status).await;
         }
+        let lease = self.call("POST /leases/taken/acquire", json!({"value": "port 80"}), 200).await;
+        let proof = json!({"name": "taken", "token": lease["token"], "secret": lease["secret"]});
+        for status in [200, 409] {
+            self.call("POST /leases/renew", json!({"leases": [proof]}), 200).await;
+            self.call("POST /leases/taken/bar", json!({"token": lease["token"]}), status).await;
+            self.call("GET /leases", Null, 200).await;
+            self.call("POST /leases/taken/end", json!({"token": lease["token"], "force": true}), status).await;
+        }
         self.call("POST /budgets/charge", json!({"tokens": 1, "seat": "alpha", "id": "c1"}), 200).await;
         self.call("POST /budgets/reserve", json!({"tokens": 2_000_000, "seat": "far", "id": "r1"}), 409).await;
         self.call("POST /budgets/reserve", json!({"tokens": 2, "seat": "far", "id": "r1"}), 200).await;

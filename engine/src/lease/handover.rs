@@ -47,8 +47,10 @@ impl<S: Store> Delegated<'_, S> {
     /// Unknown.
     pub async fn names_owner(&self, terms: &LeaseRequest) -> Result<bool, Unknown> {
         let found = self.0.inner.duties.get(terms.resource.key()).await?;
-        let owner = found.and_then(|version| LeaseRecord::decode(&version.value?).ok()?.owner);
-        Ok(owner.as_deref() == Some(&*terms.owner))
+        let Some(value) = found.and_then(|version| version.value) else { return Ok(false) };
+        let record =
+            LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("read", terms.resource.name(), cause))?;
+        Ok(record.owner.as_deref() == Some(&*terms.owner))
     }
 }
 
@@ -58,7 +60,10 @@ impl<B: Bucket> Attempt<'_, B> {
         let (inner, resource) = (self.inner, &self.terms.resource);
         let (version, counter) = try_join(inner.duties.get(resource.key()), inner.counter(resource)).await?;
         let counter = counter_of(resource, counter.as_ref().map(|last| &last.version));
-        let Some(counter) = counter.ok().filter(|counter| counter.epoch == epoch) else { return Ok(None) };
+        let counter = counter.map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
+        if counter.epoch != epoch {
+            return Ok(None);
+        }
         let found = inner.judge(resource, version, None).await?;
         let released = found.as_ref().and_then(|found| found.record.as_ref()).filter(|record| record.owner.is_none());
         if released.and_then(|record| record.epoch).is_none_or(|last| last >= epoch) {

@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use coordproto::answer::{Error, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key, Resource};
 use coordproto::lease::Expiry;
 use coordproto::listing::Version;
@@ -45,8 +45,14 @@ impl<S: Store> Delegated<'_, S> {
             Ok(watch) => watch,
             Err(unknown) => return unknown,
         };
-        let mut held: HashMap<Key, (u64, Timestamp)> =
-            listing.entries.into_iter().filter_map(|(key, version)| Some((key, tenure(&version)?))).collect();
+        let unreadable = |key: &Key, cause| Unknown::settled("watch", key.as_str(), cause);
+        let mut held: HashMap<Key, (u64, Timestamp)> = HashMap::new();
+        for (key, version) in listing.entries {
+            match tenure(&version) {
+                Ok(found) => held.extend(found.map(|found| (key, found))),
+                Err(cause) => return unreadable(&key, cause),
+            }
+        }
         let (mut clock, mut due, mut is_news) = (listing.clock, listing.clock, true);
         loop {
             if due <= clock {
@@ -61,7 +67,10 @@ impl<S: Store> Delegated<'_, S> {
             let pause = Duration::try_from(clock.duration_until(due)).unwrap_or_default().min(DUTY_TTL_MAX);
             match env.within(env.now() + pause, changes.next()).await {
                 Ok(Ok((key, version))) => {
-                    let next = tenure(&version);
+                    let next = match tenure(&version) {
+                        Ok(next) => next,
+                        Err(cause) => return unreadable(&key, cause),
+                    };
                     is_news = held.remove(&key).map(|(epoch, _)| epoch) != next.map(|(epoch, _)| epoch);
                     held.extend(next.map(|next| (key, next)));
                     (clock, due) = (version.written, next.map_or(due, |(_, deadline)| due.min(deadline)));
@@ -74,7 +83,8 @@ impl<S: Store> Delegated<'_, S> {
 }
 
 /// The fencing token and the deadline of a record with a holder.
-fn tenure(version: &Version) -> Option<(u64, Timestamp)> {
-    let record = LeaseRecord::decode(version.value.as_ref()?).ok().filter(|record| record.owner.is_some())?;
-    Some((record.epoch?, record.deadline(version.written, Expiry::ByDeadline)))
+fn tenure(version: &Version) -> Result<Option<(u64, Timestamp)>, Cause> {
+    let record = version.value.as_deref().map(LeaseRecord::decode).transpose()?;
+    let held = record.filter(|record| record.owner.is_some());
+    Ok(held.and_then(|record| Some((record.epoch?, record.deadline(version.written, Expiry::ByDeadline)))))
 }

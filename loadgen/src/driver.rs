@@ -90,6 +90,10 @@ async fn dispatch(command: Command) -> ExitCode {
             Command::Tool(args) => crate::tool::command(args).await,
             #[cfg(feature = "rollout")]
             Command::Rollout(order) => drive::<crate::rollout::Rollout>(order, first).await,
+            #[cfg(all(feature = "peers", not(feature = "rollout")))]
+            Command::Peers(order) if order.args.work.contains(&crate::peers_args::Work::Handover) => {
+                Err(unbuilt("rollout"))
+            }
             #[cfg(feature = "peers")]
             Command::Peers(order) => drive::<crate::alternatives::Alternatives>(order, first).await,
             Command::Size(order) => drive::<Size>(order, first).await,

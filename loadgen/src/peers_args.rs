@@ -47,7 +47,7 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover; defaults to all but the last three.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover; defaults to all but the last four.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
@@ -87,4 +87,5 @@ pub(crate) enum Work {
     ReclaimOffered,
     ClaimUsed,
     Failover,
+    Handover,
 }

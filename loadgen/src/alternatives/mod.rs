@@ -8,6 +8,8 @@ mod engine;
 mod etcd;
 mod etcd_node;
 mod failover;
+#[cfg(feature = "rollout")]
+mod handover;
 mod kv;
 mod nodes;
 mod plan;
@@ -134,8 +136,9 @@ impl Scenario for Alternatives {
         let against = report.params.get("against").and_then(Value::as_array);
         let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));
         let has = |turn: &str| report.params.get("figures").is_some_and(|figures| figures.get(turn).is_some());
-        let needs_etcd = (has("claim/engine") || has("list_resting/engine") || has("failover/engine"))
-            && against.is_none_or(|against| against.iter().any(is_etcd));
+        let needs_etcd =
+            ["claim/engine", "list_resting/engine", "failover/engine", "handover/engine"].into_iter().any(has)
+                && against.is_none_or(|against| against.iter().any(is_etcd));
         match report.params.get("etcd") {
             Some(Value::String(_)) if sync != Some("always") => {
                 let sync = sync.unwrap_or("unknown");
@@ -239,6 +242,8 @@ impl Alternatives {
         let slice = self.args.slice(&self.run);
         match (parts(turn).1, is_of_records(turn)) {
             _ if parts(turn).0 == "failover" => failover::turn(&self.run, turn).await,
+            #[cfg(feature = "rollout")]
+            _ if parts(turn).0 == "handover" => median(&handover::turn(&self.run, turn).await?),
             ("baseline", _) => self.raw_turn(designs.testbed.as_ref()?, turn).await,
             ("engine", true) => median(&designs.engine_records.as_mut()?.list(turn, slice).await),
             (_, true) => median(&designs.etcd_records.as_mut()?.list(turn, slice).await),

@@ -14,7 +14,7 @@ const HELD: &str = "held/engine held/kv held/etcd held/etcd_node";
 const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 12] = [
+const TURNS: [(Work, &str); 13] = [
     (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
@@ -27,13 +27,15 @@ const TURNS: [(Work, &str); 12] = [
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
     (Work::Failover, "failover/engine failover/etcd_node"),
+    (Work::Handover, "handover/engine handover/etcd"),
 ];
 
 /// The operations that need no claimed seats.
-const WITHOUT_SEATS: [Work; 4] = [Work::Failover, Work::ListResting, Work::ListFirst, Work::ListChanged];
+const WITHOUT_SEATS: [Work; 5] =
+    [Work::Failover, Work::Handover, Work::ListResting, Work::ListFirst, Work::ListChanged];
 
 /// The operations that only `--work` chooses.
-const ON_REQUEST: [Work; 3] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover];
+const ON_REQUEST: [Work; 4] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -74,8 +76,11 @@ impl PeersArgs {
         let has = |design: Alternative| self.against.is_empty() || self.against.contains(&design);
         match parts(turn).1 {
             "kv" => has(Alternative::Kv),
-            // Plain records have no lease, so both designs of etcd list them alike.
-            "etcd" => has(Alternative::Etcd) || is_of_records(turn) && has(Alternative::EtcdNode),
+            // Plain records and the lock are the same in both designs of etcd.
+            "etcd" if is_of_records(turn) || turn == "handover/etcd" => {
+                has(Alternative::Etcd) || has(Alternative::EtcdNode)
+            }
+            "etcd" => has(Alternative::Etcd),
             "etcd_node" => has(Alternative::EtcdNode),
             "baseline" => has(Alternative::Baseline),
             _ => true,
@@ -106,7 +111,8 @@ mod tests {
 
     #[test]
     fn round_without_flags_has_every_turn_but_those_on_request() {
-        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover");
+        assert!(!round("").contains("handover"));
+        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover,handover");
         assert!(all().all(|turn| round.split(' ').any(|chosen| chosen == turn)), "{round}");
     }
 

@@ -198,6 +198,17 @@ impl Presence {
     }
 }
 
+/// Whether the `meta` of a lease `node:ID` is the status of a library program, and not of a node.
+///
+/// Every release of the node writes `company_version` and `key_ids`. A lease without a status is unknown, so it counts as a node.
+pub fn is_program(meta: Option<&Value>) -> bool {
+    meta.is_some_and(|meta| {
+        let mut roles = meta["roles"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        ["company_version", "key_ids"].iter().all(|key| meta.get(key).is_none())
+            && !roles.any(|role| ROLES.contains(&role))
+    })
+}
+
 /// A role that no live node has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

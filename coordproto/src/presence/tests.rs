@@ -86,3 +86,14 @@ fn release_without_a_version_is_known_by_its_fields() {
         assert_eq!(read(&fields).release(), want, "{fields}");
     }
 }
+
+#[test]
+fn status_without_the_keys_of_a_node_is_a_program() {
+    for status in [json!("ready"), json!({}), json!({"seats": 3, "version": "1.2", "roles": ["api"]})] {
+        assert!(is_program(Some(&status)), "{status}");
+    }
+    for status in [released_with(&json!({})), json!({"company_version": "unreadable"}), json!({"roles": ["seats"]})] {
+        assert!(!is_program(Some(&status)), "{status}");
+    }
+    assert!(!is_program(None));
+}

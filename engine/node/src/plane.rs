@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use coordproto::clock::Offsets;
-use coordproto::presence::Presence;
+use coordproto::presence::{Presence, is_program};
 use engine::broadcast::Broadcast;
 use engine::bursts::Bursts;
 use engine::env::Env;
@@ -112,7 +112,7 @@ impl Plane {
     /// # Errors
     /// As [`Plane::live_nodes`].
     pub async fn presence(&self) -> Result<BTreeMap<String, Value>, Error> {
-        let leases = on!(self, store => store.list("node").await)?;
+        let leases = self.node_leases().await?;
         let node = |lease: LeaseView| {
             let id = lease.resource.name().strip_prefix("node:")?.to_owned();
             Some((id, lease.meta.unwrap_or_default()))
@@ -122,7 +122,14 @@ impl Plane {
 
     /// What each live node says about itself, by its id. An error is that of [`Plane::live_nodes`].
     pub(crate) async fn nodes(&self) -> Result<Nodes, Error> {
-        Ok(nodes_of(&on!(self, store => store.list("node").await)?))
+        Ok(nodes_of(&self.node_leases().await?))
+    }
+
+    /// The presences of the live nodes, without those of library programs.
+    pub(crate) async fn node_leases(&self) -> Result<Vec<LeaseView>, Error> {
+        let mut leases = on!(self, store => store.list("node").await)?;
+        leases.retain(is_node);
+        Ok(leases)
     }
 
     /// The live nodes whose builds do not know this version of the company document.
@@ -136,12 +143,17 @@ impl Plane {
 /// What live nodes say about themselves, by id.
 pub(crate) type Nodes = BTreeMap<String, Presence>;
 
-/// Reads a listing of the class `node`.
+/// Whether a lease of the class `node` is a node's. Library programs announce themselves in the same class.
+pub(crate) fn is_node(lease: &LeaseView) -> bool {
+    !is_program(lease.meta.as_ref())
+}
+
+/// Reads the nodes in a listing of the class `node`.
 pub(crate) fn nodes_of(leases: &[LeaseView]) -> Nodes {
     let node = |lease: &LeaseView| {
         Some((lease.resource.name().strip_prefix("node:")?.to_owned(), Presence::read(lease.meta.as_ref())))
     };
-    leases.iter().filter_map(node).collect()
+    leases.iter().filter(|lease| is_node(lease)).filter_map(node).collect()
 }
 
 /// The node of a lease's owner: an owner is a node and the number of its process.

@@ -369,6 +369,7 @@ impl<S: Store> Coordination<S> {
     }
 
     /// Announces this node with a status. [`Coordination::list`] of `node` shows it.
+    /// A fleet of `crewlet` nodes does not count [a program](coordproto::presence::is_program) as one of them.
     ///
     /// # Errors
     /// As [`Coordination::acquire`].

@@ -302,7 +302,7 @@ impl Control {
 async fn read(control: &Control) -> Result<(FleetReport, Nodes), engine::Error> {
     let plane = &control.0.deps.plane;
     let (present, seats, duties) = on!(plane, store => {
-        tokio::try_join!(store.list("node"), store.list("seat"), store.list("worker"))
+        tokio::try_join!(plane.node_leases(), store.list("seat"), store.list("worker"))
     })?;
     let (status, target, pauses, brakes, full) = on!(plane, store => {
         tokio::join!(store.status().fleet(), store.config().target(), store.pauses().list(), store.brakes().list(), Box::pin(store.inbox().full()))

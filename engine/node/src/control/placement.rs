@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Control;
 use super::fleet::{BrakedView, HeldView, PausedView, bare};
-use crate::plane::{node_of, on};
+use crate::plane::{is_node, node_of, on};
 use crate::runtime::Applied;
 
 /// A seat that no live node may hold.
@@ -89,7 +89,7 @@ impl Control {
             paused: pause.map(|row| row.record.into()),
             braked: brake.and_then(|row| BrakedView::of(row.record, now)),
             waiting,
-            nodes: present.iter().map(eligibility).collect(),
+            nodes: present.iter().filter(|lease| is_node(lease)).map(eligibility).collect(),
         }))
     }
 }

@@ -97,7 +97,7 @@ impl Control {
             return Ok(Rollout { progress, nodes: Vec::new() });
         }
         // `--wait` asks several times a second, so this reads nothing about the seats.
-        let present = on!(plane, store => store.list("node").await).map_err(|error| match error {
+        let present = plane.node_leases().await.map_err(|error| match error {
             engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
             error => ActivateError::NotFound(error.to_string()),
         })?;

@@ -142,9 +142,12 @@ mod tests {
             }
             (store.announce(about).await.unwrap(), Plane::from(store), local)
         };
-        let n1 = start("n1", json!({"faults": []}), &[("ada", "report", 1), ("bob", "report", 3)]).await;
-        let n2 = start("n2", json!({"faults": []}), &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
-        let _older = start("n3", json!({}), &[]).await;
+        let n1 =
+            start("n1", json!({"company_version": 2, "faults": []}), &[("ada", "report", 1), ("bob", "report", 3)])
+                .await;
+        let n2 =
+            start("n2", json!({"company_version": 2, "faults": []}), &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
+        let _older = start("n3", json!({"company_version": 1}), &[]).await;
         let ask = async |only, change: &dyn Fn(&mut Question)| {
             let mut question = Question::default();
             question.limit = 10;

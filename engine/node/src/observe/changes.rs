@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::plane::{Plane, on};
+use crate::plane::{Plane, is_node, on};
 
 /// How long a change waits for others, to share their write.
 const GATHER: Duration = Duration::from_secs(1);
@@ -147,7 +147,7 @@ impl Changes {
                 members.still_listed(env.wall());
                 continue;
             }
-            let leases = match on!(plane, store => store.list("node").await) {
+            let mut leases = match on!(plane, store => store.list("node").await) {
                 Ok(leases) => leases,
                 Err(error) => {
                     tracing::debug!(%error, "nodes_not_listed");
@@ -155,6 +155,7 @@ impl Changes {
                 }
             };
             listed = leases.iter().map(|lease| lease.resource.name().to_owned()).collect();
+            leases.retain(is_node);
             for (lost, at) in members.see(&process, &leases) {
                 let why = "its lease ended".to_owned();
                 noted.lock().push(Change { at, kind: Kind::NodeLost, names: vec![lost], more: 0, why });

@@ -37,7 +37,7 @@ pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
 
 /// Returns the nodes that prevent it.
 async fn try_once(plane: &Plane, seat_ttl: Duration) -> Result<Vec<String>, Error> {
-    let mut older = on!(plane, store => store.list("node").await)?;
+    let mut older = plane.node_leases().await?;
     older.retain(|lease| Presence::read(lease.meta.as_ref()).binds != Some(true));
     if older.is_empty() {
         on!(plane, store => store.bind_seats(seat_ttl).await)?;
@@ -56,6 +56,7 @@ mod tests {
     async fn seats_are_bound_once_the_last_older_node_has_left() {
         let fleet = testing::fleet(1);
         let (env, [new, old]) = (&fleet.env, [fleet.plane("n1").await, fleet.plane("n2").await]);
+        let _program = testing::announce(&fleet.join("app").await, json!("ready")).await;
         on!(&old, store => {
             let _present = store.announce(json!({"roles": ["seats"]})).await.unwrap();
             engine::tasks::detach(bind_seats(env.clone(), new.clone(), TTL * 20));

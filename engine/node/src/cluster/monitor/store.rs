@@ -21,7 +21,7 @@ use super::nodes::Nodes;
 use super::pulse::Pulse;
 use super::roles::Roles;
 use super::{Joined, Options};
-use crate::plane::{NAMES_WITHIN, Plane, on};
+use crate::plane::{NAMES_WITHIN, Plane, is_node, node_of, on};
 
 /// How many nodes list the others: those with the first ids. Every further one would repeat them.
 const WATCHERS: usize = 2;
@@ -35,6 +35,8 @@ pub(super) struct Watch {
     nodes: Nodes,
     roles: Roles,
     is_watcher: bool,
+    /// Whether each presence that this node has read is a library program's, by id.
+    is_program: BTreeMap<String, bool>,
     /// The number of rounds that have read one bucket's replicas.
     turn: usize,
     /// Whether all replicas of an external NATS were current when they were last read together.
@@ -89,6 +91,30 @@ impl Watch {
         self.roles.raise(has_integrations, &options.faults);
     }
 
+    /// Leaves out the known programs. It reads each of the first presences once, because a program watches no node.
+    async fn without_programs<'a>(
+        &mut self,
+        ids: BTreeSet<&'a str>,
+        is_known_node: impl Fn(&str) -> bool,
+        plane: &Plane,
+    ) -> Result<Vec<&'a str>, engine::Error> {
+        self.is_program.retain(|id, _| ids.contains(id.as_str()) && !is_known_node(id));
+        let mut nodes = Vec::new();
+        for id in ids {
+            if nodes.len() < WATCHERS
+                && !is_known_node(id)
+                && !self.is_program.contains_key(id)
+                && let Some(lease) = on!(plane, store => store.holder(&format!("node:{id}")).await)?
+            {
+                self.is_program.insert(id.to_owned(), !is_node(&lease));
+            }
+            if self.is_program.get(id) != Some(&true) {
+                nodes.push(id);
+            }
+        }
+        Ok(nodes)
+    }
+
     async fn look_at_fleet(
         &mut self,
         options: &Options,
@@ -97,7 +123,9 @@ impl Watch {
         round: &mut Round,
     ) -> Result<(), engine::Error> {
         let names = on!(plane, store => store.recent_names("node", NAMES_WITHIN).await)?;
-        let names: Vec<&str> = names.iter().filter_map(|name| name.strip_prefix("node:")).collect();
+        let ids = names.iter().filter_map(|name| name.strip_prefix("node:")).collect();
+        let is_known_node = |id: &str| id == options.node || options.members.contains(id) || pulse.hears(id);
+        let names = self.without_programs(ids, is_known_node, plane).await?;
         self.is_watcher = names.iter().take(WATCHERS).any(|name| *name == options.node);
         let is_in_doubt = names.iter().any(|name| *name != options.node && !pulse.hears(name))
             || options.others().iter().any(|member| !names.contains(&member.as_str()));
@@ -105,7 +133,9 @@ impl Watch {
         let Options { env, node, .. } = options;
         let checks_roles = self.is_watcher && self.roles.needs_listing(&names, |name| pulse.process(name), env.now());
         if checks_nodes || checks_roles {
-            let (leases, lease_ttl) = on!(plane, store => (store.list("node").await?, store.lease_ttl()));
+            let (mut leases, lease_ttl) = on!(plane, store => (store.list("node").await?, store.lease_ttl()));
+            self.is_program.extend(leases.iter().map(|lease| (node_of(&lease.owner), !is_node(lease))));
+            leases.retain(is_node);
             if self.is_watcher {
                 self.roles.see(&leases, node, (env.now(), lease_ttl));
             }

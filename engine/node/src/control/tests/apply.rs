@@ -235,7 +235,7 @@ async fn node_that_was_alone_fetches_missed_events_when_it_hears_a_peer() {
     let one = fleet.node("n1").await;
     fleet.env.sleep(Duration::from_secs(60)).await;
     // A peer of release 0.1.0 that found the list of nodes empty, and so asks nothing.
-    let (_, store, _presence) = fleet.presence("n2", json!({})).await;
+    let (_, store, _presence) = fleet.presence("n2", json!({"company_version": 1})).await;
     let event = |id: &str| {
         let at = fleet.env.wall();
         json!({"id": id, "type": "t", "source": "n2", "timestamp": at, "failed": false, "summary": "", "payload": {}})

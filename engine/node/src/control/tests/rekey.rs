@@ -65,7 +65,7 @@ async fn rekey_is_refused_while_a_live_node_may_lack_the_key() {
         fleet.node_with("n1", |_| {}, ring(&["old", "new"])).await,
         fleet.node_with("n2", |_| {}, ring(&["old"])).await,
     ];
-    let silent = fleet.presence("n3", json!({})).await;
+    let silent = fleet.presence("n3", json!({"company_version": 1})).await;
     nodes[0].control.set_secret("KEY", b"v1", &author()).await.unwrap();
     let Err(SecretError::KeyMissing { key, nodes: refused }) = nodes[0].control.rekey().await else {
         panic!("n2 lacks the key")

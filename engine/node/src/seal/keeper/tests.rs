@@ -179,7 +179,7 @@ async fn fleet_with_a_company_agrees_for_a_while_before_it_seals() {
     let _active = node.store.config().activate(&Proposal::new("r1", origin), "{}".into(), created_at).await.unwrap();
     assert_eq!(node.look().await, Next::Soon);
     // An old node announces itself again after an outage.
-    let old = fleet.process("n0", json!({})).await;
+    let old = fleet.process("n0", json!({"company_version": 1})).await;
     assert_eq!(node.look().await, Next::Later);
     fleet.end(old).await;
     assert_eq!(node.look().await, Next::Soon);
@@ -372,7 +372,7 @@ async fn sealed_record_opens_at_its_own_key_only_and_an_outcome_counts_without_o
     let mut outcome = Outcome::new(End::Done, Timestamp::UNIX_EPOCH);
     outcome.set_reply("hush".to_owned());
     assert_eq!(node.store.ledger().conclude("ada", "m1", &outcome).await, Ok(true));
-    let (plain, _presence) = fleet.process("p", json!({})).await;
+    let (plain, _presence) = fleet.process("p", json!({"company_version": 1})).await;
     assert_eq!(plain.ledger().worked("ada", &["m1"]).await.unwrap().records()["m1"].detail, "done");
     assert!(plain.ledger().outcome("ada", "m1").await.is_err());
     node.keyring.unseal(&plain).await.unwrap();

@@ -142,3 +142,20 @@ async fn reads_that_time_out_are_an_overload_while_writes_are_stored() {
         assert_eq!(kinds(), []);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn programs_with_the_first_ids_neither_watch_nor_count_as_silent() {
+    let (fleet, dir) = (Fleet::new(1), tempfile::tempdir().unwrap());
+    let mut others = Vec::new();
+    for (id, status) in [("a", json!("ready")), ("b", json!({})), ("n2", json!({"company_version": 1}))] {
+        let (_, link, store) = fleet.join_apart(&fleet.env, id).await;
+        others.push((link, crate::testing::announce(&store, status).await, store));
+    }
+    let node = fleet.start("n1").await;
+    let (_monitor, faults) =
+        start_monitor(&fleet, &node, &Local::open(&dir.path().join("n1"), fleet.env.clone()).await.unwrap(), "n1");
+    others[1..].iter().for_each(|(link, ..)| link.choose(|_| Fault::DropRequest));
+    fleet.env.sleep(Duration::from_secs(60)).await;
+    let silent = faults.all().into_iter().filter(|fault| fault.kind == Kind::NodeSilent);
+    assert_eq!(silent.map(|fault| fault.subject).collect::<Vec<_>>(), ["n2"]);
+}

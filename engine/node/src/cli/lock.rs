@@ -120,6 +120,9 @@ impl From<Error> for Failed {
 async fn locked(args: Args, in_terminal: bool) -> Result<ExitStatus, Failed> {
     let Args { name, ttl, wait, command, way } = args;
     let name = if name.contains(':') { name } else { format!("lock:{name}") };
+    if let Some(warning) = crate::http::names::lookalike(&name) {
+        log::warn(&warning);
+    }
     let env = Env::system();
     let way = way.choose().map_err(|why| Failed { status: USAGE, why })?;
     let failed = |error: io::Error| Failed { status: NOT_STARTED, why: error.to_string() };

@@ -4,6 +4,7 @@
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use axum::middleware::from_fn;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -36,6 +37,7 @@ pub(super) fn routes(api: &Api) -> OpenApiRouter<Api> {
         .merge(api.limited(batches, lease_renewals::BODY_BYTES_MAX, lease_renewals::REQUESTS_MAX))
         .merge(limited(reads, OBSERVERS_MAX + CLIENTS_MAX))
         .merge(limited(others, CLIENTS_MAX))
+        .layer(from_fn(super::names::warn_of_lookalike))
 }
 
 impl FromRequestParts<Api> for Clients {

@@ -8,7 +8,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::header::RETRY_AFTER;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
@@ -59,6 +59,9 @@ pub(super) struct InConversation {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct Accepted {
     pub(crate) id: String,
+    /// How the node read a body that may be meant otherwise, such as JSON without its `Content-Type`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 fn refused(error: Error) -> ApiError {
@@ -136,7 +139,7 @@ pub(super) async fn message(
     Plane(control): Plane,
     Path(handle): Path<String>,
     Query(InConversation { conversation }): Query<InConversation>,
-    headers: HeaderMap,
+    (uri, headers): (Uri, HeaderMap),
     body: Bytes,
 ) -> Result<Response, ApiError> {
     if api.is_draining() {
@@ -144,6 +147,7 @@ pub(super) async fn message(
     }
     check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (mut message, warnings) = super::messages::body::read(&headers, &body)?;
+    super::fields::check_query(&uri, &["id", "text"], || serde_json::json!(message))?;
     if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
     }
@@ -162,7 +166,10 @@ pub(super) async fn message(
     });
     let stored = api.0.storing_messages.run(env, || plane.is_overloaded(), stored).await?;
     Ok(match stored {
-        Ok(()) => (StatusCode::ACCEPTED, warnings, Json(Accepted { id: delivery.id })).into_response(),
+        Ok(()) => {
+            let accepted = Accepted { id: delivery.id, warnings: warnings.texts() };
+            (StatusCode::ACCEPTED, warnings, Json(accepted)).into_response()
+        }
         Err(refusal) => not_accepted(refusal),
     })
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
+use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request};
 use axum::http::header::{CONTENT_TYPE, WARNING};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
@@ -22,6 +23,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
 use super::error::ApiError;
+use super::fields;
 
 /// The most warnings of a reply, and the longest one in encoded bytes. Proxies limit the size of headers.
 const WARNINGS_MAX: usize = 4;
@@ -49,7 +51,7 @@ pub(super) fn bad_body(why: impl Display) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(format!("the body: {why}"))
 }
 
-/// A JSON body. It may have a BOM, or be UTF-16.
+/// A JSON body. It may have a BOM, or be UTF-16. A field of it that stands in the query instead is refused.
 pub(super) struct JsonBody<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
@@ -60,11 +62,27 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
             let error = ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type");
             return Err(error.detail("this route needs the header Content-Type: application/json").into_response());
         }
+        let uri = request.uri().clone();
         let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
         let text = input::text(&body).map_err(|error| bad_body(error).into_response())?;
-        let Json(value) = Json::from_bytes(text.as_bytes()).map_err(IntoResponse::into_response)?;
+        fields::check_query(&uri, fields::of::<T>(), || serde_json::from_str(&text).unwrap_or_default())
+            .map_err(IntoResponse::into_response)?;
+        let Json(value) = Json::from_bytes(text.as_bytes()).map_err(|rejection| name_number(&rejection))?;
         Ok(JsonBody(value))
     }
+}
+
+/// Replaces the Rust type in the refusal of a number with what the client must write.
+fn name_number(rejection: &JsonRejection) -> Response {
+    let mut text = rejection.body_text();
+    if let Some((found, rest)) = text.rsplit_once(", expected ")
+        && let Some(("u8" | "u16" | "u32" | "u64" | "usize", place)) = rest.split_once(' ')
+    {
+        let unit = if found.contains("_ms: invalid ") { " of milliseconds, such as 30000 for 30 s," } else { "" };
+        text =
+            format!("{found} {place}. Write a whole number{unit} without quotes or a sign, within the field's limit");
+    }
+    (rejection.status(), text).into_response()
 }
 
 /// Reads a parameter that is a count, such as `1000` or `1k`.
@@ -110,6 +128,10 @@ impl Warnings {
         if self.0.len() < WARNINGS_MAX && !self.0.contains(&text) {
             self.0.push(text);
         }
+    }
+
+    pub(super) fn texts(&self) -> Vec<String> {
+        self.0.iter().map(|text| cut(text, WARNING_BYTES_MAX).to_string()).collect()
     }
 
     /// The nearest value in the range. It adds a warning if that is not the asked one.

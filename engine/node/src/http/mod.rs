@@ -18,6 +18,7 @@ pub(crate) mod doubt;
 mod error;
 pub(crate) mod events;
 pub(crate) mod extract;
+mod fields;
 pub(crate) mod fleet;
 pub(crate) mod integrations;
 pub(crate) mod lease_bars;
@@ -28,6 +29,7 @@ mod limits;
 mod members;
 pub(crate) mod messages;
 pub mod metrics;
+pub(crate) mod names;
 mod overload;
 mod parameters;
 pub(crate) mod pauses;
@@ -379,6 +381,7 @@ impl Api {
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
             .route("/openapi.json", description::route(description, self.0.anonymous_read))
+            .fallback(names::no_route)
             .layer(from_fn_with_state(self.clone(), trust::guard))
             .layer(from_fn_with_state(self.clone(), backup::guard))
             .layer(from_fn(doubt::name_doubt))

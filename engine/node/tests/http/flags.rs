@@ -6,7 +6,7 @@ use super::cli::{run, run_with};
 use super::*;
 
 /// A node that has applied a company with the seat `ada`.
-async fn configured() -> Served {
+pub(super) async fn configured() -> Served {
     let node = Served::start().await;
     let activated = node.put(&company("one")).await.1;
     node.until(|health| health["applied_epoch"] == activated["epoch"]).await;
@@ -14,7 +14,7 @@ async fn configured() -> Served {
 }
 
 /// The status of a reply, its `detail`, and its warnings.
-async fn told(request: RequestBuilder) -> (u16, String, String) {
+pub(super) async fn told(request: RequestBuilder) -> (u16, String, String) {
     let response = request.send().await.unwrap();
     let warnings = response.headers().get_all("warning").iter().map(|text| text.to_str().unwrap()).collect();
     let (status, body) = (response.status().as_u16(), response.text().await.unwrap());

@@ -9,6 +9,7 @@ mod flags;
 mod fuzz;
 mod limits;
 mod messages;
+mod mistakes;
 mod offline;
 mod operate;
 mod pauses;

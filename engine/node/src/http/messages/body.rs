@@ -35,14 +35,23 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
             "the whole body is the text, so it names no conversation. Send Content-Type: application/json".to_owned(),
         );
     }
+    let fields = fields_of(&text);
+    if ["id", "text"].iter().all(|field| fields.contains_key(*field)) {
+        let lost = "the body's `id` has no effect, so a repeat is another message";
+        warnings.add(format!("{lost}. Only a message with Content-Type: application/json has an id"));
+    }
     Ok((Message { text: text.into_owned(), id: None, conversation: None }, warnings))
 }
 
 /// Whether a body has the fields of a message with a key. As a plain text, it would enter the shared history.
 fn names_conversation(body: &str) -> bool {
-    let mut fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(body).unwrap_or_default();
+    let mut fields = fields_of(body);
     fields.remove("id");
     fields.into_keys().eq(["conversation", "text"])
+}
+
+fn fields_of(body: &str) -> BTreeMap<String, IgnoredAny> {
+    serde_json::from_str(body).unwrap_or_default()
 }
 
 /// UTF-8 loses only its BOM, because the line ends of a message are data.

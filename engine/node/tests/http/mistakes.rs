@@ -1,0 +1,112 @@
+//! Requests that a client meant otherwise, and a library program beside the nodes.
+
+use super::cli::run;
+use super::flags::{configured, told};
+use super::*;
+
+/// The API's description names the routes and their fields, so this covers a new route too.
+#[tokio::test]
+async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
+    let node = configured().await;
+    let (description, mut checked) = (node.get("/openapi.json").await.1, Vec::new());
+    // The body of these routes is a whole document.
+    for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|it| !it.0.starts_with("/config")) {
+        let parts: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "ada" } else { part }).collect();
+        for (method, operation) in methods.as_object().unwrap() {
+            let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
+            let schema = schema["$ref"].as_str().map_or(schema, |name| description.pointer(&name[1..]).unwrap());
+            let fields = schema["properties"].as_object().into_iter().flat_map(|fields| fields.keys());
+            for field in fields.filter(|field| *field != "conversation") {
+                let target = format!("{}?{field}=1", parts.join("/"));
+                let request = node.request(method.to_uppercase().parse().unwrap(), &target);
+                let (status, detail, _) = told(request.json(&json!({"text": "hi"}))).await;
+                assert!(status == 400 && detail.starts_with(&format!("`{field}` belongs")), "{target}: {detail}");
+                checked.push(target);
+            }
+        }
+    }
+    for target in ["/budgets/charge?seat=1", "/leases/ada/acquire?ttl_ms=1", "/seats/ada/messages?id=1"] {
+        assert!(checked.iter().any(|it| it == target), "{checked:?}");
+    }
+}
+
+#[tokio::test]
+async fn query_that_is_unrelated_or_repeats_the_body_is_accepted() {
+    let node = configured().await;
+    for (query, status) in [("trace=7", 200), ("seat=ada&tokens=5", 200), ("seat=bob", 400), ("tokens=6", 400)] {
+        let request = node.request(Method::POST, &format!("/budgets/charge?{query}"));
+        assert_eq!(told(request.json(&json!({"tokens": 5, "seat": "ada"}))).await.0, status, "{query}");
+    }
+}
+
+/// `curl -d` and `fetch` choose the first two types, and show no header of the reply.
+#[tokio::test]
+async fn message_whose_id_is_lost_has_a_warning_in_the_body() {
+    let node = configured().await;
+    let post = |kind: &str, body: &'static str| {
+        answer(node.request(Method::POST, "/seats/ada/messages").header("content-type", kind).body(body))
+    };
+    let message = r#"{"text": "hi", "id": "m1"}"#;
+    for kind in ["application/x-www-form-urlencoded", "text/plain;charset=UTF-8"] {
+        for body in [message, r#"{"text": "hi", "id": 7}"#] {
+            let (status, reply) = post(kind, body).await;
+            assert!(status == 202 && reply["warnings"].to_string().contains("`id` has no effect"), "{kind}: {reply}");
+        }
+        assert_eq!(post(kind, "hi").await.1.get("warnings"), None);
+    }
+    assert_eq!(post("application/json", message).await.1, json!({"id": "m1"}));
+}
+
+#[tokio::test]
+async fn slash_in_a_name_and_text_for_a_number_are_explained() {
+    let node = configured().await;
+    let post = |path: &str, body: Value| answer(node.request(Method::POST, path).json(&body));
+    for (status, reply) in
+        [post("/leases/jobs/nightly/acquire", json!({})).await, node.get("/seats/ada/messages/a/b").await]
+    {
+        assert!(status == 404 && reply["error"] == "not_found" && reply["hint"].to_string().contains("%2F"), "{reply}");
+    }
+    assert_eq!(post("/leases/jobs%2Fnightly/acquire", json!({})).await.1["name"], "lock:jobs/nightly");
+    for (path, field, value, advice) in [
+        ("/leases/a/acquire", "ttl_ms", json!("30s"), "a whole number of milliseconds"),
+        ("/leases/a/renew", "token", json!("7"), "a whole number without quotes"),
+        ("/budgets/charge", "tokens", json!(-1), "or a sign"),
+    ] {
+        let (status, reply) = post(path, json!({field: value})).await;
+        let detail = reply["detail"].as_str().unwrap();
+        assert!(status == 422 && detail.contains(field) && detail.contains(advice), "{detail}");
+    }
+}
+
+#[tokio::test]
+async fn lease_name_with_an_invisible_character_is_granted_with_a_warning() {
+    let node = configured().await;
+    let acquire = |name: &str| told(node.request(Method::POST, &format!("/leases/{name}/acquire")).json(&json!({})));
+    for (name, cause) in [("job%0D", "carriage return"), ("job:%20a", "space"), ("%EF%BB%BFjob", "U+FEFF")] {
+        let (status, _, warning) = acquire(name).await;
+        assert!(status == 200 && warning.contains(cause), "{name}: {status} {warning}");
+    }
+    assert_eq!(acquire("K%C3%B6ln%20job").await, (200, String::new(), String::new()));
+    assert!(told(node.request(Method::GET, "/leases/job%0D")).await.2.contains("carriage return"));
+    let (exit, _, messages) = run(&node, &["lock", "other\r", "--api", &node.url, "--", "true"], "").await;
+    assert_eq!((exit, messages.matches("carriage return").count()), (0, 1), "{messages}");
+}
+
+#[tokio::test]
+async fn program_that_announces_itself_is_no_node() {
+    let node = configured().await;
+    let own = json!({"roles": ["seats"], "key_ids": ["k1"], "company_version": u32::MAX});
+    node._presence.describe(own).await.unwrap();
+    let Acquire::Held(program) = node.store.acquire("node:billing", Duration::from_secs(45)).await.unwrap() else {
+        panic!("the id is free");
+    };
+    program.describe(json!({"seats": 3})).await.unwrap();
+    let document = "name: two\ntemplates: {desk: {}}\nroles: {ada: {}}\n";
+    for (line, input) in
+        [("config apply - --wait", document), ("secrets rekey", ""), ("fleet", ""), ("explain seat ada", "")]
+    {
+        let (exit, output, messages) = run(&node, &line.split(' ').collect::<Vec<_>>(), input).await;
+        assert!(exit == 0 && !format!("{output}{messages}").contains("billing"), "{line}: {exit} {output}{messages}");
+    }
+    assert!(node.get("/leases?class=node").await.1.to_string().contains("node:billing"));
+}

@@ -117,6 +117,7 @@ pub(crate) struct ListedLease {
     /// When it ends without a renewal, on the broker's clock.
     pub(crate) ends_at: Timestamp,
     /// The value of the acquire.
+    #[schema(nullable = false)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value: Option<String>,
     /// Whether an operator has barred its renewals. Absent means false.

@@ -76,11 +76,12 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
 fn name_number(rejection: &JsonRejection) -> Response {
     let mut text = rejection.body_text();
     if let Some((found, rest)) = text.rsplit_once(", expected ")
-        && let Some(("u8" | "u16" | "u32" | "u64" | "usize", place)) = rest.split_once(' ')
+        && let Some(("u8" | "u16" | "u32" | "u64" | "usize", place)) =
+            rest.trim_start_matches("a nonzero ").split_once(' ')
     {
+        let least = if rest.starts_with("a nonzero ") { "positive " } else { "" };
         let unit = if found.contains("_ms: invalid ") { " of milliseconds, such as 30000 for 30 s," } else { "" };
-        text =
-            format!("{found} {place}. Write a whole number{unit} without quotes or a sign, within the field's limit");
+        text = format!("{found} {place}. Write a {least}whole number{unit} without quotes or a sign, within its limit");
     }
     (rejection.status(), text).into_response()
 }

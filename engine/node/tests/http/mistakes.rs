@@ -11,6 +11,7 @@ async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
     let (description, mut checked) = (node.get("/openapi.json").await.1, Vec::new());
     // The body of these routes is a whole document.
     for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|it| !it.0.starts_with("/config")) {
+        let path = path.replace("{run}", "1");
         let parts: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "ada" } else { part }).collect();
         for (method, operation) in methods.as_object().unwrap() {
             let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
@@ -70,7 +71,7 @@ async fn slash_in_a_name_and_text_for_a_number_are_explained() {
     for (path, field, value, advice) in [
         ("/leases/a/acquire", "ttl_ms", json!("30s"), "a whole number of milliseconds"),
         ("/leases/a/renew", "token", json!("7"), "a whole number without quotes"),
-        ("/budgets/charge", "tokens", json!(-1), "or a sign"),
+        ("/budgets/charge", "tokens", json!(-1), "a positive whole number"),
     ] {
         let (status, reply) = post(path, json!({field: value})).await;
         let detail = reply["detail"].as_str().unwrap();

@@ -48,11 +48,11 @@ export const FAULTS = {
   },
   certificate_expiring: {
     level: "warn", title: () => "A certificate expires soon",
-    advice: "Renew it, and reload the node. The node needs no restart.",
+    advice: "Renew it. Then reload the node if it has api.tls or --reload-on-sighup, or else restart it.",
   },
   certificate_invalid: {
     level: "bad", title: () => "A certificate cannot work",
-    advice: "Replace it, and reload the node. Stop no node before that: it may not connect again.",
+    advice: "Replace it first: a node that stops may not connect again. Only a node with api.tls or --reload-on-sighup can reload.",
   },
   backup_failing: {
     level: "warn", title: () => "A scheduled backup failed",

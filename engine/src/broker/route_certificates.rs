@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::answer::Cause;
+
 use super::kept::keep;
 use super::process::Slot;
 use super::{Membership, RouteTls};
@@ -41,7 +43,10 @@ impl RouteCertificates {
                 )));
             }
         }
-        self.server.reload().await.map_err(io::Error::other)
+        self.server.reload().await.map_err(|unknown| match &unknown.cause {
+            Cause::Garbage(words) => io::Error::other(format!("the broker replies: {words}")),
+            _ => io::Error::other(unknown),
+        })
     }
 
     /// The server's words about a TLS handshake that failed within this time.

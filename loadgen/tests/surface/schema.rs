@@ -7,6 +7,9 @@ use serde_json::Value;
 /// Fields whose keys belong to the user's document.
 const OPAQUE: [&str; 2] = ["document", "labels"];
 
+/// The object whose keys are the ids of nodes.
+const BY_NODE: &str = "inventory.nodes";
+
 fn below(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
@@ -32,7 +35,7 @@ pub(crate) fn of_value(scope: &str, path: &str, value: &Value) -> Vec<String> {
         Value::Object(fields) => {
             let mut facts = Vec::new();
             for (key, field) in fields {
-                let path = below(path, key);
+                let path = below(path, if path.ends_with(BY_NODE) { "*" } else { key });
                 facts.push(format!("{scope}: field {path}"));
                 if !OPAQUE.contains(&key.as_str()) {
                     facts.extend(of_value(scope, &path, field));

@@ -60,6 +60,9 @@ const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
 /// The longest pause between two claims of the first waiter. No message announces an expiry, or a release by the library.
 const CLAIM_AGAIN: Duration = Duration::from_millis(250);
 
+/// How often a node's first waiter checks, behind other nodes, whether an earlier attempt has won it the lease.
+const CHECK_OWNER_EVERY: Duration = Duration::from_secs(1);
+
 /// Yes with the stored write, or no with the resource's holder.
 pub(crate) type Answer = Result<Grant, Occupant>;
 
@@ -198,9 +201,8 @@ impl Leases {
     ) -> Result<Answer, LeaseError> {
         let (env, request) = (&self.env, terms.request(name)?);
         // A repeat may find its own lease, so it does not line up behind those who wait for that.
-        let lines_up = env.now() < until
-            && self.queues.has_waiters(name.as_str())
-            && !on!(&self.plane, store => store.delegated().names_owner(&request).await)?;
+        let lines_up =
+            env.now() < until && self.queues.has_waiters(name.as_str()) && !self.names_owner(&request).await?;
         let waiter = if lines_up && let Ok(waiter) = self.queues.join(name.as_str()) {
             waiter
         } else {
@@ -222,16 +224,21 @@ impl Leases {
     ) -> Result<Answer, LeaseError> {
         let env = &self.env;
         let _front = env.within(until, waiter.front()).await;
-        let pause = || until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
+        let mut checked = env.now();
         while !is_stopping() {
+            let again = until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
             // A request whose time is over may not be the first, so it must not take the first one's cue.
-            let cue = if env.now() < until { waiter.cue(pause()).await } else { Some(Cue::Claim) };
+            let cue = if env.now() < until { waiter.cue(again).await } else { Some(Cue::Claim) };
             let token = match cue {
-                None => continue,
+                None if env.now() < checked + CHECK_OWNER_EVERY => continue,
+                None if self.names_owner(request).await? => None,
+                None => {
+                    checked = env.now();
+                    continue;
+                }
                 Some(Cue::Claim) => None,
                 Some(Cue::Prepare) => {
                     let token = on!(&self.plane, store => store.delegated().next_token(request).await);
-                    let again = pause();
                     while waiter.cue(again).await == Some(Cue::Prepare) {}
                     token.ok()
                 }
@@ -249,6 +256,10 @@ impl Leases {
             }
         }
         Err(LeaseError::Stopping)
+    }
+
+    async fn names_owner(&self, request: &LeaseRequest) -> Result<bool, Unknown> {
+        on!(&self.plane, store => store.delegated().names_owner(request).await)
     }
 
     async fn claim(&self, request: &LeaseRequest) -> Result<Answer, Error> {

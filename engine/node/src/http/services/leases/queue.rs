@@ -61,6 +61,8 @@ struct Line {
     /// Since when the first of `others` is silent, if it is the first of the fleet.
     silent_since: Option<Instant>,
     granted: u64,
+    /// When an acquire of this node last used the queue.
+    used: Option<Instant>,
     /// The step of a release that no waiter of this node has acted on, with its fencing token.
     release: Option<(Cue, u64)>,
 }
@@ -74,6 +76,10 @@ pub(super) enum Cue {
 }
 
 impl Line {
+    fn is_unused(&self, now: Instant, linger: Duration) -> bool {
+        self.own.is_empty() && self.used.is_none_or(|used| now >= used + linger)
+    }
+
     fn is_ahead(&self, (since, node): &Place) -> bool {
         self.own.first().is_none_or(|own| (since, node) < (own, &self.node))
     }
@@ -143,7 +149,8 @@ impl Queues {
             by_name.insert(name.to_owned(), self.open(name));
         }
         by_name.get(name).is_some_and(|(queue, _)| {
-            let line = queue.line.lock();
+            let mut line = queue.line.lock();
+            line.used = Some(self.env.now());
             !line.own.is_empty() || !line.others.is_empty()
         })
     }
@@ -203,7 +210,7 @@ impl Queue {
         let mut listener = Topic(&env, plane.broadcast(), &subject).listener().await;
         let mut is_announced = false;
         loop {
-            let (check, mut is_idle) = (self.line.lock().skip_silent(env.now()), false);
+            let check = self.line.lock().skip_silent(env.now());
             self.heard.notify_one();
             tokio::select! {
                 biased;
@@ -220,11 +227,12 @@ impl Queue {
                         self.announce.notify_one();
                     }
                 }
-                () = env.sleep_until(check.unwrap_or_else(|| env.now() + LINGER)) => is_idle = check.is_none(),
+                () = env.sleep_until(check.unwrap_or_else(|| env.now() + LINGER)) => {}
             }
             let Some(by_name) = by_name.upgrade() else { return };
             let mut by_name = by_name.lock();
-            if (is_idle || by_name.len() > LINGERING_MAX) && !is_announced && self.line.lock().own.is_empty() {
+            let linger = if by_name.len() > LINGERING_MAX { Duration::ZERO } else { LINGER };
+            if !is_announced && self.line.lock().is_unused(env.now(), linger) {
                 by_name.remove(&name);
                 return;
             }
@@ -277,5 +285,6 @@ impl Drop for Waiter<'_> {
             self.queue.announce.notify_one();
         }
         line.own.remove(&self.since);
+        line.used = Some(self.env.now());
     }
 }

@@ -103,3 +103,48 @@ async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
     assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(3));
     assert!((SILENCE..=SECOND).contains(&f.env.now().since(died)));
 }
+
+#[tokio::test(start_paused = true)]
+async fn repeat_behind_another_node_finds_the_lease_that_its_first_attempt_has_won() {
+    let f = Fleet::new().await;
+    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let began = f.env.now();
+    let waiter = async |(at, (node, secret)): (u32, (usize, &str))| {
+        f.env.sleep(at * TRIP).await;
+        f.env.set_forward(at * TRIP);
+        (tokens(f.wait(node, secret, 5 * SECOND).await), f.env.now().since(began).as_secs())
+    };
+    let release = async {
+        f.env.sleep(5 * TRIP).await;
+        assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+    };
+    let waiters = (0..).zip([(0, BOB), (0, "the secret of cyd"), (1, BOB)]).map(waiter);
+    assert_eq!(join(join_all(waiters), release).await.0, [(Ok(2), 0), (Err(Some(2)), 5), (Ok(2), 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_release_does_not_delay_the_waiter_for_an_expiry() {
+    for seed in 0..40 {
+        let f = Fleet::with(seed, FaultRates::default()).await;
+        assert_eq!(f.acquire(0, ANN).await, Ok(1));
+        let expiry = f.env.now() + TTL;
+        let release = async {
+            f.env.sleep_until(expiry + 10 * TRIP).await;
+            assert!(f.release(0, 1, "the secret of cyd").await.is_err());
+        };
+        let (next, ()) = join(f.wait(1, BOB, WAIT_MAX), release).await;
+        assert!(tokens(next) == Ok(2) && f.env.now() <= expiry + CLAIM_AGAIN, "seed {seed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_stops_listening_for_a_lease_that_only_other_nodes_use() {
+    let f = Fleet::new().await;
+    for round in 0..12 {
+        let (node, secret) = (usize::from(round > 0), format!("the secret of round {round}"));
+        let token = tokens(f.wait(node, &secret, WAIT_MAX).await).unwrap();
+        f.env.sleep(SECOND).await;
+        assert_eq!(f.release(node, token, &secret).await, Ok(token));
+    }
+    assert_eq!(f.nodes.each_ref().map(|node| node.queues.listens()), [false, true]);
+}

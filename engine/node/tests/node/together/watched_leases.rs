@@ -53,7 +53,8 @@ async fn election_example_shows_each_leader_and_then_unknown() {
         ("/leases/leader:api", 200, "/lease/token", json!(1)),
         ("/leases/other", 200, "/lease", Value::Null),
         ("/leases/seat:ada", 400, "/error", json!("reserved_class")),
-        ("/leases?class=seat&wait=1", 400, "/error", json!("reserved_class")),
+        ("/leases?class=seat&wait=1", 200, "/leases", json!([])),
+        ("/leases?class=seat&wait=1&after=x", 400, "/error", json!("reserved_class")),
     ] {
         let reply = node.get(path).await.unwrap();
         assert_eq!((reply.0, reply.1.pointer(field)), (status, Some(&expected)), "{path}");

@@ -108,12 +108,14 @@ impl Leases {
         is_stopping: impl Fn() -> bool,
     ) -> Result<Arc<Snapshot>, LeaseError> {
         check_length("after", after, 0..=AFTER_BYTES_MAX)?;
-        if wait.is_zero() {
+        let can_watch = match target {
+            Target::Class(class) => check_class(class.as_str()),
+            Target::Lease(_) => Ok(()),
+        };
+        if wait.is_zero() || (after.is_empty() && can_watch.is_err()) {
             return Ok(Box::pin(target.read(&self.plane, 0)).await?);
         }
-        if let Target::Class(class) = target {
-            check_class(class.as_str())?;
-        }
+        can_watch?;
         let full = |_| LeaseError::Crowded { most: OBSERVERS_MAX, what: "requests that wait for a change" };
         let _place = self.watches.1.try_acquire().map_err(full)?;
         let (env, (watch, mut reads)) = (&self.env, self.watch(target)?);

@@ -125,7 +125,7 @@ impl Meter {
     /// Reservations that do not decode.
     pub fn of(record: Option<&BudgetRecord>, windows: &Windows, now: Timestamp) -> Result<Meter, Cause> {
         let (mut open, mut record) = (Open::of(record)?, record.map(Cow::Borrowed));
-        open.expire(&mut record, now);
+        open.expire(&mut record, windows, now);
         Ok(Meter { usage: tally::used(record.as_deref(), windows), reserved: open.total() })
     }
 }
@@ -161,12 +161,16 @@ impl Open {
         self.due.values().fold(0, |sum, tokens| sum.saturating_add(*tokens))
     }
 
-    /// Counts what is due as spent, before the record moves on to later windows.
-    fn expire(&mut self, record: &mut Option<Cow<'_, BudgetRecord>>, now: Timestamp) {
+    /// Counts what is due as spent, in the windows of its deadline.
+    fn expire(&mut self, record: &mut Option<Cow<'_, BudgetRecord>>, windows: &Windows, now: Timestamp) {
         while let (Some(record), Some(first)) =
             (&mut *record, self.due.first_entry().filter(|first| *first.key() <= now))
         {
-            tally::count(record.to_mut(), first.remove());
+            let (record, (due, tokens)) = (record.to_mut(), first.remove_entry());
+            for period in Period::ALL.into_iter().filter(|period| windows[*period].start < due) {
+                record.slots[period] = tally::current(&record.slots[period], &windows[period]);
+            }
+            tally::count(record, tokens);
         }
     }
 

@@ -292,7 +292,7 @@ fn named(record: &BudgetRecord, windows: &Windows, full: &ByPeriod<Option<NonZer
 }
 
 /// The slot as the caller's window sees it: unchanged, or empty if the slot is of an earlier window.
-fn current(slot: &Spend, window: &Window) -> Spend {
+pub(crate) fn current(slot: &Spend, window: &Window) -> Spend {
     if slot.label < window.label { Spend::none(window.label) } else { *slot }
 }
 

@@ -15,7 +15,7 @@ use crate::answer::Cause;
 use crate::batch::{self, Batch, Item, Reply};
 use crate::record::budget::{BudgetRecord, Spend};
 use crate::tally::{Charged, Verdict};
-use crate::window::ByPeriod;
+use crate::window::{ByPeriod, Windows};
 
 /// What one process writes to a record together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,9 +100,9 @@ impl Order {
         results
     }
 
-    fn time(&self) -> Option<Timestamp> {
+    fn times(&self) -> impl Iterator<Item = (&Windows, Timestamp)> {
         let items = self.batch.items.iter().chain(self.steps.iter().map(|step| &step.item));
-        items.filter_map(|item| Some(item.check?.1)).max()
+        items.filter_map(|item| Some((&item.windows, item.check?.1)))
     }
 }
 
@@ -138,8 +138,8 @@ pub fn count(
     orders: &[(&Order, bool)],
 ) -> Result<(Option<BudgetRecord>, Vec<Replied>), Cause> {
     let (mut open, mut record) = (Open::of(record)?, record.map(Cow::Borrowed));
-    if let Some(now) = orders.iter().filter_map(|(order, _)| order.time()).max() {
-        open.expire(&mut record, now);
+    if let Some((windows, now)) = orders.iter().flat_map(|(order, _)| order.times()).max_by_key(|(_, now)| *now) {
+        open.expire(&mut record, windows, now);
     }
     let batches = orders.iter().map(|(order, named)| (&order.batch, *named));
     let (mut counted, replies) = batch::count_with(record.as_deref(), revision, written, batches, |position, tally| {

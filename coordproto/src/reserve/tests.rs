@@ -77,6 +77,14 @@ fn hold_across_midnight_takes_room_in_the_new_day_and_an_expired_one_does_not() 
 }
 
 #[test]
+fn hold_that_expires_after_midnight_is_spent_in_the_new_day() {
+    let mut stored = Stored::default();
+    stored.write(&[take(30, -6), take(60, -1)]);
+    assert_eq!(stored.meter(9), [60, 90, 0]);
+    assert_eq!((stored.write(&[take(41, 9)]), stored.meter(9)), (vec![0], [60, 90, 0]));
+}
+
+#[test]
 fn released_functions_keep_the_holds_and_read_only_orders_without_steps() {
     let (mut stored, item) = (Stored::default(), Item { tokens: 5, windows: at(0).0, check: None });
     stored.write(&[take(60, 0)]);

@@ -134,10 +134,13 @@ impl<S: Store> Budgets<S> {
             if let Some(no_room) = terms.never_fits(windows) {
                 return Ok(Err(no_room));
             }
-            // The seat comes first, so that a seat without room never takes that of the others.
-            let places = Vec::from_iter(
+            // A seat with a ceiling comes first, so that one without room never takes that of the others.
+            let mut places = Vec::from_iter(
                 seat.map(|seat| (seat, terms.caps.seat)).into_iter().chain([(Place::org(), terms.caps.org)]),
             );
+            if terms.caps.seat == Ceilings::default() {
+                places.reverse();
+            }
             let (budgets, windows) = (self.clone(), windows.clone());
             let refused =
                 outliving(|caller| async move { budgets.take(places, hold, (&windows, now), caller).await }).await;
@@ -165,6 +168,14 @@ impl<S: Store> Budgets<S> {
             let places = Vec::from_iter(
                 [Place::org()].into_iter().chain(reservation.seat.as_deref().map(Place::seat).transpose()?),
             );
+            if tokens > reservation.hold.tokens {
+                tracing::warn!(
+                    seat = reservation.seat,
+                    tokens,
+                    reserved = reservation.hold.tokens,
+                    "reservation_exceeded"
+                );
+            }
             let (budgets, step) = (self.clone(), Step::settle(reservation.hold, tokens, windows, now));
             let settled = outliving(|_| async move { budgets.end(places, step).await }).await;
             Ok(settled.unwrap_or_else(|| Err(ended("settle", &Scope::Org)))?)

@@ -96,3 +96,11 @@ async fn reserved_call_takes_at_most_twice_the_requests_of_a_charged_one() {
     f.nodes[0].settle("r1", 1).await.unwrap();
     assert!((charged..=2 * charged).contains(&requests.load(Ordering::Relaxed)), "{requests:?} against {charged}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn refusal_by_the_company_needs_no_record_of_a_seat_without_a_ceiling() {
+    let f = Fleet::reserving().await;
+    f.reserve(0, "r1", 60).await.unwrap().unwrap();
+    f.store.choose(|call| if call.about.contains("ada") { Fault::DropRequest } else { Fault::None });
+    assert_eq!(f.reserve(0, "r2", 41).await, Ok(Err(Shortage::Reserved)));
+}

@@ -190,6 +190,7 @@ async fn message_size(rig: &Rig) {
 async fn slow_requests_fill_only_their_places_and_end_at_their_limit() {
     let rig = Rig::start().await;
     let [operators, webhooks, waiters] = limits("requests at once: of operators; webhooks; waits for a reply");
+    let [_, _, batches] = limits("the leases of one `POST /leases/renew`; its body; such requests at once");
     rig.send(rig.post("/seats/ada/pause").json(&json!({"why": "a trial"}))).await;
     let id = rig.order(&json!({})).await;
     let wait = format!("GET /seats/ada/messages/{id}?wait=20");
@@ -197,6 +198,7 @@ async fn slow_requests_fill_only_their_places_and_end_at_their_limit() {
         (operators, "POST /seats/ada/messages", "Content-Length: 9\r\n", "408"),
         (webhooks, "POST /webhooks/shop", "Content-Length: 9\r\n", "408"),
         (waiters, &*wait, "", "200"),
+        (batches, "POST /leases/renew", "Content-Length: 9\r\nContent-Type: application/json\r\n", "408"),
     ];
     let trials = classes.iter().map(async |(places, request, headers, status)| {
         let mut streams = Vec::new();

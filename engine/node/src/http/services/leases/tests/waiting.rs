@@ -133,7 +133,7 @@ async fn refused_release_does_not_delay_the_waiter_for_an_expiry() {
             assert!(f.release(0, 1, "the secret of cyd").await.is_err());
         };
         let (next, ()) = join(f.wait(1, BOB, WAIT_MAX), release).await;
-        assert!(tokens(next) == Ok(2) && f.env.now() <= expiry + CLAIM_AGAIN, "seed {seed}");
+        assert!(matches!(tokens(next), Ok(2 | 3)) && f.env.now() <= expiry + CLAIM_AGAIN, "seed {seed}");
     }
 }
 

@@ -141,7 +141,7 @@ fn posture_and_target_are_absent_without_the_pointer() {
 #[test]
 #[ignore = "slow: observes a million values"]
 fn histogram_without_a_scrape_does_not_grow() {
-    const NAME: &str = "metrics::tests::histogram_without_a_scrape_does_not_grow";
+    const NAME: &str = "observe::metrics::tests::histogram_without_a_scrape_does_not_grow";
     if std::env::var_os("TEST_ALONE").is_none() {
         let mut alone = std::process::Command::new(std::env::current_exe().unwrap());
         let output = alone.args(["--ignored", "--exact", NAME]).env("TEST_ALONE", "1").output().unwrap();

@@ -75,7 +75,7 @@ async fn fields_of_both_files_are_accepted_at_their_limits_and_refused_above() {
     let trials: [(&str, usize, Document<'_>); 12] = [
         ("seats; integrations", 2, &|count| json!({"name": "Acme", "roles": named(count, &json!({}))})),
         (
-            "providers; MCP servers; a seat's `tools`",
+            "providers; MCP servers; templates; a seat's `tools`",
             10,
             &|count| json!({"name": "Acme", "roles": {}, "mcp_servers": named(count, &json!({"command": "a"}))}),
         ),

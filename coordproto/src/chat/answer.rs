@@ -32,6 +32,8 @@ pub struct Completion {
     pub answer: Answer,
     /// Whether the provider's count of tokens cannot be true. The answer then has an estimate.
     pub is_miscounted: bool,
+    /// Whether the answer has an estimate, also because the provider sent no count.
+    pub is_estimated: bool,
 }
 
 /// An estimate of the tokens in a text: about one for four bytes.
@@ -79,7 +81,7 @@ pub fn read<'a>(
         let digest = Sha256::clone(&of_body).chain_update(format!(" {sent} {index}")).finalize();
         digest.iter().take(ID_LENGTH).map(|byte| char::from(b'a' + byte % 26)).collect()
     });
-    Ok(Completion { answer, is_miscounted: counted.is_none() && !usage.is_null() })
+    Ok(Completion { answer, is_miscounted: counted.is_none() && !usage.is_null(), is_estimated: counted.is_none() })
 }
 
 /// The tokens that `usage` states, if they can be true.

@@ -88,7 +88,11 @@ impl Client {
         let (status, headers, body) = self.send(provider, key, request).await?;
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let mut failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
-            Ok(read) => {
+            Ok(mut read) => {
+                // Hidden reasoning is billed too, so only the reservation bounds an answer without a count.
+                if let Some(reserved) = provider.reserved.filter(|_| read.is_estimated) {
+                    read.answer.tokens = read.answer.tokens.max(reserved.saturating_add(request.len() as u64));
+                }
                 if read.is_miscounted {
                     tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
                 }

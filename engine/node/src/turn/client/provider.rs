@@ -34,6 +34,8 @@ pub(crate) struct Provider {
     /// At least one.
     pub(super) keys: Vec<Key>,
     pub(super) answer_within: Duration,
+    /// The most tokens of an answer, if the seat reserves them.
+    pub(super) reserved: Option<u64>,
     /// The model, with the `body` of the provider and of the role.
     fields: Map<String, Value>,
     /// False where a `body` removes `tool_choice`.
@@ -118,6 +120,7 @@ impl Provider {
             headers,
             keys,
             answer_within: Duration::from_secs(stated.timeout_seconds),
+            reserved: applied.company.answer_tokens_max(handle).filter(|_| applied.company.reserves(Some(handle))),
             fields,
             takes_tool_choice: tool_choice != Some(&Value::Null),
             secrets: Secrets::new(secrets),

@@ -65,3 +65,12 @@ async fn refused_request_costs_only_its_test_and_is_repeated_only_with_room() {
         );
     }
 }
+
+#[tokio::test]
+async fn answer_without_a_count_costs_its_whole_reservation() {
+    let body = r#"{"choices":[{"message":{"content":"yes"}}]}"#;
+    let (fleet, provider) = (Fleet::new(), Provider::start(|_| Reply::Raw(200, Vec::new(), body.to_owned())).await);
+    let node = fleet.node("n1", &reserving(&provider, 9000)).await;
+    assert_eq!(node.says(&seat("ada"), "one").await, done("yes"));
+    assert_eq!(settled(&fleet, &node).await, 500 + provider.requests()[0].body.to_string().len() as u64);
+}

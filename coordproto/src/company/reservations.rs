@@ -29,7 +29,7 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             && named.insert(name)
         {
             let rule = format!(
-                "budget.reserve needs max_tokens or max_completion_tokens here, or in the body of the seat {seat}"
+                "budget.reserve needs max_tokens or max_completion_tokens as a positive whole number here, or in the body of the seat {seat}"
             );
             problems.push(providers.key(name).key("body").problem(rule));
         }

@@ -30,7 +30,7 @@ def observe() -> None:
     while True:
         status, reply = call(f"{LEASE}?wait=20&after={version}")
         if status == 200:
-            version, leader = reply["version"], reply["lease"]["value"] if reply["lease"] else "none"
+            version, leader = reply["version"], reply["lease"].get("value", "unnamed") if reply["lease"] else "none"
         else:
             version, leader = "", "unknown"
         print("leader:", leader, flush=True)

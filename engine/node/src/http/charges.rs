@@ -62,7 +62,7 @@ impl From<BudgetError> for Failure {
             BudgetError::IdReused => Failure::Request(
                 ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")
                     .detail(error.to_string())
-                    .hint("give each charge an id of its own"),
+                    .hint("give each charge or reservation an id of its own, and repeat a request unchanged"),
             ),
             BudgetError::ReservationsOff => Failure::Request(
                 ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "reservations_off")

@@ -243,10 +243,10 @@ async fn full_inbox_refuses_an_ask_and_takes_an_answer() {
         let other = Delivery { id: nth.to_string(), text: String::new(), ..ask.clone() };
         on!(&fleet.plane, store => store.inbox().send("eve", &other).await).unwrap();
     }
-    // An offer learns of other writers from the revision of its own write.
+    // An offer learns of other writers from the revision of its own write. The open work of `ada` is a record too.
     fleet.ask("call-2").await.unwrap();
     let (why, id) = (fleet.ask("call-3").await.unwrap_err(), format!("ask-{TURN}-3"));
-    assert_eq!(why, "Nothing was asked: the inbox holds 200001 records, and its limit is 200000.");
+    assert_eq!(why, "Nothing was asked: the inbox holds 200002 records, and its limit is 200000.");
     assert_eq!(fleet.waiting("bob", &id).await, None);
     assert!(!channel(&fleet.plane, &id).await.unwrap().unwrap().is_open());
     fleet.settle("bob", &ask).await.unwrap();

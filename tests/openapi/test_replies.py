@@ -74,7 +74,8 @@ def confine(name, case):
     if name in ["apply_company", "patch_company"]:
         case.query = (case.query if isinstance(case.query, dict) else {}) | {"dry_run": "true"}
     # Generated requests meet each other's leases, and would wait for them.
-    if name in ("acquire_lease", "get_lease", "list_leases") and isinstance(case.query, dict) and case.query.get("wait"):
+    can_wait = name in ("acquire_lease", "get_lease", "list_leases")
+    if can_wait and isinstance(case.query, dict) and case.query.get("wait"):
         case.query = case.query | {"wait": "10ms"}
     if name == "drain_node":
         case.path_parameters = {"node": f"not-{case.path_parameters['node']}"}
@@ -155,14 +156,14 @@ def test_operated_leases(node, api, company):
         assert api.call(node, "renew_leases", 200, body={"leases": [lease]}).json()["leases"][0]["status"] == status
         api.call(node, "bar_lease", status, name="operated", body=tenure)
         api.call(node, "list_leases", 200)
-    assert api.call(node, "get_lease", 200, name="report").json()["lease"]["token"] == lease["token"]
-    assert api.call(node, "get_lease", 200, name="never-held").json()["lease"] is None
         api.call(node, "end_lease", status, name="operated", body=tenure | {"force": True})
 
 
 def test_leases_and_charges(node, api, company):
     lease = api.call(node, "acquire_lease", 200, name="report", body={}).json()
     api.call(node, "acquire_lease", 409, name="report", body={"holder": "other"})
+    assert api.call(node, "get_lease", 200, name="report").json()["lease"]["token"] == lease["token"]
+    assert api.call(node, "get_lease", 200, name="never-held").json()["lease"] is None
     api.call(node, "acquire_lease", 400, name="seat:ada", body={})
     api.call(node, "list_leases", 200)
     for status in [200, 409]:

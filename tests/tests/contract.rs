@@ -128,8 +128,8 @@ contract! {
     }
     lease_delegated {
         any_process_continues_a_tenure
-        bar_stops_a_library_holder_and_keeps_its_deadline
         expired_tenure_is_not_renewed
+        bar_stops_a_library_holder_and_keeps_its_deadline
     }
     lease_renew {
         a_renewal_moves_the_deadline_and_nothing_else

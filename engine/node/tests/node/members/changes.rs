@@ -25,6 +25,8 @@ async fn start_three(fleet: &mut Fleet, addresses: &Value) -> Vec<Node> {
     for node in &nodes {
         joined(node).await;
     }
+    // A replica that restarts before its first entry cannot make a majority, and these tests remove a member for good.
+    replicated(&nodes[0], 3, &FIVE[..3]).await;
     succeeds(&nodes[0], &["secrets", "set", "KEPT"], "from before").await;
     nodes
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use coordproto::chat::{self, Answer, Finish, Owner};
+use coordproto::input::json_text;
 use coordproto::record::cooldown::{self, CAP, FLOOR};
 use coordproto::record::journal::{Entry, Round};
 use jiff::Timestamp;
@@ -21,7 +22,7 @@ pub(crate) fn check(bytes: &[u8]) {
     assert!((FLOOR..=CAP).contains(&benched.try_into().unwrap()));
 
     let header = |name: &str| if name == "retry-after" { Some(&*wait) } else { wait.strip_prefix('m') };
-    let tree: Value = serde_json::from_str(&String::from_utf8_lossy(body)).unwrap_or_default();
+    let tree: Value = serde_json::from_str(&json_text(body)).unwrap_or_default();
     let tokens = match chat::read(status, header, body, SENT, now) {
         Ok(completion) => {
             assert!((200..300).contains(&status) && tree["choices"][0].is_object(), "an answer from nothing");
@@ -45,7 +46,9 @@ pub(crate) fn check(bytes: &[u8]) {
 /// The answer can be stored, and its message is one that a provider takes back.
 fn answer(answer: &Answer, sent: &Value, now: Timestamp) {
     if let Some(text) = sent["content"].as_str() {
-        assert!(answer.text.starts_with(text));
+        let after_reasoning = text.match_indices("</think>").map(|(at, end)| text[at + end.len()..].trim_start());
+        let is_all_reasoning = text.trim_start().starts_with("<think>") && !text.contains("</think>");
+        assert!(is_all_reasoning || after_reasoning.chain([text]).any(|reply| answer.text.starts_with(reply)));
     }
     let asked = sent["tool_calls"].as_array().filter(|_| answer.finish == Finish::Complete).map_or(0, Vec::len);
     let ids: BTreeSet<&str> = answer.calls.iter().map(|call| &*call.id).filter(|id| !id.trim().is_empty()).collect();

@@ -19,6 +19,7 @@ mod inbox {
         #[path = "tests/any_request.rs"]
         pub(crate) mod any_request;
         mod body;
+        mod form;
         mod proof;
         mod senders;
 

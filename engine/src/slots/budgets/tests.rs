@@ -1,4 +1,4 @@
-//! Random fault histories with a clock that leaps, and the log event of a missing seat charge.
+//! Random fault histories with a clock that leaps, and the log events of budgets.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -263,4 +263,19 @@ async fn company_record_collects_the_charges_of_many_nodes_for_15_ms() {
     charges(Duration::from_secs(1)).await;
     let writes = writes.load(Relaxed);
     assert!((45..=65).contains(&writes), "{writes} writes in a second");
+}
+
+#[tokio::test(start_paused = true)]
+async fn settlement_above_its_reservation_counts_in_full_and_warns() {
+    let (now, (log, _logged)) = (NOON.parse().unwrap(), Log::begin());
+    let budgets = Budgets::open(&Memory::new(Env::seeded(1)), &settings()).await.unwrap();
+    let terms = Terms::new(Some("ada"), 100, Caps::default());
+    for tokens in [100, 101] {
+        let held = budgets.reserve(&terms, &windows(), now).await.unwrap().unwrap();
+        budgets.settle(held, tokens, &windows(), now).await.unwrap();
+    }
+    let meter = budgets.meter(None, &windows(), now).await.unwrap();
+    assert_eq!((meter.usage.day.spent, meter.reserved), (201, 0));
+    let warned = log.take("reservation_exceeded");
+    assert!(matches!(&warned[..], [line] if line.ends_with(r#"seat="ada" tokens=101 reserved=100"#)), "{warned:?}");
 }

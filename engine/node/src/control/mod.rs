@@ -69,6 +69,7 @@ pub use self::rollout::{NodeProgress, Progress, Rollout};
 pub(crate) use self::secrets::SECRETS_COUNT;
 pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
+pub(crate) use self::stopping::check_stop;
 pub use self::stopping::{BROKERS, MayStop, StopCheck, StopReason};
 pub(crate) use self::trial::{confirm_if, undo_if};
 use crate::local::Local;

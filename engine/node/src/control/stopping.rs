@@ -82,33 +82,41 @@ fn unknown(why: String) -> StopReason {
     StopReason { may_stop: MayStop::Unknown, why }
 }
 
+/// As [`Control::may_stop`], with a warning about what waits until the node is back.
+pub(crate) async fn check_stop(
+    Control(shared): &Control,
+    node: &str,
+) -> Result<Option<(StopCheck, Option<String>)>, engine::Error> {
+    let mut present = shared.deps.plane.nodes().await?;
+    // A node that stops already takes nothing over.
+    present.retain(|id, about| id == node || about.draining != Some(true));
+    let Some(about) = present.get(node) else { return Ok(None) };
+    let mut reasons: Vec<StopReason> = shared.seats_without_a_place(node, &present).await.into_iter().collect();
+    reasons.extend(roles_left(node, about, &present));
+    reasons.extend(bad_certificates(node, about, &present));
+    reasons.extend(shared.keys_without_a_holder(node, &present).await);
+    match about.brokers.clone() {
+        None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
+        Some(brokers) if brokers.contains(node) => {
+            let brokers = Box::pin(shared.after_replacement(brokers, &present)).await;
+            reasons.extend(brokers_left(node, &brokers, &present));
+            let links = Box::pin(shared.links_left(node, &brokers, &present));
+            let (replicas, links) = tokio::join!(shared.replicas_left(node), links);
+            reasons.extend(replicas.into_iter().chain(links));
+        }
+        Some(_) => {}
+    }
+    let may_stop = reasons.iter().map(|reason| reason.may_stop).max().unwrap_or(MayStop::Yes);
+    Ok(Some((StopCheck { node: node.to_owned(), may_stop, reasons }, data_warning(node, &present))))
+}
+
 impl Control {
     /// Whether a node may stop now. `None` if it is not in the fleet's list.
     ///
     /// # Errors
     /// Unknown, when the list of nodes cannot be read.
     pub async fn may_stop(&self, node: &str) -> Result<Option<StopCheck>, engine::Error> {
-        let mut present = self.0.deps.plane.nodes().await?;
-        // A node that stops already takes nothing over.
-        present.retain(|id, about| id == node || about.draining != Some(true));
-        let Some(about) = present.get(node) else { return Ok(None) };
-        let mut reasons: Vec<StopReason> = self.0.seats_without_a_place(node, &present).await.into_iter().collect();
-        reasons.extend(roles_left(node, about, &present));
-        reasons.extend(bad_certificates(node, about, &present));
-        reasons.extend(self.0.keys_without_a_holder(node, &present).await);
-        match about.brokers.clone() {
-            None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
-            Some(brokers) if brokers.contains(node) => {
-                let brokers = Box::pin(self.0.after_replacement(brokers, &present)).await;
-                reasons.extend(brokers_left(node, &brokers, &present));
-                let links = Box::pin(self.0.links_left(node, &brokers, &present));
-                let (replicas, links) = tokio::join!(self.0.replicas_left(node), links);
-                reasons.extend(replicas.into_iter().chain(links));
-            }
-            Some(_) => {}
-        }
-        let may_stop = reasons.iter().map(|reason| reason.may_stop).max().unwrap_or(MayStop::Yes);
-        Ok(Some(StopCheck { node: node.to_owned(), may_stop, reasons }))
+        Ok(check_stop(self, node).await?.map(|(check, _)| check))
     }
 
     /// Keeps all other nodes from being stopped, until the result is dropped. `None` while another one is.
@@ -302,7 +310,7 @@ impl Shared {
 /// The roles that only this node has. Other checks cover its seats and its broker.
 fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReason> {
     let mut own: BTreeSet<String> = about.roles.iter().flatten().cloned().collect();
-    own.retain(|role| matches!(&**role, "ingress" | "workers" | "data"));
+    own.retain(|role| matches!(&**role, "ingress" | "workers"));
     let mut says_all = true;
     for (_, about) in present.iter().filter(|(id, _)| *id != node) {
         match &about.roles {
@@ -312,6 +320,14 @@ fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReaso
     }
     let reason = if says_all { no } else { unknown };
     (!own.is_empty()).then(|| reason(format!("no other live node reports {}", some("role", &own))))
+}
+
+/// The only node with the role `data` may stop, or no rolling upgrade could pass it.
+fn data_warning(node: &str, present: &Nodes) -> Option<String> {
+    let keepers = present.iter().filter(|(_, about)| about.roles.iter().flatten().any(|role| role == "data"));
+    keepers.map(|(id, _)| id).eq([node]).then(|| {
+        format!("no other live node reports the role data: events wait in the nodes' outboxes until {node} is back")
+    })
 }
 
 /// The certificates that would keep the node from returning: its own, and those of the members.
@@ -399,13 +415,12 @@ mod tests {
     }
 
     #[test]
-    fn only_node_with_the_role_data_must_not_stop() {
+    fn only_node_with_the_role_data_may_stop_with_a_warning() {
         let node = |id: &str, role| (id.to_owned(), Presence::read(Some(&serde_json::json!({"roles": [role]}))));
-        for (other, reason) in
-            [("seats", Some(no("no other live node reports the role data".to_owned()))), ("data", None)]
-        {
+        for (other, warns) in [("seats", true), ("data", false)] {
             let present = Nodes::from([node("n1", "data"), node("n2", other)]);
-            assert_eq!(roles_left("n1", &present["n1"], &present), reason);
+            assert_eq!(roles_left("n1", &present["n1"], &present), None);
+            assert_eq!(["n1", "n2"].map(|id| data_warning(id, &present).is_some()), [warns, false]);
         }
     }
 }

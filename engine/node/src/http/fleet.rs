@@ -12,10 +12,11 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::auth::{Operator, Reader};
 use super::error::ApiError;
+use super::extract::Warnings;
 use super::messages::why::SeatState;
 use super::problem::Problem;
 use super::{Api, Plane, draining};
-use crate::control::{self, BudgetView, Explained, FleetReport, MayStop, StopCheck};
+use crate::control::{self, BudgetView, Control, Explained, FleetReport, MayStop, StopCheck};
 
 /// Selects what the fleet's description includes.
 #[derive(Deserialize, IntoParams)]
@@ -125,8 +126,19 @@ pub(super) async fn may_stop(
     _reader: Reader,
     Plane(control): Plane,
     Path(node): Path<String>,
-) -> Result<Json<StopCheck>, ApiError> {
-    control.may_stop(&node).await.map_err(ApiError::unavailable)?.map(Json).ok_or_else(no_such_node)
+) -> Result<(Warnings, Json<StopCheck>), ApiError> {
+    let mut warnings = Warnings::default();
+    let check = check_stop(&control, &node, &mut warnings).await?;
+    Ok((warnings, Json(check)))
+}
+
+async fn check_stop(control: &Control, node: &str, warnings: &mut Warnings) -> Result<StopCheck, ApiError> {
+    let checked = control::check_stop(control, node).await.map_err(ApiError::unavailable)?;
+    let (check, warning) = checked.ok_or_else(no_such_node)?;
+    if let Some(warning) = warning.filter(|_| check.may_stop == MayStop::Yes) {
+        warnings.add(warning);
+    }
+    Ok(check)
 }
 
 /// Options for the stop of a node.
@@ -151,18 +163,19 @@ pub(super) async fn drain(
     Plane(control): Plane,
     Path(node): Path<String>,
     Query(DrainOptions { force }): Query<DrainOptions>,
-) -> Result<StatusCode, ApiError> {
+) -> Result<(StatusCode, Warnings, ()), ApiError> {
     if api.is_draining() {
         return Err(draining());
     }
     let alone = if force { None } else { control.stop_alone().await.map_err(ApiError::unavailable)? };
+    let mut warnings = Warnings::default();
     if !force {
         if alone.is_none() {
             let error =
                 ApiError::new(StatusCode::CONFLICT, "another_node_stops").detail("another node is being stopped");
             return Err(error.hint("try again when it has given up its seats"));
         }
-        let check = control.may_stop(&node).await.map_err(ApiError::unavailable)?.ok_or_else(no_such_node)?;
+        let check = check_stop(&control, &node, &mut warnings).await?;
         let error = match check.may_stop {
             MayStop::Yes => None,
             MayStop::No => Some(ApiError::new(StatusCode::CONFLICT, "must_not_stop")),
@@ -175,7 +188,7 @@ pub(super) async fn drain(
         }
     }
     if control.drain(&node, &by).await.map_err(ApiError::unavailable)? {
-        return Ok(StatusCode::ACCEPTED);
+        return Ok((StatusCode::ACCEPTED, warnings, ()));
     }
     let live = control.deps().plane.live_nodes().await.map_err(ApiError::unavailable)?;
     Err(match live.contains(&node) {

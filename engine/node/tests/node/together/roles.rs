@@ -122,3 +122,16 @@ async fn node_that_gains_the_role_ends_the_fault_and_its_runs_are_listed() {
     let path = format!("/seats/ada/messages/{}", run["delivery"].as_str().unwrap());
     assert_eq!(reply(&nodes[1], &path, |_| true).await["id"], run["delivery"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_node_with_data_may_stop_and_drains_with_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(dir.path(), 3);
+    fleet.files[1..].iter_mut().for_each(|file| file["node"]["roles"] = json!(["seats", "ingress", "workers"]));
+    let mut nodes = fleet.start_all().await;
+    for (args, warns) in [(["ok-to-stop", "n2"], false), (["ok-to-stop", "n1"], true), (["drain", "n1"], true)] {
+        let told = crate::faults::means::until_told(&nodes[1], &args, "", |exit, _| exit == 0).await;
+        assert_eq!(told.contains("warning: no other live node reports the role data"), warns, "{args:?}: {told}");
+    }
+    assert_eq!(nodes[0].ended().await, Some(0));
+}

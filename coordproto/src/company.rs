@@ -43,7 +43,7 @@ use problem::At;
 use shape::{Shape, Unknown};
 
 /// The newest version of the document that this build knows. A new field raises it.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// Reads a schedule's pattern as [`Company::read`] does. `None` for a pattern that it refuses.
 pub fn cron(pattern: &str) -> Option<croner::Cron> {

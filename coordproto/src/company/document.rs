@@ -55,6 +55,9 @@ pub struct Company {
     /// Each `events`, by integration.
     #[serde(skip)]
     events: BTreeMap<String, Vec<String>>,
+    /// The integrations with `own_posts`.
+    #[serde(skip)]
+    own_posts: BTreeSet<String>,
     /// Each `conversation`, by integration.
     #[serde(skip)]
     key_sources: BTreeMap<String, KeySource>,
@@ -307,6 +310,9 @@ impl Company {
             if integration["events"].is_array() {
                 company.events.insert(name.clone(), Vec::deserialize(&integration["events"])?);
             }
+            if integration["own_posts"] == true {
+                company.own_posts.insert(name.clone());
+            }
             if let Some(source) = integration["conversation"].as_str().and_then(KeySource::read) {
                 company.key_sources.insert(name.clone(), source);
             }
@@ -343,6 +349,11 @@ impl Company {
     /// The events that an integration takes. `None` if it names none, and takes all.
     pub fn events(&self, integration: &str) -> Option<&[String]> {
         self.events.get(integration).map(Vec::as_slice)
+    }
+
+    /// Whether a message of an integration's own Slack app starts a turn.
+    pub fn takes_own_posts(&self, integration: &str) -> bool {
+        self.own_posts.contains(integration)
     }
 
     /// The `conversation` of an integration.

@@ -126,6 +126,8 @@ const INTEGRATION: Shape = Shape::Fields(&[
         .most(ITEMS_MAX)
         .each(LINE_CHARS_MAX)
         .since(3),
+    field("own_posts", Shape::Flag, "Whether a message of the Slack app itself starts a turn. false by default.")
+        .since(4),
     field(
         "conversation",
         Shape::Text(Format::Conversation),

@@ -24,7 +24,7 @@ One document describes a company to every node: its seats, providers, MCP server
 - Seats share long instructions through [`templates`](../operating/large-fleets.md#share-instructions-through-a-template).
 - The limits in the tables hold for a new document. A stored revision stays valid. [Limits](limits.md) has the others.
 - The API masks secrets in its replies. If a new document contains the mask, the secret stays unchanged.
-- A field of version 2 needs nodes newer than release 0.1.0, and one of version 3 newer than 0.2.0. A fleet with an older node
+- A field of version 2 needs nodes newer than release 0.1.0, version 3 newer than 0.2.0, and version 4 newer than 0.3.0. A fleet with an older node
   refuses the document, and names the node.
 
 ## Example

@@ -20,7 +20,7 @@ fn seat_gets_the_fields_that_it_lacks_and_shares_one_text() {
     let [ada, bob] = ["ada", "bob"].map(|seat| Vec::from_iter(company.instructions(seat)));
     assert_eq!((&ada[..], &bob[..]), (&["Be kind."][..], &["Be kind.", "Speak French."][..]));
     assert!(std::ptr::eq(ada[0], bob[0]));
-    assert_eq!(version(&document), VERSION);
+    assert_eq!(version(&document), 3);
 }
 
 #[test]

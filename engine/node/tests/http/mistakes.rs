@@ -9,15 +9,16 @@ use super::*;
 async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
     let node = configured().await;
     let (description, mut checked) = (node.get("/openapi.json").await.1, Vec::new());
-    // The body of these routes is a whole document.
-    for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|it| !it.0.starts_with("/config")) {
+    // The body of these routes is a whole document, or may be a plain text.
+    let has_fields = |path: &str| !path.starts_with("/config") && !path.ends_with("/messages");
+    for (path, methods) in description["paths"].as_object().unwrap().iter().filter(|it| has_fields(it.0)) {
         let path = path.replace("{run}", "1");
         let parts: Vec<_> = path.split('/').map(|part| if part.starts_with('{') { "ada" } else { part }).collect();
         for (method, operation) in methods.as_object().unwrap() {
             let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
             let schema = schema["$ref"].as_str().map_or(schema, |name| description.pointer(&name[1..]).unwrap());
             let fields = schema["properties"].as_object().into_iter().flat_map(|fields| fields.keys());
-            for field in fields.filter(|field| *field != "conversation") {
+            for field in fields {
                 let target = format!("{}?{field}=1", parts.join("/"));
                 let request = node.request(method.to_uppercase().parse().unwrap(), &target);
                 let (status, detail, _) = told(request.json(&json!({"text": "hi"}))).await;
@@ -26,8 +27,21 @@ async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
             }
         }
     }
-    for target in ["/budgets/charge?seat=1", "/leases/ada/acquire?ttl_ms=1", "/seats/ada/messages?id=1"] {
+    for target in ["/budgets/charge?seat=1", "/leases/ada/acquire?ttl_ms=1"] {
         assert!(checked.iter().any(|it| it == target), "{checked:?}");
+    }
+}
+
+/// A sender's own `?id=` may be the same in every request, so it must not make a message a repeat.
+#[tokio::test]
+async fn message_with_id_or_text_in_the_query_is_accepted_with_a_warning() {
+    let node = configured().await;
+    for field in ["id", "text"] {
+        let request = node.request(Method::POST, &format!("/seats/ada/messages?{field}=7"));
+        let reply = request.body("hello").send().await.unwrap();
+        assert_eq!(reply.status(), 202);
+        assert!(reply.headers()["warning"].to_str().unwrap().contains(&format!("`{field}` has no effect")));
+        assert!(reply.json::<Value>().await.unwrap()["id"].as_str().unwrap().starts_with("msg-"));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Decides whether a verified webhook is worth a turn.
 //!
-//! Uses the integration's `events`. Tests: `inbox/tests/senders.rs`.
+//! Uses the integration's `events` and `own_posts`. Tests: `inbox/tests/senders.rs`.
 
 use coordproto::company::{Company, Scheme};
 use coordproto::record::delivery::Posted;
@@ -11,7 +11,7 @@ use super::senders::Members;
 pub(crate) fn is_wanted(company: &Company, posted: &Posted, text: &str) -> bool {
     let (name, event) = (&posted.hook.integration, posted.event.as_deref());
     let scheme = company.integrations.get(name).map(|integration| integration.scheme);
-    if scheme == Some(Scheme::Slack) && is_own_post(&Members::of(text)) {
+    if scheme == Some(Scheme::Slack) && !company.takes_own_posts(name) && is_own_post(&Members::of(text)) {
         return false;
     }
     let Some(events) = company.events(name) else { return (scheme, event) != (Some(Scheme::Github), Some("ping")) };

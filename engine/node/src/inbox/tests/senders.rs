@@ -13,6 +13,14 @@ async fn form_is_verified_as_sent_and_decoded_and_another_body_stays() {
         ("command=%2Fask&text=how+many", Some("command=/ask\ntext=how many")),
         (r#"{"sum":"1+1=2"}"#, None),
         ("1+1", None),
+        ("phone=+1555", None),
+        ("mail=ada+shop@example.com", None),
+        ("at=2026-01-01T10:00+01:00", None),
+        ("language=C++", None),
+        ("sum=1+1", None),
+        ("phone=+1555&name=M%C3%BCller+Ltd", Some("phone=+1555\nname=Müller Ltd")),
+        ("phone=%2B1+555&text=rooms+1+2", Some("phone=+1 555\ntext=rooms 1 2")),
+        ("text=order+42", Some("text=order 42")),
         ("ab+cdw==", None),
         ("name=M%FCller", None),
     ];
@@ -20,8 +28,8 @@ async fn form_is_verified_as_sent_and_decoded_and_another_body_stays() {
         door.signed("a", &[FORM], sent.as_bytes()).await;
     }
     assert_eq!(door.handled().await, cases.map(|(sent, read)| read.unwrap_or(sent)));
-    door.signed("a", &[("content-type", "text/plain")], b"sum=1+1").await;
-    assert_eq!(door.handled().await, ["sum=1+1"]);
+    door.signed("a", &[("content-type", "text/plain")], b"sum=a+b").await;
+    assert_eq!(door.handled().await, ["sum=a+b"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -40,7 +48,7 @@ async fn integration_takes_the_events_that_it_names_and_otherwise_all_but_ping()
 }
 
 #[tokio::test(start_paused = true)]
-async fn post_of_the_slack_app_itself_starts_no_turn() {
+async fn post_of_the_slack_app_itself_starts_a_turn_only_with_own_posts() {
     let door = Door::new().await;
     let time = door.fleet.env.wall().as_second().to_string();
     for (event, turns) in [
@@ -56,5 +64,7 @@ async fn post_of_the_slack_app_itself_starts_no_turn() {
         let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
         door.post("chat", &headers, body.as_bytes()).await.unwrap();
         assert_eq!(door.handled().await.len(), turns, "{event}");
+        door.post("alerts", &headers, body.as_bytes()).await.unwrap();
+        assert_eq!(door.handled().await.len(), 1, "{event}");
     }
 }

@@ -22,6 +22,7 @@ impl Door {
         let mut integrations =
             json!({"a": with("github"), "b": with("github"), "chat": with("slack"), "few": with("github")});
         integrations["code"] = json!({"seat": "ada", "signing_secret": "s", "conversation": "github_issue"});
+        integrations["alerts"] = json!({"seat": "ada", "signing_secret": "s", "scheme": "slack", "own_posts": true});
         integrations["few"]["events"] = json!(["ping", "push", "issues.opened"]);
         apply(&control, &json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await;
         Door { fleet, control, _dir: dir }

@@ -13,15 +13,28 @@
 //! | [`turn`] | one run of an agent |
 //! | [`mcp`] | the MCP servers that the seats of a node share |
 //! | [`control`] | follows the fleet's activation pointer, and applies what it names |
+//! | `status` | reads the fleet, its failure tolerance, placements and budgets |
 //! | `cluster` | the brokers' faults, the members, backups, and the custody of events |
 //! | [`seats`], [`seal`] | the seats that this node holds; the keys that seal documents and secrets |
 //! | `observe`, `mail` | faults, metrics and the log; deliveries and asks on their way into an inbox |
 //! | [`plane`], [`runtime`], [`local`] | the fleet's store, with the duty loop and questions between nodes; the applied company; the node's own database |
-//! | `support` | helpers that know nothing of a node |
+//! | `client` | typed calls of a node's API |
+//! | `api`, `support` | the API's requests and replies; helpers that know nothing of a node |
 //!
 //! A new part takes what it needs as arguments. It adds no method to [`control::Control`], and does not reach through it.
 
+// `api` and `client` serve this repository, and are no part of the documented and promised API.
+#[cfg(doc)]
+mod api;
+#[cfg(not(doc))]
+#[doc(hidden)]
+pub mod api;
 pub mod cli;
+#[cfg(doc)]
+mod client;
+#[cfg(not(doc))]
+#[doc(hidden)]
+pub mod client;
 mod cluster;
 pub mod config;
 pub mod control;
@@ -42,6 +55,7 @@ pub mod seal;
 pub mod seats;
 #[cfg(all(test, target_os = "linux"))]
 mod sim;
+mod status;
 mod support;
 #[cfg(test)]
 mod testing;

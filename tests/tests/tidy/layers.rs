@@ -16,12 +16,14 @@ const ENGINE: [&[&str]; 7] = [
 ];
 
 /// The same for the node, as its `lib.rs` shows them.
-const NODE: [&[&str]; 14] = [
-    &["support"],
+const NODE: [&[&str]; 16] = [
+    &["api", "support"],
+    &["client"],
     &["local", "plane", "runtime"],
     &["mail", "observe"],
     &["seal", "seats"],
     &["cluster"],
+    &["status"],
     &["control"],
     &["mcp"],
     &["turn"],

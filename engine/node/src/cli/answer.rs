@@ -11,8 +11,8 @@ use super::client::{Client, CommandResult, SeatArg, segment};
 use super::exit::Exit;
 use super::output::{Answer, Output, print_text, tell};
 use super::values::duration;
+use crate::api::messages::{MessageState, OutcomeView};
 use crate::http::messages::why::RUNNING;
-use crate::http::messages::{MessageState, OutcomeView};
 
 /// How long the first request waits, and each later one. The reason of a wait is printed between two requests.
 const ASK_FOR: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(10));

@@ -5,7 +5,7 @@
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{cell, or_dash, print, table, time};
-use crate::control::BudgetView;
+use crate::api::budgets::BudgetView;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

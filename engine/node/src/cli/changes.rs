@@ -11,7 +11,7 @@ use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{print, table, tell, time};
 use super::values::duration;
-use crate::http::fleet::Changes;
+use crate::api::fleet::Changes;
 
 /// How far the journals go back at most.
 const RECORDED_FOR: Duration = Duration::from_secs(7 * 86_400);

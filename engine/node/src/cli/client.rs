@@ -1,9 +1,7 @@
 //! The command line's connection to a running node.
 //!
-//! Uses the node's HTTP API. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/node/access.rs`.
+//! Uses [`crate::client`]. Tests: `engine/node/tests/http/cli.rs`, `engine/node/tests/node/access.rs`.
 
-use std::error::Error;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,9 +15,11 @@ use serde_json::Value;
 
 use super::exit::Exit;
 use super::output::{Answer, Output, cell, tell, tell_lines};
+use crate::api::config::Verdict;
+use crate::api::error::ApiError;
+pub(crate) use crate::client::segment;
+use crate::client::{self, RawReply, is_not_listening, root_cause, why_unreachable};
 use crate::config;
-use crate::control::Verdict;
-use crate::http::ApiError;
 use crate::http::extract::Warnings;
 
 /// How long a node may take to answer.
@@ -87,10 +87,9 @@ impl SeatArg {
     }
 }
 
-/// A node, and the operator's token.
+/// A node whose warnings and refusals are printed for the operator.
 pub(crate) struct Client {
-    http: reqwest::Client,
-    api: String,
+    pub(crate) node: client::Client,
     is_local: bool,
 }
 
@@ -113,13 +112,6 @@ impl Request<'_> {
     }
 }
 
-/// A request without an answer.
-pub(crate) struct Unanswered {
-    pub(crate) why: String,
-    /// Whether the node may have received it.
-    pub(crate) was_sent: bool,
-}
-
 impl Client {
     pub(crate) fn new(connection: &Connection) -> CommandResult<Client> {
         let api = connection.api.trim().trim_end_matches('/').to_owned();
@@ -134,14 +126,12 @@ impl Client {
             Some(host) => host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback()),
             None => false,
         };
-        let mut headers = HeaderMap::new();
-        if let Some(token) = token(is_local)? {
-            let value = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
-            let mut value = value.map_err(|_| usage("CREWLET_API_TOKEN has characters that no token has"))?;
-            value.set_sensitive(true);
-            headers.insert(reqwest::header::AUTHORIZATION, value);
+        let token = token(is_local)?;
+        let token = token.as_deref().map(str::trim);
+        if token.is_some_and(|token| HeaderValue::from_str(token).is_err()) {
+            return Err(usage("CREWLET_API_TOKEN has characters that no token has"));
         }
-        let mut http = crate::support::outbound::client().default_headers(headers).timeout(ANSWER_WITHIN);
+        let mut http = crate::support::outbound::client().timeout(ANSWER_WITHIN);
         if let Some((name, listener)) = url.domain().zip(connection.listener) {
             http = http.no_proxy().resolve(name, listener);
         }
@@ -152,34 +142,18 @@ impl Client {
             http = http.tls_certs_only(authorities(file)?);
         }
         let http = http.build().map_err(|error| usage(&root_cause(&error).to_string()))?;
-        Ok(Client { http, api, is_local })
+        Ok(Client { node: client::Client::new(&http, &api, token), is_local })
     }
 
     /// Whether the address is one of this machine, and no process listens there.
     pub(crate) async fn is_stopped_here(&self) -> bool {
-        let asked = self.http.get(format!("{}/health", self.api)).send();
+        let asked = self.node.request(Method::GET, "/health").send();
         self.is_local && asked.await.is_err_and(|error| is_not_listening(&error))
     }
 
     /// The node's address, for a message.
     pub(crate) fn address(&self) -> &str {
-        &self.api
-    }
-
-    /// Posts JSON, and prints nothing.
-    pub(crate) async fn post_silently(
-        &self,
-        path: &str,
-        body: &(impl serde::Serialize + Sync),
-    ) -> Result<(StatusCode, String), Unanswered> {
-        let answered = async {
-            let response = self.http.post(format!("{}{path}", self.api)).json(body).send().await?;
-            Ok((response.status(), response.text().await?))
-        };
-        answered.await.map_err(|error: reqwest::Error| {
-            let (why, hint) = Client::why_unreachable(&error);
-            Unanswered { why: format!("{why}. {}", hint.trim_end_matches('.')), was_sent: !error.is_connect() }
-        })
+        self.node.url()
     }
 
     /// Reads something from the node.
@@ -203,7 +177,7 @@ impl Client {
         path: &str,
         request: Request<'_>,
     ) -> CommandResult<Answer<T>> {
-        self.decode(path, &self.ask_text(method, path, request).await?)
+        self.ask_explained(method, path, request, |_| None).await
     }
 
     /// As [`ask`](Client::ask). `explain` may print a refusal in its own way.
@@ -211,16 +185,15 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        Request { query, headers, body }: Request<'_>,
+        request: Request<'_>,
         explain: impl FnOnce(&ApiError) -> Option<Exit>,
     ) -> CommandResult<Answer<T>> {
-        let answered = self.exchange(method, self.url(path, query)?, headers, body).await;
-        let (status, text) = answered.map_err(|error| self.unreachable(&error))?;
-        if status.is_success() {
-            return self.decode(path, &text);
+        let reply = self.exchange(method, path, &request).await.map_err(|error| self.unreachable(&error))?;
+        if reply.status.is_success() {
+            return self.decode(path, &reply);
         }
-        let explained = serde_json::from_str(&text).ok().and_then(|error| explain(&error));
-        Err(explained.unwrap_or_else(|| refused(status, &text)))
+        let explained = reply.json().ok().and_then(|error| explain(&error));
+        Err(explained.unwrap_or_else(|| refused(reply.status, &reply.text())))
     }
 
     /// As [`get`](Client::get), but `None` without a message where a later attempt may work.
@@ -229,10 +202,10 @@ impl Client {
         path: &str,
         query: &[(&str, String)],
     ) -> CommandResult<Option<Answer<T>>> {
-        match self.exchange(Method::GET, self.url(path, query)?, HeaderMap::new(), Vec::new()).await {
-            Ok((status, text)) if status.is_success() => self.decode(path, &text).map(Some),
-            Ok((status, text)) if !status.is_server_error() && status != StatusCode::REQUEST_TIMEOUT => {
-                Err(refused(status, &text))
+        match self.exchange(Method::GET, path, &Request { query, ..Request::default() }).await {
+            Ok(reply) if reply.status.is_success() => self.decode(path, &reply).map(Some),
+            Ok(reply) if !reply.status.is_server_error() && reply.status != StatusCode::REQUEST_TIMEOUT => {
+                Err(refused(reply.status, &reply.text()))
             }
             Ok(_) | Err(_) => Ok(None),
         }
@@ -243,15 +216,10 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        Request { query, headers, body }: &Request<'_>,
+        request: &Request<'_>,
         may_wait: bool,
     ) -> CommandResult<Option<bytes::Bytes>> {
-        let request = self.http.request(method, self.url(path, query)?).headers(headers.clone()).body(body.clone());
-        let answered = async {
-            let response = request.send().await?;
-            Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
-        };
-        match answered.await {
+        match self.exchange(method, path, request).await.map(|reply| (reply.status, reply.body)) {
             Ok((status, answer)) if status.is_success() => Ok(Some(answer)),
             Ok((StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT, _)) | Err(_) if may_wait => Ok(None),
             Ok((StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT, _)) if may_wait => Ok(None),
@@ -266,7 +234,8 @@ impl Client {
         Request { query, headers, .. }: Request<'_>,
         may_wait: bool,
     ) -> CommandResult<Option<reqwest::Response>> {
-        let request = self.http.get(self.url("/events/stream", query)?).headers(headers).timeout(Duration::MAX);
+        let request =
+            self.node.request(Method::GET, "/events/stream").query(query).headers(headers).timeout(Duration::MAX);
         let response = match request.send().await {
             Ok(response) => response,
             Err(_) if may_wait => return Ok(None),
@@ -282,94 +251,43 @@ impl Client {
         let text = response.text().await.unwrap_or_default();
         // Release 0.1.0 takes `stream` for the id of an event.
         if serde_json::from_str(&text).is_ok_and(|answer: ApiError| answer.error == "no_such_event") {
-            tell!("crewlet: {} runs an older version of crewlet, which has no stream of events", self.api);
+            tell!("crewlet: {} runs an older version of crewlet, which has no stream of events", self.address());
             tell!("  Upgrade the node, or list its events without --follow.");
             return Err(Exit::Failed);
         }
         Err(refused(status, &text))
     }
 
-    fn decode<T: DeserializeOwned>(&self, path: &str, text: &str) -> CommandResult<Answer<T>> {
-        let written: Value = serde_json::from_str(if text.is_empty() { "null" } else { text }).map_err(|_| {
-            tell!("crewlet: {}{path} answers, but is not a crewlet node", self.api);
+    fn decode<T: DeserializeOwned>(&self, path: &str, reply: &RawReply) -> CommandResult<Answer<T>> {
+        let written: Value = reply.json().map_err(|_| {
+            tell!("crewlet: {}{path} answers, but is not a crewlet node", self.address());
             Exit::Failed
         })?;
         let read = T::deserialize(&written).map_err(|_| {
-            tell!("crewlet: {}{path} answers, but runs another version of crewlet", self.api);
+            tell!("crewlet: {}{path} answers, but runs another version of crewlet", self.address());
             Exit::Failed
         })?;
         Ok(Answer { written, read })
     }
 
     pub(crate) async fn ask_text(&self, method: Method, path: &str, request: Request<'_>) -> CommandResult<String> {
-        let Request { query, headers, body } = request;
-        let answered = self.exchange(method, self.url(path, query)?, headers, body).await;
-        let (status, text) = answered.map_err(|error| self.unreachable(&error))?;
-        if status.is_success() { Ok(text) } else { Err(refused(status, &text)) }
+        let reply = self.exchange(method, path, &request).await.map_err(|error| self.unreachable(&error))?;
+        if reply.status.is_success() { Ok(reply.text()) } else { Err(refused(reply.status, &reply.text())) }
     }
 
-    fn url(&self, path: &str, query: &[(&str, String)]) -> CommandResult<Url> {
-        let mut url = Url::parse(&format!("{}{path}", self.api)).map_err(|error| usage(&format!("--api: {error}")))?;
-        if !query.is_empty() {
-            url.query_pairs_mut().extend_pairs(query);
-        }
-        Ok(url)
-    }
-
-    async fn exchange(
-        &self,
-        method: Method,
-        url: Url,
-        headers: HeaderMap,
-        body: Vec<u8>,
-    ) -> reqwest::Result<(StatusCode, String)> {
-        let response = self.http.request(method, url).headers(headers).body(body).send().await?;
-        Warnings::of(response.headers()).for_each(|warning| tell!("crewlet: warning: {warning}"));
-        Ok((response.status(), response.text().await?))
+    async fn exchange(&self, method: Method, path: &str, request: &Request<'_>) -> reqwest::Result<RawReply> {
+        let head = self.node.request(method, path).query(request.query).headers(request.headers.clone());
+        let reply = RawReply::to(head.body(request.body.clone())).await?;
+        Warnings::of(&reply.headers).for_each(|warning| tell!("crewlet: warning: {warning}"));
+        Ok(reply)
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> Exit {
-        let (why, hint) = Client::why_unreachable(error);
-        tell!("crewlet: {}: {why}", self.api);
+        let (why, hint) = why_unreachable(error);
+        tell!("crewlet: {}: {why}", self.address());
         tell!("  {hint}");
         Exit::Unknown
     }
-
-    /// Why a request got no answer, and what to do.
-    fn why_unreachable(error: &reqwest::Error) -> (String, &'static str) {
-        let cause = root_cause(error);
-        let start = "Start a node with `crewlet run`, or name one with --api or CREWLET_API.";
-        match cause.downcast_ref() {
-            Some(rustls::Error::InvalidCertificate(why)) => (
-                format!("its certificate is not accepted: {why}"),
-                "Name its authority with --api-ca or CREWLET_API_CA, and use a host that the certificate names.",
-            ),
-            Some(_) => (format!("the TLS handshake failed: {cause}"), "A node without `api.tls` needs http://."),
-            None if error.is_timeout() => ("no answer in time".to_owned(), start),
-            None if is_not_listening(error) => ("no node answers".to_owned(), start),
-            None if cause.downcast_ref().is_some_and(hyper::Error::is_parse) => {
-                ("its answer is not HTTP".to_owned(), "A node with `api.tls` needs https://.")
-            }
-            None => (format!("no node answers: {cause}"), start),
-        }
-    }
-}
-
-/// The innermost cause of an error.
-fn root_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    loop {
-        // The `source` of an I/O error skips the error that it wraps.
-        error = match (error.downcast_ref().and_then(io::Error::get_ref), error.source()) {
-            (Some(wrapped), _) => wrapped,
-            (None, Some(source)) => source,
-            (None, None) => return error,
-        };
-    }
-}
-
-/// Whether no process listens at the address. A failed TLS handshake is a connect error too, but a node runs there.
-fn is_not_listening(error: &reqwest::Error) -> bool {
-    root_cause(error).downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 fn authorities(file: &Path) -> CommandResult<Vec<Certificate>> {
@@ -443,11 +361,6 @@ fn refused(status: StatusCode, text: &str) -> Exit {
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT => Exit::Unknown,
         _ => Exit::Failed,
     }
-}
-
-/// Makes a name safe as one segment of a path.
-pub(crate) fn segment(name: &str) -> String {
-    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
 /// What a node said in a rehearsal.

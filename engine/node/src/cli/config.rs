@@ -19,9 +19,8 @@ use super::exit::{EXIT_CODES, Exit};
 use super::offline::{Found, Stopped, UNCHANGED};
 use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
+use crate::api::config::{Active, Confirmed, Progress, Revision, Rollout, Rows};
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::control::{Progress, Rollout};
-use crate::http::config::{Active, Confirmed, Revision, Rows};
 
 /// How often `--wait` asks for the progress.
 const PROGRESS_EVERY: Duration = Duration::from_millis(300);

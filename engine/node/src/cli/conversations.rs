@@ -10,7 +10,7 @@ use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment};
 use super::exit::Exit;
 use super::output::{Answer, print, print_text, table, tell, time};
 use super::seat_log::exchanges;
-use crate::http::messages::conversations::{ConversationLog, Conversations, Erased};
+use crate::api::messages::{ConversationLog, Conversations, Erased};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {

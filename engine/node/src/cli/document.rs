@@ -16,9 +16,9 @@ use serde_json::Value;
 use super::client::{Client, CommandResult, Request, usage};
 use super::exit::Exit;
 use super::output::{Answer, tell};
+use crate::api::error::ApiError;
 use crate::cli::checks;
 use crate::control::document::{Finding, Parsed, TEXT_BYTES_MAX};
-use crate::http::ApiError;
 
 /// The most problems that a refusal prints. `crewlet check` prints all.
 const SHOWN_MAX: usize = 100;

@@ -8,7 +8,7 @@ use super::client::{Client, CommandResult, Connection, segment};
 use super::exit::Exit;
 use super::output::{Answer, cell, print, print_data, table, time};
 use super::values::count;
-use crate::http::events::{Event, Rows};
+use crate::api::events::{Event, Rows};
 use crate::local::EventQuery;
 
 #[derive(clap::Args)]

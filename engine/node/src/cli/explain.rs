@@ -5,8 +5,8 @@
 use super::client::{Client, CommandResult, Connection, segment, usage};
 use super::exit::Exit;
 use super::output::{print, table, time};
-use crate::control::Explained;
-use crate::http::messages::why::SeatState;
+use crate::api::node::Explained;
+use crate::api::seats::SeatState;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -10,7 +10,8 @@ use coordproto::wait::Group;
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{or_dash, print, table, time};
-use crate::control::{FleetReport, Margin, NodeView, ServerState, UnplaceableView};
+use crate::api::fleet::{FleetReport, Margin, NodeView, ServerState};
+use crate::api::seats::UnplaceableView;
 
 /// How many free seats are named, and how many that no node may hold for one reason.
 const NAMED_MAX: usize = 20;

@@ -11,8 +11,7 @@ use serde_json::json;
 use super::client::{Client, CommandResult, Connection, segment};
 use super::exit::Exit;
 use super::output::{or_dash, print, table, time};
-use crate::duties::integrations::operate::IntegrationView;
-use crate::http::integrations::IntegrationList;
+use crate::api::integrations::{IntegrationList, IntegrationView};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

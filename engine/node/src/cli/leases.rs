@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 use super::client::{Client, CommandResult, Connection, Request, segment, usage};
 use super::exit::Exit;
 use super::output::{Answer, or_dash, print, table, tell, time};
-use crate::http::ApiError;
-use crate::http::lease_bars::{BarLease, BarredLease, EndLease, ONLY_FENCING};
-use crate::http::leases::{LeaseList, ReleasedLease};
+use crate::api::error::ApiError;
+use crate::api::leases::{BarLease, BarredLease, EndLease, LeaseList, ReleasedLease};
+use crate::http::lease_bars::ONLY_FENCING;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

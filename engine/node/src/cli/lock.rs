@@ -5,7 +5,6 @@
 pub(super) mod guard;
 mod job;
 mod link;
-mod nodes;
 mod remote;
 mod signals;
 mod tenure;
@@ -22,7 +21,6 @@ use engine::env::Env;
 use engine::{Acquire, Error};
 use rustix::process::Signal;
 
-use self::nodes::Nodes;
 use self::remote::Claim;
 use self::signals::Signals;
 use self::tenure::Tenure;
@@ -32,6 +30,7 @@ use super::client::Client;
 use super::exit::{self, Exit, OF_LOCK};
 use super::output::cell;
 use super::values::duration;
+use crate::client::leases::Nodes;
 use crate::observe::log;
 
 /// The nodes or the brokers gave no trustworthy answer.
@@ -136,7 +135,8 @@ async fn locked(args: Args, in_terminal: bool) -> Result<ExitStatus, Failed> {
             }
             Way::Nodes(connections) => {
                 // The client has printed its error.
-                let clients = connections.iter().map(Client::new).collect::<Result<_, _>>();
+                let clients =
+                    connections.iter().map(|to| Client::new(to).map(|client| client.node)).collect::<Result<_, _>>();
                 let clients = clients.map_err(|_| Failed { status: USAGE, why: String::new() })?;
                 let claim = claim.insert(Claim::new(Nodes::new(&env, clients, &name), ttl)?);
                 claim.acquire(&name, wait).await.map(Tenure::Remote)

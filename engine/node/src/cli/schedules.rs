@@ -8,7 +8,7 @@ use super::client::{Asks, Client, CommandResult};
 use super::exit::Exit;
 use super::output::{cell, print, table, time};
 use super::values::count;
-use crate::http::runs::ScheduledRuns;
+use crate::api::seats::ScheduledRuns;
 use crate::local::EventQuery;
 
 #[derive(Subcommand)]

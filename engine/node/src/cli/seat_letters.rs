@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::client::{Client, CommandResult};
 use super::output::{Answer, Output, print, table, tell, time};
-use crate::http::dead_letters::{DeadLetters, PAGE_MAX};
+use crate::api::messages::DeadLetters;
+use crate::http::dead_letters::PAGE_MAX;
 
 #[derive(clap::Args)]
 pub(crate) struct LetterArgs {

@@ -9,7 +9,7 @@ use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
 use super::output::{Output, cell, or_dash, print_text, table, tell, time};
 use super::values::count;
-use crate::http::messages::log::SeatLog;
+use crate::api::seats::SeatLog;
 
 /// How many characters of a waiting text the table shows.
 const TEXT_MAX: usize = 40;

@@ -9,8 +9,7 @@ use serde_json::json;
 use super::client::{Client, CommandResult, Request, SeatArg};
 use super::exit::Exit;
 use super::output::{Output, print};
-use crate::http::pauses::Pause;
-use crate::seats::Paused;
+use crate::api::seats::{Pause, Paused};
 
 #[derive(clap::Args)]
 pub(crate) struct PauseArgs {

@@ -14,8 +14,8 @@ use super::seat_drop::{self, DropArgs};
 use super::seat_letters::{self, LetterArgs};
 use super::seat_log::{self, LogArgs};
 use super::seat_pauses::{self, PauseArgs};
+use crate::api::messages::{Accepted, Message};
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::http::deliveries::{Accepted, Message};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {

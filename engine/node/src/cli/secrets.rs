@@ -15,9 +15,7 @@ use super::client::{Asks, Client, CommandResult, Request, segment, usage};
 use super::exit::Exit;
 use super::offline::Stopped;
 use super::output::{Output, cell, or_dash, print, table, tell, time};
-use crate::control::Rekeyed;
-use crate::control::lost_key::Forgotten;
-use crate::http::secrets::Rows;
+use crate::api::secrets::{Forgotten, Rekeyed, Rows};
 use crate::runtime::values::entered;
 
 #[derive(Subcommand)]

@@ -7,7 +7,7 @@ use reqwest::Method;
 use super::client::{Client, CommandResult, Connection, Request, segment};
 use super::exit::Exit;
 use super::output::{print, tell};
-use crate::control::{MayStop, StopCheck};
+use crate::api::node::{MayStop, StopCheck};
 
 #[derive(clap::Args)]
 pub(crate) struct CheckArgs {

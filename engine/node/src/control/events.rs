@@ -11,8 +11,8 @@ use jiff::SignedDuration;
 
 use super::stage::Stage;
 use super::{Dependencies, Shared, reload, secrets, trial};
+use crate::api::payload::{Payload, RevisionApplied};
 use crate::cluster::custody::{CatchUp, EVENTS, Events};
-use crate::local::payload::{Payload, RevisionApplied};
 use crate::local::{OPERATOR_ACTION, TRIGGER_SKIPPED, TURN_ENDED};
 
 /// The event after each apply.

@@ -5,11 +5,10 @@
 
 use std::time::Duration;
 
-use coordproto::posture::Decision;
 use coordproto::record::status::ApplyStatus;
-use serde::{Deserialize, Serialize};
 
 use super::{ActivateError, Control, Shared};
+use crate::api::node::Explained;
 use crate::plane::ask::json;
 use crate::plane::on;
 
@@ -17,17 +16,6 @@ const EXPLAIN: &str = "config.explain";
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-
-/// What is known about a node's posture.
-#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Explained {
-    /// The node.
-    pub node: String,
-    /// The posture with its reason. `None` when the node did not answer.
-    pub decision: Option<Decision>,
-    /// The same in sentences.
-    pub text: String,
-}
 
 impl Control {
     /// Explains a node's posture. `None` when neither the node nor a report of it is there.

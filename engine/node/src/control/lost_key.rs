@@ -5,24 +5,14 @@
 use std::time::Duration;
 
 use engine::env::Env;
-use serde::{Deserialize, Serialize};
 
 use super::SecretError;
+use crate::api::secrets::Forgotten;
 use crate::plane::{Plane, on};
 use crate::seal::{Keyring, fleet, sealed_with};
 
 /// How long one call deletes records.
 const STEP: Duration = Duration::from_secs(5);
-
-/// What one call has deleted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub(crate) struct Forgotten {
-    pub(crate) key_id: String,
-    /// How many records this call deleted.
-    pub(crate) deleted: usize,
-    /// Whether another call has to go on.
-    pub(crate) more: bool,
-}
 
 /// Why a key is not given up.
 #[derive(Debug, thiserror::Error)]

@@ -17,6 +17,7 @@ use super::activate::{ActivateError, seal_document};
 use super::apply::{Candidate, Failed};
 use super::document::Content;
 use super::{Control, Shared, tools};
+use crate::api::config::Verdict;
 use crate::plane::ask::json;
 use crate::runtime::Applied;
 
@@ -33,18 +34,6 @@ const BYTES_PER_SECOND: usize = 256 << 10;
 
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
-
-/// What a node says about a revision that it built and dropped.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Verdict {
-    /// It can apply the revision.
-    Builds,
-    /// These faults are new on the node.
-    Faults(Vec<String>),
-    /// It did not answer, or could not tell.
-    Unknown(String),
-}
 
 impl Verdict {
     /// Whether the node can apply the revision.

@@ -16,7 +16,9 @@ use engine::slots::table::Change;
 use serde::{Deserialize, Serialize};
 
 use super::secrets::purpose;
-use super::{Control, SecretError, Shared, Verdict, document, trial};
+use super::{Control, SecretError, Shared, document, trial};
+use crate::api::config::Verdict;
+use crate::api::secrets::{NotResealed, Rekeyed};
 use crate::local::LocalError;
 use crate::plane::ask::json;
 use crate::plane::on;
@@ -34,28 +36,6 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// An envelope's key id ends within this many bytes.
 const HEAD_BYTES: u32 = 128;
-
-/// What one call has sealed, and what is left.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Rekeyed {
-    /// The key.
-    pub key_id: String,
-    /// How many records this call sealed.
-    pub sealed: usize,
-    /// Whether another call will seal more.
-    pub more: bool,
-    /// What cannot be sealed, or is unknown.
-    pub left: Vec<NotResealed>,
-}
-
-/// Something that may still need an older key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct NotResealed {
-    /// What it is.
-    pub what: String,
-    /// Why it is left.
-    pub why: String,
-}
 
 impl Rekeyed {
     fn left(&mut self, what: impl Into<String>, why: impl ToString) {

@@ -6,7 +6,7 @@ use engine::slots::config::Target;
 
 use super::activate::{ActivateError, Activated, Author};
 use super::{Control, Shared};
-use crate::local::payload::{Payload, RevisionKept};
+use crate::api::payload::{Payload, RevisionKept};
 
 /// The event after a reload.
 pub(super) const RELOADED: &str = "config_reloaded";

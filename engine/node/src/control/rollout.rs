@@ -6,65 +6,16 @@ use std::collections::BTreeMap;
 
 use coordproto::record::status::ApplyStatus;
 use engine::slots::config::Target;
-use jiff::{SignedDuration, Timestamp};
-use serde::{Deserialize, Serialize};
+use jiff::SignedDuration;
 
-use super::fleet::bare;
-use super::{ActivateError, Control, NodeView};
+use super::{ActivateError, Control};
+use crate::api::config::{ActiveRollout, NodeProgress, Progress, Rollout};
+use crate::api::fleet::NodeView;
 use crate::plane::on;
+use crate::status::fleet::bare;
 
 /// An undo moves the pointer, and marks what it undid within this time.
 const MARKED_WITHIN: SignedDuration = SignedDuration::from_secs(2);
-
-/// The state of an activation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Progress {
-    /// Some node has not finished yet.
-    Running,
-    /// Every live node applied it.
-    Converged,
-    /// Some nodes cannot apply it, and others did.
-    RefusedBySome,
-    /// No node can apply it.
-    RefusedByAll,
-    /// It was undone.
-    Undone,
-    /// Another revision was activated since.
-    Superseded,
-}
-
-/// One node's part in it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct NodeProgress {
-    /// The node.
-    pub node: String,
-    /// `None` while it works on it.
-    pub applied: Option<bool>,
-    /// Why it failed.
-    pub error: Option<String>,
-}
-
-/// An activation, and how far it has come.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Rollout {
-    /// Its state.
-    pub progress: Progress,
-    /// Every live node.
-    pub nodes: Vec<NodeProgress>,
-}
-
-/// The active revision, and how far its activation has come.
-#[derive(Serialize, utoipa::ToSchema)]
-pub(crate) struct ActiveRollout {
-    #[serde(flatten)]
-    rollout: Rollout,
-    revision: String,
-    epoch: u64,
-    activated_at: Timestamp,
-    /// The seconds until the fleet undoes the revision, unless an operator confirms it. Null without a trial.
-    confirm_seconds_left: Option<u64>,
-}
 
 /// The rollout of the active revision. `None` before the first activation.
 pub(crate) async fn active(control: &Control) -> Result<Option<ActiveRollout>, ActivateError> {

@@ -11,9 +11,10 @@ use coordproto::record::secret::{Sealed, Secret};
 use jiff::Timestamp;
 use zeroize::Zeroizing;
 
-use super::{Author, Control, Verdict};
+use super::{Author, Control};
+use crate::api::config::Verdict;
+use crate::api::payload::{Payload, SecretUsed};
 use crate::local::LocalError;
-use crate::local::payload::{Payload, SecretUsed};
 use crate::plane::on;
 use crate::seal::{Keyring, SealError, sealed_with};
 

@@ -16,10 +16,12 @@ use engine::Acquire;
 use engine::slots::config::Payload;
 use serde::{Deserialize, Serialize};
 
-use super::{Control, Dependencies, Shared, margin};
+use super::{Control, Dependencies, Shared};
+use crate::api::node::{MayStop, StopCheck, StopReason};
 use crate::plane::ask::json;
 use crate::plane::{Nodes, Plane, on};
 use crate::seal::sealed_with;
+use crate::status::margin;
 
 /// The field of a node's presence that names the nodes whose brokers keep the fleet's records. Empty: other brokers keep them.
 pub const BROKERS: &str = "brokers";
@@ -41,38 +43,6 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
 
 /// How many names a reason has.
 const NAMED_MAX: usize = 10;
-
-/// Whether a node may stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum MayStop {
-    /// The others take over its work.
-    Yes,
-    /// Something did not answer.
-    Unknown,
-    /// The fleet would lose something.
-    No,
-}
-
-/// Whether a node may stop, and why not.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct StopCheck {
-    /// The node.
-    pub node: String,
-    /// The result: the worst of the reasons.
-    pub may_stop: MayStop,
-    /// The reasons for `no` or `unknown`.
-    pub reasons: Vec<StopReason>,
-}
-
-/// One reason for `no` or `unknown`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct StopReason {
-    /// `no` or `unknown`.
-    pub may_stop: MayStop,
-    /// What it is.
-    pub why: String,
-}
 
 fn no(why: String) -> StopReason {
     StopReason { may_stop: MayStop::No, why }

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
 use super::document::Content;
 use super::{Control, Shared, fetch};
-use crate::local::payload::{Payload, RevisionKept, RevisionUndone};
+use crate::api::payload::{Payload, RevisionKept, RevisionUndone};
 use crate::plane::on;
 
 /// What a digest is sealed for.

@@ -12,7 +12,7 @@ use super::document::Content;
 use super::reload::RELOADED;
 use super::secrets::REVEALED;
 use super::{Control, Shared, fetch};
-use crate::local::payload::{Payload, RevisionKept, SecretUsed};
+use crate::api::payload::{Payload, RevisionKept, SecretUsed};
 use crate::plane::on;
 
 /// The active revision, if it has this document and meets the condition.

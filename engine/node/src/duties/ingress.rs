@@ -23,12 +23,12 @@ use parking_lot::Mutex;
 
 use self::retries::Judged;
 use super::{Duty, Parts, is_current};
+use crate::api::payload::{SkipReason, TriggerSkipped};
 use crate::inbox::intake::body::Body;
 use crate::inbox::intake::conversation;
 use crate::inbox::intake::filter::is_wanted;
 use crate::inbox::intake::proof::recipient;
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
-use crate::local::payload::{SkipReason, TriggerSkipped};
 use crate::observe::metrics::node::WEBHOOKS_REFUSED;
 use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, on};

@@ -19,10 +19,10 @@ use tokio::sync::oneshot;
 
 use super::auth::{self, Reader};
 use super::{Api, ApiError};
+use crate::api::payload::{OperatorAction, Payload};
 use crate::cluster::backup::Site;
 use crate::cluster::custody::Events;
 use crate::local::OPERATOR_ACTION;
-use crate::local::payload::{OperatorAction, Payload};
 
 /// The work of clients, and a plan, which changes nothing.
 const EXEMPT: &[&str] = &[

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::Api;
-use super::error::ApiError;
+use crate::api::error::ApiError;
 
 /// A kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

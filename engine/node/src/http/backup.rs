@@ -18,8 +18,8 @@ use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 use super::Api;
 use super::auth::{Copier, Operator};
 use super::description::Raw;
-use super::error::ApiError;
 use super::extract::JsonBody;
+use crate::api::error::ApiError;
 use crate::cluster::backup::transfer::Steps;
 use crate::cluster::backup::{Error, Site, gate, last};
 

@@ -2,48 +2,23 @@
 //!
 //! Uses [`crate::http::services::charges`]. Tests: `engine/node/tests/node/together/http_leases.rs`.
 
-use std::num::NonZeroU64;
-
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
-use coordproto::record::charge::{FullWindow, Receipt, Spent};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use coordproto::record::charge::{Receipt, Spent};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::auth::{Coordinator, Observer};
-use super::doubt::{Failure, Undecided, bounded};
+use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
 use super::services::Clients;
 use super::{Api, ApiError};
+use crate::api::budgets::{BudgetRefusal, ChargeBudget};
+use crate::api::error::Undecided;
 use crate::http::services::charges::BudgetError;
-
-/// Tokens that a client has spent.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ChargeBudget {
-    /// How many, at most 10^15.
-    #[schema(value_type = u64, minimum = 1)]
-    tokens: NonZeroU64,
-    /// The seat that is charged beside the company.
-    seat: Option<String>,
-    /// A name of at most 128 bytes, unique in the fleet. For seven days a repeat gets this charge's reply, and counts nothing.
-    #[schema(min_length = 1, max_length = 128)]
-    id: Option<String>,
-}
-
-/// A window had no room for the charge. The tokens are counted all the same.
-#[derive(Serialize, ToSchema)]
-pub(super) struct BudgetRefusal {
-    /// `over_budget`.
-    error: String,
-    /// The same for people.
-    detail: String,
-    refused_by: FullWindow,
-    spent: Spent,
-}
 
 /// Whose counters to read.
 #[derive(Deserialize, IntoParams)]

@@ -13,49 +13,25 @@ use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::company;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 use super::Plane;
 use super::auth::{Operator, Viewer};
+use super::description::Raw;
 use super::description::headers::{Precondition, Summary};
-use super::description::{Company, Raw};
 use super::document::Body;
-use super::error::ApiError;
-use super::problem::Problem;
+use crate::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Row, Rows};
+use crate::api::error::{ApiError, Problem};
 use crate::control::{
-    self, Activated, ActiveRollout, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal,
-    Rollout, preview, revision_page,
+    self, Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal, preview,
+    revision_page,
 };
 use crate::local::RevisionRow;
 
 /// The page of a history without a `limit`.
 const PAGE_DEFAULT: u32 = 50;
-
-/// An activation.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Active {
-    pub(crate) revision_id: String,
-    /// The fencing epoch. Every activation has a higher one.
-    pub(crate) epoch: u64,
-    pub(crate) warnings: Vec<String>,
-}
-
-/// A revision without its document.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = RevisionRow)]
-pub(crate) struct Row {
-    pub(crate) id: String,
-    pub(crate) created_by: String,
-    /// `operator` or `node`.
-    pub(crate) created_by_kind: String,
-    pub(crate) source: String,
-    pub(crate) summary: String,
-    pub(crate) parent: Option<String>,
-    pub(crate) created_at: Timestamp,
-}
 
 impl From<RevisionRow> for Row {
     fn from(row: RevisionRow) -> Row {
@@ -189,12 +165,6 @@ pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: Hea
     Ok(created(control::undo_if(&control, &author(operator), &expect(&headers)?).await?))
 }
 
-/// Whether a revision was on trial.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Confirmed {
-    pub(crate) confirmed: bool,
-}
-
 /// Keeps a revision that would be undone otherwise.
 #[utoipa::path(post, path = "/config/confirm", operation_id = "confirm_revision", tag = "config",
     security(("token" = ["operate"])),
@@ -295,15 +265,6 @@ pub(super) struct Page {
     offset: u32,
 }
 
-/// The revisions that this node knows.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = Revisions)]
-pub(crate) struct Rows {
-    pub(crate) revisions: Vec<Row>,
-    /// How many the node has, on all pages. A node of release 0.1.0 does not say.
-    pub(crate) total: Option<u32>,
-}
-
 /// This node's history, the newest revision first.
 #[utoipa::path(get, path = "/config/revisions", operation_id = "list_revisions", tag = "config",
     security(("token" = ["read"])),
@@ -318,15 +279,6 @@ pub(super) async fn revisions(
     // The retention bounds the list, so a large limit needs no cut.
     let (rows, total) = revision_page(&control, page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
     Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total: Some(total) }))
-}
-
-/// A revision with its document.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Revision {
-    #[serde(flatten)]
-    pub(crate) row: Row,
-    #[schema(value_type = Company)]
-    pub(crate) document: Value,
 }
 
 /// A revision of this node's history, without credentials.

@@ -7,12 +7,13 @@ use axum::extract::Query;
 use axum::http::StatusCode;
 use coordproto::input;
 use coordproto::record::delivery::DeadLetter;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::auth::Viewer;
 use super::extract::{self, Warnings};
 use super::{ApiError, Plane};
+use crate::api::messages::DeadLetters;
 use crate::plane::on;
 
 /// The most dead letters of a page, and their bytes.
@@ -32,14 +33,6 @@ pub(super) struct Paging {
     limit: Option<u32>,
     /// `next` of the page before.
     after: Option<String>,
-}
-
-/// Dead letters, by seat and id.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct DeadLetters {
-    pub(crate) dead_letters: Vec<DeadLetter>,
-    /// The `after` of the next page. Null on the last page.
-    pub(crate) next: Option<String>,
 }
 
 /// The deliveries whose turns failed too often.

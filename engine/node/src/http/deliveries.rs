@@ -13,14 +13,15 @@ use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::auth::{Operator, Sender};
 use super::description::Raw;
 use super::description::headers::Senders;
-use super::error::ApiError;
 use super::{Api, Plane, draining};
+use crate::api::error::ApiError;
+use crate::api::messages::{Accepted, Message};
 use crate::control::Control;
 use crate::inbox;
 use crate::inbox::intake::body::{self, BadBody};
@@ -34,18 +35,6 @@ pub(super) const HOOK_BYTES_MAX: usize = body::BYTES_MAX;
 /// After how many seconds a sender should try a full inbox again.
 const FULL_RETRY_AFTER: &str = "30";
 
-/// A message as JSON. A plain text is a message, too.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Message {
-    pub(crate) text: String,
-    /// A message with the same id is delivered once. By default the node draws an id.
-    pub(crate) id: Option<String>,
-    /// The key of its conversation, at most 200 bytes. Messages without a key share their turns and one history.
-    #[schema(value_type = Option<String>)]
-    pub(crate) conversation: Option<ConversationKey>,
-}
-
 /// The key of a plain text.
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -53,15 +42,6 @@ pub(super) struct InConversation {
     /// As the field of the body. Prefer that one: a node of release 0.2.0 refuses the field, and ignores this parameter.
     #[param(value_type = Option<String>)]
     conversation: Option<ConversationKey>,
-}
-
-/// A message that was accepted.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Accepted {
-    pub(crate) id: String,
-    /// How the node read a body that may be meant otherwise, such as JSON without its `Content-Type`.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
 }
 
 fn refused(error: Error) -> ApiError {

@@ -14,10 +14,8 @@ use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{MethodRouter, get};
 use serde_json::{Value, json};
-use utoipa::openapi::schema::{
-    ArrayBuilder, KnownFormat, Object, ObjectBuilder, OneOfBuilder, Schema, SchemaFormat, Type,
-};
-use utoipa::openapi::{OpenApi, Ref, RefOr};
+use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, Schema, SchemaFormat, Type};
+use utoipa::openapi::{OpenApi, RefOr};
 use utoipa::{PartialSchema, ToSchema};
 
 use super::{Api, ApiError};
@@ -45,17 +43,6 @@ use super::{Api, ApiError};
 )]
 pub(super) struct Description;
 
-/// Stands for the company document in an annotation. [`company`] writes its schema.
-pub(super) enum Company {}
-
-impl ToSchema for Company {}
-
-impl PartialSchema for Company {
-    fn schema() -> RefOr<Schema> {
-        Object::new().into()
-    }
-}
-
 /// A body that a client sends or receives as it is, such as a file.
 pub(super) enum Raw {}
 
@@ -65,19 +52,6 @@ impl PartialSchema for Raw {
     fn schema() -> RefOr<Schema> {
         let binary = SchemaFormat::KnownFormat(KnownFormat::Binary);
         ObjectBuilder::new().schema_type(Type::String).format(Some(binary)).into()
-    }
-}
-
-/// Stands for the `value` of a view in the stream, which is the reply of that view's route.
-pub(super) enum ViewValue {}
-
-impl ToSchema for ViewValue {}
-
-impl PartialSchema for ViewValue {
-    fn schema() -> RefOr<Schema> {
-        let replies = ["Health", "FleetReport", "ActiveRollout", "Changes", "SeatState", "SeatLog", "DeadLetters"];
-        let forms = replies.into_iter().map(Ref::from_schema_name).fold(OneOfBuilder::new(), OneOfBuilder::item);
-        forms.item(ArrayBuilder::new().items(Ref::from_schema_name("BudgetView"))).into()
     }
 }
 

@@ -10,8 +10,7 @@ use engine::tasks;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::error::ApiError;
-use super::problem::Problem;
+use crate::api::error::{ApiError, Problem};
 use crate::control::document::{self, Finding, Format, Kind, Parsed};
 
 /// The most problems of a text in one reply.

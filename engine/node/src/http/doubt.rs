@@ -12,11 +12,10 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::{Error, Landing};
 use engine::env::Env;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Api;
-use super::error::{ApiError, Code};
+use super::error::Code;
+use crate::api::error::{ApiError, Undecided};
 
 /// How long the work of such a request may take. With the wait for its place, that is less than the request's own limit.
 const ANSWER_WITHIN: Duration = Duration::from_secs(27);
@@ -26,17 +25,6 @@ const PATHS: [&str; 2] = ["/leases", "/budgets/"];
 
 /// The refusals that a node gives before a route has begun.
 const BEFORE_ANY_WRITE: [&str; 5] = ["company_outdated", "starting", "draining", "busy", "restore_unfinished"];
-
-/// Neither yes nor no.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Undecided {
-    /// Why, for programs.
-    pub(crate) error: String,
-    /// The same for people.
-    pub(crate) detail: String,
-    /// Whether the write may have been applied, or may be applied later. If not, this request has changed nothing.
-    pub(crate) in_doubt: bool,
-}
 
 /// Why a route has neither a yes nor a no.
 pub(super) enum Failure {

@@ -10,46 +10,14 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use coordproto::record::status::cut;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use utoipa::ToSchema;
 
-use super::problem::Problem;
+use crate::api::error::{ApiError, Problem};
 use crate::control::ActivateError;
 use crate::local::LocalError;
 
 /// The longest text of a refusal by the framework. It may quote the request.
 const REFUSAL_BYTES_MAX: usize = 500;
-
-/// An error response.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-pub struct ApiError {
-    #[serde(skip)]
-    status: u16,
-    /// What went wrong, for programs.
-    #[schema(value_type = String)]
-    pub error: Cow<'static, str>,
-    /// The same for people.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub detail: Option<Box<str>>,
-    /// What to do about it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub hint: Option<Box<str>>,
-    /// Every broken rule of a document, or each cause of another refusal.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schema(value_type = Vec<Problem>)]
-    pub problems: Vec<Value>,
-    /// The revision that is active instead.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub current_revision_id: Option<Box<str>>,
-    /// The revision that was stored without becoming active.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub stored_revision_id: Option<Box<str>>,
-}
 
 impl ApiError {
     /// An error with this status and code.

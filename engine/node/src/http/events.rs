@@ -5,33 +5,17 @@
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::Plane;
 use super::auth::Reader;
-use super::error::ApiError;
 use super::extract::{self, Warnings};
+use crate::api::error::ApiError;
+use crate::api::events::{Event, Row, Rows};
 use crate::cluster::custody::{Listing, ReadError};
 use crate::control::EVENT_TYPES;
-use crate::local::payload::Payload;
 use crate::local::{EventQuery, EventRow};
-
-/// An event without its payload.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = EventRow)]
-pub(crate) struct Row {
-    pub(crate) id: String,
-    #[serde(rename = "type")]
-    pub(crate) kind: String,
-    /// The node that published it.
-    pub(crate) source: String,
-    pub(crate) timestamp: Timestamp,
-    pub(crate) failed: bool,
-    pub(crate) summary: String,
-}
 
 impl From<EventRow> for Row {
     fn from(row: EventRow) -> Row {
@@ -55,16 +39,6 @@ pub(super) struct Filter {
     limit: Option<u32>,
     /// Only events after this one in the list: the last id of the page before.
     before: Option<String>,
-}
-
-/// A page of events.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = Events)]
-pub(crate) struct Rows {
-    pub(crate) events: Vec<Row>,
-    /// Why the page may lack events. Each is also a warning.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) gaps: Vec<String>,
 }
 
 impl From<ReadError> for ApiError {
@@ -116,15 +90,6 @@ pub(super) async fn events(
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_event").detail(why));
     }
     Ok((warnings, Json(Rows { events: rows.into_iter().map(Row::from).collect(), gaps })))
-}
-
-/// An event with its payload.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Event {
-    #[serde(flatten)]
-    pub(crate) row: Row,
-    #[schema(value_type = Payload)]
-    pub(crate) payload: Value,
 }
 
 /// One event with its payload.

@@ -8,7 +8,7 @@ use serde::Deserializer;
 use serde::de::{self, DeserializeOwned, Visitor};
 use serde_json::Value;
 
-use super::error::ApiError;
+use crate::api::error::ApiError;
 
 /// Accepts a parameter with the name of a field only if the body has the same value.
 pub(super) fn check_query(uri: &Uri, fields: &[&str], body: impl FnOnce() -> Value) -> Result<(), ApiError> {

@@ -5,18 +5,20 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use coordproto::record::change::FleetChange;
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::auth::{Operator, Reader};
-use super::error::ApiError;
 use super::extract::Warnings;
-use super::messages::why::SeatState;
-use super::problem::Problem;
 use super::{Api, Plane, draining};
-use crate::control::{self, BudgetView, Control, Explained, FleetReport, MayStop, StopCheck};
+use crate::api::budgets::BudgetView;
+use crate::api::error::{ApiError, Problem};
+use crate::api::fleet::{Changes, FleetReport};
+use crate::api::node::{Explained, MayStop, StopCheck};
+use crate::api::seats::SeatState;
+use crate::control::{self, Control};
+use crate::status;
 
 /// Selects what the fleet's description includes.
 #[derive(Deserialize, IntoParams)]
@@ -44,7 +46,7 @@ pub(super) async fn fleet(
         let faults = api.faults().all();
         ApiError::unavailable(error).listing(faults.iter().map(|fault| Problem::rule(fault.kind.name(), &fault.detail)))
     };
-    let mut report = control::report(&control, api.faults(), margin).await.map_err(unavailable)?;
+    let mut report = status::fleet::report((&control).into(), api.faults(), margin).await.map_err(unavailable)?;
     redact_fleet(&reader, &mut report);
     Ok(Json(report))
 }
@@ -204,12 +206,6 @@ pub(super) async fn drain(
 pub(super) struct Since {
     /// Only changes since this time, or within this duration, such as `1d`. Journals go back a week at most.
     since: Option<String>,
-}
-
-/// What changed in the fleet.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Changes {
-    pub(crate) changes: Vec<FleetChange>,
 }
 
 /// What changed on all nodes, those that crashed included, the oldest first.

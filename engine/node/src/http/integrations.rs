@@ -7,21 +7,14 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use coordproto::company::Company;
 use coordproto::record::registration::Disconnect;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::auth::{Operator, Viewer};
 use super::deliveries::check;
 use super::{ApiError, Plane};
+use crate::api::integrations::{IntegrationList, IntegrationView};
 use crate::control::Control;
 use crate::duties::ingress;
-use crate::duties::integrations::operate::{self, IntegrationView};
-
-/// The integrations, by name.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct IntegrationList {
-    pub(crate) integrations: Vec<IntegrationView>,
-}
+use crate::duties::integrations::operate;
 
 /// How far the fleet got with the webhook of each integration.
 #[utoipa::path(get, path = "/integrations", operation_id = "list_integrations", tag = "webhooks",

@@ -6,50 +6,20 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::auth::Operator;
-use super::doubt::{Failure, Undecided, bounded};
+use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
-use super::leases::{LeaseRefusal, ReleasedLease, millis, refused};
+use super::leases::{millis, refused};
 use super::services::Clients;
 use super::services::leases::Name;
 use super::{Api, ApiError};
+use crate::api::error::Undecided;
+use crate::api::leases::{BarLease, BarredLease, EndLease, LeaseRefusal, ReleasedLease};
 
 /// What a forced end risks.
 pub(crate) const ONLY_FENCING: &str =
     "the holder may go on working beside the next one, and only the fencing token protects your data then";
-
-/// The tenure to bar.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct BarLease {
-    /// Its fencing token, so that a late request misses a later tenure.
-    pub(crate) token: u64,
-}
-
-/// A tenure that cannot be renewed any more.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct BarredLease {
-    /// The whole name, with its class.
-    pub(crate) name: String,
-    /// The fencing token.
-    pub(crate) token: u64,
-    /// About how long the lease stays held.
-    pub(crate) ends_in_ms: u64,
-}
-
-/// The tenure to end.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct EndLease {
-    /// Its fencing token, so that a late request misses a later tenure.
-    pub(crate) token: u64,
-    /// Must be true. It accepts that two holders may work at once.
-    #[serde(default)]
-    pub(crate) force: bool,
-}
 
 /// Bars the renewals of a tenure. The lease ends at its deadline, and the holder's last grant stays good.
 #[utoipa::path(post, path = "/leases/{name}/bar", operation_id = "bar_lease", tag = "coordination",

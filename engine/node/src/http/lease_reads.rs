@@ -7,27 +7,17 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::Api;
 use super::auth::Observer;
-use super::doubt::{Failure, Undecided, bounded};
+use super::doubt::{Failure, bounded};
 use super::extract::{self, Warnings};
-use super::leases::ListedLease;
 use super::services::Clients;
 use super::services::leases::{Leases, Name, Snapshot, Target, WAIT_MAX};
-
-/// A lease, held or free.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct ObservedLease {
-    /// The whole name, with its class.
-    name: String,
-    /// `None` if the lease is free.
-    lease: Option<ListedLease>,
-    /// The `after` of the next request, through any node.
-    version: String,
-}
+use crate::api::error::Undecided;
+use crate::api::leases::{ListedLease, ObservedLease};
 
 /// Which change to wait for.
 #[derive(Deserialize, IntoParams)]

@@ -9,16 +9,15 @@ use axum::extract::State;
 use coordproto::answer::BadArgument;
 use engine::env::Instant;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Api;
 use super::auth::Coordinator;
-use super::doubt::{Failure, Undecided, bounded};
+use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
-use super::leases::{HeldLease, LeaseRefusal};
 use super::services::Clients;
 use super::services::leases::{Answer, LeaseError, Name, check_secret};
+use crate::api::error::Undecided;
+use crate::api::leases::{HeldLease, LeaseRefusal, LeaseRenewal, LeaseRenewals, NamedLeaseProof, RenewLeases};
 
 /// The most leases in one request.
 const LEASES_MAX: usize = 100;
@@ -28,50 +27,6 @@ pub(super) const BODY_BYTES_MAX: usize = 256 << 10;
 
 /// The most requests at once.
 pub(super) const REQUESTS_MAX: usize = 32;
-
-/// The leases to renew.
-#[derive(Deserialize, ToSchema)]
-pub(super) struct RenewLeases {
-    /// At most 100, and each name once.
-    #[schema(max_items = 100)]
-    leases: Vec<NamedLeaseProof>,
-}
-
-/// A lease, and what proves its holder. Other fields are ignored, so the reply of an acquire serves as it is.
-#[derive(Deserialize, ToSchema)]
-struct NamedLeaseProof {
-    /// The name of the acquire.
-    name: String,
-    /// The fencing token of the acquire.
-    token: u64,
-    /// The secret of the acquire.
-    #[schema(min_length = 16, max_length = 128)]
-    secret: String,
-}
-
-/// One result for each lease, in the order of the request.
-#[derive(Serialize, ToSchema)]
-pub(super) struct LeaseRenewals {
-    leases: Vec<LeaseRenewal>,
-}
-
-/// The reply that a renewal of this lease alone would get.
-#[derive(Default, Serialize, ToSchema)]
-struct LeaseRenewal {
-    /// The whole name, with its class.
-    name: String,
-    /// 200 with `lease`, 409 with `refusal`, or 503 with `unknown`.
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    lease: Option<HeldLease>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    refusal: Option<LeaseRefusal>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    unknown: Option<Undecided>,
-}
 
 impl LeaseRenewal {
     fn new(name: &Name, answer: Result<Answer, Failure>, secret: String, arrived: Instant) -> LeaseRenewal {

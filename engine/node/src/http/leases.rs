@@ -13,117 +13,19 @@ use coordproto::lease::split_bar;
 use coordproto::record::lease::TenureValue;
 use engine::env::Instant;
 use engine::lease::{Grant, LeaseView, Occupant};
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::auth::{Coordinator, Observer};
-use super::doubt::{Failure, Undecided, bounded};
+use super::doubt::{Failure, bounded};
 use super::extract::{self, JsonBody, Warnings};
 use super::lease_reads::Change;
 use super::services::Clients;
 use super::{Api, ApiError};
+use crate::api::error::Undecided;
+use crate::api::leases::{AcquireLease, HeldLease, LeaseList, LeaseProof, LeaseRefusal, ListedLease, ReleasedLease};
 use crate::http::services::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Target, Terms, WAIT_MAX};
 use crate::plane::node_of;
-
-/// The terms of a lease. After a 503 or a lost connection, send the same terms again, through any node.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct AcquireLease {
-    /// How long the lease lasts without a renewal, in milliseconds. Default: 30,000.
-    #[schema(minimum = 1000, maximum = 10_800_000)]
-    pub(crate) ttl_ms: Option<u64>,
-    /// A label that others see, of at most 128 bytes. Default: the id of the API token.
-    #[schema(min_length = 1, max_length = 128)]
-    pub(crate) holder: Option<String>,
-    /// What makes the caller the holder: 16 to 128 random bytes, new after each release. Default: the node draws one.
-    #[schema(min_length = 16, max_length = 128)]
-    pub(crate) secret: Option<String>,
-    /// What observers read, such as the holder's address: at most 1,024 bytes. It is fixed for the tenure.
-    #[schema(max_length = 1024)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) value: Option<String>,
-}
-
-/// What proves a holder. Other fields are ignored, so the reply of an acquire serves as it is.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct LeaseProof {
-    /// The fencing token of the acquire.
-    pub(crate) token: u64,
-    /// The secret of the acquire.
-    #[schema(min_length = 16, max_length = 128)]
-    pub(crate) secret: String,
-}
-
-/// A held lease. The holder may work for `waited_ms` plus `valid_ms`, counted from just before it sent the request.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct HeldLease {
-    /// The whole name, with its class.
-    pub(crate) name: String,
-    /// The holder's label.
-    pub(crate) holder: String,
-    /// The fencing token. Every later holder gets a higher one.
-    pub(crate) token: u64,
-    /// What renews and releases the lease, with `token`.
-    pub(crate) secret: String,
-    /// The time from the request's arrival to the write that granted it.
-    pub(crate) waited_ms: u64,
-    /// For how long after that write the holder may work: the TTL, less a margin.
-    pub(crate) valid_ms: u64,
-}
-
-/// The caller does not hold the lease.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct LeaseRefusal {
-    /// `held` for an acquire, `not_held` for any other request.
-    pub(crate) error: String,
-    /// The same for people.
-    pub(crate) detail: String,
-    /// The label of the holder. `None` if the lease is free.
-    pub(crate) holder: Option<String>,
-    /// Its fencing token. `None` also while its claim is under way.
-    pub(crate) token: Option<u64>,
-}
-
-/// A lease that was held until now.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct ReleasedLease {
-    /// The whole name, with its class.
-    pub(crate) name: String,
-    /// The fencing token of the tenure that has ended.
-    pub(crate) token: u64,
-}
-
-/// Every live lease of a class.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct LeaseList {
-    pub(crate) leases: Vec<ListedLease>,
-    /// The `after` of the next request, through any node.
-    #[serde(default)]
-    pub(crate) version: String,
-}
-
-/// A lease as others see it.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct ListedLease {
-    /// The whole name, with its class.
-    pub(crate) name: String,
-    /// The label of a client, or the id of a node.
-    pub(crate) holder: String,
-    /// The fencing token.
-    pub(crate) token: u64,
-    /// When the tenure began.
-    pub(crate) acquired_at: Option<Timestamp>,
-    /// When it ends without a renewal, on the broker's clock.
-    pub(crate) ends_at: Timestamp,
-    /// The value of the acquire.
-    #[schema(nullable = false)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) value: Option<String>,
-    /// Whether an operator has barred its renewals. Absent means false.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) barred: bool,
-}
 
 impl From<LeaseView> for ListedLease {
     fn from(view: LeaseView) -> ListedLease {

@@ -8,8 +8,8 @@ use axum::http::StatusCode;
 use coordproto::members::Retired;
 
 use super::auth::Operator;
-use super::error::ApiError;
 use super::{Api, Plane};
+use crate::api::error::ApiError;
 use crate::cluster::members::Error;
 
 /// Removes a stopped member from the brokers' cluster. Its replicas move to the member that replaces it.

@@ -15,15 +15,15 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use coordproto::answer::Error;
-use coordproto::record::outcome::{End, Outcome, ToolCall};
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use coordproto::record::outcome::Outcome;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
-use self::why::{SeatState, Why};
 use super::auth::Follower;
 use super::extract::{self, Warnings};
 use super::{Api, ApiError, Plane};
+use crate::api::messages::{MessageState, OutcomeView};
+use crate::api::seats::{SeatState, Why};
 use crate::control::Control;
 use crate::mail::channels::{Stands, Trail};
 
@@ -48,51 +48,6 @@ pub(super) struct Patience {
     /// Answers with the final reply: the outcome of the last delivery that follows from this one.
     #[serde(default, rename = "final")]
     to_final: bool,
-}
-
-/// A delivery: its outcome, or why it has none yet.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct MessageState {
-    pub(crate) seat: String,
-    pub(crate) id: String,
-    /// Null until it has ended.
-    pub(crate) outcome: Option<OutcomeView>,
-    /// Null after it has ended.
-    pub(crate) waiting: Option<Why>,
-    /// With `final`: the id of the delivery that has this outcome.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub(crate) final_id: Option<String>,
-}
-
-/// How a delivery ended. All deliveries of one turn have the same outcome.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct OutcomeView {
-    pub(crate) end: End,
-    pub(crate) at: Timestamp,
-    /// The agent's reply. Null without a reply, or if release 0.1.0 ran the turn.
-    pub(crate) reply: Option<String>,
-    /// The length of the whole reply, if `reply` has only its beginning.
-    pub(crate) reply_bytes: Option<u64>,
-    /// Why it became a dead letter, or who dropped it.
-    pub(crate) error: Option<String>,
-    /// The tokens of the whole turn.
-    pub(crate) tokens: Option<u64>,
-    /// The provider's answers in the turn.
-    pub(crate) rounds: Option<u64>,
-    /// The tool calls of the turn.
-    pub(crate) calls: Vec<ToolCall>,
-    /// How many calls the list lacks.
-    pub(crate) calls_left_out: u64,
-    /// The MCP servers that did not run, so that the model lacked their tools.
-    pub(crate) missing_servers: Vec<String>,
-    /// The ids of the answers that the turn asked other seats for. Each comes as a delivery to this seat.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) follows: Vec<String>,
-    /// The conversation of the turn, if it had one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub(crate) conversation: Option<String>,
 }
 
 impl From<Outcome> for OutcomeView {

@@ -69,9 +69,9 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::auth::Tokens;
-pub use self::error::ApiError;
 use self::metrics::Render;
 use self::services::Services;
+pub use crate::api::error::ApiError;
 use crate::cluster::certificates::Certificates;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;

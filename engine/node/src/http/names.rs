@@ -8,8 +8,8 @@ use axum::http::{StatusCode, Uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::error::ApiError;
 use super::extract::Warnings;
+use crate::api::error::ApiError;
 
 /// The paths below which a client chooses a name, an id or a key.
 const WITH_NAMES: [&str; 4] = ["/leases/", "/seats/", "/dead-letters/", "/secrets/"];

@@ -14,8 +14,8 @@ use coordproto::record::status::cut;
 use serde_json::json;
 use utoipa::openapi::OpenApi;
 
-use super::error::ApiError;
 use super::extract::Warnings;
+use crate::api::error::ApiError;
 
 /// The parameters that hold a change back. A route that ignored one would do what the client wanted to prevent.
 const SAFEGUARDS: [&str; 3] = ["dry_run", "rehearse", "confirm_within"];

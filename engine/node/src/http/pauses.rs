@@ -8,27 +8,14 @@ use axum::http::StatusCode;
 use coordproto::answer::Error;
 use coordproto::record::change::Kind;
 use coordproto::record::seat_pause::SeatPause;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::Plane;
 use super::auth::Operator;
-use super::error::ApiError;
 use super::extract::JsonBody;
+use crate::api::error::ApiError;
+use crate::api::seats::{Pause, Paused};
 use crate::control::Control;
-use crate::seats::brake;
-use crate::seats::{self, PauseError, Paused};
-
-/// Why a seat is paused.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Pause {
-    /// In the operator's words.
-    pub(crate) why: String,
-    /// Also stops the running turn. Otherwise it finishes, and no other starts.
-    #[serde(default)]
-    pub(crate) stop_turn: bool,
-}
+use crate::seats::{self, PauseError, brake};
 
 impl From<PauseError> for ApiError {
     fn from(error: PauseError) -> ApiError {

@@ -2,86 +2,19 @@
 //!
 //! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http/main.rs`.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use coordproto::fault::Fault;
 use coordproto::posture::Posture;
 use coordproto::posture::gate::{Idle, Probe};
-use coordproto::record::delivery::Full;
-use coordproto::wait::Reason;
 use engine::broker::ServerState;
-use jiff::Timestamp;
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::Api;
-use super::error::ApiError;
+use crate::api::error::ApiError;
+use crate::api::node::{Health, Readiness};
 use crate::plane::on;
-
-/// What a node concluded about itself.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Health {
-    /// `shutting_down`, `unconfigured`, a posture that needs attention, `seats_blocked`, `degraded` with a fault, or `ok`.
-    status: &'static str,
-    node: String,
-    version: &'static str,
-    started_at: Timestamp,
-    /// Whether the node serves a company.
-    configured: bool,
-    shutting_down: bool,
-    #[schema(value_type = Posture)]
-    posture: &'static str,
-    /// The epoch that the node serves.
-    applied_epoch: Option<u64>,
-    /// The fleet's epoch, as far as the node knows.
-    target_epoch: Option<u64>,
-    /// How many turns run. Null on a node without seats, as the next three.
-    in_flight: Option<usize>,
-    /// How many seats the node holds.
-    seats: Option<usize>,
-    /// The age of the last sign of life of the seat host. The watchdog ends the process when it exceeds the lease TTL.
-    stall_lag_seconds: Option<f64>,
-    /// How long the work of a seat has gone on after the node gave the seat up. 0 without such a seat.
-    unproven_seconds: Option<f64>,
-    /// How many seats wait, by the reason. `configuration` and `keys` make the status `seats_blocked`. Null without seats.
-    seats_waiting: Option<BTreeMap<Reason, usize>>,
-    /// The limits of the inbox for which this node refused senders within the last minute.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    inbox_full: Vec<Full>,
-    /// The faults that the node knows of.
-    faults: Vec<Fault>,
-    /// What the node cannot check about its broker. The status does not cover it.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    unverified: Vec<&'static str>,
-    /// What the node waits for before it can work.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    waiting_for: Option<String>,
-    /// Why the node cannot use its broker. It connects again by itself.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    broker_fault: Option<String>,
-    /// Why the node's own database does not work. It heals once the cause is gone.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    store_fault: Option<String>,
-}
-
-/// Whether traffic should reach the node.
-#[derive(Serialize, ToSchema)]
-pub(super) struct Readiness {
-    ready: bool,
-    /// Why not: `draining`, `unconfigured`, `shed` or `stuck`. Without the ingress role also `broker_disconnected`,
-    /// `presence_lost` or `admission_withheld`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    reason: Option<&'static str>,
-}
 
 impl Api {
     pub(super) fn probe(&self) -> Probe {
@@ -122,23 +55,24 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     let seats_waiting = seats.as_ref().map(|_| api.waits().counts());
     let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());
     let faults = api.faults().all();
-    let unverified = api.0.progress.lock().unverified.clone();
+    let unverified = api.0.progress.lock().unverified.iter().map(|what| (*what).to_owned()).collect();
     Json(Health {
         status: match probe.health() {
             "ok" if is_blocked => "seats_blocked",
             "ok" if !faults.is_empty() => "degraded",
             status => status,
-        },
+        }
+        .to_owned(),
         seats_waiting,
         inbox_full: control
             .as_ref()
             .map_or_else(Vec::new, |control| on!(&control.deps().plane, store => store.inbox().refusing())),
         node: api.0.node.clone(),
-        version: env!("CARGO_PKG_VERSION"),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: api.0.started_at,
         configured: probe.configured,
         shutting_down: probe.draining,
-        posture: probe.posture.name(),
+        posture: probe.posture.name().to_owned(),
         applied_epoch: control
             .as_ref()
             .and_then(|control| control.deps().runtime.current())

@@ -2,19 +2,18 @@
 //!
 //! Uses [`crate::duties::runs`]. Tests: `engine/node/tests/node/together/roles.rs`.
 
-use std::collections::BTreeSet;
-
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
-use coordproto::runs::{Question, Run};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use coordproto::runs::Question;
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::Plane;
 use super::auth::Reader;
-use super::error::ApiError;
 use super::extract::{self, Warnings};
+use crate::api::error::ApiError;
+use crate::api::seats::ScheduledRuns;
 use crate::control::Dependencies;
 use crate::duties::runs::{Error, Gathered, gather};
 use crate::local::EventQuery;
@@ -35,14 +34,6 @@ pub(super) struct Filter {
     /// How many, at most 400.
     #[serde(default, deserialize_with = "extract::count")]
     limit: Option<u32>,
-}
-
-/// A page of runs.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct ScheduledRuns {
-    pub(crate) runs: Vec<Run>,
-    /// The nodes whose histories were read. A stopped node keeps its runs until it starts again.
-    pub(crate) nodes: BTreeSet<String>,
 }
 
 /// The messages that the schedules have sent, the newest first, from the histories of all live nodes.

@@ -6,17 +6,16 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::Plane;
 use super::auth::Operator;
 use super::description::Raw;
-use super::error::ApiError;
-use super::problem::Problem;
-use crate::control::lost_key::{self, ForgetError, Forgotten};
-use crate::control::{Author, AuthorKind, Rekeyed, SECRETS_COUNT, SecretError};
+use crate::api::error::{ApiError, Problem};
+use crate::api::secrets::{Forgotten, Rekeyed, Row, Rows};
+use crate::control::lost_key::{self, ForgetError};
+use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError};
 use crate::runtime::values::entered;
 
 impl From<SecretError> for ApiError {
@@ -41,26 +40,6 @@ impl From<SecretError> for ApiError {
             SecretError::Seal(_) => new(StatusCode::SERVICE_UNAVAILABLE, "cannot_open"),
         }
     }
-}
-
-/// A secret without its value.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Row {
-    pub(crate) name: String,
-    pub(crate) set_by: String,
-    pub(crate) set_at: Timestamp,
-    /// The key that sealed it.
-    pub(crate) key_id: Option<String>,
-    /// The value, if it was asked for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub(crate) value: Option<String>,
-}
-
-/// Every secret.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Rows {
-    pub(crate) secrets: Vec<Row>,
 }
 
 /// Whether to show values.

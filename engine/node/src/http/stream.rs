@@ -30,11 +30,12 @@ use serde::de::IntoDeserializer;
 use tokio::sync::{Semaphore, mpsc};
 use utoipa::IntoParams;
 
-use self::message::{Frame, Message, Name, Why};
-use self::readings::{Readings, Refusal};
+use self::message::Frame;
+use self::readings::Readings;
 use super::auth::{Denied, Reader, Viewer};
 use super::server::Peer;
 use super::{Api, ApiError};
+use crate::api::stream::{Message, Name, Refusal, Why};
 use crate::support::race::unless;
 
 /// The most streams at once. They take no place of another request.

@@ -27,7 +27,7 @@ pub(crate) use self::builds::Builds;
 use self::senders::Read;
 use super::skips::skipped;
 use super::{HOOKS, Skips, announce, subject};
-use crate::local::payload::SkipReason;
+use crate::api::payload::SkipReason;
 use crate::mail::channels;
 use crate::observe::metrics::node::INTAKE_REFUSED;
 use crate::plane::{Plane, on};

@@ -6,7 +6,7 @@ use coordproto::record::delivery::Delivery;
 use engine::env::Env;
 use futures_util::future::join_all;
 
-use crate::local::payload::{Payload, SkipReason, TriggerSkipped};
+use crate::api::payload::{Payload, SkipReason, TriggerSkipped};
 use crate::local::{Event, EventRow, Local, TRIGGER_SKIPPED};
 use crate::plane::{Plane, on};
 

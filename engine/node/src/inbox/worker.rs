@@ -25,7 +25,7 @@ use super::rest::{Next, Rest, ended};
 use super::skips::skipped;
 use super::valve::{Flow, Valve};
 use super::wake::Wake;
-use crate::local::payload::SkipReason;
+use crate::api::payload::SkipReason;
 use crate::mail::channels;
 use crate::plane::on;
 use crate::seats::Seat;

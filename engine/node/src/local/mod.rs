@@ -12,7 +12,6 @@ mod fault;
 mod fetched;
 mod file;
 mod owner;
-pub(crate) mod payload;
 mod recent;
 mod records;
 mod retention;

@@ -18,8 +18,8 @@ use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use super::RETRY_MAX;
+use crate::api::fleet::ServerView;
 use crate::config::{Broker, Settings};
-use crate::control::ServerView;
 use crate::mcp::{Rows, summary};
 use crate::observe::activity::Activity;
 use crate::observe::faults;

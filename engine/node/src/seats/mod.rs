@@ -19,6 +19,7 @@ mod tests;
 pub mod watchdog;
 mod work;
 
+pub use crate::api::seats::Paused;
 pub use host::{Dependencies, Handle, Host, Options, Status, Worker};
-pub use pauses::{PauseError, Paused, pause, resume};
+pub use pauses::{PauseError, pause, resume};
 pub use seat::{Block, End, Seat, State};

@@ -14,11 +14,11 @@ use engine::lease::LeaseView;
 use engine::slots::table::{Change, Create, Row};
 use engine::store::Store;
 use engine::store::follow::WatchEvent;
-use serde::{Deserialize, Serialize};
 
 use super::host::{Held, Host};
 use super::messages::{Confirmation, Message, SUBJECT};
 use super::{Block, End};
+use crate::api::seats::Paused;
 use crate::plane::ask::Topic;
 use crate::plane::{Plane, node_of, on};
 
@@ -124,19 +124,6 @@ pub enum PauseError {
     /// The store gave no answer, or refused the handle.
     #[error(transparent)]
     Store(#[from] coordproto::answer::Error),
-}
-
-/// A pause that is stored. A node that claims the seat later reads it before the first turn.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Paused {
-    /// The seat's handle.
-    pub seat: String,
-    /// The node that holds the seat, if one does.
-    pub holder: Option<String>,
-    /// Whether the holder starts no turn any more. Otherwise it stops as soon as it reaches the store.
-    pub confirmed: bool,
-    /// Whether a turn still runs that began before the pause.
-    pub has_turn: bool,
 }
 
 /// Pauses a seat, and waits a short time for its holder.

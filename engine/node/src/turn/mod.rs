@@ -42,7 +42,7 @@ use self::history::Histories;
 pub(crate) use self::journal::Journal;
 pub(crate) use self::pace::{Mark, Pace};
 use self::refusals::{Refusals, ToolLimits};
-use crate::local::payload::{Payload, TurnEnded};
+use crate::api::payload::{Payload, TurnEnded};
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
 use crate::observe::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};

@@ -16,12 +16,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use sse_stream::{Sse, SseStream};
 
+use crate::api::events::{Row, Rows};
+use crate::api::stream::Why;
 use crate::cli::client::{Client, CommandResult, Request};
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Answer, Output, cell, print, tell, time};
-use crate::http::events::{Row, Rows};
 use crate::http::stream::LAST_EVENT_ID;
-use crate::http::stream::message::Why;
 
 /// After this silence, the node counts as lost. It sends a comment every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);

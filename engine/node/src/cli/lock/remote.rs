@@ -11,11 +11,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::nodes::{ANSWER_WITHIN, Kind, Nodes, Reply, Trouble};
 use super::{Failed, HELD, NOT_STARTED, UNKNOWN};
+use crate::api::leases::{AcquireLease, HeldLease, LeaseProof, ReleasedLease};
 use crate::cli::USAGE;
 use crate::cli::output::cell;
-use crate::http::leases::{AcquireLease, HeldLease, LeaseProof, ReleasedLease};
+use crate::client::leases::{ANSWER_WITHIN, Kind, Nodes, Reply, Trouble};
 use crate::http::services::leases::new_secret;
 use crate::observe::log;
 

@@ -73,7 +73,7 @@ async fn stop_check_with_a_cut_off_leader_names_the_secret() {
 async fn report_without_a_quorum_is_unknown_although_the_store_answers() {
     let node = Fleet::new().node("n1").await;
     let faults = crate::observe::faults::Faults::new(node.control.deps().env.clone());
-    let report = async || super::super::report(&node.control, &faults, false).await;
+    let report = async || crate::status::fleet::report((&node.control).into(), &faults, false).await;
     assert_eq!(report().await.unwrap().fleet.this_node, "n1");
     faults.raise(coordproto::fault::Kind::NoQuorum, "", "");
     assert!(matches!(report().await, Err(engine::Error::Unknown(_))));

@@ -1,7 +1,8 @@
 //! Every node tries a document before it is activated.
 
 use super::*;
-use crate::control::{Outcome, Verdict};
+use crate::api::config::Verdict;
+use crate::control::Outcome;
 
 #[tokio::test(start_paused = true)]
 async fn rehearsal_names_the_node_that_cannot_apply_a_document() {

@@ -3,7 +3,8 @@
 use engine::store::faulty::Verb;
 
 use super::*;
-use crate::control::{SecretError, Verdict};
+use crate::api::config::Verdict;
+use crate::control::SecretError;
 use crate::seal::{Key, sealed_with};
 
 /// Keys of which the last one seals.

@@ -5,7 +5,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::control::{Outcome, Progress, Verdict};
+use crate::api::config::{Progress, Verdict};
+use crate::control::Outcome;
 
 fn large(seats: usize, role: impl Fn(usize) -> Value) -> Value {
     let roles: BTreeMap<String, Value> = (0..seats).map(|at| (format!("s{at:05}"), role(at))).collect();

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use super::Parts;
 use super::readings::{Readings, Sample, Topic};
 use super::seats::Present;
-use crate::control::{Survey, survey};
 use crate::observe::metrics::fleet::{MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND};
 use crate::plane::{Nodes, Plane, on};
+use crate::status::margin::{Survey, survey};
 
 /// How many rounds a sound survey serves at most.
 const ROUNDS_KEPT: u32 = 40;

@@ -6,43 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::record::delivery::dropped::Dropped;
-use coordproto::record::registration::{Disconnect, Finding, Phase, Registration};
+use coordproto::record::registration::{Disconnect, Phase, Registration};
 use engine::slots::table::{Change, Row};
 use engine::tasks;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::wanted::is_registered;
 use super::{announce, attempt, plan};
+use crate::api::integrations::IntegrationView;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
-
-/// The status of one integration.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct IntegrationView {
-    /// Its name in the company.
-    pub(crate) name: String,
-    /// The seat that gets its webhooks. Null if this node's company lacks the integration.
-    pub(crate) seat: Option<String>,
-    pub(crate) phase: Phase,
-    /// The URL that the sender has confirmed.
-    pub(crate) address: Option<String>,
-    /// The sender's id of the hook.
-    pub(crate) hook_id: Option<String>,
-    pub(crate) findings: Vec<Finding>,
-    /// The request to remove the hook, until an operator connects again.
-    pub(crate) disconnect: Option<Disconnect>,
-    /// The node of the last attempt.
-    pub(crate) node: Option<String>,
-    /// When the last attempt began.
-    pub(crate) attempted_at: Option<Timestamp>,
-    /// When the next attempt is due, although nothing changed.
-    pub(crate) next_attempt_at: Option<Timestamp>,
-    /// Its webhooks that failed their verification. Only the list has them, if the node that verifies answers.
-    pub(crate) dropped: Option<Dropped>,
-}
 
 /// Every integration of the company, and every other one that still has a record, by name.
 pub(crate) async fn list(plane: &Plane, applied: Arc<Applied>) -> Result<Vec<IntegrationView>, Unknown> {

@@ -183,7 +183,7 @@ impl Fleet {
         self.env.sleep(SECOND).await;
     }
 
-    async fn view(&self, name: &str) -> operate::IntegrationView {
+    async fn view(&self, name: &str) -> crate::api::integrations::IntegrationView {
         let all = operate::list(&self.host.clone().into(), self.runtime.current().unwrap()).await.unwrap();
         all.into_iter().find(|view| view.name == name).unwrap()
     }

@@ -10,13 +10,13 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{Active, author, created, expect};
+use super::{author, created, expect};
+use crate::api::config::{Active, Company};
+use crate::api::error::ApiError;
 use crate::control::verbs;
 use crate::http::Plane;
 use crate::http::auth::Operator;
-use crate::http::description::Company;
 use crate::http::description::headers::Precondition;
-use crate::http::error::ApiError;
 
 /// Which revision to export.
 #[derive(Deserialize, IntoParams)]

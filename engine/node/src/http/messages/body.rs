@@ -9,8 +9,8 @@ use axum::http::HeaderMap;
 use coordproto::input;
 use serde::de::IgnoredAny;
 
+use crate::api::messages::Message;
 use crate::http::ApiError;
-use crate::http::deliveries::Message;
 use crate::http::extract::{Warnings, bad_body, is_json, media_type};
 
 /// The message of a request. A body that may be meant otherwise gets a warning.

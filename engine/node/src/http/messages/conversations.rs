@@ -6,13 +6,13 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::{Exchange, Remembered};
+use coordproto::record::history::Remembered;
 use engine::election::{self, confirm_absence};
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 use super::{check_seat, refused};
+use crate::api::messages::{ConversationLog, ConversationRow, Conversations, Erased};
 use crate::http::auth::{Operator, Viewer};
 use crate::http::extract::{self, Warnings};
 use crate::http::{Api, ApiError, Plane};
@@ -31,40 +31,6 @@ pub(in crate::http) struct Paging {
     limit: Option<usize>,
     /// `next` of the page before, or any text that the keys must follow.
     after: Option<String>,
-}
-
-/// Some conversations of a seat, by key.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Conversations {
-    pub(crate) conversations: Vec<ConversationRow>,
-    /// The `after` of the next page. Null on the last page.
-    pub(crate) next: Option<String>,
-}
-
-/// A conversation in a list.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct ConversationRow {
-    pub(crate) conversation: String,
-    /// How many exchanges its history has.
-    pub(crate) exchanges: usize,
-    /// When its last turn ended.
-    pub(crate) last_at: Timestamp,
-}
-
-/// What a seat remembers of a conversation.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct ConversationLog {
-    pub(crate) seat: String,
-    pub(crate) conversation: String,
-    /// The oldest first. Long texts are shortened.
-    pub(crate) exchanges: Vec<Exchange>,
-}
-
-/// What a request erased.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct Erased {
-    /// The seats that had a history of the conversation.
-    pub(crate) seats: Vec<String>,
 }
 
 fn store_of(api: &Api) -> Result<plane::Plane, ApiError> {

@@ -13,10 +13,9 @@ use coordproto::record::delivery::Waiting;
 use coordproto::record::keyed::Keyed;
 use engine::env::{Env, Instant};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{check_seat, refused};
+use crate::api::messages::{Dropped, Selection};
 use crate::control::Control;
 use crate::http::auth::Operator;
 use crate::http::extract::JsonBody;
@@ -30,31 +29,6 @@ const AT_ONCE: usize = 16;
 /// How long a request begins further drops, and how long the last ones may then take.
 const BEGIN_WITHIN: Duration = Duration::from_secs(10);
 const END_WITHIN: Duration = Duration::from_secs(10);
-
-/// What to drop.
-#[derive(Default, Serialize, Deserialize, ToSchema)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Selection {
-    /// These deliveries or dead letters.
-    pub(crate) ids: Vec<String>,
-    /// Every delivery that waits now.
-    pub(crate) waiting: bool,
-    /// Every dead letter of the seat.
-    pub(crate) dead_letters: bool,
-}
-
-/// What a request dropped.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Dropped {
-    /// How many it dropped.
-    pub(crate) dropped: usize,
-    /// The ids that neither wait nor are dead letters.
-    pub(crate) absent: Vec<String>,
-    /// The ids that may still be there. Send them again, in `ids`.
-    pub(crate) left: Vec<String>,
-    /// Why the store did not drop one of those.
-    pub(crate) error: Option<String>,
-}
 
 /// Drops waiting deliveries and dead letters. The work is complete only if `left` is empty. A running turn is not stopped.
 #[utoipa::path(post, path = "/seats/{handle}/drop", operation_id = "drop_deliveries", tag = "seats",

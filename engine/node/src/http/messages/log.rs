@@ -5,18 +5,15 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use coordproto::answer::Error;
-use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::Exchange;
 use coordproto::record::outcome::End;
 use coordproto::record::status::cut;
 use futures_util::future::try_join_all;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
-use super::why::{SeatState, Why};
 use super::{check_seat, refused};
+use crate::api::seats::{DeadRow, SeatLog, SeatState, WaitingRow, Why};
 use crate::control::Control;
 use crate::http::auth::Viewer;
 use crate::http::extract::{self, Warnings};
@@ -38,47 +35,6 @@ pub(in crate::http) struct Limit {
     /// How many waiting deliveries and dead letters to list: 20 by default, from 1 to 100.
     #[serde(default, deserialize_with = "extract::count")]
     limit: Option<usize>,
-}
-
-/// What a seat was asked and replied, and what it has not answered.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct SeatLog {
-    pub(crate) seat: String,
-    /// The seat's history, the oldest first. Long texts are shortened.
-    pub(crate) exchanges: Vec<Exchange>,
-    /// The oldest deliveries of its inbox.
-    pub(crate) waiting: Vec<WaitingRow>,
-    /// How many wait in all. Null for more than can be counted.
-    pub(crate) waiting_count: Option<usize>,
-    /// Some of its dead letters.
-    pub(crate) dead_letters: Vec<DeadRow>,
-    /// How many it has in all.
-    pub(crate) dead_letter_count: usize,
-}
-
-/// A delivery that has not ended.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct WaitingRow {
-    pub(crate) id: String,
-    pub(crate) from: String,
-    pub(crate) at: Timestamp,
-    /// The beginning of its text.
-    pub(crate) text: String,
-    pub(crate) waiting: Why,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub(crate) conversation: Option<ConversationKey>,
-}
-
-/// A dead letter.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct DeadRow {
-    pub(crate) id: String,
-    pub(crate) given_up_at: Timestamp,
-    pub(crate) error: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>, nullable = false)]
-    pub(crate) conversation: Option<ConversationKey>,
 }
 
 /// The conversation of a seat, the deliveries that wait with their reasons, and its dead letters. It always needs a token.

@@ -3,36 +3,13 @@
 //! Uses [`crate::observe::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
 use coordproto::wait::SeatWork;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use crate::control::{Control, SeatPlacement};
+use crate::api::seats::{SeatPlacement, SeatState, Why};
+use crate::control::Control;
 use crate::observe::waits::holder;
 
 /// The reason of a delivery that a turn works now.
 pub(crate) const RUNNING: &str = "running";
-
-/// Where a seat is, and what its holder does with it.
-#[derive(Serialize, Deserialize, ToSchema)]
-pub(crate) struct SeatState {
-    #[serde(flatten)]
-    pub(crate) placement: SeatPlacement,
-    /// Null without a holder, and when the holder did not answer.
-    pub(crate) work: Option<SeatWork>,
-}
-
-/// Why a delivery has not ended.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub(crate) struct Why {
-    /// `running`, `paused`, `braked`, `no_holder`, `no_seat`, `behind`, `held_back`, `next`, `asked`, `unknown`, or the holder's reason:
-    /// `configuration`, `keys`, `outage`, `budget`, `tools`, `store`, `failure`, `seat` or `rate`.
-    pub(crate) reason: String,
-    /// The same for people, with the provider's words.
-    pub(crate) why: String,
-    /// Since when the reason holds, if that is known.
-    pub(crate) since: Option<Timestamp>,
-}
 
 impl Why {
     pub(super) fn new(reason: &str, why: impl Into<String>) -> Why {

@@ -8,7 +8,8 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use tokio::sync::watch;
 
-use super::message::{Empty, Frame, Message, Why};
+use super::message::Frame;
+use crate::api::stream::{Empty, Message, Why};
 use crate::http::{Api, Plane};
 use crate::local::{Cursor, EventRow, Gap, OPERATOR_ACTION, Page};
 

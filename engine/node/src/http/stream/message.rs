@@ -3,65 +3,13 @@
 //! Uses the rows of [`crate::http::events`]. Tests: `engine/node/tests/node/live.rs`.
 
 use axum::body::Bytes;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use utoipa::ToSchema;
+use serde::Serialize;
 
-use super::readings::Refusal;
-use crate::http::description::ViewValue;
-use crate::http::events::Row;
+use crate::api::stream::{Message, Name, View};
 use crate::local::Cursor;
 
 /// The bytes of whole messages. A view's value is a piece that all clients share.
 pub(super) type Frame = Vec<Bytes>;
-
-/// A message of the stream: its field `event`, and the JSON in its field `data`.
-#[derive(Serialize, ToSchema)]
-#[serde(tag = "event", content = "data", rename_all = "snake_case")]
-#[schema(as = StreamMessage)]
-pub(in crate::http) enum Message {
-    /// An event. Its `id` is the cursor after it.
-    Event(Row),
-    /// Its `id` is the place that the stream has reached.
-    Cursor(Empty),
-    /// The node cannot prove that it has sent every event. The stream continues at its `id`.
-    Gap(Why),
-    /// The node cannot read its events now. A `cursor` follows when it can.
-    Waiting(Why),
-    /// A reading of a view.
-    View(Box<View>),
-    /// The node stops.
-    End(Why),
-}
-
-/// The data of a message that has only its `id` to tell.
-#[derive(Serialize, ToSchema)]
-#[schema(as = StreamCursor)]
-pub(in crate::http) struct Empty {}
-
-/// The cause of a message.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[schema(as = StreamCause)]
-pub(crate) struct Why {
-    /// For people.
-    pub(crate) why: String,
-}
-
-/// The name of a view.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-#[schema(as = StreamViewName)]
-pub(in crate::http) enum Name {
-    Health,
-    Fleet,
-    Budgets,
-    Rollout,
-    Changes,
-    DeadLetters,
-    Seat,
-    SeatLog,
-}
 
 impl Name {
     pub(super) fn is_of_a_seat(self) -> bool {
@@ -75,27 +23,6 @@ impl Name {
             Name::Health | Name::Fleet | Name::Budgets | Name::Changes | Name::Seat => false,
         }
     }
-}
-
-/// A reading of a view. Without `value` and `error`, it found the value that the stream sent last.
-#[derive(Serialize, ToSchema)]
-#[schema(as = StreamView)]
-pub(in crate::http) struct View {
-    pub(super) name: Name,
-    /// When the reading began.
-    pub(super) read_at: Timestamp,
-    /// Its age when the node sent it.
-    pub(super) age_ms: u64,
-    /// Its age when the next one is due. Null for a view that the client may not read.
-    pub(super) every_ms: Option<u64>,
-    /// The refusal of the view's route.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    pub(super) error: Option<Refusal>,
-    /// The reply of the view's route.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<ViewValue>, nullable = false)]
-    pub(super) value: Option<Value>,
 }
 
 impl View {

@@ -14,28 +14,18 @@ use coordproto::fault::Kind;
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use utoipa::ToSchema;
 
-use super::message::Name;
-use crate::control::{self, Margin};
+use crate::api::fleet::Margin;
+use crate::api::stream::{Name, Refusal};
 use crate::http::auth::{Reader, Viewer};
 use crate::http::services::views::{Content, PAUSE, Views, Watch};
 use crate::http::{Api, ApiError, Plane, config, dead_letters, fleet, messages, probes};
+use crate::status;
 
 /// The pause of the margin, which asks every member, and of the dead letters, which are read one by one.
 const COSTLY_PAUSE: Duration = Duration::from_secs(10);
 /// How long a reading of the fleet waits for the first margin.
 const FIRST_MARGIN_WITHIN: Duration = Duration::from_secs(1);
-
-/// The error body of a route, with its status.
-#[derive(Clone, Serialize, ToSchema)]
-#[schema(as = StreamViewError)]
-pub(in crate::http) struct Refusal {
-    /// The HTTP status.
-    status: u16,
-    #[serde(flatten)]
-    body: ApiError,
-}
 
 impl Refusal {
     /// Reads a route's error response.
@@ -178,7 +168,7 @@ async fn call(api: &Api, name: Name, seat: String, margin: Option<Watch<MarginRe
 async fn read_margin(api: Api) -> MarginReading {
     let read = async {
         let Plane(control) = Plane::of(&api)?;
-        control::margin_now(&control).await.map_err(ApiError::unavailable)
+        status::margin::now((&control).into()).await.map_err(ApiError::unavailable)
     };
     guarded(Box::pin(read)).await.map_err(|error| error.detail.as_deref().unwrap_or(&error.error).to_owned())
 }

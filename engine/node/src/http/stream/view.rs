@@ -9,8 +9,9 @@ use engine::env::Env;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 
-use super::message::{Frame, Message, Name, View};
-use super::readings::{Refusal, Reply};
+use super::message::Frame;
+use super::readings::Reply;
+use crate::api::stream::{Message, Name, Refusal, View};
 use crate::http::services::views::{Reading, Watch};
 
 /// The only message of a view that the client may not read.

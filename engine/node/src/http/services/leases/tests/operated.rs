@@ -1,7 +1,7 @@
 //! Values, bars and forced ends.
 
 use super::*;
-use crate::http::leases::ListedLease;
+use crate::api::leases::ListedLease;
 
 impl Fleet {
     async fn bar(&self, token: u64) -> Result<Duration, Option<u64>> {

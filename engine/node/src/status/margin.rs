@@ -8,26 +8,15 @@ use std::time::Duration;
 use coordproto::cluster::{Links, may_fail, pairs};
 use engine::Coordination;
 use engine::env::Env;
-use serde::{Deserialize, Serialize};
 
-use super::{Control, Shared};
+use super::Sources;
+use crate::api::fleet::Margin;
 use crate::cluster::monitor::links;
 use crate::plane::{Nodes, Plane};
 
 /// How often the replicas are read, and the wait in between. Each is behind for a moment after a write.
 const READS: u32 = 4;
 const READ_AGAIN_AFTER: Duration = Duration::from_millis(150);
-
-/// How many more members may fail.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub(crate) struct Margin {
-    /// How many brokers keep the records. `None` if that is unknown.
-    pub(crate) members: Option<usize>,
-    /// How many more of them may fail, in the worst choice. `None` if that is unknown.
-    pub(crate) may_fail: Option<usize>,
-    /// Why it is unknown, or less than the number of members allows.
-    pub(crate) reasons: Vec<String>,
-}
 
 /// A margin, with the numbers behind it.
 pub(crate) struct Survey {
@@ -41,17 +30,16 @@ pub(crate) struct Survey {
 }
 
 /// The links between these members, as the members see them now.
-pub(super) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, present: &Nodes) -> Links {
+pub(crate) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, present: &Nodes) -> Links {
     let is_old = |member: &&String| present.get(*member).is_none_or(|about| !about.reports_faults());
     let is_complete = |links: &Links| pairs(members).all(|(a, b)| links.between(a, b).is_some());
     links::ask(env, plane.broadcast(), members.iter().filter(is_old).cloned().collect(), is_complete).await
 }
 
 /// The margin alone, without a reading of the seats.
-pub(crate) async fn now(control: &Control) -> Result<Margin, engine::Error> {
-    let Shared { deps, options, .. } = &*control.0;
-    let present = deps.plane.nodes().await?;
-    Ok(Box::pin(read(&deps.env, &deps.plane, &options.node, &present)).await)
+pub(crate) async fn now(Sources { env, plane, node, .. }: Sources<'_>) -> Result<Margin, engine::Error> {
+    let present = plane.nodes().await?;
+    Ok(Box::pin(read(env, plane, node, &present)).await)
 }
 
 /// The margin of the fleet, as `node` sees it.

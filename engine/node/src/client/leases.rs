@@ -1,37 +1,36 @@
-//! The requests of `crewlet lock` to the nodes' routes for leases. Each has one of three answers.
+//! The requests to the nodes' routes for leases. Each has one of three answers.
 //!
-//! Uses [`crate::cli::client`]. Tests: `engine/node/tests/node/together/lock.rs`.
+//! Uses [`super::Client`]. Tests: `engine/node/tests/node/together/lock.rs`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use engine::env::{Env, Instant};
-use reqwest::StatusCode;
+use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::cli::client::{Client, Unanswered, segment};
-use crate::http::ApiError;
-use crate::http::doubt::Undecided;
-use crate::http::leases::LeaseRefusal;
+use super::{Client, RawReply, segment, why_unreachable};
+use crate::api::error::{ApiError, Undecided};
+use crate::api::leases::{AcquireLease, HeldLease, LeaseRefusal, ReleasedLease};
 
 /// How long a node may take to answer, beside the request's wait.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(8);
 
 /// A definite answer.
-pub(super) enum Reply<T> {
+pub enum Reply<T> {
     Yes(T),
     No(LeaseRefusal),
 }
 
 /// Why a request has no definite answer.
-pub(super) struct Trouble {
-    pub(super) kind: Kind,
-    pub(super) why: String,
+pub struct Trouble {
+    pub kind: Kind,
+    pub why: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
     /// The node does not take this request: its arguments, its token, or its route.
     Rejected,
     /// Unknown, and nothing was written.
@@ -41,41 +40,73 @@ pub(super) enum Kind {
 }
 
 /// The nodes of one fleet, and one lease's name.
-pub(super) struct Nodes {
-    pub(super) env: Env,
+pub(crate) struct Nodes {
+    pub(crate) env: Env,
     clients: Vec<Client>,
-    path: String,
+    name: String,
     /// The node that gets the next request.
     next: AtomicUsize,
 }
 
 impl Nodes {
-    pub(super) fn new(env: &Env, clients: Vec<Client>, name: &str) -> Nodes {
-        Nodes { env: env.clone(), clients, path: format!("/leases/{}", segment(name)), next: AtomicUsize::new(0) }
+    pub(crate) fn new(env: &Env, clients: Vec<Client>, name: &str) -> Nodes {
+        Nodes { env: env.clone(), clients, name: name.to_owned(), next: AtomicUsize::new(0) }
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.clients.len()
     }
 
     /// Sends one request. The next goes to another node, unless this one has given a definite answer by then.
-    pub(super) async fn ask<T: DeserializeOwned>(
+    pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         action: &str,
         body: &(impl Serialize + Sync),
         by: Instant,
     ) -> Result<Reply<T>, Trouble> {
         let index = self.next.fetch_add(1, Ordering::Relaxed) % self.count();
-        let (client, path) = (&self.clients[index], format!("{}/{action}", self.path));
-        let reply = match self.env.within(by, client.post_silently(&path, body)).await {
-            Ok(Ok((status, text))) => read(status, &text),
-            Ok(Err(Unanswered { why, was_sent: true })) => Err((Kind::InDoubt, why)),
-            Ok(Err(Unanswered { why, was_sent: false })) => Err((Kind::Unknown, why)),
-            Err(_) => Err((Kind::InDoubt, "no answer in time".to_owned())),
-        };
-        reply
-            .inspect(|_| self.next.store(index, Ordering::Relaxed))
-            .map_err(|(kind, why)| Trouble { kind, why: format!("{}: {why}", client.address()) })
+        let client = &self.clients[index];
+        let reply = self.env.within(by, client.ask_lease(&self.name, action, body)).await;
+        let reply = reply.unwrap_or_else(|_| Err(client.trouble(Kind::InDoubt, "no answer in time")));
+        reply.inspect(|_| self.next.store(index, Ordering::Relaxed))
+    }
+}
+
+impl Client {
+    pub async fn acquire(
+        &self,
+        name: &str,
+        terms: &AcquireLease,
+        wait_seconds: u64,
+    ) -> Result<Reply<HeldLease>, Trouble> {
+        self.ask_lease(name, &format!("acquire?wait={wait_seconds}"), terms).await
+    }
+
+    pub async fn renew(&self, held: &HeldLease) -> Result<Reply<HeldLease>, Trouble> {
+        self.ask_lease(&held.name, "renew", held).await
+    }
+
+    pub async fn release(&self, held: &HeldLease) -> Result<Reply<ReleasedLease>, Trouble> {
+        self.ask_lease(&held.name, "release", held).await
+    }
+
+    async fn ask_lease<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        action: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<Reply<T>, Trouble> {
+        let request = self.request(Method::POST, &format!("/leases/{}/{action}", segment(name))).json(body);
+        let reply = RawReply::to(request).await.map_err(|error| {
+            let (why, hint) = why_unreachable(&error);
+            let kind = if error.is_connect() { Kind::Unknown } else { Kind::InDoubt };
+            self.trouble(kind, &format!("{why}. {}", hint.trim_end_matches('.')))
+        })?;
+        read(reply.status, &reply.text()).map_err(|(kind, why)| self.trouble(kind, &why))
+    }
+
+    fn trouble(&self, kind: Kind, why: &str) -> Trouble {
+        Trouble { kind, why: format!("{}: {why}", self.url) }
     }
 }
 

@@ -1,0 +1,128 @@
+//! Revisions of the company, and their rollout.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::openapi::RefOr;
+use utoipa::openapi::schema::{Object, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+/// An activation.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Active {
+    pub revision_id: String,
+    /// The fencing epoch. Every activation has a higher one.
+    pub epoch: u64,
+    pub warnings: Vec<String>,
+}
+
+/// A revision without its document.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = RevisionRow)]
+pub struct Row {
+    pub id: String,
+    pub created_by: String,
+    /// `operator` or `node`.
+    pub created_by_kind: String,
+    pub source: String,
+    pub summary: String,
+    pub parent: Option<String>,
+    pub created_at: Timestamp,
+}
+
+/// Whether a revision was on trial.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Confirmed {
+    pub confirmed: bool,
+}
+
+/// The revisions that this node knows.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = Revisions)]
+pub struct Rows {
+    pub revisions: Vec<Row>,
+    /// How many the node has, on all pages. A node of release 0.1.0 does not say.
+    pub total: Option<u32>,
+}
+
+/// A revision with its document.
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct Revision {
+    #[serde(flatten)]
+    pub row: Row,
+    #[schema(value_type = Company)]
+    pub document: Value,
+}
+
+/// What a node says about a revision that it built and dropped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// It can apply the revision.
+    Builds,
+    /// These faults are new on the node.
+    Faults(Vec<String>),
+    /// It did not answer, or could not tell.
+    Unknown(String),
+}
+
+/// The state of an activation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Progress {
+    /// Some node has not finished yet.
+    Running,
+    /// Every live node applied it.
+    Converged,
+    /// Some nodes cannot apply it, and others did.
+    RefusedBySome,
+    /// No node can apply it.
+    RefusedByAll,
+    /// It was undone.
+    Undone,
+    /// Another revision was activated since.
+    Superseded,
+}
+
+/// One node's part in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct NodeProgress {
+    /// The node.
+    pub node: String,
+    /// `None` while it works on it.
+    pub applied: Option<bool>,
+    /// Why it failed.
+    pub error: Option<String>,
+}
+
+/// An activation, and how far it has come.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Rollout {
+    /// Its state.
+    pub progress: Progress,
+    /// Every live node.
+    pub nodes: Vec<NodeProgress>,
+}
+
+/// The active revision, and how far its activation has come.
+#[derive(Serialize, ToSchema)]
+pub struct ActiveRollout {
+    #[serde(flatten)]
+    pub rollout: Rollout,
+    pub revision: String,
+    pub epoch: u64,
+    pub activated_at: Timestamp,
+    /// The seconds until the fleet undoes the revision, unless an operator confirms it. Null without a trial.
+    pub confirm_seconds_left: Option<u64>,
+}
+
+/// Stands for the company document in an annotation. `http::description` writes its schema.
+pub(crate) enum Company {}
+
+impl ToSchema for Company {}
+
+impl PartialSchema for Company {
+    fn schema() -> RefOr<Schema> {
+        Object::new().into()
+    }
+}

@@ -1,0 +1,88 @@
+//! The routes as typed calls. `docs/reference/routes.md` describes each.
+
+use coordproto::record::charge::Spent;
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{CallError, Client, RawReply, segment};
+use crate::api::budgets::{BudgetView, ChargeBudget};
+use crate::api::config::Active;
+use crate::api::fleet::FleetView;
+use crate::api::messages::{Accepted, DeadLetters, Message, MessageState};
+use crate::api::node::{Health, StopCheck};
+use crate::api::seats::{SeatLog, SeatPlacement};
+
+async fn call<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, CallError> {
+    let reply = RawReply::to(request).await?;
+    if !reply.status.is_success() {
+        return Err(CallError::Status(reply.into()));
+    }
+    reply.json().map_err(|error| CallError::Unreadable(reply.url, error))
+}
+
+fn seat_path(seat: &str, below: &str) -> String {
+    format!("/seats/{}/{below}", segment(seat))
+}
+
+impl Client {
+    pub async fn health(&self) -> Result<Health, CallError> {
+        call(self.request(Method::GET, "/health")).await
+    }
+
+    pub async fn fleet(&self) -> Result<FleetView, CallError> {
+        call(self.request(Method::GET, "/query/fleet")).await
+    }
+
+    pub async fn check_stop(&self, node: &str) -> Result<StopCheck, CallError> {
+        call(self.request(Method::GET, &format!("/query/nodes/{}/stop", segment(node)))).await
+    }
+
+    pub async fn activate(&self, company: &Value, summary: &str) -> Result<Active, CallError> {
+        call(self.request(Method::PUT, "/config").header("X-Summary", summary).json(company)).await
+    }
+
+    pub async fn reload(&self) -> Result<Active, CallError> {
+        call(self.request(Method::POST, "/config/reload")).await
+    }
+
+    pub async fn budgets(&self) -> Result<Vec<BudgetView>, CallError> {
+        call(self.request(Method::GET, "/budgets")).await
+    }
+
+    pub async fn charge(&self, charge: &ChargeBudget) -> Result<Spent, CallError> {
+        call(self.request(Method::POST, "/budgets/charge").json(charge)).await
+    }
+
+    pub async fn placement(&self, seat: &str) -> Result<SeatPlacement, CallError> {
+        call(self.request(Method::GET, &format!("/query{}", seat_path(seat, "placement")))).await
+    }
+
+    pub async fn seat_log(&self, seat: &str, limit: usize) -> Result<SeatLog, CallError> {
+        call(self.request(Method::GET, &seat_path(seat, "log")).query(&[("limit", limit)])).await
+    }
+
+    pub async fn retry(&self, seat: &str) -> Result<(), CallError> {
+        call(self.request(Method::POST, &seat_path(seat, "retry"))).await
+    }
+
+    pub async fn dead_letters(&self) -> Result<DeadLetters, CallError> {
+        call(self.request(Method::GET, "/dead-letters")).await
+    }
+
+    pub async fn replay(&self, seat: &str, id: &str) -> Result<(), CallError> {
+        call(self.request(Method::POST, &format!("/dead-letters/{}/{}/replay", segment(seat), segment(id)))).await
+    }
+
+    pub async fn send(&self, seat: &str, message: &Message) -> Result<Accepted, CallError> {
+        call(self.request(Method::POST, &seat_path(seat, "messages")).json(message)).await
+    }
+
+    /// `None` for a message that the fleet does not know.
+    pub async fn message(&self, seat: &str, id: &str) -> Result<Option<MessageState>, CallError> {
+        match call(self.request(Method::GET, &seat_path(seat, &format!("messages/{}", segment(id))))).await {
+            Err(CallError::Status(reply)) if reply.status == StatusCode::NOT_FOUND => Ok(None),
+            state => state.map(Some),
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! The released methods that read the fleet's status. Uses [`crate::status`]. Tests: `control/tests`.
+
+use super::{BudgetView, Control, Dependencies, FleetView, SeatPlacement};
+use crate::status::{Sources, budgets, fleet, placement};
+
+impl<'a> From<&'a Control> for Sources<'a> {
+    fn from(control: &'a Control) -> Sources<'a> {
+        let Dependencies { env, plane, runtime, keyring, .. } = &control.0.deps;
+        Sources { env, plane, runtime, keyring, node: control.node() }
+    }
+}
+
+impl Control {
+    /// The fleet now.
+    ///
+    /// # Errors
+    /// When the leases cannot be read. What else cannot be read is null.
+    pub async fn fleet(&self) -> Result<FleetView, engine::Error> {
+        Ok(fleet::read(self.into()).await?.0.fleet)
+    }
+
+    /// The budgets of the company and of every seat that has a ceiling or spent tokens. `None` without a company.
+    ///
+    /// # Errors
+    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
+    pub async fn budgets(&self) -> Result<Option<Vec<BudgetView>>, engine::Error> {
+        budgets::read(self.into()).await
+    }
+
+    /// Says for each live node whether it may hold a seat, and what keeps the seat from its work. `None` for a seat that the
+    /// company does not have.
+    ///
+    /// # Errors
+    /// Unknown, when one of the records cannot be read.
+    pub async fn placement(&self, seat: &str) -> Result<Option<SeatPlacement>, engine::Error> {
+        placement::read(self.into(), seat).await
+    }
+}

@@ -1,0 +1,60 @@
+//! What the company and each seat have spent, beside their ceilings.
+//!
+//! Uses the budgets' slot. Tests: `engine/node/tests/http/config.rs`.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use coordproto::record::budget::Scope;
+use coordproto::reserve::Meter;
+use coordproto::tally::{Ceilings, Usage};
+use coordproto::window::{Period, Windows};
+
+use super::Sources;
+use crate::api::budgets::{BudgetView, WindowView};
+use crate::plane::on;
+
+/// The budgets with a ceiling or a spend. `None` without a company.
+pub(crate) async fn read(sources: Sources<'_>) -> Result<Option<Vec<BudgetView>>, engine::Error> {
+    let Some(applied) = sources.runtime.current() else { return Ok(None) };
+    let company = &applied.company;
+    let now = sources.plane.time(sources.env);
+    let windows = Windows::at(now, &company.time_zone)?;
+    let used = on!(sources.plane, store => store.budgets().meters(&windows, now).await)?;
+    let mut used: BTreeMap<Scope, Meter> = used.into_iter().collect();
+    let ceilings = company.roles.iter().map(|(handle, role)| (Scope::Seat(handle.as_str().into()), role.budget));
+    let mut scopes: BTreeMap<Scope, Ceilings> = ceilings.collect();
+    scopes.insert(Scope::Org, company.budget);
+    for scope in used.keys() {
+        // A removed seat has spent tokens, and no ceiling.
+        scopes.entry(scope.clone()).or_default();
+    }
+    let unspent = coordproto::tally::used(None, &windows);
+    let view = |(scope, ceilings): (Scope, Ceilings)| {
+        let usage = used.remove(&scope);
+        let capped = Period::ALL.iter().any(|period| ceilings.of(*period).is_some());
+        (scope == Scope::Org || capped || usage.is_some()).then(|| BudgetView {
+            seat: match scope {
+                Scope::Org => None,
+                Scope::Seat(handle) => Some(handle.into()),
+            },
+            windows: window_views(usage.map_or((unspent, 0), |meter| (meter.usage, meter.reserved)), &ceilings),
+        })
+    };
+    Ok(Some(scopes.into_iter().filter_map(view).collect()))
+}
+
+fn window_views((usage, reserved): (Usage, u64), ceilings: &Ceilings) -> Vec<WindowView> {
+    let view = |period: &Period| {
+        let used = &usage[*period];
+        WindowView {
+            period: period.name().to_owned(),
+            ends_at: used.window.end,
+            ceiling: ceilings.of(*period),
+            spent: used.spent,
+            reserved: NonZeroU64::new(reserved),
+            refused_at: used.refused_at,
+        }
+    };
+    Period::ALL.iter().map(view).collect()
+}

@@ -1,0 +1,68 @@
+//! Says which nodes may hold a seat, and which rule decided.
+//!
+//! Uses [`coordproto::placement`]. Tests: `control/tests/placement.rs`, `control/tests/scale.rs`.
+
+use std::collections::{BTreeMap, HashSet};
+
+use coordproto::lease::oldest_beside;
+use coordproto::placement::{Fleet, Node, obstacle};
+use coordproto::presence::Presence;
+use engine::lease::LeaseView;
+
+use super::Sources;
+use super::fleet::bare;
+use crate::api::fleet::{BrakedView, HeldView};
+use crate::api::seats::{Eligibility, SeatPlacement, UnplaceableView};
+use crate::plane::{is_node, node_of, on};
+use crate::runtime::Applied;
+
+/// `None` for a seat that the company does not have.
+pub(crate) async fn read(sources: Sources<'_>, seat: &str) -> Result<Option<SeatPlacement>, engine::Error> {
+    let (plane, now) = (sources.plane, sources.env.wall());
+    let applied = sources.runtime.current();
+    let Some(role) = applied.as_ref().and_then(|applied| applied.company.roles.get(seat)) else { return Ok(None) };
+    let lease = format!("seat:{seat}");
+    let (present, holder, pause, brake, waiting) = on!(plane, store => {
+        let records = async {
+            let waiting = store.inbox().waiting_count(seat);
+            let (pause, brake, waiting) = tokio::join!(store.pauses().get(seat), store.brakes().get(seat), waiting);
+            Ok::<_, engine::Error>((pause?, brake?, waiting?))
+        };
+        let (present, holder, (pause, brake, waiting)) =
+            tokio::try_join!(store.list("node"), store.holder(&lease), Box::pin(records))?;
+        (present, holder, pause, brake, waiting)
+    });
+    // A node claims no seat while a lease protocol is in use that closes its gate.
+    let oldest = present.iter().min_by_key(|lease| lease.protocol);
+    let eligibility = |lease: &LeaseView| {
+        let (id, node) = (bare(lease), Presence::read(lease.meta.as_ref()).placement());
+        let obstacle = obstacle(&role.placement, &id, &node).map(|obstacle| obstacle.to_string());
+        let blocked = oldest.filter(|oldest| oldest.protocol < oldest_beside(lease.protocol));
+        let obstacle = obstacle.or_else(|| Some(format!("it waits for the upgrade of {}", bare(blocked?))));
+        let may_hold = obstacle.is_none();
+        Eligibility { node: id, may_hold, why: obstacle.unwrap_or_else(|| "its placement allows it".to_owned()) }
+    };
+    Ok(Some(SeatPlacement {
+        seat: seat.to_owned(),
+        holder: holder.map(|lease| node_of(&lease.owner)),
+        paused: pause.map(|row| row.record.into()),
+        braked: brake.and_then(|row| BrakedView::of(row.record, now)),
+        waiting,
+        nodes: present.iter().filter(|lease| is_node(lease)).map(eligibility).collect(),
+    }))
+}
+
+/// The seats without a holder: those that a live node may hold, and the others.
+pub(super) fn unheld(
+    applied: &Applied,
+    live: &BTreeMap<String, Node>,
+    held: &[HeldView],
+) -> (Vec<String>, Vec<UnplaceableView>) {
+    let roles = &applied.company.roles;
+    let fleet = Fleet::new(roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement)), live);
+    let mut listed: HashSet<&str> = held.iter().map(|held| &*held.name).collect();
+    // A withdrawn node keeps its seats while no other may hold them.
+    let unplaceable = fleet.unplaceable().filter(|(seat, _)| listed.insert(seat));
+    let unplaceable = unplaceable.map(|(seat, why)| UnplaceableView { name: seat.to_owned(), why }).collect();
+    (roles.keys().filter(|seat| !listed.contains(seat.as_str())).cloned().collect(), unplaceable)
+}

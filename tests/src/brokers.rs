@@ -13,8 +13,9 @@ use engine::store::nats::Nats;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use testbed::Network;
 
-use crate::{Links, eventually};
+use crate::eventually;
 
 /// Timeout of one request to a broker. A request sent during a leader election gets no reply, so callers retry.
 const ASK_WITHIN: Duration = Duration::from_millis(250);
@@ -40,8 +41,8 @@ impl Brokers {
     }
 
     /// Starts this many members with links that a test can cut, and waits until they serve.
-    pub async fn start_with_links(members: u8) -> (Brokers, Links) {
-        let links = Links::new();
+    pub async fn start_with_links(members: u8) -> (Brokers, Network) {
+        let links = Network::new(&Env::system()).expect("a thread");
         let settings = Settings { routes: links.routes(), ready_within: SERVE_WITHIN, ..Settings::new(members) };
         (Brokers::start_with(settings).await, links)
     }

@@ -10,7 +10,6 @@ mod brokers;
 pub mod cases;
 pub mod exact;
 mod fixture;
-mod links;
 mod rows;
 mod watched;
 
@@ -19,5 +18,4 @@ pub use fixture::{
     DELIVER, Fixture, GATE_CLEAR_FOR, answers_at_once, class, eventually, held, list, refused, resource, terms, watch,
 };
 pub(crate) use fixture::{before_it_goes_on, behind_once};
-pub use links::Links;
 pub use watched::Watched;

@@ -4,9 +4,12 @@
 
 use std::time::Duration;
 
+use crewlet::api::budgets::ChargeBudget;
+use crewlet::api::leases::{AcquireLease, HeldLease};
+use crewlet::client::leases::Reply;
+use engine::env::Instant;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use serde_json::{Value, json};
 
 use super::receipts::{CHARGE_TOKENS, Charge, Tenure};
 use super::trial::Trial;
@@ -59,7 +62,7 @@ impl Trial<'_> {
 
     async fn repeat(&self, number: usize, place: usize) {
         let seat = handle(self.chaos.load.account.lock().deliveries[number].seat);
-        node::send(&self.api.http, (&self.api.urls[place % self.api.urls.len()], &self.api.token), &seat, number).await;
+        let _is_a_repeat = node::send(self.api.node(place), &seat, number).await;
     }
 
     async fn repeat_any_message(&self) {
@@ -91,23 +94,17 @@ impl Trial<'_> {
     /// Takes the lease, renews it through the next node, and releases it or lets it expire.
     async fn hold(&self, place: usize) {
         let env = &self.chaos.run.env;
-        let ask = async |verb: &str, place: usize, body: &Value| {
-            let sent = env.now();
-            let held = self.api.ask(place, &format!("/leases/chaos/{verb}"), body).await.ok()?;
-            Some((
-                held["token"].as_u64()?,
-                sent + Duration::from_millis(held["waited_ms"].as_u64()? + held["valid_ms"].as_u64()?),
-                held,
-            ))
-        };
+        let end = |held: &HeldLease, sent| sent + Duration::from_millis(held.waited_ms + held.valid_ms);
+        let terms = AcquireLease { ttl_ms: Some(TTL_MS), holder: None, secret: Some(secret()), value: None };
+        let sent = env.now();
         // Without a grant, the client holds nothing.
-        let Some((token, until, held)) = ask("acquire", place, &json!({"ttl_ms": TTL_MS, "secret": secret()})).await
-        else {
-            return;
-        };
-        let from = env.now();
+        let Ok(Reply::Yes(held)) = self.api.node(place).acquire("chaos", &terms, 0).await else { return };
+        let (token, from) = (held.token, env.now());
         env.sleep(PAUSE).await;
-        let until = ask("renew", place + 1, &held).await.map_or(until, |(_, until, _)| until);
+        let until: Instant = match (env.now(), self.api.node(place + 1).renew(&held).await) {
+            (sent, Ok(Reply::Yes(renewed))) => end(&renewed, sent),
+            _ => end(&held, sent),
+        };
         let releases = env.below(4) > 0;
         self.receipts.lock().tenures.push(Tenure {
             token,
@@ -115,7 +112,7 @@ impl Trial<'_> {
             until: if releases { until.min(env.now()) } else { until },
         });
         if releases {
-            ask("release", place + 2, &held).await;
+            let _expires = self.api.node(place + 2).release(&held).await;
         } else {
             env.sleep_until(until).await;
         }
@@ -134,11 +131,12 @@ impl Trial<'_> {
     }
 
     async fn send_charge(&self, number: usize, place: usize) {
-        let process = self.cluster.process(place % self.api.urls.len());
+        let process = self.cluster.process(place % self.api.nodes.len());
         self.receipts.lock().charges[number].processes.insert(process);
         let seat = handle(self.receipts.lock().charges[number].seat);
-        let body = json!({"id": format!("charge-{number}"), "seat": seat, "tokens": CHARGE_TOKENS});
-        if let Ok(_spent) = self.api.ask(place, "/budgets/charge", &body).await {
+        let tokens = CHARGE_TOKENS.try_into().expect("it is not zero");
+        let charge = ChargeBudget { id: Some(format!("charge-{number}")), seat: Some(seat), tokens };
+        if let Ok(_spent) = self.api.node(place).charge(&charge).await {
             self.receipts.lock().charges[number].is_confirmed = true;
         }
     }
@@ -165,7 +163,7 @@ impl Trial<'_> {
     async fn read_histories(&self) {
         let env = &self.chaos.run.env;
         let read = |seat| async move {
-            let place = env.below(self.api.urls.len() as u64) as usize;
+            let place = env.below(self.api.nodes.len() as u64) as usize;
             if let Ok(Ok(log)) = env.within(env.now() + 2 * PAUSE, self.api.log(place, seat)).await {
                 self.receipts.lock().read(seat, &log.exchanges, Clock::of(&self.chaos.run));
             }

@@ -1,25 +1,26 @@
 //! The processes of a run: nodes with their embedded brokers. Like a service manager, it starts a node again that should run.
 //!
-//! Uses [`super::relay`] and `/proc`. Tests: `loadgen/tests/scenarios/chaos.rs`.
+//! Uses [`testbed`]. Tests: `loadgen/tests/scenarios/chaos.rs`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
 use coordproto::api::ages::Ages;
+use crewlet::client::Client;
+use engine::broker::Access;
 use engine::env::Instant;
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::json;
+use rustix::process::Signal;
+use testbed::process::{self, is_broker, unless_gone};
+use testbed::{Fleet, Network, Node, clock};
 
-use super::faketime;
-use super::relay::{Links, Relay};
 use super::schedule::Way;
-use crate::company::load::secret;
-use crate::company::node::{Node, Port};
+use crate::company::load::YEAR_DAYS;
+use crate::company::node;
 use crate::run::Run;
 
 /// How often the processes are checked.
@@ -41,14 +42,12 @@ pub(super) struct End {
 
 struct Member {
     node: Node,
-    route: Port,
-    relay: Relay,
     should_run: bool,
     starts_at: Instant,
     /// The signal that the run sent to end the process.
     ending: Option<(Signal, Instant)>,
     /// The last broker that the node was seen with.
-    broker: Option<Pid>,
+    broker: Option<u32>,
     has_disk_fault: bool,
 }
 
@@ -56,12 +55,11 @@ pub(super) struct Cluster {
     run: Arc<Run>,
     dir: PathBuf,
     lease_ttl: Duration,
-    token: String,
-    secret: String,
+    files: Mutex<Fleet>,
     members: Mutex<Vec<Member>>,
-    /// Old node files still name the address of a replaced member, so no other run may get it.
-    replaced: Mutex<Vec<(Port, Relay)>>,
-    pub(super) links: Links,
+    /// How many members there have been.
+    named: AtomicUsize,
+    pub(super) links: Network,
     pub(super) ends: Mutex<Vec<End>>,
 }
 
@@ -73,27 +71,16 @@ impl Cluster {
         (lease_ttl, token): (Duration, &str),
         program: Option<&Path>,
     ) -> io::Result<Cluster> {
-        let links = Links::new(run.env.clone());
-        let member = |number| {
-            let (mut node, route) = (Node::without_file(dir, format!("n{number}"))?, Port::reserve()?);
-            node.program = program.map(Path::to_owned);
-            let (relay, starts_at) = (links.relay(&node.name, route.number)?, run.env.now());
-            Ok(Member {
-                node,
-                route,
-                relay,
-                should_run: true,
-                starts_at,
-                ending: None,
-                broker: None,
-                has_disk_fault: false,
-            })
-        };
-        let members = Mutex::new((1..=run.replicas).map(member).collect::<io::Result<_>>()?);
-        let (dir, token, replaced, ends) = (dir.to_owned(), token.to_owned(), Mutex::default(), Mutex::default());
-        let cluster = Cluster { run, dir, lease_ttl, token, secret: secret(), members, replaced, links, ends };
-        cluster.places().into_iter().try_for_each(|place| cluster.write_file(place))?;
-        Ok(cluster)
+        let (links, mut files) = (Network::new(&run.env)?, Fleet::new(dir, token, run.replicas.into())?);
+        files.program = program.map(Path::to_owned);
+        files.set(&node::lease_settings(lease_ttl, None));
+        files.route_through(&links)?;
+        let starts_at = run.env.now();
+        let member =
+            |node| Member { node, should_run: true, starts_at, ending: None, broker: None, has_disk_fault: false };
+        let members = Mutex::new(files.nodes()?.into_iter().map(member).collect());
+        let (dir, named, ends) = (dir.to_owned(), usize::from(run.replicas).into(), Mutex::default());
+        Ok(Cluster { run, dir, lease_ttl, files: files.into(), members, named, links, ends })
     }
 
     pub(super) fn places(&self) -> Vec<usize> {
@@ -108,19 +95,18 @@ impl Cluster {
         self.members.lock()[place].node.process()
     }
 
-    /// The address of each place's API. It stays the same for the whole run.
-    pub(super) fn urls(&self) -> Vec<String> {
-        self.members.lock().iter().map(|member| member.node.url.clone()).collect()
+    /// A place's API keeps its address for the whole run.
+    pub(super) fn clients(&self) -> io::Result<Vec<Client>> {
+        node::clients(self.members.lock().iter().map(|member| &member.node))
+    }
+
+    pub(super) fn broker_access(&self, place: usize, user: &str) -> io::Result<Access> {
+        self.members.lock()[place].node.broker_access(user)
     }
 
     /// Writes a member's file, with the present members as its peers.
     pub(super) fn write_file(&self, place: usize) -> io::Result<()> {
-        let members = self.members.lock();
-        let peers: BTreeMap<_, _> = members.iter().map(|member| (&member.node.name, member.relay.address)).collect();
-        let cluster =
-            json!({"name": "chaos", "secret": self.secret, "port": members[place].route.number, "peers": peers});
-        let stream = json!({"store_dir": "data/broker", "cluster": cluster});
-        members[place].node.write_file(&stream, (self.lease_ttl, &self.token))
+        self.files.lock().write(place).map(drop)
     }
 
     /// Records the processes that have ended, starts those that should run, and keeps a disk fault on each new broker.
@@ -134,7 +120,7 @@ impl Cluster {
                 member.limit_files(Some(0))?;
             }
             if member.should_run && member.is_gone() && now >= member.starts_at {
-                member.node.start(&self.run.sampler)?;
+                node::start(&mut member.node, &self.run.sampler)?;
             }
         }
         Ok(())
@@ -169,7 +155,8 @@ impl Cluster {
 
     /// Lets a node's next process bind the seats. The least seat TTL puts many renewals of seats into a run.
     pub(super) fn bind(&self, place: usize) -> io::Result<()> {
-        self.members.lock()[place].node.seat_ttl = Some(self.lease_ttl * Ages::FACTOR_MIN);
+        let seat_ttl = self.lease_ttl * Ages::FACTOR_MIN;
+        self.files.lock().files[place]["coordination"]["seat_ttl_seconds"] = seat_ttl.as_secs().into();
         self.write_file(place)
     }
 
@@ -178,8 +165,8 @@ impl Cluster {
         let member = &mut self.members.lock()[place];
         let node = (way != Way::Broker).then(|| member.node.pid());
         let broker = (way != Way::Node).then(|| member.find_broker());
-        let pids: Vec<Option<Pid>> = node.into_iter().chain(broker).collect();
-        pids.iter().flatten().try_for_each(|pid| unless_gone(kill_process(*pid, signal)))?;
+        let pids: Vec<Option<u32>> = node.into_iter().chain(broker).collect();
+        pids.iter().flatten().try_for_each(|pid| unless_gone(process::signal(*pid, signal)))?;
         Ok(pids.iter().all(Option::is_some))
     }
 
@@ -193,7 +180,7 @@ impl Cluster {
     /// Starts every later process with libfaketime, at the true time.
     pub(super) fn fake_clocks(&self, library: &Path) -> io::Result<()> {
         for (place, member) in self.members.lock().iter_mut().enumerate() {
-            member.node.variables = faketime::variables(library, &self.clock_file(place));
+            member.node.variables = clock::variables(library, &self.clock_file(place));
             self.set_clock(place, 0)?;
         }
         Ok(())
@@ -201,7 +188,7 @@ impl Cluster {
 
     /// Sets a node's clock this many years from the true time.
     pub(super) fn set_clock(&self, place: usize, years: i64) -> io::Result<()> {
-        faketime::set(&self.clock_file(place), years)
+        clock::set(&self.clock_file(place), years * YEAR_DAYS * 86_400)
     }
 
     fn clock_file(&self, place: usize) -> PathBuf {
@@ -210,23 +197,25 @@ impl Cluster {
 
     /// Gives a stopped node an empty disk. The old data stays beside it.
     pub(super) fn empty(&self, place: usize) -> io::Result<()> {
-        let (home, old) = (self.dir.join(self.name(place)), format!("data-until-{}", self.process(place)));
-        fs::rename(home.join("data"), home.join(old))?;
+        let home = self.dir.join(self.name(place));
+        let old = home.join(format!("data-until-{}", self.process(place)));
+        fs::create_dir(&old)?;
+        for entry in fs::read_dir(&home)? {
+            let name = entry?.file_name();
+            if name == "broker" || name.as_encoded_bytes().starts_with(b"node.db") {
+                fs::rename(home.join(&name), old.join(&name))?;
+            }
+        }
         self.write_file(place)
     }
 
     /// Puts a node with a new id, a new address and an empty disk in the place of a stopped one. Only its own file has it.
     pub(super) fn replace(&self, place: usize) -> io::Result<()> {
-        let name = format!("n{}", usize::from(self.run.replicas) + self.replaced.lock().len() + 1);
-        let route = Port::reserve()?;
-        let relay = self.links.relay(&name, route.number)?;
-        {
-            let member = &mut self.members.lock()[place];
-            member.node.rename(name);
-            let old = (std::mem::replace(&mut member.route, route), std::mem::replace(&mut member.relay, relay));
-            self.replaced.lock().push(old);
-        }
-        self.write_file(place)
+        let (mut files, node) = (self.files.lock(), &mut self.members.lock()[place].node);
+        files.replace(place, &format!("n{}", self.named.fetch_add(1, Ordering::Relaxed) + 1))?;
+        let old = std::mem::replace(node, files.node(place)?);
+        (node.program, node.variables) = (old.program, old.variables);
+        Ok(())
     }
 }
 
@@ -249,41 +238,11 @@ impl Member {
         self.node.pid().is_none() && self.broker.is_none()
     }
 
-    /// The broker among the children of the node's process.
-    fn find_broker(&mut self) -> Option<Pid> {
-        let threads = fs::read_dir(format!("/proc/{}/task", self.node.pid()?.as_raw_nonzero())).ok()?;
-        // A thread or a child may end between the listing and the read.
-        let children: String =
-            threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok()).collect();
-        let mut children = children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?));
-        Some(*self.broker.insert(children.find(|child| is_broker(*child))?))
+    fn find_broker(&mut self) -> Option<u32> {
+        Some(*self.broker.insert(self.node.broker_pid()?))
     }
 
-    /// Sets the size beyond which the broker cannot write to a file. `None` gives it this program's limit.
-    #[cfg(target_os = "linux")]
     fn limit_files(&self, bytes: Option<u64>) -> io::Result<()> {
-        use rustix::process::{Resource, Rlimit, getrlimit, prlimit};
-        let own = getrlimit(Resource::Fsize);
-        let limit = Rlimit { current: bytes.or(own.current), ..own };
-        self.broker.map_or(Ok(()), |broker| unless_gone(prlimit(Some(broker), Resource::Fsize, limit).map(drop)))
-    }
-
-    #[cfg(not(target_os = "linux"))]
-    fn limit_files(&self, _: Option<u64>) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-}
-
-/// Whether a process runs, and is a broker.
-fn is_broker(pid: Pid) -> bool {
-    let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero()));
-    arguments.is_ok_and(|arguments| arguments.ends_with(b"nats.conf\0"))
-}
-
-/// A broker may end at any time.
-fn unless_gone(result: rustix::io::Result<()>) -> io::Result<()> {
-    match result {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error.into()),
+        self.broker.map_or(Ok(()), |broker| unless_gone(process::limit_files(broker, bytes)))
     }
 }

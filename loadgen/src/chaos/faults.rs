@@ -7,9 +7,9 @@ use std::time::Duration;
 use engine::env::Instant;
 use futures_util::future::{join, try_join_all};
 use rustix::process::Signal;
+use testbed::Cut;
 
 use super::plant::Plant;
-use super::relay::Cut;
 use super::schedule::{Episode, Fault, Kind, Way};
 use super::timeline::Entry;
 use super::trial::{Failure, Trial};
@@ -175,11 +175,10 @@ impl Trial<'_> {
 
     /// Cuts the link between two members, or all links of each member.
     async fn cut(&self, Fault { kind, way, members, length, .. }: &Fault) {
-        let others = if *kind == Kind::Partial { members.clone() } else { self.cluster.places() };
-        let pairs = members.iter().flat_map(|one| others.iter().map(move |other| [*one, *other]));
-        let cut =
-            |pair: [usize; 2]| Cut { between: pair.map(|place| self.cluster.name(place)), closes: *way == Way::Closed };
-        let cuts: Vec<Cut> = pairs.filter(|[one, other]| one != other).map(cut).collect();
+        let names: Vec<String> = members.iter().map(|place| self.cluster.name(*place)).collect();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let cut = if *way == Way::Closed { Cut::closed } else { Cut::silent };
+        let cuts: Vec<Cut> = names.chunks(if *kind == Kind::Partial { 2 } else { 1 }).map(cut).collect();
         if !self.has_plant(Plant::Unnamed) {
             self.cluster.links.cut(&cuts);
         }

@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
-use async_nats::{Client, ConnectOptions};
+use async_nats::Client;
 use coordproto::slot::SLOTS;
+use engine::broker::Access;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -34,9 +35,9 @@ impl Trial<'_> {
 
     /// Asks each leader in a wrong place to step down. Succeeds if there was none.
     async fn move_leaders(&self, place: usize, buckets: &[&str]) -> Result<(), Failed> {
-        let [chosen, other] = [place, (place + 1) % self.api.urls.len()].map(|place| self.cluster.name(place));
-        let file = std::fs::read_to_string(self.dir.join(&other).join("data/broker/server/nats.conf"))?;
-        let (user, system) = (Box::pin(connect(&file, "crewlet")).await?, Box::pin(connect(&file, "system")).await?);
+        let [chosen, other] = [place, (place + 1) % self.api.nodes.len()].map(|place| self.cluster.name(place));
+        let login = |user| Box::pin(connect(self.cluster.broker_access((place + 1) % self.api.nodes.len(), user)));
+        let (user, system) = (login("crewlet").await?, login("system").await?);
         let to = |member: &str| json!({"placement": {"preferred": member}});
         let meta = ask(&system, "$SYS.REQ.SERVER.PING.JSZ", &json!({"leader_only": true})).await?;
         if meta["server"]["name"] == *chosen {
@@ -57,12 +58,10 @@ impl Trial<'_> {
     }
 }
 
-async fn connect(file: &str, user: &str) -> Result<Client, Failed> {
-    let quoted =
-        |after: &str| file.split_once(after).and_then(|(_, rest)| rest.split('"').nth(1)).ok_or("another format");
-    let (address, password) = (quoted("listen:")?, quoted(&format!("user: \"{user}\", password:"))?);
-    let options = ConnectOptions::with_user_and_password(user.to_owned(), password.to_owned());
-    Ok(options.connection_timeout(ASK_WITHIN).request_timeout(Some(ASK_WITHIN)).connect(address).await?)
+async fn connect(access: std::io::Result<Access>) -> Result<Client, Failed> {
+    let access = access?;
+    let options = access.connect_options().await?.connection_timeout(ASK_WITHIN).request_timeout(Some(ASK_WITHIN));
+    Ok(options.connect(access.urls()).await?)
 }
 
 async fn ask(client: &Client, subject: &str, body: &Value) -> Result<Value, Failed> {

@@ -8,10 +8,10 @@ use std::{fs, io};
 
 use engine::env::Instant;
 use jiff::Timestamp;
+use testbed::node::LOG_MARK;
 
 use crate::company::account::{Interruption, seat_number};
 use crate::company::load::Clock;
-use crate::company::node::LOG_MARK;
 
 /// With these events a node says that it lost a seat, the store or an answer. A running turn may then repeat or lose a round.
 const INTERRUPTS: [&str; 6] = [

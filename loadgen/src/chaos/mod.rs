@@ -7,13 +7,11 @@ mod api;
 mod checks;
 mod clients;
 mod cluster;
-mod faketime;
 mod faults;
 mod leaders;
 pub(crate) mod logs;
 mod plant;
 mod receipts;
-mod relay;
 mod schedule;
 mod steps;
 #[cfg(test)]
@@ -184,7 +182,7 @@ impl Scenario for Chaos {
         // The order and repetitions on the command line change no schedule.
         let is_chosen = |kind: &Kind| {
             args.faults.contains(kind)
-                || args.faults.is_empty() && (*kind != Kind::Clock || faketime::library().is_some())
+                || args.faults.is_empty() && (*kind != Kind::Clock || testbed::clock::library().is_some())
         };
         args.faults = Kind::value_variants().iter().copied().filter(is_chosen).collect();
         args.faults.extend(args.previous.is_some().then_some(Kind::Upgrade));

@@ -9,13 +9,14 @@ use clap::ValueEnum;
 use rustix::process::Signal;
 use serde::Serialize;
 use serde_json::{Value, json};
+use testbed::{Fleet, Node};
 
 use super::api::Api;
 use super::checks::model;
 use super::schedule::Way;
 use super::trial::{Failure, Trial};
 use crate::company::account::handle;
-use crate::company::node::{self, Node};
+use crate::company::node;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
@@ -42,16 +43,18 @@ impl Trial<'_> {
     }
 
     /// Plants what must exist before the load. Returns the twin, which runs until it is dropped.
-    pub(super) async fn plant(&self) -> Result<Option<Node>, Failure> {
+    pub(super) async fn plant(&self) -> Result<Option<(Node, Api)>, Failure> {
         if self.has_plant(Plant::Lost) {
-            let ask = async |verb: &str, body: Value| {
-                let path = format!("/seats/{}/{verb}", handle(0));
-                self.until(verb, async |place| self.api.post(place, &path, &body).await).await
+            let seats = async |verb: &str, flags: &[&str]| {
+                self.until(verb, async |place| {
+                    self.crewlet(place, &[&["seats", verb, &handle(0)], flags].concat()).await
+                })
+                .await
             };
-            ask("pause", json!({"why": "a planted defect"})).await?;
-            self.chaos.load.send_to(0, &self.api.http, &self.api.urls, self.chaos.run.env.now()).await;
-            ask("drop", json!({"waiting": true})).await?;
-            ask("resume", json!({})).await?;
+            seats("pause", &["--why", "a planted defect"]).await?;
+            self.chaos.load.send_to(0, &self.api.nodes, self.chaos.run.env.now()).await;
+            seats("drop", &["--waiting"]).await?;
+            seats("resume", &[]).await?;
         }
         if self.has_plant(Plant::Crash) {
             self.cluster.signal(0, Way::Node, Signal::KILL)?;
@@ -59,14 +62,15 @@ impl Trial<'_> {
         if !self.has_plant(Plant::Twin) {
             return Ok(None);
         }
-        let mut twin = Node::without_file(self.dir, "twin".to_owned())?;
-        twin.write_file(&json!({"store_dir": "data/broker"}), (self.chaos.args.lease_ttl, &self.api.token))?;
-        twin.start(&self.chaos.run.sampler)?;
-        let (http, token) = (self.api.http.clone(), self.api.token.clone());
-        let api = Api { http, urls: vec![twin.url.clone()], token, seats: self.api.seats };
+        let mut files = Fleet::new(self.dir, &self.chaos.load.token, 1)?;
+        files.set(&node::lease_settings(self.chaos.args.lease_ttl, None));
+        files.set(&json!({"node": {"id": "twin"}}));
+        let mut twin = files.node(0)?;
+        node::start(&mut twin, &self.chaos.run.sampler)?;
+        let api = Api { nodes: node::clients([&twin])?, seats: self.api.seats };
         self.until("the twin's company", async |_| api.activate(0, &self.company(0)).await).await?;
         self.until("the twin's start", async |_| api.serving(&[0]).await).await?;
-        Ok(Some(twin))
+        Ok(Some((twin, api)))
     }
 
     /// Plants what follows a backup.
@@ -78,9 +82,9 @@ impl Trial<'_> {
     }
 
     /// Sends the twin a copy of a message.
-    pub(super) async fn copy(&self, twin: &Node, number: usize) {
+    pub(super) async fn copy(&self, twin: &Api, number: usize) {
         let seat = handle(self.chaos.load.account.lock().deliveries[number].seat);
-        node::send(&self.api.http, (&twin.url, &self.api.token), &seat, number).await;
+        let _is_a_copy = node::send(twin.node(0), &seat, number).await;
     }
 
     pub(super) fn keep_first_model(&self, company: &mut Value, number: u64) {

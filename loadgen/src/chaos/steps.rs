@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::Value;
+use testbed::node;
 
 use super::checks::{Activation, model};
 use super::plant::Plant;
 use super::trial::{Failure, Trial};
-use crate::company::node;
 
 impl Trial<'_> {
     /// The company with this number.
@@ -37,11 +37,11 @@ impl Trial<'_> {
     }
 
     /// Runs `crewlet` against the node in this place.
-    async fn crewlet(&self, place: usize, arguments: &[&str]) -> Result<(), String> {
+    pub(super) async fn crewlet(&self, place: usize, arguments: &[&str]) -> Result<(), String> {
         let failed = |why: &dyn std::fmt::Display| format!("crewlet {}: {why}", arguments.join(" "));
         let mut command = node::command(self.chaos.args.crewlet.as_deref()).map_err(|error| failed(&error))?;
-        let url = &self.api.urls[place % self.api.urls.len()];
-        command.args(arguments).env("CREWLET_API", url).env("CREWLET_API_TOKEN", &self.api.token);
+        let url = self.api.node(place).url();
+        command.args(arguments).env("CREWLET_API", url).env("CREWLET_API_TOKEN", &self.chaos.load.token);
         let ended = command.output().await.map_err(|error| failed(&error))?;
         let said = String::from_utf8_lossy(&ended.stderr);
         if ended.status.success() { Ok(()) } else { Err(failed(&format_args!("{}: {}", ended.status, said.trim()))) }
@@ -66,7 +66,7 @@ impl Trial<'_> {
         let backup = self.back_up().await?;
 
         // The backup lacks this epoch, and the tokens of the seats that move now. The restored fleet must not repeat them.
-        let epoch = self.until("a reload", async |place| self.api.reload(place).await).await?;
+        let epoch = self.until("a reload", async |place| Ok(self.api.patient(place).reload().await?.epoch)).await?;
         self.chaos.seen.lock().activations.push(Activation { epoch, company: None });
         self.end(&places[..1], Signal::INT).await?;
         self.until("a hand-over", async |_| self.api.serving(&places[1..]).await).await?;
@@ -121,14 +121,17 @@ impl Trial<'_> {
 
     /// Starts braked seats and replays dead letters. Repeated kills cause both, and both wait for an operator.
     pub(super) async fn release(&self) -> Result<(), String> {
-        for braked in self.api.listing(0).await?.braked {
-            self.api.post(0, &format!("/seats/{}/retry", braked.seat), &json!({})).await?;
+        for braked in self.api.node(0).fleet().await?.braked.into_iter().flatten() {
+            self.api.patient(0).retry(&braked.seat).await?;
             self.chaos.note("retry", &braked.seat, "braked, and is started again");
         }
-        for letter in self.api.dead_letters().await? {
-            self.api.post(0, &format!("/dead-letters/{}/{}/replay", letter.seat, letter.id), &json!({})).await?;
-            let why = letter.error.unwrap_or_default();
-            self.chaos.note("replay", &letter.id, &format!("a dead letter, and is replayed: {why}"));
+        for letter in self.api.patient(0).dead_letters().await?.dead_letters {
+            self.api.patient(0).replay(&letter.seat, &letter.delivery.id).await?;
+            self.chaos.note(
+                "replay",
+                &letter.delivery.id,
+                &format!("a dead letter, and is replayed: {}", letter.error),
+            );
         }
         Ok(())
     }

@@ -1,6 +1,5 @@
 mod checks;
 mod receipts;
-mod relay;
 mod schedule;
 
 use super::ChaosArgs;

@@ -15,21 +15,19 @@ use futures_util::future::select_all;
 use jiff::Timestamp;
 use rustix::process::Signal;
 use serde_json::Value;
+use testbed::provider::Provider;
 use tokio::sync::{Mutex, RwLock};
 
 use super::Chaos;
 use super::api::Api;
 use super::checks::Sighting;
 use super::cluster::{Cluster, TEND_EVERY};
-use super::faketime;
 use super::receipts::Receipts;
 use super::schedule::Kind;
 use crate::company::account::{Records, seat_number};
 use crate::company::calls::Calls;
 use crate::company::load::{Clock, tool_server};
-use crate::company::node::{self, Node};
 use crate::duration;
-use crate::provider::Provider;
 use crate::run::DRAIN;
 use crate::target::Unavailable;
 
@@ -94,12 +92,12 @@ impl<'a> Trial<'a> {
         }
         if args.faults.contains(&Kind::Clock) {
             let missing = || Unavailable::Client("--faults clock needs libfaketime: install that package".to_owned());
-            cluster.fake_clocks(&faketime::library().ok_or_else(missing)?)?;
+            cluster.fake_clocks(&testbed::clock::library().ok_or_else(missing)?)?;
         }
         Ok(Trial {
             chaos,
             dir,
-            api: Api { http: node::client()?, urls: cluster.urls(), token: load.token.clone(), seats: args.seats },
+            api: Api { nodes: cluster.clients()?, seats: args.seats },
             cluster,
             provider: load.provider(args.answers, true).await?,
             tool_server: tool_server(&calls, args.crewlet.is_none())?,
@@ -137,7 +135,7 @@ impl<'a> Trial<'a> {
         let (env, seen, mut reads) = (&self.chaos.run.env, &self.chaos.seen, 0);
         loop {
             env.sleep(ASK_EVERY).await;
-            let Ok(health) = self.api.health(place).await else { continue };
+            let Ok(health) = self.api.node(place).health().await else { continue };
             let (at, by) = (env.now(), health.node);
             let faults = health.faults.into_iter();
             seen.lock().sightings.extend(faults.map(|it| Sighting {
@@ -148,7 +146,7 @@ impl<'a> Trial<'a> {
             }));
             reads += 1;
             if reads % LIST_AFTER == 0
-                && let Ok(listing) = self.api.listing(place).await
+                && let Ok(listing) = self.api.node(place).fleet().await
             {
                 let seats = listing.seats.into_iter();
                 seen.lock().listed.extend(seats.filter_map(|it| Some((seat_number(&it.name)?, it.token, it.node))));
@@ -196,7 +194,7 @@ impl<'a> Trial<'a> {
         };
         let sends = async {
             let due = |number| first + self.chaos.args.rate.offset(number);
-            let messages = load.open_loop("send", due, |_, due| self.send(due, twin.as_ref()));
+            let messages = load.open_loop("send", due, |_, due| self.send(due, twin.as_ref().map(|(_, api)| api)));
             tokio::join!(messages, Box::pin(self.clients(&load)));
             Ok(())
         };
@@ -209,7 +207,7 @@ impl<'a> Trial<'a> {
         }
         let month = |at: Timestamp| at.strftime("%Y-%m").to_string();
         let is_same_month = || month(self.began) == month(run.env.wall());
-        let Some(outcomes) = Box::pin(self.chaos.load.outcomes(&self.api.http, &self.api.urls)).await else {
+        let Some(outcomes) = Box::pin(self.chaos.load.outcomes(&self.api.nodes)).await else {
             return Ok(None);
         };
         let records = self.until("the last read", async |_| self.api.records(is_same_month).await).await?;
@@ -218,9 +216,9 @@ impl<'a> Trial<'a> {
     }
 
     /// Sends a message, unless a restore has stopped the load.
-    async fn send(&self, due: Instant, twin: Option<&Node>) {
+    async fn send(&self, due: Instant, twin: Option<&Api>) {
         let Ok(_sending) = self.sending.try_read() else { return };
-        let number = self.chaos.load.send(&self.api.http, &self.api.urls, due).await;
+        let number = self.chaos.load.send(&self.api.nodes, due).await;
         if let Some(twin) = twin {
             self.copy(twin, number).await;
         }
@@ -233,7 +231,7 @@ impl<'a> Trial<'a> {
         attempt: impl AsyncFn(usize) -> Result<T, String>,
     ) -> Result<T, Failure> {
         let (env, within) = (&self.chaos.run.env, self.chaos.args.whole_within);
-        let (mut last, mut place) = ("no answer".to_owned(), env.below(self.api.urls.len() as u64) as usize);
+        let (mut last, mut place) = ("no answer".to_owned(), env.below(self.api.nodes.len() as u64) as usize);
         let attempts = async {
             loop {
                 match Box::pin(attempt(place)).await {

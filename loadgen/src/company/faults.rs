@@ -8,11 +8,11 @@ use std::time::Duration;
 use engine::Coordination;
 use engine::env::Instant;
 use rustix::process::Signal;
+use testbed::Node;
 
 use super::account::Interruption;
-use super::node::Node;
 use super::tenures::Left;
-use super::{Company, LOOK_EVERY, PATIENCE};
+use super::{Company, LOOK_EVERY, PATIENCE, node};
 use crate::histogram::nanos;
 use crate::report::Fault;
 use crate::target::{Target, Unavailable};
@@ -37,7 +37,7 @@ impl Company {
         self.note("kill", &node.name, "killed");
         self.stop(node, Signal::KILL, -1).await;
         self.interrupted(Some(node), from);
-        node.start(sampler)?;
+        node::start(node, sampler)?;
 
         let other = 1 % nodes.len();
         let node = &mut nodes[other];
@@ -49,7 +49,7 @@ impl Company {
         // Its watchdog ends it, because other nodes hold its seats.
         self.stop(node, Signal::CONT, 75).await;
         self.interrupted(Some(node), from);
-        node.start(sampler)?;
+        node::start(node, sampler)?;
 
         for node in &mut *nodes {
             self.begin(fleet, node, "restart", Left::Drains).await?;
@@ -57,7 +57,7 @@ impl Company {
             self.stop(node, Signal::TERM, 0).await;
             // A drain interrupts only the turns that outlive it.
             self.interrupted(Some(node), env.now());
-            node.start(sampler)?;
+            node::start(node, sampler)?;
         }
         self.settle(fleet).await;
 
@@ -88,7 +88,7 @@ impl Company {
         while self.args.nodes > 1 && self.tenures.lock().held() < self.args.seats && env.now() < by {
             env.sleep(LOOK_EVERY).await;
         }
-        node.start(&self.run.sampler)?;
+        node::start(node, &self.run.sampler)?;
         self.note("start", &node.name, "started again");
         self.settle(fleet).await;
         Ok(())

@@ -9,22 +9,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::record::outcome::Outcome as Ended;
+use crewlet::client::Client;
 use engine::env::{Env, Instant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use reqwest::Client;
 use serde_json::{Map, Value, json};
+use testbed::provider::Provider;
 
 use super::account::{Account, Delivery, handle};
 use super::calls::Calls;
 use super::node;
-use crate::provider::{Answers, Provider};
+use crate::provider::{self, Answers};
 use crate::recorder::Outcome;
 use crate::run::Run;
 
 /// How long a message is tried, how long the last ones may wait for their turn, and how long a final read may take.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The first wait after a node did not accept a message, and the longest.
 const RESEND_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3));
@@ -33,7 +34,7 @@ const RESEND_AFTER: (Duration, Duration) = (Duration::from_millis(200), Duration
 const AIM_EVERY: Duration = Duration::from_millis(10);
 
 /// How many outcomes or histories are read at once.
-pub(super) const READS: usize = 32;
+pub(crate) const READS: usize = 32;
 
 /// The offset of a clock that a run has set. Every time from another process is read without it.
 pub(crate) const YEAR_DAYS: i64 = 365;
@@ -55,7 +56,7 @@ pub(crate) fn secret() -> String {
 /// The MCP server that records its calls in the file `calls`. `is_own` says that the nodes run this program.
 pub(crate) fn tool_server(calls: &Path, is_own: bool) -> io::Result<Value> {
     // A node starts this command, and only this program has the tool.
-    let program = if is_own { node::program()? } else { std::env::current_exe()? };
+    let program = if is_own { testbed::node::program()? } else { std::env::current_exe()? };
     Ok(json!({"command": program.to_string_lossy(), "args": ["tool", calls.to_string_lossy(), "${PROVIDER_KEY}"]}))
 }
 
@@ -99,7 +100,7 @@ impl Load {
     /// Starts the provider, which adds its calls to the account.
     pub(crate) async fn provider(&self, answers: Answers, uses_tools: bool) -> io::Result<Provider> {
         let account = self.account.clone();
-        Provider::start(self.run.env.clone(), 0, answers, uses_tools, move |call| account.lock().add(call)).await
+        provider::start(self.run.env.clone(), 0, answers, uses_tools, move |call| account.lock().add(call)).await
     }
 
     /// The company, for the provider at `url`.
@@ -115,12 +116,12 @@ impl Load {
     }
 
     /// Sends a message to a random seat, until a node accepts it. Returns its number.
-    pub(crate) async fn send(&self, http: &Client, nodes: &[String], due: Instant) -> usize {
-        self.send_to(self.run.env.below(self.seats as u64) as usize, http, nodes, due).await
+    pub(crate) async fn send(&self, nodes: &[Client], due: Instant) -> usize {
+        self.send_to(self.run.env.below(self.seats as u64) as usize, nodes, due).await
     }
 
     /// Sends a message to this seat, until a node accepts it. Returns its number.
-    pub(crate) async fn send_to(&self, seat: usize, http: &Client, nodes: &[String], due: Instant) -> usize {
+    pub(crate) async fn send_to(&self, seat: usize, nodes: &[Client], due: Instant) -> usize {
         let Run { env, recorder, .. } = &*self.run;
         let sending = recorder.op("send").arrival(due).start(env.now());
         let number = {
@@ -132,7 +133,7 @@ impl Load {
         let (by, seat, mut wait) = (env.now() + PATIENCE, handle(seat), RESEND_AFTER.0);
         let mut outcome = Outcome::Unknown;
         for node in nodes.iter().cycle().skip(number % nodes.len()) {
-            if node::send(http, (node, &self.token), &seat, number).await {
+            if let Ok(_accepted) = node::send(node, &seat, number).await {
                 self.account.lock().deliveries[number].accepted = true;
                 outcome = Outcome::Ok;
                 break;
@@ -165,11 +166,11 @@ impl Load {
     }
 
     /// The outcome of each delivery that has one, from the nodes in rotation. `None` if the nodes did not answer.
-    pub(crate) async fn outcomes(&self, http: &Client, nodes: &[String]) -> Option<BTreeMap<usize, Ended>> {
+    pub(crate) async fn outcomes(&self, nodes: &[Client]) -> Option<BTreeMap<usize, Ended>> {
         let seats: Vec<usize> = self.account.lock().deliveries.iter().map(|delivery| delivery.seat).collect();
         let reads = stream::iter(seats.into_iter().enumerate()).map(|(number, seat)| async move {
-            let (node, seat) = ((&*nodes[number % nodes.len()], &*self.token), handle(seat));
-            let read = self.run.final_read(PATIENCE, async || node::outcome(http, node, &seat, number).await).await;
+            let (node, seat) = (&nodes[number % nodes.len()], handle(seat));
+            let read = self.run.final_read(PATIENCE, async || node::outcome(node, &seat, number).await).await;
             read.map(|outcome| outcome.map(|outcome| (number, outcome))).ok_or(())
         });
         let read = reads.buffer_unordered(READS).take_while(|_| std::future::ready(!self.run.is_interrupted()));

@@ -25,6 +25,7 @@ use coordproto::record::budget::Scope;
 use coordproto::record::outcome::Outcome as Ended;
 use coordproto::tally;
 use coordproto::window::{Windows, Zone};
+use crewlet::client::Client;
 use crewlet::seal::{Key, Keyring};
 use engine::Coordination;
 use engine::store::nats::Nats;
@@ -32,16 +33,15 @@ use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use reqwest::Client;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use testbed::{Fleet, Node};
 
 use self::account::{Check, Records, answers, handle, seat_number};
 use self::calls::Calls;
 use self::figures::Figures;
 use self::load::{Clock, Load, PATIENCE, tool_server};
-use self::node::Node;
 pub use self::node::is_node;
 use self::tenures::Tenures;
 use crate::duration::{self, count};
@@ -205,7 +205,7 @@ impl Company {
     /// Sends messages until the run is over, with the faults meanwhile, and waits until the seats have worked them.
     async fn load(
         &self,
-        http: &Client,
+        clients: &[Client],
         fleet: &Coordination,
         nodes: &mut [Node],
         target: &Target,
@@ -227,7 +227,6 @@ impl Company {
         *self.seats_held.lock() = Some(first.since(started));
         recorder.measure_from(first);
         self.run.enter(figures::LOAD);
-        let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
         let until_over = async {
             if self.args.faults || self.args.kill {
                 tokio::select! {
@@ -241,7 +240,7 @@ impl Company {
         let sends = self.run.open_loop(
             "send",
             |number| first + self.args.rate.offset(number),
-            |_, due| self.load.send(http, &urls, due),
+            |_, due| self.load.send(clients, due),
         );
         let (ended, ()) = tokio::join!(Box::pin(until_over), sends);
         self.run.enter(DRAIN);
@@ -364,25 +363,23 @@ impl Scenario for Company {
         *self.load.calls.lock() = Calls::create(&calls)?;
         let tools = args.faults.then(|| tool_server(&calls, args.crewlet.is_none())).transpose()?;
         let company = args.complete(self.load.document(&provider.url, "scripted", tools));
-        std::fs::write(dir.path().join("company.json"), company.to_string())?;
-        let (http, key) = (node::client()?, args.sealed.then(|| seal(&fleet)));
-        let mut nodes = Vec::new();
-        for number in 1..=args.nodes {
-            let (name, brokers) = (format!("node-{number}"), target.access.exposed());
-            let mut node = Node::without_file(dir.path(), name)?;
-            (node.seat_ttl, node.key) = (args.bound.then(|| args.lease_ttl * SEAT_TTL_FACTOR), key.clone());
-            let mut node = node.on(brokers, (args.lease_ttl, &self.load.token))?;
-            node.program.clone_from(&args.crewlet);
-            node.start(&self.run.sampler)?;
-            nodes.push(node);
+        let names = (1..=args.nodes).map(|number| format!("node-{number}"));
+        let mut files = Fleet::on_brokers(dir.path(), &self.load.token, &target.access.exposed(), names)?;
+        files.program.clone_from(&args.crewlet);
+        files.seed(&company)?;
+        files.set(&node::lease_settings(args.lease_ttl, args.bound.then(|| args.lease_ttl * SEAT_TTL_FACTOR)));
+        if args.sealed {
+            files.set(&json!({"secrets": {"keys": [{"id": node::KEY_ID, "material": seal(&fleet)}]}}));
         }
+        let mut nodes = files.nodes()?;
+        nodes.iter_mut().try_for_each(|node| node::start(node, &self.run.sampler))?;
+        let clients = node::clients(&nodes)?;
         tokio::select! {
-            loaded = Box::pin(self.load(&http, &fleet, &mut nodes, target)) => loaded?,
+            loaded = Box::pin(self.load(&clients, &fleet, &mut nodes, target)) => loaded?,
             never = self.watch(&fleet) => match never {},
         }
         let has_outcomes = args.faults && !self.run.is_interrupted();
-        let urls: Vec<String> = nodes.iter().map(|node| node.url.clone()).collect();
-        let outcomes = if has_outcomes { Box::pin(self.load.outcomes(&http, &urls)).await } else { None };
+        let outcomes = if has_outcomes { Box::pin(self.load.outcomes(&clients)).await } else { None };
         join_all(nodes.iter_mut().map(|node| self.stop(node, Signal::INT, 0))).await;
         self.load.calls.lock().read()?;
         let mut is_right = self.run.is_interrupted();

@@ -156,7 +156,7 @@ impl Scenario for Overload {
         let mut dir = tempfile::tempdir()?;
         let mut sender = Sender::start(run, args.seats, seen).await?;
         let mut nodes = Nodes::new(self, &fleet, dir.path(), (&target.access, &sender.load.token))?;
-        sender.set_nodes(nodes.urls());
+        sender.set_nodes(&crate::company::node::clients(&nodes.all)?);
         let script = Script { run, args, seen, fleet: &fleet, sender: &sender, members, brokers };
         let played = tokio::select! {
             played = Box::pin(script.play(&mut nodes)) => played,

@@ -2,8 +2,6 @@
 //!
 //! As one of a hundred busy processes, the generator would fall behind its schedule. Uses `/proc`. Tests: in this file.
 
-use std::fs;
-
 use rustix::process::{Pid, getpriority_process, setpriority_process};
 
 /// The scheduler then gives a thread of the generator nine times the weight.
@@ -11,10 +9,8 @@ const STEP: i32 = 10;
 
 /// On Linux each thread has its own priority, and a new one inherits it. Elsewhere this does nothing.
 pub(super) fn lower(process: u32) {
-    let (Ok(own), Ok(threads)) = (getpriority_process(None), fs::read_dir(format!("/proc/{process}/task"))) else {
-        return;
-    };
-    for thread in threads.flatten().filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)) {
+    let Ok(own) = getpriority_process(None) else { return };
+    for thread in testbed::process::threads(process).iter().filter_map(|thread| Pid::from_raw(thread.pid)) {
         // The thread may have ended. The check `offered` shows whether the generator had enough CPU.
         let _ended = setpriority_process(Some(thread), own + STEP);
     }

@@ -14,10 +14,11 @@ use engine::broker::Access;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use testbed::{Fleet, Node};
 
 use super::Overload;
 use super::verdict::Seen;
-use crate::company::node::Node;
+use crate::company::node;
 use crate::run::Run;
 
 /// The shortest and the longest pause between two looks at the fleet.
@@ -37,7 +38,7 @@ pub(super) enum Goal {
 pub(super) struct Nodes<'a> {
     of: &'a Overload,
     fleet: &'a Coordination,
-    all: Vec<Node>,
+    pub(super) all: Vec<Node>,
     /// The owner of each node's leases, as last listed.
     owners: BTreeMap<String, String>,
     /// The owners whose process has ended. Their leases may live on.
@@ -74,25 +75,22 @@ impl<'a> Nodes<'a> {
         dir: &Path,
         (brokers, token): (&Access, &str),
     ) -> io::Result<Nodes<'a>> {
-        std::fs::write(dir.join("company.json"), r#"{"name": "Load"}"#)?;
-        let node = |number| Node::new(dir, format!("node-{number:03}"), brokers.exposed(), (of.args.lease_ttl, token));
-        let all = (1..=of.args.nodes).map(node).collect::<io::Result<_>>()?;
-        Ok(Nodes { of, fleet, all, owners: BTreeMap::new(), gone: BTreeSet::new() })
-    }
-
-    pub(super) fn urls(&self) -> Vec<String> {
-        self.all.iter().map(|node| node.url.clone()).collect()
+        let names = (1..=of.args.nodes).map(|number| format!("node-{number:03}"));
+        let mut files = Fleet::on_brokers(dir, token, &brokers.exposed(), names)?;
+        files.seed(&serde_json::json!({"name": "Load"}))?;
+        files.set(&node::lease_settings(of.args.lease_ttl, None));
+        Ok(Nodes { of, fleet, all: files.nodes()?, owners: BTreeMap::new(), gone: BTreeSet::new() })
     }
 
     pub(super) fn pids(&self) -> impl Iterator<Item = u32> {
-        self.all.iter().filter_map(Node::pid).map(|pid| pid.as_raw_nonzero().get().cast_unsigned())
+        self.all.iter().filter_map(Node::pid)
     }
 
     /// Starts those of these nodes that do not run.
     pub(super) fn start(&mut self, nodes: Range<usize>) -> io::Result<()> {
         for node in self.all[nodes].iter_mut().filter(|node| node.pid().is_none()) {
             self.gone.extend(self.owners.remove(&node.name));
-            node.start(&self.of.run.sampler)?;
+            node::start(node, &self.of.run.sampler)?;
         }
         Ok(())
     }

@@ -6,22 +6,21 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crewlet::api::error::ApiError;
+use crewlet::client::{CallError, Client};
 use engine::env::Instant;
 use engine::tasks;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use reqwest::header::RETRY_AFTER;
-use reqwest::{Client, RequestBuilder};
-use serde::Deserialize;
-use serde_json::json;
+use testbed::provider::Provider;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::figures::Reply;
 use super::verdict::Seen;
-use crate::company::account::{Delivery, handle, text};
+use crate::company::account::{Delivery, handle};
 use crate::company::load::Load;
 use crate::company::node;
-use crate::provider::{Answers, Call, Provider, numbers};
+use crate::provider::{self, Answers, Call, numbers};
 use crate::rate::Rate;
 use crate::recorder::Outcome;
 use crate::run::Run;
@@ -46,10 +45,9 @@ pub(super) struct Sender<'a> {
     run: &'a Run,
     seen: &'a Mutex<Seen>,
     pub(super) load: Load,
-    http: Client,
     provider: Provider,
-    /// The address of each node, and the places for its pending requests.
-    nodes: Vec<(String, Arc<Semaphore>)>,
+    /// Each node, and the places for its pending requests.
+    nodes: Vec<(Client, Arc<Semaphore>)>,
     /// For each seat, wakes its client when the provider has ended a call.
     answered: Arc<[Notify]>,
 }
@@ -68,23 +66,19 @@ impl<'a> Sender<'a> {
                 clients[seat].notify_one();
             }
         };
-        let provider = Provider::start(run.env.clone(), 0, Answers::after(LATENCY), false, ended).await?;
-        Ok(Sender { run, seen, load, http: node::client()?, provider, nodes: Vec::new(), answered })
+        let provider = provider::start(run.env.clone(), 0, Answers::after(LATENCY), false, ended).await?;
+        Ok(Sender { run, seen, load, provider, nodes: Vec::new(), answered })
     }
 
-    pub(super) fn set_nodes(&mut self, urls: Vec<String>) {
-        self.nodes = urls.into_iter().map(|url| (url, Arc::new(Semaphore::new(PENDING_MAX)))).collect();
-    }
-
-    fn authorized(&self, request: RequestBuilder) -> RequestBuilder {
-        request.bearer_auth(&self.load.token).timeout(REPLY_WITHIN)
+    pub(super) fn set_nodes(&mut self, clients: &[Client]) {
+        self.nodes =
+            clients.iter().map(|node| (node.within(REPLY_WITHIN), Arc::new(Semaphore::new(PENDING_MAX)))).collect();
     }
 
     /// Activates the company with all seats.
-    pub(super) async fn activate(&self) -> reqwest::Result<()> {
+    pub(super) async fn activate(&self) -> Result<(), CallError> {
         let company = self.load.document(&self.provider.url, "scripted", None);
-        let request = self.http.put(format!("{}/config", self.nodes[0].0)).header("X-Summary", "loadgen overload");
-        self.authorized(request).json(&company).send().await?.error_for_status().map(drop)
+        self.nodes[0].0.activate(&company, "loadgen overload").await.map(drop)
     }
 
     /// Sends messages to random seats, open-loop, until `work` ends. Then waits for their replies.
@@ -128,12 +122,12 @@ impl<'a> Sender<'a> {
         let (Run { env, recorder, .. }, phase) = (self.run, self.run.phase());
         let arrival = recorder.op("send").arrival(due);
         let mut nodes = (node..node + self.nodes.len()).map(|node| &self.nodes[node % self.nodes.len()]);
-        let (url, place) = match nodes.find_map(|(url, places)| Some((url, places.clone().try_acquire_owned().ok()?))) {
+        let (to, place) = match nodes.find_map(|(to, places)| Some((to, places.clone().try_acquire_owned().ok()?))) {
             Some(free) => free,
             // A late generator starts many messages at once. One that gets no place within its phase counts as dropped.
             None => {
-                let (url, places) = &self.nodes[node % self.nodes.len()];
-                (url, places.clone().acquire_owned().await.ok().filter(|_| self.run.phase() == phase)?)
+                let (to, places) = &self.nodes[node % self.nodes.len()];
+                (to, places.clone().acquire_owned().await.ok().filter(|_| self.run.phase() == phase)?)
             }
         };
         let sending = arrival.start(env.now());
@@ -143,10 +137,8 @@ impl<'a> Sender<'a> {
             deliveries.push(Delivery { seat, sent: env.now(), accepted: false, started });
             deliveries.len() - 1
         };
-        let message = json!({"text": text(number), "id": format!("delivery-{number}")});
-        let request = self.http.post(format!("{url}/seats/{}/messages", handle(seat))).json(&message);
         // In a task of its own, the request does not delay the schedule, and frees its place as soon as it has a reply.
-        let posted = tasks::spawn(post(self.authorized(request), place));
+        let posted = tasks::spawn(post(to.clone(), seat, number, place));
         let reply = posted.join().await;
         let outcome = reply.outcome();
         sending.finish(outcome, env.now(), 0);
@@ -173,18 +165,14 @@ impl<'a> Sender<'a> {
     }
 }
 
-async fn post(request: RequestBuilder, _place: OwnedSemaphorePermit) -> Reply {
-    #[derive(Deserialize)]
-    struct Body {
-        error: Option<String>,
-    }
-    let reply = match request.send().await {
-        Ok(reply) => reply,
-        Err(error) if error.is_connect() => return Reply::Unreachable,
+async fn post(client: Client, seat: usize, number: usize, _place: OwnedSemaphorePermit) -> Reply {
+    let reply = match node::send(&client, &handle(seat), number).await {
+        Ok(_) => return Reply::Status { status: 202, error: None, has_retry_after: false },
+        Err(CallError::Status(reply)) => reply,
+        Err(CallError::Unanswered(error)) if error.is_connect() => return Reply::Unreachable,
         Err(_) => return Reply::Missing,
     };
-    let seconds = reply.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-    let status = reply.status().as_u16();
-    let error = reply.json::<Body>().await.ok().and_then(|body| body.error);
-    Reply::Status { status, error, has_retry_after: seconds.is_some() }
+    let seconds = reply.headers.get("retry-after").and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
+    let error = reply.json::<ApiError>().ok().map(|body| body.error.into());
+    Reply::Status { status: reply.status.as_u16(), error, has_retry_after: seconds.is_some() }
 }

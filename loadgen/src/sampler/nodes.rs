@@ -1,9 +1,9 @@
 //! The CPU of the nodes that a run starts, with that of their children. Uses `/proc`. Tests: `sampler/tests.rs`.
 
-use std::fs;
 use std::time::Duration;
 
 use engine::env::Instant;
+use testbed::process;
 
 use super::{Process, Reading, Sampler, tenths};
 
@@ -40,13 +40,7 @@ impl Process {
 
 /// The CPU time of a process and of its descendants, also of those that have ended. See proc(5).
 fn ticks(pid: u32) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // User and system time, of the process and of the children that it has waited for.
-    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
-    let own: u64 = times.map(|time| time.parse::<u64>().ok()).sum::<Option<_>>()?;
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-    // A thread or a child may end between the listing and the read.
-    let children: String =
-        threads.filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("children")).ok()).collect();
-    Some(own + children.split_whitespace().filter_map(|child| ticks(child.parse().ok()?)).sum::<u64>())
+    let stat = process::stat(pid)?;
+    let own = stat.utime + stat.stime + (stat.cutime + stat.cstime).cast_unsigned();
+    Some(own + process::children(pid).into_iter().filter_map(ticks).sum::<u64>())
 }

@@ -5,6 +5,7 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use testbed::process::descendants;
 
 use crate::support::{Ended, Running, no_anomaly, until_gone, valid};
 
@@ -80,15 +81,6 @@ fn chaos_finds_a_second_holder_a_lost_message_and_a_replaced_company() {
     for name in ["holder", "tokens", "company", "lost", "outcomes", "repeated", "calls", "spend"] {
         assert!(found.contains(name), "{name}: {found:?}");
     }
-}
-
-/// The ids of the descendants of a process.
-fn descendants(pid: u32) -> Vec<u32> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-    let children: String =
-        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
-    let children = children.split_whitespace().map(|child| child.parse().unwrap());
-    children.flat_map(|child| [vec![child], descendants(child)].concat()).collect()
 }
 
 #[tokio::test]

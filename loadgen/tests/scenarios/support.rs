@@ -9,10 +9,12 @@ use std::time::Duration;
 
 use engine::env::Env;
 use engine::tasks;
-pub(crate) use kit::until_gone;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
+use testbed::process;
+
+pub(crate) use kit::until_gone;
 
 /// Timeout for output and for the end of a run: far longer than either takes.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -48,9 +50,7 @@ impl Running {
     ///
     /// A child inherits ignored signals: SIGHUP from `nohup`, SIGINT from a background job. `loadgen` overrides all but SIGHUP.
     pub(crate) fn scenario_with_default_signals(name: &str, args: &str) -> Running {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap();
-        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
-        let ignored = u64::from_str_radix(ignored.trim(), 16).unwrap();
+        let ignored = process::status(std::process::id()).unwrap().sigign;
         let is_ignored = |signal: Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
         // Not every `env` has this flag, so it runs only when needed. It replaces itself, and the process id stays.
         if ![Signal::HUP, Signal::INT, Signal::TERM].into_iter().any(is_ignored) {
@@ -108,9 +108,7 @@ impl Running {
 
     /// The process ids of its servers.
     pub(crate) fn servers(&self) -> Vec<u32> {
-        let entries = std::fs::read_dir("/proc").unwrap();
-        let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| stat(*pid).is_some_and(|(_, parent)| parent == self.child.id())).collect()
+        process::children(self.child.id())
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -210,14 +208,7 @@ fn report(dir: &Path) -> Option<Value> {
 
 /// Sends a signal to a running process.
 pub(crate) fn send(pid: u32, signal: Signal) {
-    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal).unwrap();
-}
-
-/// The state letter and the parent of a process (`proc_pid_stat(5)`).
-fn stat(pid: u32) -> Option<(char, u32)> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))
+    process::signal(pid, signal).unwrap();
 }
 
 /// Interrupts a run when this text appears. Checks that it ends in order and leaves no servers, and returns its report.

@@ -1,12 +1,11 @@
 //! A real node with a scripted provider, and a client of its API.
 
 use std::cell::RefCell;
-use std::fs::{self};
 use std::process::Stdio;
 use std::time::Duration;
 
 use engine::env::Env;
-use kit::{TOKEN, free_port};
+use kit::TOKEN;
 use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -46,17 +45,12 @@ impl Node {
         let mut printed = BufReader::new(provider.stdout.as_mut().unwrap()).lines();
         let base_url = env.within(env.now() + SOON, printed.next_line()).await.unwrap().unwrap().unwrap();
 
-        let port = free_port(&env);
-        let settings = json!({
-            "node": {"id": "n1", "labels": {"zone": "a"}},
-            "stream": {"type": "memory"},
-            "secrets": {"keys": [{"id": "k1", "material": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]},
-            "api": {"port": port, "auth": {"tokens": [{"id": "operator", "token": TOKEN}]}},
-        });
-        fs::write(home.path().join("node.yaml"), settings.to_string()).unwrap();
+        let mut fleet = kit::Fleet::in_memory(home.path());
+        let keys = json!([{"id": "k1", "material": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]);
+        fleet.set(&json!({"node": {"labels": {"zone": "a"}}, "secrets": {"keys": keys}}));
         let mut command = Command::from(program("crewlet"));
         command.current_dir(&home).env("PATH", "/usr/bin:/bin");
-        let process = kit::Node::start_program(command, home.path(), &["node.yaml"], port, Some(TOKEN), &[]);
+        let process = kit::Node::launch(command, fleet.node(0).unwrap(), &[]);
         let node = Node { process, provider: base_url, seen: RefCell::default(), _provider: provider, _home: home };
         node.until("GET /query/fleet", |fleet| fleet["nodes"][0].is_object()).await;
         node

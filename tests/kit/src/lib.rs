@@ -1,4 +1,4 @@
-//! What the tests of all packages share. It depends on `engine` alone, so the node's unit tests can use it too.
+//! What the tests of all packages share. It does not depend on the node, so the node's unit tests can use it too.
 #![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 #![expect(missing_docs, reason = "only this repository's tests use the package")]
 

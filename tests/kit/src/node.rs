@@ -1,72 +1,61 @@
-//! A real `crewlet run`, and a client of its API.
+//! The testbed's node with a test's waits. Replies are raw JSON, because shared types would hide a renamed field.
 
-use std::fs::{self, File};
-use std::net::UdpSocket;
-use std::path::{Path, PathBuf};
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use engine::env::Env;
 use reqwest::Client;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpSocket;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use crate::{ROUTED, SOON, Wait};
 
-/// The `crewlet` that cargo has built for this test.
-fn crewlet() -> Command {
-    Command::new(std::env::current_exe().unwrap().parent().unwrap().with_file_name("crewlet"))
+/// Another build, or else the `crewlet` that cargo has built for this test.
+pub(crate) fn crewlet(other: Option<&Path>) -> Command {
+    Command::new(other.unwrap_or(&std::env::current_exe().unwrap().parent().unwrap().with_file_name("crewlet")))
 }
 
 /// A `crewlet run`, killed at the end of the test.
 pub struct Node {
     pub env: Env,
-    pub child: Child,
-    /// Its home, with its node file, its output and its log.
-    pub home: PathBuf,
-    pub url: String,
-    pub token: String,
     pub http: Client,
+    process: testbed::Node,
+}
+
+impl Deref for Node {
+    type Target = testbed::Node;
+
+    fn deref(&self) -> &testbed::Node {
+        &self.process
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut testbed::Node {
+        &mut self.process
+    }
 }
 
 impl Node {
-    /// Starts a node. `token` is the one of its file, if that has one.
+    /// Starts a node with a file of the test's own, or none. `token` is the one of its file, if that has one.
     pub fn start(home: &Path, args: &[&str], port: u16, token: Option<&str>, variables: &[(&str, &str)]) -> Node {
-        Node::start_program(crewlet(), home, args, port, token, variables)
+        let mut node = testbed::Node::new(home, [&["run"], args].concat());
+        (node.url, node.token) = (format!("http://127.0.0.1:{port}"), token.unwrap_or_default().to_owned());
+        Node::launch(crewlet(None), node, variables)
     }
 
-    /// As [`Node::start`], with another build.
-    pub fn start_program(
-        mut command: Command,
-        home: &Path,
-        args: &[&str],
-        port: u16,
-        token: Option<&str>,
-        variables: &[(&str, &str)],
-    ) -> Node {
-        fs::create_dir_all(home).unwrap();
-        let append = |name: &str| File::options().create(true).append(true).open(home.join(name)).unwrap();
+    /// Starts a node through `command`, apart from the user's own files and variables.
+    pub fn launch(mut command: Command, mut process: testbed::Node, variables: &[(&str, &str)]) -> Node {
         // The download of the broker is shared with the other tests.
         let cache = engine::broker::Lookup::system().cache.unwrap();
-        command.arg("run").args(args).env_remove("RUST_LOG").env("HOME", home).env("XDG_CACHE_HOME", cache);
+        command.env_remove("RUST_LOG").env("HOME", &process.home).env("XDG_CACHE_HOME", cache);
         command.env_remove("XDG_DATA_HOME").env_remove("CREWLET_NODE_ID").envs(variables.iter().copied());
-        let child = command.stdin(Stdio::null()).stdout(append("out")).stderr(append("log")).kill_on_drop(true).spawn();
-        let _installed = rustls::crypto::ring::default_provider().install_default();
-        Node {
-            env: Env::system(),
-            child: child.unwrap(),
-            home: home.to_owned(),
-            url: format!("http://127.0.0.1:{port}"),
-            token: token.unwrap_or_default().to_owned(),
-            http: Client::builder().no_proxy().timeout(Duration::from_secs(5)).build().unwrap(),
-        }
-    }
-
-    pub fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.home.join(name)).unwrap_or_default()
+        process.start_as(&mut command).unwrap();
+        Node { env: Env::system(), http: testbed::node::http(process.ca.as_deref()).unwrap(), process }
     }
 
     /// The status and the answer. `None` without an answer.
@@ -119,11 +108,12 @@ impl Node {
         self.crewlet(&[&["config"], args].concat(), input).await
     }
 
-    /// Runs a command against this node. Returns the exit code and the output.
+    /// Runs a command of the node's own build against this node. Returns the exit code and the output.
     pub async fn crewlet(&self, args: &[&str], input: &str) -> (i32, String) {
-        let mut command = crewlet();
+        let mut command = crewlet(self.program.as_deref());
         command.args(args).env_remove("RUST_LOG");
         command.env("CREWLET_API", &self.url).env("CREWLET_API_TOKEN", &self.token);
+        command.envs(self.ca.iter().map(|ca| ("CREWLET_API_CA", ca)));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(input.as_bytes()).await.unwrap();
         let output = child.wait_with_output().await.unwrap();
@@ -132,8 +122,7 @@ impl Node {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_raw(self.child.id().unwrap().cast_signed()).unwrap();
-        kill_process(pid, signal).unwrap();
+        self.process.signal(signal).unwrap();
     }
 
     /// Expects that the node ends by itself with this code. Returns its log.
@@ -147,23 +136,12 @@ impl Node {
 
     /// Waits for the end, and returns the exit code.
     pub async fn ended(&mut self) -> Option<i32> {
-        let ended = self.env.within(self.env.now() + Duration::from_secs(40), self.child.wait()).await;
+        let ended = self.env.within(self.env.now() + Duration::from_secs(40), self.process.exit()).await;
         ended.unwrap_or_else(|_| panic!("it does not end\n{}", self.read("log"))).unwrap().code()
     }
 }
 
 /// A port that the system gives to no connection by itself, so that it stays free between two starts.
-pub fn free_port(env: &Env) -> u16 {
-    loop {
-        let port = 10_000 + u16::try_from(env.below(20_000)).unwrap();
-        // The UDP port stays bound, so that no other test gets this number.
-        let Ok(mark) = UdpSocket::bind(("127.0.0.1", port)) else { continue };
-        // It never listens: a child that another test forks would keep a listener until its `exec`.
-        let probe = TcpSocket::new_v4().unwrap();
-        probe.set_reuseaddr(true).unwrap();
-        if probe.bind(([127, 0, 0, 1], port).into()).is_ok() {
-            std::mem::forget(mark);
-            return port;
-        }
-    }
+pub fn free_port() -> u16 {
+    testbed::free_port().unwrap()
 }

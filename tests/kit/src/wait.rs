@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use engine::env::{Env, Instant};
+use testbed::process::is_alive;
 
 /// How long a step may take on a busy machine.
 pub const SOON: Duration = Duration::from_secs(90);
@@ -77,11 +78,10 @@ pub async fn until(holds: impl Fn() -> bool, context: impl Fn() -> String) {
     Wait::new(&Env::system(), SOON).until_or(async || holds(), context).await;
 }
 
-/// Waits until these processes have ended. An orphan that ended stays a zombie if no process reaps orphans.
+/// Waits until these processes have ended.
 pub async fn until_gone(pids: &[u32]) {
-    let is_alive = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "));
     let wait = Wait::new(&Env::system(), Duration::from_secs(20));
-    wait.until(&format!("{pids:?} have ended"), async || !pids.iter().any(is_alive)).await;
+    wait.until(&format!("{pids:?} have ended"), async || !pids.iter().copied().any(is_alive)).await;
 }
 
 #[cfg(test)]

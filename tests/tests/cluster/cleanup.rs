@@ -1,21 +1,16 @@
 //! Finished, cancelled and interrupted listings leave nothing behind on brokers or connections.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use engine::broker::Member;
 use engine::env::{Elapsed, Env};
 use engine::jetstream::Kind;
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
-use engine::tasks::{self, Task};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
+use testbed::{Cut, Network};
 use tests::{Brokers, class, eventually, resource};
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
 
 use crate::{definite, with_own_brokers};
 
@@ -30,42 +25,6 @@ const BEGUN_FOR_ONE: usize = 50;
 const FLAPS: usize = 20;
 /// Brokers count as settled after this long without a change.
 const SETTLED: Duration = Duration::from_secs(10);
-
-/// A connection to a member that a test can cut.
-struct Line {
-    address: SocketAddr,
-    cuts: watch::Sender<u64>,
-    _accepting: Task<()>,
-}
-
-impl Line {
-    async fn to(member: &Member) -> Line {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("it has one");
-        let target = member.client_url().strip_prefix("nats://").expect("a client's URL").to_owned();
-        let cuts = watch::Sender::new(0);
-        let cut = cuts.clone();
-        let accepting = tasks::spawn(async move {
-            let mut lines = Vec::new();
-            while let Ok((mut near, _)) = listener.accept().await {
-                let (target, mut cut) = (target.clone(), cut.subscribe());
-                lines.push(tasks::spawn(async move {
-                    let Ok(mut far) = TcpStream::connect(target).await else { return };
-                    tokio::select! {
-                        _ended = copy_bidirectional(&mut near, &mut far) => {}
-                        _cut = cut.changed() => {}
-                    }
-                }));
-                lines.retain(|line| !line.is_finished());
-            }
-        });
-        Line { address, cuts, _accepting: accepting }
-    }
-
-    fn cut(&self) {
-        self.cuts.send_modify(|cuts| *cuts += 1);
-    }
-}
 
 async fn opened(store: &Nats) -> NatsBucket {
     let spec = BucketSpec { name: "left".into(), age: None, raise_age: false, replicas: 3 };
@@ -183,8 +142,9 @@ fn drains_that_are_cut_short_leave_nothing_behind() {
 fn listings_finished_cancelled_or_cut_off_leave_nothing_behind() {
     with_own_brokers(3, async |brokers| {
         let env = &brokers.env;
-        let line = Line::to(&brokers.members()[0]).await;
-        let through = brokers.try_store_through(format!("nats://{}", line.address)).await.expect("connected");
+        let (network, url) = (Network::new(&brokers.env).expect("a thread"), brokers.members()[0].client_url());
+        let line = network.relay("client", "n1", url["nats://".len()..].parse().expect("an address")).expect("a port");
+        let through = brokers.try_store_through(format!("nats://{line}")).await.expect("connected");
         let store = brokers.store().await;
         let stores = [&store, &through];
         let (bucket, cut_off) = (opened(&store).await, opened(&through).await);
@@ -254,7 +214,8 @@ fn listings_finished_cancelled_or_cut_off_leave_nothing_behind() {
             });
             let cut = async {
                 env.sleep(env.jitter(Duration::from_millis(20))).await;
-                line.cut();
+                network.cut(&[Cut::closed(&["client"])]);
+                network.heal_all();
             };
             let (listed, ()) = futures_util::future::join(join_all(under_way), cut).await;
             for listed in listed {

@@ -261,9 +261,9 @@ fn charges_through_a_cut_off_leader_are_exact() {
         println!("{} is cut off from {:?}", leader.name(), followers.iter().map(|m| m.name()).collect::<Vec<_>>());
         let pairs: Vec<_> = followers.iter().map(|follower| [*leader, *follower]).collect();
         load.during(async {
-            links.cut_pairs(&pairs);
+            links.cut(&Vec::from_iter(pairs.iter().map(|[a, b]| testbed::Cut::silent(&[a.name(), b.name()]))));
             brokers.env.sleep(CUT_OFF).await;
-            links.heal();
+            links.heal_all();
         })
         .await;
         load.settle().await;

@@ -161,10 +161,10 @@ fn a_member_that_catches_up_hides_no_key() {
                 held.entries.iter().any(|(_, version)| version.revision >= barrier.revision).then_some(())
             })
             .await;
-            links.sever(&[away]);
+            links.cut(&[testbed::Cut::closed(&[away.name()])]);
             overwrite().await;
             let newest = writer.standing(writer.deadline()).await.expect("a definite answer").last_seq;
-            links.heal();
+            links.heal_all();
             let (seats, quorum) = (class("seat").filter(), ReadConsistency::Quorum(barrier.clone()));
             eventually(env, "all members have caught up", || async {
                 let names = [seats.as_str(), barrier.key.as_str()];

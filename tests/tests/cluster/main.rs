@@ -31,7 +31,8 @@ use coordproto::answer::{Error, Unknown};
 use engine::broker::Settings;
 use engine::lease::{Claim, Lease, LeaseRequest, Leases, Renew};
 use engine::store::Store;
-use tests::{Brokers, Links};
+use testbed::Network;
+use tests::Brokers;
 use tokio::runtime::Runtime;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -74,7 +75,7 @@ fn with_own_settings(settings: Settings, permits: u32, test: impl AsyncFnOnce(&B
 }
 
 /// Like [`with_own_settings`], with links between the brokers that the test may cut.
-fn with_own_links(members: u8, permits: u32, test: impl AsyncFnOnce(&Brokers, &Links)) {
+fn with_own_links(members: u8, permits: u32, test: impl AsyncFnOnce(&Brokers, &Network)) {
     Runtime::new().expect("a runtime").block_on(async {
         let _permits = TEST_PERMITS.acquire_many(permits).await;
         let (brokers, links) = Brokers::start_with_links(members).await;

@@ -15,7 +15,8 @@ use engine::store::nats::NatsBucket;
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 use futures_util::future::{join_all, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tests::{Brokers, Links, class, eventually, resource};
+use testbed::{Cut, Network};
+use tests::{Brokers, class, eventually, resource};
 
 use crate::{definite, with_own_links};
 
@@ -37,7 +38,7 @@ const NEVER: &[u8] = b"never";
 /// One record, and its bucket through both sides of a later cut.
 struct Parting<'a> {
     brokers: &'a Brokers,
-    links: &'a Links,
+    links: &'a Network,
     /// The member that leads both the bucket's stream and the metadata.
     leader: &'a Member,
     /// Connected to the leader only.
@@ -67,7 +68,7 @@ struct Told<T> {
 
 impl<'a> Parting<'a> {
     /// Creates a bucket with the old value, led by the metadata leader.
-    async fn before(brokers: &'a Brokers, links: &'a Links, bucket: &str) -> Parting<'a> {
+    async fn before(brokers: &'a Brokers, links: &'a Network, bucket: &str) -> Parting<'a> {
         let leader = brokers.meta_leader().await;
         let other = brokers.members().iter().find(|member| member.name() != leader.name()).expect("three members");
         let spec = BucketSpec { name: bucket.to_owned(), age: None, raise_age: false, replicas: 3 };
@@ -87,7 +88,7 @@ impl<'a> Parting<'a> {
     /// store the new value.
     async fn part<T>(&self, ask: impl AsyncFn(&NatsBucket) -> Result<T, Unknown>) -> Parted<T> {
         let env = &self.brokers.env;
-        self.links.cut(&[self.leader]);
+        self.links.cut(&[Cut::silent(&[self.leader.name()])]);
         let cut = env.now();
         let noticed = Cell::new(false);
         let asks = async {
@@ -119,7 +120,7 @@ impl<'a> Parting<'a> {
     /// Heals the links, and waits until both sides read the new value. Neither may read anything else.
     async fn heal(&self, new: u64) {
         let env = &self.brokers.env;
-        self.links.heal();
+        self.links.heal_all();
         let healed = env.now();
         let reads = [(&self.alone, "the leader that was"), (&self.others, "the others")].map(async |(bucket, who)| {
             eventually(env, "the new value is read", || async {

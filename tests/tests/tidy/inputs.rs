@@ -8,7 +8,7 @@ use super::tree;
 const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
 
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
-const ALLOWED: [(&str, &str); 16] = [
+const ALLOWED: [(&str, &str); 12] = [
     ("engine/src/input.rs", "the reader itself"),
     ("engine/src/broker/blocks.rs", "the broker's data"),
     ("engine/src/broker/damage.rs", "the broker's data"),
@@ -17,12 +17,8 @@ const ALLOWED: [(&str, &str); 16] = [
     ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),
-    ("loadgen/src/chaos/cluster.rs", "files below /proc"),
-    ("loadgen/src/chaos/leaders.rs", "the files of its brokers"),
     ("loadgen/src/chaos/logs.rs", "the logs of its nodes"),
-    ("loadgen/src/company/node.rs", "the logs of its nodes"),
     ("loadgen/src/sampler.rs", "files below /proc"),
-    ("loadgen/src/sampler/nodes.rs", "files below /proc"),
     ("loadgen/src/size/waits.rs", "files below /proc"),
     ("loadgen/src/tool.rs", "the requests of a node"),
 ];

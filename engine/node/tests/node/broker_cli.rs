@@ -39,11 +39,7 @@ impl Running {
 
     /// The processes that the command started.
     fn children(&self) -> Vec<u32> {
-        let own = self.child.id();
-        let pids = std::fs::read_dir("/proc")
-            .expect("/proc")
-            .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        pids.filter(|pid| parent(*pid) == Some(own)).collect()
+        testbed::process::children(self.child.id())
     }
 
     fn signal(&self, signal: Signal) {
@@ -69,17 +65,6 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.child.kill().and_then(|()| self.child.wait()).expect("it is ours to kill");
     }
-}
-
-/// The state letter and the parent of a process (`proc_pid_stat(5)`).
-fn stat(pid: u32) -> Option<(char, u32)> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-    Some((fields.next()?.chars().next()?, fields.next()?.parse().ok()?))
-}
-
-fn parent(pid: u32) -> Option<u32> {
-    stat(pid).map(|(_, parent)| parent)
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ impl Server {
     /// Starts a server in `dir` with these settings.
     async fn start(dir: &Path, name: &str, settings: &str) -> Server {
         let env = Env::system();
-        let (address, log) = (format!("127.0.0.1:{}", free_port(&env)), dir.join(format!("{name}.log")));
+        let (address, log) = (format!("127.0.0.1:{}", free_port()), dir.join(format!("{name}.log")));
         let file = format!("{name}.conf");
         fs::write(dir.join(&file), format!("server_name: {name}\nlisten: \"{address}\"\n{settings}\n")).unwrap();
         let mut command = Command::new(resolve(&Lookup::system(), &env).await.unwrap().path);
@@ -65,7 +65,7 @@ struct Hub {
 
 impl Hub {
     async fn start(dir: &Path) -> Hub {
-        let port = free_port(&Env::system());
+        let port = free_port();
         let settings =
             format!("jetstream {{ store_dir: hub, domain: hub }}\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}");
         Hub { _server: Server::start(dir, "hub", &settings).await, dir: dir.to_owned(), port }

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use kit::{Fleet, Node, ROUTED};
 use means::{brokers, limit_files, until_told};
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use testbed::{Cut, process};
 
 /// The files of a fleet whose leases are short, so that the nodes look often.
 fn fleet(dir: &Path, members: usize, lease_ttl: u64) -> Fleet {
@@ -74,13 +75,5 @@ async fn end(node: &mut Node, signal: Signal) {
     let broker = brokers(node).pop();
     node.signal(signal);
     node.ended().await;
-    let runs = |pid: Pid| {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
-        stat.is_ok_and(|stat| !stat.contains(") Z "))
-    };
-    let by = node.env.now() + ROUTED;
-    while broker.is_some_and(runs) {
-        assert!(node.env.now() < by, "the broker does not end");
-        node.env.sleep(Duration::from_millis(20)).await;
-    }
+    kit::until_gone(broker.as_slice()).await;
 }

@@ -68,7 +68,7 @@ impl Trial {
 
     /// Sends a seat its only message. The id makes a repeated request harmless.
     async fn send(&self, seat: &str) {
-        let Node { env, http, url, token, .. } = &self.nodes[0];
+        let (Node { env, http, .. }, testbed::Node { url, token, .. }) = (&self.nodes[0], &*self.nodes[0]);
         let by = env.now() + ROUTED;
         loop {
             let request = http.post(format!("{url}/seats/{seat}/messages")).bearer_auth(token);
@@ -142,7 +142,7 @@ impl Trial {
     /// The node's own limit fails its trial write, so the broker stays down as on a disk that stays full.
     async fn full_disk_fires(&self) {
         let node = &self.nodes[2];
-        limit_files(Pid::from_raw(node.child.id().unwrap().cast_signed()).unwrap(), Some((1 << 20) - 1));
+        limit_files(node.pid().unwrap(), Some((1 << 20) - 1));
         limit_files(*brokers(node).last().unwrap(), Some(1));
         // The unknown answers of the election stay in that alert's window for two minutes.
         let alerts = self.prometheus.until_alerts(&[DISK], &["CrewletStoreUnreliable"]).await;

@@ -44,7 +44,7 @@ pub(crate) struct Made {
 
 impl Made {
     pub(crate) async fn new(valid_for: &str) -> Made {
-        let [api_port, broker_port] = [(); 2].map(|()| free_port(&Env::system()));
+        let [api_port, broker_port] = [(); 2].map(|()| free_port());
         let made = Made { dir: tempfile::tempdir().unwrap(), api_port, broker_port };
         let [n1, n2, n3] = [1, 2, 3].map(|nth| format!("n{nth}=127.0.0.{nth}:{broker_port}"));
         made.init(&[&n1, &n2, &n3, "--api-port", &api_port.to_string(), "--valid-for", valid_for]).await;

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use engine::env::Env;
 use kit::{Node, TOKEN, free_port};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -53,7 +52,7 @@ impl Rig {
     pub(crate) async fn start(zone: &str) -> Rig {
         // A lone broker syncs each write, so on a disk the claims of 25,000 seats take minutes.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let port = free_port(&Env::system());
+        let port = free_port();
         let mut rig = Rig { node: spawn(dir.path(), port, zone), port, idle: 0.0, dir };
         rig.until("it has joined", |health| health["waiting_for"].is_null()).await;
         let resident: f64 = rig.servers().iter().map(|pid| megabytes(*pid, "VmRSS:")).sum();
@@ -88,7 +87,7 @@ impl Rig {
     #[expect(unsafe_code, reason = "only wait4 tells the peak memory of a child that has ended")]
     #[expect(clippy::zombie_processes, reason = "wait4 reaps it")]
     pub(crate) fn command(&self, args: &[&str]) -> (f64, f64) {
-        let output = File::create(self.dir.path().join("output")).unwrap();
+        let output = File::create(self.node.home.join("output")).unwrap();
         let mut command = std::process::Command::new(program());
         command.args(args).env_remove("RUST_LOG").env("CREWLET_API", &self.node.url).env("CREWLET_API_TOKEN", TOKEN);
         let child = command.stdin(Stdio::null()).stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
@@ -156,9 +155,7 @@ impl Rig {
 
     /// The processes of the node and its broker.
     fn servers(&self) -> [u32; 2] {
-        let node = self.node.child.id().unwrap();
-        let mut all = fs::read_dir("/proc").unwrap().filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-        [node, all.find(|pid| stat(*pid, 4) == Some(node.into())).expect("the node runs its broker")]
+        [self.node.pid().unwrap(), self.node.broker_pid().expect("the node runs its broker")]
     }
 
     /// Resets the peaks. Returns each server with its CPU time so far.
@@ -182,37 +179,18 @@ fn program() -> PathBuf {
 }
 
 fn spawn(home: &Path, port: u16, zone: &str) -> Node {
-    let file = json!({
-        "node": {"id": "n1", "labels": {"zone": zone}},
-        // No burst of renewals falls into a measurement.
-        "coordination": {"lease_ttl_seconds": 3600},
-        "stream": {"store_dir": "broker"},
-        "store": {"path": "node.db"},
-        "api": {"port": port, "auth": {"tokens": [{"id": "operator", "token": TOKEN}]}},
-    });
-    let path = home.join("node.yaml");
-    fs::write(&path, file.to_string()).unwrap();
+    let mut fleet = kit::Fleet::new(home, 1);
+    fleet.program = Some(program());
+    // No burst of renewals falls into a measurement.
+    let coordination = json!({"lease_ttl_seconds": 3600});
+    fleet.set(&json!({"node": {"labels": {"zone": zone}}, "coordination": coordination, "api": {"port": port}}));
     // Each thread has a heap of its own, so the peaks would depend on the number of cores.
-    let threads = [("TOKIO_WORKER_THREADS", "2")];
-    Node::start_program(
-        tokio::process::Command::new(program()),
-        home,
-        &[path.to_str().unwrap()],
-        port,
-        Some(TOKEN),
-        &threads,
-    )
-}
-
-/// A field of a process's `stat`, by its number in proc(5). `None` for a process that has ended.
-fn stat(pid: u32, field: usize) -> Option<u64> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.split(' ').nth(field - 3)?.parse().ok()
+    fleet.start(0, &[("TOKIO_WORKER_THREADS", "2")])
 }
 
 /// User and system time in seconds. Linux reports hundredths.
 fn cpu(pid: u32) -> f64 {
-    (stat(pid, 14).unwrap() + stat(pid, 15).unwrap()) as f64 / 100.0
+    testbed::process::stat(pid).map(|stat| stat.utime + stat.stime).unwrap() as f64 / 100.0
 }
 
 fn megabytes(pid: u32, name: &str) -> f64 {

@@ -2,43 +2,39 @@
 //!
 //! Uses [`crate::company::node`]. Tests: `loadgen/tests/scenarios/peers.rs`.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use crewlet::api::leases::{AcquireLease, HeldLease};
+use crewlet::client::Client;
+use crewlet::client::leases::Reply;
 use engine::env::Env;
-use reqwest::{Client, StatusCode};
 use rustix::process::Signal;
-use serde_json::{Value, json};
 use tempfile::TempDir;
+use testbed::{Fleet, Node};
 
 use super::{ANSWER_WITHIN, Lock, MEMBERS, TTL};
 use crate::alternatives::nodes::{Answer, Claimed, Failed, failed};
 use crate::company::load::secret;
-use crate::company::node::{self, Node, Port};
+use crate::company::node;
 use crate::run::Run;
 
 const READY_WITHIN: Duration = Duration::from_secs(90);
 
-/// The default of a node.
-const LEASE_TTL: Duration = Duration::from_secs(45);
-
 /// Dropping this kills the nodes and removes their data.
 pub(super) struct Nodes {
     all: Vec<Node>,
-    http: Client,
-    token: String,
-    _routes: Vec<Port>,
+    clients: Vec<Client>,
     _dir: TempDir,
 }
 
 impl Nodes {
     /// Starts the nodes, and waits until each grants a lease.
     pub(super) async fn start(run: &Run) -> Result<Nodes, Failed> {
-        let mut nodes = Nodes::spawn(run, node::client().map_err(failed)?).map_err(failed)?;
+        let mut nodes = Nodes::spawn(run).map_err(failed)?;
         let (env, by) = (&run.env, run.env.now() + READY_WITHIN);
         for member in 0..MEMBERS {
-            while let Err(error) = nodes.post(member, &format!("ready{member}/acquire"), &json!({})).await {
+            while let Err(error) = nodes.claim(member, &format!("ready{member}"), 0).await {
                 let node = &mut nodes.all[member];
                 if env.now() >= by || node.try_end().map_err(failed)?.is_some() {
                     return Err(format!("{} did not start ({error}): {}", node.name, node.last_line()));
@@ -49,21 +45,12 @@ impl Nodes {
         Ok(nodes)
     }
 
-    fn spawn(run: &Run, http: Client) -> io::Result<Nodes> {
+    fn spawn(run: &Run) -> io::Result<Nodes> {
         let dir = tempfile::Builder::new().prefix("loadgen-handover-").tempdir()?;
-        let routes = (0..MEMBERS).map(|_| Port::reserve()).collect::<io::Result<Vec<_>>>()?;
-        let peer = |(member, port): (usize, &Port)| (format!("n{member}"), format!("127.0.0.1:{}", port.number));
-        let peers: BTreeMap<_, _> = routes.iter().enumerate().map(peer).collect();
-        let cluster = json!({"name": "handover", "secret": secret(), "peers": peers});
-        let (stream, token) = (json!({"store_dir": "data/broker", "cluster": cluster}), secret());
-        let mut all = Vec::new();
-        for name in peers.into_keys() {
-            let mut node = Node::without_file(dir.path(), name)?;
-            node.write_file(&stream, (LEASE_TTL, &token))?;
-            node.start(&run.sampler)?;
-            all.push(node);
-        }
-        Ok(Nodes { all, http, token, _routes: routes, _dir: dir })
+        let mut all = Fleet::new(dir.path(), &secret(), MEMBERS)?.nodes()?;
+        all.iter_mut().try_for_each(|node| node::start(node, &run.sampler))?;
+        let clients = node::clients(&all)?.iter().map(|client| client.within(ANSWER_WITHIN)).collect();
+        Ok(Nodes { all, clients, _dir: dir })
     }
 
     /// Kills the nodes, and waits until they have ended.
@@ -73,30 +60,23 @@ impl Nodes {
         }
     }
 
-    /// The body of a yes, or `None` for a no.
-    async fn post(&self, member: usize, path: &str, body: &Value) -> Result<Option<Value>, Failed> {
-        let request = self.http.post(format!("{}/leases/{path}", self.all[member].url)).bearer_auth(&self.token);
-        let reply = request.timeout(ANSWER_WITHIN).json(body).send().await.map_err(failed)?;
-        match (reply.status(), reply.json::<Value>().await.map_err(failed)?) {
-            (StatusCode::OK, body) => Ok(Some(body)),
-            (StatusCode::CONFLICT, _) => Ok(None),
-            (status, body) => Err(format!("{status}: {body}")),
+    async fn claim(&self, member: usize, name: &str, wait_seconds: u64) -> Claimed<HeldLease> {
+        let terms = AcquireLease { ttl_ms: Some(TTL.as_secs() * 1000), holder: None, secret: None, value: None };
+        match self.clients[member].acquire(name, &terms, wait_seconds).await.map_err(|trouble| trouble.why)? {
+            Reply::Yes(held @ HeldLease { token, .. }) => Ok(Some((held, token))),
+            Reply::No(_) => Ok(None),
         }
     }
 }
 
 impl Lock for Nodes {
-    /// The reply of the acquire.
-    type Proof = Value;
+    type Proof = HeldLease;
 
-    async fn acquire(&self, member: usize) -> Claimed<Value> {
-        let terms = json!({"ttl_ms": TTL.as_secs() * 1000});
-        let Some(held) = self.post(member, "handover/acquire?wait=10", &terms).await? else { return Ok(None) };
-        let token = held["token"].as_u64().ok_or("the reply has no fencing token")?;
-        Ok(Some((held, token)))
+    async fn acquire(&self, member: usize) -> Claimed<HeldLease> {
+        self.claim(member, "handover", 10).await
     }
 
-    async fn release(&self, member: usize, held: Value) -> Answer {
-        Ok(self.post(member, "handover/release", &held).await?.is_some())
+    async fn release(&self, member: usize, held: HeldLease) -> Answer {
+        Ok(matches!(self.clients[member].release(&held).await.map_err(|trouble| trouble.why)?, Reply::Yes(_)))
     }
 }

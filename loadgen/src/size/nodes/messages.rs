@@ -6,16 +6,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crewlet::client::Client;
 use crewlet::config::{Api, Settings};
 use crewlet::http::auth::Tokens;
-use engine::env::{Env, Instant};
+use engine::env::Instant;
 use parking_lot::Mutex;
-use reqwest::Client;
 use serde_json::{Value, json};
+use testbed::free_port;
+use testbed::provider::Provider;
 
 use super::handle;
-use crate::company::node::{self, free_port};
-use crate::provider::{Answers, Call, Provider, numbers};
+use crate::company::load::secret;
+use crate::company::node;
+use crate::provider::{self, Answers, Call, numbers};
 use crate::rate::Rate;
 use crate::recorder::{Outcome, Started};
 use crate::run::Run;
@@ -28,9 +31,7 @@ const WITH_API: usize = 3;
 const LATENCY: Duration = Duration::from_millis(500);
 
 pub(super) struct Messages {
-    http: Client,
-    urls: Vec<String>,
-    token: String,
+    clients: Vec<Client>,
     provider: Provider,
     account: Arc<Mutex<Account>>,
 }
@@ -61,12 +62,10 @@ impl Account {
 impl Messages {
     /// Starts the provider, and gives the first nodes an API.
     pub(super) async fn start(run: &Run, nodes: &mut [Settings]) -> Result<Messages, Unavailable> {
-        // The run's own randomness repeats with its seed.
-        let token = format!("{:016x}{:016x}", Env::system().random(), Env::system().random());
-        let mut urls = Vec::new();
+        let (token, http, mut clients) = (secret(), testbed::node::http(None)?, Vec::new());
         for settings in nodes.iter_mut().take(WITH_API) {
             let (host, port, tokens) = ("127.0.0.1".to_owned(), free_port()?, Tokens::new([("loadgen", &*token)]));
-            urls.push(format!("http://{host}:{port}"));
+            clients.push(Client::new(&http, &format!("http://{host}:{port}"), Some(&token)));
             settings.api = Some(Api { host, port, tokens, anonymous_read: false, own_token: None });
         }
         let (account, found) = (Arc::<Mutex<Account>>::default(), run.found.clone());
@@ -77,8 +76,8 @@ impl Messages {
                 found.lock().company_wrong += 1;
             }
         };
-        let provider = Provider::start(run.env.clone(), 0, Answers::after(LATENCY), false, ended).await?;
-        Ok(Messages { http: node::client()?, urls, token, provider, account })
+        let provider = provider::start(run.env.clone(), 0, Answers::after(LATENCY), false, ended).await?;
+        Ok(Messages { clients, provider, account })
     }
 
     /// The provider's entry in the company document.
@@ -101,9 +100,8 @@ impl Messages {
             messages.push((seat, Some(delivering)));
             messages.len() - 1
         };
-        let to = (&*self.urls[number % self.urls.len()], &*self.token);
-        let is_accepted = node::send(&self.http, to, &handle(seat), number).await;
-        sending.finish(if is_accepted { Outcome::Ok } else { Outcome::Unknown }, env.now(), 0);
+        let sent = node::send(&self.clients[number % self.clients.len()], &handle(seat), number).await;
+        sending.finish(sent.map_or(Outcome::Unknown, |_| Outcome::Ok), env.now(), 0);
     }
 }
 
@@ -113,7 +111,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn call_beside_another_of_its_seat_is_found() {
-        let began = Env::seeded(1).now();
+        let began = engine::env::Env::seeded(1).now();
         let mut account = Account { messages: vec![(0, None), (1, None), (0, None), (0, None)], ..Account::default() };
         let mut add = |message: usize, from: u64, to: u64| {
             let [from, to] = [from, to].map(|second| began + Duration::from_secs(second));

@@ -69,7 +69,7 @@ async fn import_with_a_node_file_reaches_that_node_and_not_the_https_address_of_
     let dir = tempfile::tempdir().unwrap();
     let (fleet, authority) = with_tls(dir.path());
     let node = started(&fleet, &[]).await;
-    let (file, other) = (fleet.home(0).join("node.yaml"), free_port(&node.env));
+    let (file, other) = (fleet.home(0).join("node.yaml"), free_port());
     let import = async |host: &str, company: &str| {
         let api = format!("https://{host}:{other}");
         let variables =

@@ -68,9 +68,7 @@ async fn backup_under_writes_has_every_accepted_message_and_every_rewritten_reco
 
 /// The most memory that a process has had, in MiB. `None` once it has ended.
 fn peak(pid: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() >> 10)
+    Some(testbed::process::peak_bytes(pid)? >> 20)
 }
 
 /// Runs a command. Returns its peak memory, and that of the node.
@@ -84,7 +82,7 @@ async fn measured(node: &Node, args: [&str; 2]) -> [u64; 2] {
         node.env.sleep(Duration::from_millis(20)).await;
     }
     assert!(child.wait().await.unwrap().success(), "{}", node.read("log"));
-    let peaks = [most, peak(node.child.id().unwrap()).unwrap()];
+    let peaks = [most, peak(node.pid().unwrap()).unwrap()];
     println!("{}: {:.1?}, MiB of the command and the node: {peaks:?}", args[0], node.env.now().since(began));
     peaks
 }

@@ -78,7 +78,7 @@ async fn warning_moves_the_connection_without_an_unknown() {
 #[tokio::test]
 async fn node_moves_to_a_server_that_the_cluster_announced() {
     let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
-    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port(&env)));
+    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let routes = json!(addresses.each_ref().map(|address| format!("nats://{address}")));
     let mut servers = Vec::new();
     for (n, address) in addresses.iter().enumerate() {

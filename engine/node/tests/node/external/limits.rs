@@ -76,7 +76,7 @@ async fn account_that_requires_sizes_serves_with_sized_buckets() {
 #[tokio::test]
 async fn cluster_without_room_ends_the_start() {
     let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
-    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port(&env)));
+    let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let routes = json!(addresses.each_ref().map(|address| format!("nats://{address}")));
     let mut servers = Vec::new();
     for (n, address) in addresses.iter().enumerate() {

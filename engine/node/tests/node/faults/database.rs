@@ -1,7 +1,5 @@
 //! A node whose own database fails.
 
-use std::process::Stdio;
-
 use tokio::process::Command;
 
 use super::*;
@@ -15,11 +13,9 @@ async fn database_that_cannot_write_is_named_until_it_can() {
     end(&mut node, Signal::KILL).await;
     // A process that ignores SIGXFSZ gets an error in its place. The limit would stop a log file too.
     let mut command = Command::new("sh");
-    command.args(["-c", "trap '' XFSZ; exec \"$0\" run \"$1\"", env!("CARGO_BIN_EXE_crewlet")]);
-    command.arg(node.home.join("node.yaml")).stdout(Stdio::null()).stderr(Stdio::null());
-    node.child = command.kill_on_drop(true).spawn().unwrap();
+    node.start_as(command.args(["-c", "trap '' XFSZ; exec \"$0\" \"$@\" >/dev/null 2>&1", crate::CREWLET])).unwrap();
     well(&node).await;
-    let own = Pid::from_raw(node.child.id().unwrap().cast_signed()).unwrap();
+    let own = node.pid().unwrap();
     limit_files(own, Some(1));
 
     let provider = json!({"base_url": "http://127.0.0.1:1", "model": "m", "api_keys": ["k"]});

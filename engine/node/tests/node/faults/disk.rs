@@ -9,7 +9,7 @@ async fn write_error_is_named_and_the_broker_restarts_once_the_disk_takes_writes
     let node = fleet(dir.path(), 1, 45).start(0, &[("RUST_LOG", "info,engine::broker::restart=debug")]);
     activate(&node).await;
     well(&node).await;
-    let own = Pid::from_raw(node.child.id().unwrap().cast_signed()).unwrap();
+    let own = node.pid().unwrap();
     limit_files(own, Some((1 << 20) - 1));
     limit_files(brokers(&node)[0], Some(1));
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use kit::provider::{Provider, Reply};
 use reqwest::Method;
-use rustix::process::kill_process;
 
 use super::*;
 
@@ -37,7 +36,7 @@ pub(super) async fn answers(node: &Node) {
 
 /// Makes the broker of `leader` lead these buckets.
 async fn lead(leader: &Node, buckets: &[&str]) {
-    let access = engine::broker::Access::external(&means::broker_url(leader), None, Default::default()).unwrap();
+    let access = leader.broker_access("crewlet").unwrap();
     let options = access.connect_options().await.unwrap().request_timeout(Some(Duration::from_secs(1)));
     let client = Box::pin(options.connect(access.urls())).await.unwrap();
     let name = client.server_info().server_name;
@@ -82,8 +81,8 @@ async fn calls_wait(node: &Node, id: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn cut_off_leader_says_unknown_and_the_others_wait_through_its_loss_and_its_return() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut fleet, cut) = (fleet(dir.path(), 3, 45), tokio::sync::watch::Sender::new(false));
-    let _firewalls = links::firewalls(&mut fleet, &[(0, "n3"), (1, "n3"), (2, "")], &cut).await;
+    let mut fleet = fleet(dir.path(), 3, 45);
+    let network = fleet.network();
     let nodes = fleet.start_all().await;
     let _provider = answering(&nodes).await;
     lead(&nodes[2], &USED).await;
@@ -94,11 +93,12 @@ async fn cut_off_leader_says_unknown_and_the_others_wait_through_its_loss_and_it
     };
     assert_eq!(absent().await, [404; 2]);
 
-    cut.send_replace(true);
+    network.cut(&[Cut::silent(&["n3"])]);
     assert_eq!(tokio::join!(absent(), calls_wait(&nodes[0], "cut")).0, [503; 2]);
     // By then its brokers have begun elections, and their return deposes the others' leaders.
     nodes[2].logged("presence_lost", 1).await;
-    cut.send_replace(false);
+    network.cut(&[Cut::closed(&["n3"])]);
+    network.heal_all();
     let mut ids = (0..).map(|number| format!("back-{number}"));
     let is_back = async || {
         calls_wait(&nodes[0], &ids.next().unwrap()).await
@@ -154,9 +154,9 @@ async fn twenty_frozen_leaders(seat_ttl: Option<u64>) {
     for leader in nodes[1..].iter().cycle().take(20) {
         lead(leader, &["leases", "epochs"]).await;
         env.sleep(env.jitter(ttl / 3)).await;
-        kill_process(brokers(leader)[0], Signal::STOP).unwrap();
+        process::signal(brokers(leader)[0], Signal::STOP).unwrap();
         env.sleep(ttl).await;
-        kill_process(brokers(leader)[0], Signal::CONT).unwrap();
+        process::signal(brokers(leader)[0], Signal::CONT).unwrap();
         assert!(!nodes[0].read("log").contains("seat_lease_lost"), "{}", nodes[0].read("log"));
     }
     answers(&nodes[0]).await;

@@ -1,7 +1,5 @@
 //! Members and nodes that are killed or frozen.
 
-use rustix::process::kill_process;
-
 use super::*;
 
 /// Two of three nodes are killed, one after the other, and started again.
@@ -43,10 +41,10 @@ async fn frozen_broker_is_named_by_its_node_and_by_the_others() {
     let nodes = fleet(dir.path(), 3, 45).start_all().await;
     activate(&nodes[0]).await;
     let broker = brokers(&nodes[2])[0];
-    kill_process(broker, Signal::STOP).unwrap();
+    process::signal(broker, Signal::STOP).unwrap();
     named(&nodes[2], "broker_down").await;
     assert_eq!(named(&nodes[0], "member_unreachable").await["subject"], "n3");
-    kill_process(broker, Signal::CONT).unwrap();
+    process::signal(broker, Signal::CONT).unwrap();
     for node in &nodes {
         well(node).await;
     }

@@ -227,7 +227,7 @@ async fn connections_above_the_limit_wait_until_idle_ones_are_closed() {
     let (rig, most, files) = (Rig::start().await, limit("open connections").most, getrlimit(Resource::Nofile).maximum);
     setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).unwrap();
     let sockets = || {
-        let open = std::fs::read_dir(format!("/proc/{}/fd", rig.node.child.id().unwrap())).unwrap().flatten();
+        let open = std::fs::read_dir(format!("/proc/{}/fd", rig.node.pid().unwrap())).unwrap().flatten();
         open.filter(|file| file.path().read_link().is_ok_and(|to| to.to_string_lossy().starts_with("socket"))).count()
     };
     let (before, mut idle) = (sockets(), Vec::new());

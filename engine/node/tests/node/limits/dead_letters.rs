@@ -26,7 +26,7 @@ struct Letters {
 impl Letters {
     async fn start() -> Letters {
         let (env, dir) = (Env::system(), tempfile::tempdir().unwrap());
-        let (port, mut command) = (free_port(&env), Command::new(resolve(&Lookup::system(), &env).await.unwrap().path));
+        let (port, mut command) = (free_port(), Command::new(resolve(&Lookup::system(), &env).await.unwrap().path));
         command.args(["-js", "-a", "127.0.0.1", "-p", &port.to_string(), "-sd"]).arg(dir.path());
         let broker = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
         let by = env.now() + SOON;

@@ -51,7 +51,7 @@ impl Rig {
         // Each thread has a heap of its own, so the peaks would depend on the number of cores.
         let node = fleet.start(0, &[("TOKIO_WORKER_THREADS", "2")]);
         let cap = Rlimit { current: Some(DATA_BYTES), maximum: Some(DATA_BYTES) };
-        prlimit(Pid::from_raw(node.child.id().unwrap().cast_signed()), Resource::Data, cap).unwrap();
+        prlimit(Pid::from_raw(node.pid().unwrap().cast_signed()), Resource::Data, cap).unwrap();
         node.until("it has started", SOON, |health| health["waiting_for"].is_null()).await;
         let rig = Rig { node, server: url, _server: server, _dir: dir };
         rig.apply(json!({}), json!({})).await;
@@ -122,9 +122,7 @@ impl Rig {
 
     /// The most memory that the node has used.
     pub(crate) fn peak(&self) -> usize {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.node.child.id().unwrap())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() << 10
+        testbed::process::peak_bytes(self.node.pid().unwrap()).unwrap() as usize
     }
 
     /// How far the peak has risen since `before`. The kernel's count is approximate, so a later peak can read lower.

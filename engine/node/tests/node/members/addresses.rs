@@ -1,10 +1,8 @@
 //! The addresses and the files that a member's broker uses.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpListener;
-use std::process::Stdio;
 
-use kit::TOKEN;
 use tokio::process::Command;
 
 use super::*;
@@ -12,7 +10,7 @@ use super::*;
 /// The peers are 127.0.0.1, 127.0.0.2 and 127.0.0.3, on one port. Without n1, only a link between n2 and n3 gives a quorum.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_on_three_loopback_addresses_all_have_links() {
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_port(&Env::system()));
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
     let mut fleet = Fleet::new(dir.path(), 3);
     let peers = (1..=3).map(|number| (format!("n{number}"), json!(format!("127.0.0.{number}:{port}"))));
     set(&mut fleet, "peers", &Value::Object(peers.collect()));
@@ -23,15 +21,15 @@ async fn members_on_three_loopback_addresses_all_have_links() {
     works(&nodes[1]).await;
 }
 
-/// `crewlet run n1.yaml` in the file's directory, with relative paths of the certificates, the secret and the data. The
+/// `crewlet run node.yaml` in the file's directory, with relative paths of the certificates, the secret and the data. The
 /// peers are an IPv6 address, `localhost` and 127.0.0.2.
 #[tokio::test(flavor = "multi_thread")]
 async fn relative_paths_begin_at_the_node_file_with_every_kind_of_loopback_address() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+    let dir = tempfile::tempdir().unwrap();
     let names = ["::1", "localhost", "127.0.0.1", "127.0.0.2"].map(str::to_owned);
     let certified = rcgen::generate_simple_self_signed(names).unwrap();
     let first = if TcpListener::bind("[::1]:0").is_ok() { "[::1]" } else { "127.0.0.1" };
-    let [n1, n2, n3] = [first, "localhost", "127.0.0.2"].map(|host| format!("{host}:{}", free_port(&env)));
+    let [n1, n2, n3] = [first, "localhost", "127.0.0.2"].map(|host| format!("{host}:{}", free_port()));
     let mut fleet = Fleet::new(dir.path(), 3);
     set(&mut fleet, "peers", &json!({"n1": n1, "n2": n2, "n3": n3}));
     set(&mut fleet, "tls", &json!({"certificate": "cert.pem", "key": "../key.pem", "ca": "./cert.pem"}));
@@ -40,17 +38,12 @@ async fn relative_paths_begin_at_the_node_file_with_every_kind_of_loopback_addre
     fs::write(dir.path().join("key.pem"), certified.signing_key.serialize_pem()).unwrap();
     fs::write(dir.path().join("secret"), "a secret of the fleet").unwrap();
 
-    let _installed = rustls::crypto::ring::default_provider().install_default();
     let start = |index: usize| {
-        let (home, file) = (fleet.home(index), &fleet.files[index]);
-        fs::create_dir(&home).unwrap();
-        fs::write(home.join("cert.pem"), certified.cert.pem()).unwrap();
-        fs::write(home.join("n1.yaml"), file.to_string()).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_crewlet"));
-        command.args(["run", "n1.yaml"]).current_dir(&home).kill_on_drop(true);
-        let child = command.stdout(Stdio::null()).stderr(File::create(home.join("log")).unwrap()).spawn().unwrap();
-        let url = format!("http://127.0.0.1:{}", file["api"]["port"]);
-        Node { env: env.clone(), child, home, url, token: TOKEN.to_owned(), http: reqwest::Client::new() }
+        let (mut node, mut command) = (fleet.node(index).unwrap(), Command::new(crate::CREWLET));
+        fs::write(node.home.join("cert.pem"), certified.cert.pem()).unwrap();
+        node.args[1] = "node.yaml".into();
+        command.current_dir(&node.home);
+        Node::launch(command, node, &[])
     };
     let nodes = [0, 1, 2].map(start);
     for node in &nodes {

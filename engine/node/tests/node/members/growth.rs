@@ -170,7 +170,7 @@ async fn two_lone_nodes_are_told_to_choose_one() {
     let is_told = |node: &Node| node.read("log").contains("also ran alone");
     let told = both[1].eventually(async || both.iter().position(is_told).ok_or_else(String::new)).await;
     assert_eq!(both[told].ended().await, Some(3));
-    if both[1 - told].child.try_wait().unwrap().is_none() {
+    if both[1 - told].pid().is_some_and(testbed::process::is_alive) {
         stop(&mut both[1 - told], Signal::INT).await;
     }
 

@@ -59,7 +59,7 @@ async fn node_with_a_full_log_pipe_goes_on_and_counts_dropped_lines() {
     node.signal(Signal::INT);
     until("it ends", async || {
         read_on(&mut pipe, &mut log);
-        node.child.try_wait().unwrap().is_some()
+        !node.pid().is_some_and(testbed::process::is_alive)
     })
     .await;
     let log = read_on(&mut pipe, &mut log);

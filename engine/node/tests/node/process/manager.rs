@@ -1,8 +1,7 @@
 //! A node under a service manager, and as process 1 of a container.
 
-use std::process::Stdio;
-
 use rustix::process::{Pid, kill_process};
+use testbed::process::children;
 use tokio::net::UnixDatagram;
 use tokio::process::Command;
 
@@ -59,30 +58,17 @@ async fn manager_hears_the_watchdog_while_the_node_serves_and_drains() {
     manager.hears(&["STOPPING=1", PULSE, PULSE, PULSE]).await;
 }
 
-/// The children of a process, those that have ended too.
-fn children(parent: u32) -> Vec<u32> {
-    let child = |entry: fs::DirEntry| {
-        let status = fs::read_to_string(entry.path().join("status")).ok()?;
-        status.contains(&format!("\nPPid:\t{parent}\n")).then(|| entry.file_name().to_str()?.parse().ok())?
-    };
-    fs::read_dir("/proc").unwrap().flatten().filter_map(child).collect()
-}
-
 /// `crewlet run` is process 1 of a namespace. An MCP server leaves orphans, and ends with status 7.
 #[tokio::test]
 #[ignore = "needs the right to create namespaces"]
 async fn process_one_reaps_orphans_and_leaves_the_node_its_exit_statuses() {
     let dir = tempfile::tempdir().unwrap();
     let fleet = Fleet::new(dir.path(), 1);
-    // This start writes the node file. The namespace then takes the place of the process.
-    let mut node = fleet.start(0, &[]);
-    node.child.kill().await.unwrap();
     let mut unshare = Command::new("unshare");
-    unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", env!("CARGO_BIN_EXE_crewlet"), "run"]);
-    unshare.arg(node.home.join("node.yaml")).env_remove("RUST_LOG").stdout(Stdio::null());
-    node.child = unshare.stderr(fs::File::create(node.home.join("log")).unwrap()).kill_on_drop(true).spawn().unwrap();
+    unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", crate::CREWLET]);
+    let mut node = Node::launch(unshare, fleet.node(0).unwrap(), &[]);
     node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
-    let [init] = children(node.child.id().unwrap())[..] else { panic!("unshare has one child") };
+    let [init] = children(node.pid().unwrap())[..] else { panic!("unshare has one child") };
 
     let (mut document, end) = (company(1), dir.path().join("end"));
     let script = "for n in 1 2 3; do (until [ -e \"$0\" ]; do sleep 0.05; done &); done; \

@@ -53,7 +53,7 @@ impl Prometheus {
         fs::write(dir.join("alerts.yml"), rules).unwrap();
 
         let (env, log) = (Env::system(), dir.join("prometheus.log"));
-        let address = format!("127.0.0.1:{}", free_port(&env));
+        let address = format!("127.0.0.1:{}", free_port());
         let mut command = Command::new("prometheus");
         command.current_dir(dir).args(["--config.file=prometheus.yml", "--storage.tsdb.path=samples"]);
         command.arg(format!("--web.listen-address={address}")).stdin(Stdio::null()).stderr(File::create(&log).unwrap());

@@ -66,7 +66,7 @@ async fn node_without_a_file_works_and_finds_everything_again() {
     node.signal(Signal::INT);
     assert_eq!(node.ended().await, Some(0));
 
-    let mut node = Node { token: node.token.clone(), ..Node::start(home.path(), &[], 8080, None, &[]) };
+    let mut node = Node::start(home.path(), &[], 8080, Some(&node.token), &[]);
     node.serves(&epoch).await;
     assert_eq!(node.get("/config").await.unwrap().1["name"], "Acme");
     node.signal(Signal::INT);
@@ -75,7 +75,7 @@ async fn node_without_a_file_works_and_finds_everything_again() {
 
 /// A node with its data in `home`, and its node file.
 fn in_memory(home: &Path, more: &[&str], variables: &[(&str, &str)]) -> Node {
-    let port = free_port(&Env::system());
+    let port = free_port();
     fs::write(home.join("node.yaml"), format!("stream: {{type: memory}}\napi: {{port: {port}}}\n")).unwrap();
     let file = home.join("node.yaml");
     let args: Vec<&str> = [file.to_str().unwrap()].into_iter().chain(more.iter().copied()).collect();
@@ -123,7 +123,7 @@ async fn flawed_company_file_stops_only_a_node_that_needs_it() {
     let home = tempfile::tempdir().unwrap();
     let (file, company) = (home.path().join("node.yaml"), home.path().join("company.yaml"));
     let start = |flag: &str, text: &str| {
-        let port = free_port(&Env::system());
+        let port = free_port();
         fs::write(&file, format!("api: {{port: {port}}}\n")).unwrap();
         fs::write(&company, text).unwrap();
         Node::start(home.path(), &[file.to_str().unwrap(), flag, company.to_str().unwrap()], port, None, &[])
@@ -152,7 +152,7 @@ async fn flawed_company_file_stops_only_a_node_that_needs_it() {
 async fn node_joins_the_fleet_of_an_external_broker() {
     let home = tempfile::tempdir().unwrap();
     let fleet = engine::embedded().await.unwrap();
-    let (url, port) = (fleet.embedded_url().unwrap(), free_port(&Env::system()));
+    let (url, port) = (fleet.embedded_url().unwrap(), free_port());
     let file = home.path().join("node.toml");
     let text = format!(
         "[stream]\ntype = 'nats'\nurls = ['${{NATS}}']\n[node]\nlabels = {{ zone = 'b' }}\n[api]\nport = {port}\n"
@@ -197,7 +197,7 @@ async fn each_failure_has_its_exit_code() {
         home.path().join(name).to_str().unwrap().to_owned()
     };
     let bad = write("bad.toml", "[api]\nport = 80800\n");
-    let good = write("good.toml", &format!("[api]\nport = {}\n", free_port(&Env::system())));
+    let good = write("good.toml", &format!("[api]\nport = {}\n", free_port()));
     let (company, text) = (write("bad.yaml", "nmae: Acme\n"), write("text.yaml", "name: [\n"));
     for (args, variables, exit, told) in [
         (&["--company", "/none"][..], &[][..], 2, "/none: No such file"),

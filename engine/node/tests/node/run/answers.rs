@@ -10,7 +10,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 /// Starts a node without a broker, which allows anonymous reads. `node` is that section of its file.
 async fn start_alone(home: &Path, node: Value, document: &Value) -> Node {
-    let port = free_port(&Env::system());
+    let port = free_port();
     let auth = json!({"tokens": [{"id": "ada", "token": TOKEN}], "allow_anonymous_read": true});
     let file = json!({"node": node, "stream": {"type": "memory"}, "api": {"port": port, "auth": auth}});
     let path = home.join("node.yaml");

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn frozen_node_ends_when_it_wakes() {
     let home = tempfile::tempdir().unwrap();
-    let (port, file) = (free_port(&Env::system()), home.path().join("node.yaml"));
+    let (port, file) = (free_port(), home.path().join("node.yaml"));
     let text = format!("stream: {{type: memory}}\ncoordination: {{lease_ttl_seconds: 5}}\napi: {{port: {port}}}\n");
     fs::write(&file, text).unwrap();
     let mut node = Node::start(home.path(), &[file.to_str().unwrap()], port, None, &[]);

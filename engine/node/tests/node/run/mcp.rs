@@ -12,7 +12,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 /// A node alone, with its data in `home`.
 async fn started(home: &Path, more: &[&str]) -> Node {
-    let (file, port) = (home.join("node.yaml"), free_port(&Env::system()));
+    let (file, port) = (home.join("node.yaml"), free_port());
     let settings = json!({
         "stream": {"type": "memory"},
         "secrets": {"keys": [{"id": "k1", "material": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]},

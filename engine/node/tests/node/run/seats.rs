@@ -9,27 +9,11 @@ const TOKEN: &str = "a-token-of-the-tests-0123456789";
 const SOON: Duration = Duration::from_secs(60);
 
 /// Starts two nodes on the broker with this URL.
-pub(super) async fn start_two_nodes(env: &Env, broker: &str, home: &Path) -> Vec<Node> {
-    let mut nodes = Vec::new();
-    for name in ["n1", "n2"] {
-        let (port, folder) = (free_port(env), home.join(name));
-        let key = base64_simd::STANDARD.encode_to_string([7; 32]);
-        let file = json!({
-            "node": {"id": name},
-            "stream": {"type": "nats", "urls": ["${NATS}"]},
-            "api": {"port": port, "auth": {"tokens": [{"id": "ada", "token": TOKEN}]}},
-            "secrets": {"keys": [{"id": "k1", "material": key}]},
-        });
-        fs::create_dir_all(&folder).unwrap();
-        let path = folder.join("node.yaml");
-        fs::write(&path, file.to_string()).unwrap();
-        let variables = [("NATS", broker)];
-        nodes.push(Node::start(&folder, &[path.to_str().unwrap()], port, Some(TOKEN), &variables));
-    }
-    for node in &nodes {
-        node.until("it started", SOON, |health| health["waiting_for"].is_null()).await;
-    }
-    nodes
+pub(super) async fn start_two_nodes(broker: &str, home: &Path) -> Vec<Node> {
+    let mut fleet = kit::Fleet(testbed::Fleet::on_brokers(home, TOKEN, broker, ["n1", "n2"]).unwrap());
+    let keys = json!([{"id": "k1", "material": base64_simd::STANDARD.encode_to_string([7; 32])}]);
+    fleet.set(&json!({"secrets": {"keys": keys}, "api": {"auth": {"tokens": [{"id": "ada", "token": TOKEN}]}}}));
+    fleet.start_all().await
 }
 
 #[tokio::test]
@@ -38,7 +22,7 @@ async fn message_becomes_one_turn_also_after_its_node_was_killed() {
     let fleet = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();
     let provider = Provider::start(|_| Reply::Says("done".to_owned())).await;
     let home = tempfile::tempdir().unwrap();
-    let nodes = start_two_nodes(&env, &fleet.embedded_url().unwrap(), home.path()).await;
+    let nodes = start_two_nodes(&fleet.embedded_url().unwrap(), home.path()).await;
     let document = json!({
         "name": "Acme",
         "providers": {"p": {"base_url": provider.url, "model": "m", "api_keys": ["k"]}},

@@ -17,7 +17,7 @@ async fn signing_secret_rotated_under_load_loses_no_webhook() {
     let fleet = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();
     let provider = Provider::start(|_| Reply::Says("done".to_owned())).await;
     let home = tempfile::tempdir().unwrap();
-    let nodes = seats::start_two_nodes(&env, &fleet.embedded_url().unwrap(), home.path()).await;
+    let nodes = seats::start_two_nodes(&fleet.embedded_url().unwrap(), home.path()).await;
     let apply = async |shop: Value| {
         let document = json!({
             "name": "Acme",

@@ -1,9 +1,8 @@
 //! Starts the current `crewlet run` on the data of a node of format 2.
 
-use std::fs::{self};
+use std::fs;
 use std::path::Path;
 
-use engine::env::Env;
 use kit::provider::{Provider, Reply};
 use kit::{Node, SOON, free_port, text};
 use reqwest::Method;
@@ -17,7 +16,7 @@ const TOKEN: &str = "test-token-that-is-not-a-secret";
 
 /// Starts a node on the files in `home`, and waits until it has joined. `settings` end with the section `api`.
 pub(super) async fn start(home: &Path, settings: &str, variables: &[(&str, &str)]) -> Node {
-    let (port, file) = (free_port(&Env::system()), home.join("node.toml"));
+    let (port, file) = (free_port(), home.join("node.toml"));
     fs::write(&file, format!("{settings}port = {port}\n")).unwrap();
     let node = Node::start(home, &[text(&file)], port, Some(TOKEN), variables);
     node.until("it has joined", SOON, |health| health["waiting_for"].is_null()).await;

@@ -49,7 +49,7 @@ fn steps(token: u64) -> String {
 /// Addresses that give no trustworthy answer: a relay that answers 503, and a port without a node.
 async fn unknowns(node: &Node) -> (Relay, [String; 2]) {
     let relay = Relay::start(node, |_, _| Step::Answer(503, unavailable(true))).await;
-    let apis = [relay.url.clone(), format!("http://127.0.0.1:{}", free_port(&node.env))];
+    let apis = [relay.url.clone(), format!("http://127.0.0.1:{}", free_port())];
     (relay, apis)
 }
 

@@ -66,8 +66,8 @@ async fn until_asked(node: &Node, relay: &Relay, action: &str, times: usize) {
     .await;
 }
 
-fn nowhere(node: &Node) -> String {
-    format!("http://127.0.0.1:{}", free_port(&node.env))
+fn nowhere() -> String {
+    format!("http://127.0.0.1:{}", free_port())
 }
 
 #[tokio::test]
@@ -115,8 +115,8 @@ async fn lock_through_a_node_and_at_its_brokers_exclude_each_other() {
 async fn lock_without_a_definite_answer_never_says_held() {
     let (node, _fleet, dir) = single().await;
     let api = &node.url;
-    tried(&nowhere(&node), "a", 124, "no node answers").await;
-    tried(api, &format!("a --api {} --api {api}", nowhere(&node)), 0, "token=1\n").await;
+    tried(&nowhere(), "a", 124, "no node answers").await;
+    tried(api, &format!("a --api {} --api {api}", nowhere()), 0, "token=1\n").await;
     tried(api, "a --ttl 4h", 2, "ttl").await;
     ends(lock(api, "a", "true").env("CREWLET_API_TOKEN", "wrong").spawn().unwrap(), 2, "CREWLET_API_TOKEN").await;
     tried(api, "a --api-ca /absent.pem", 2, "--api-ca /absent.pem").await;

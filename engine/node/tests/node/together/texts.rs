@@ -79,7 +79,7 @@ async fn import_goes_to_the_database_of_a_stopped_node_and_through_a_running_one
     let dir = tempfile::tempdir().unwrap();
     let fleet = prepared(dir.path());
     // The node file names the node. No process listens at the address of the environment.
-    let nowhere = format!("http://127.0.0.1:{}", free_port(&engine::env::Env::system()));
+    let nowhere = format!("http://127.0.0.1:{}", free_port());
     let import = async |rest: &str| {
         typed(&fleet.home(0), &nowhere, &format!("crewlet config import {rest} --node-file node.yaml")).await
     };

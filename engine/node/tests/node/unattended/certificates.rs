@@ -83,7 +83,7 @@ async fn expired_certificates_are_named_forbid_a_stop_and_are_renewed_without_a_
     nodes[2].logged("setting_warning", 1).await;
     until_fault(&nodes[2], "member_unreachable", "A TLS handshake of this broker has failed").await;
     made.renew(&nodes, "1d").await;
-    made.init(&["--add", &format!("n4=127.0.0.4:{}", free_port(&Env::system()))]).await;
+    made.init(&["--add", &format!("n4=127.0.0.4:{}", free_port())]).await;
     nodes.push(made.start(4));
     joined(&nodes).await;
     nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;

@@ -1,17 +1,15 @@
-use std::net::Ipv4Addr;
-
-use engine::env::Env;
-use engine::tasks::{self, Task};
+use engine::tasks::Task;
 use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::chaos::relay::{Cut, Links, Relay};
+use super::*;
 
 /// A member whose broker greets with the id `id-NAME`, and returns all that it gets.
-async fn member(links: &Links, name: &'static str) -> (Relay, Task<()>) {
+async fn member(links: &Network, name: &'static str) -> (SocketAddr, Task<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-    let relay = links.relay(name, listener.local_addr().unwrap().port()).unwrap();
+    let relay = (Ipv4Addr::LOCALHOST, crate::free_port().unwrap()).into();
+    links.relay_member(name, relay, listener.local_addr().unwrap()).unwrap();
     let broker = tasks::spawn(async move {
         while let Ok((mut route, _)) = listener.accept().await {
             tasks::detach(async move {
@@ -25,8 +23,8 @@ async fn member(links: &Links, name: &'static str) -> (Relay, Task<()>) {
 }
 
 /// A route to `n1`. `None` if the relay closes it.
-async fn dial(relay: &Relay, from: &str) -> Option<TcpStream> {
-    let mut route = TcpStream::connect(relay.address).await.unwrap();
+async fn dial(relay: &SocketAddr, from: &str) -> Option<TcpStream> {
+    let mut route = TcpStream::connect(relay).await.unwrap();
     let connect = format!("CONNECT {{\"name\":\"id-{from}\"}}\r\n");
     route.write_all(connect.as_bytes()).await.unwrap();
     let expected = format!("INFO {{\"server_id\":\"id-n1\"}}\r\n{connect}");
@@ -38,12 +36,12 @@ async fn dial(relay: &Relay, from: &str) -> Option<TcpStream> {
 
 #[tokio::test]
 async fn cut_hits_only_its_pair_and_lasts_until_each_fault_has_ended() {
-    let links = Links::new(Env::system());
+    let links = Network::new(&Env::system()).unwrap();
     let [(relay, _n1), _n2, _n3] = [member(&links, "n1").await, member(&links, "n2").await, member(&links, "n3").await];
     let (mut cut, mut open) = (dial(&relay, "n2").await.unwrap(), dial(&relay, "n3").await.unwrap());
     assert!(dial(&relay, "stranger").await.is_none());
 
-    let silent = [Cut { between: ["n1".to_owned(), "n2".to_owned()], closes: false }];
+    let silent = [Cut::silent(&["n1", "n2"])];
     links.cut(&silent);
     links.cut(&silent);
     links.heal(&silent);
@@ -56,7 +54,33 @@ async fn cut_hits_only_its_pair_and_lasts_until_each_fault_has_ended() {
     links.heal(&silent);
     assert_eq!(cut.read_u8().await.unwrap(), 7);
 
-    links.cut(&[Cut { between: ["n2".to_owned(), "n1".to_owned()], closes: true }]);
+    links.cut(&[Cut::closed(&["n2", "n1"])]);
     cut.read_u8().await.unwrap_err();
     assert!(dial(&relay, "n3").await.is_some());
+}
+
+/// Both ends of a connection through a new relay.
+async fn connected(network: &Network, from: &str, to: &str) -> [TcpStream; 2] {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let dialler = TcpStream::connect(network.relay(from, to, listener.local_addr().unwrap()).unwrap()).await.unwrap();
+    [dialler, listener.accept().await.unwrap().0]
+}
+
+#[tokio::test]
+async fn cut_around_one_end_holds_both_directions_and_the_end_of_a_stream() {
+    let network = Network::new(&Env::system()).unwrap();
+    let [mut a, mut b] = connected(&network, "n2", "n1").await;
+    let [mut c, mut d] = connected(&network, "n3", "n2").await;
+    let [closing, mut left] = connected(&network, "n1", "n3").await;
+    network.cut(&[Cut::silent(&["n1"])]);
+    a.write_u8(1).await.and(b.write_u8(2).await).unwrap();
+    drop(closing);
+    // The other connection keeps working, for longer than the cut ones would need.
+    for byte in 0..100 {
+        c.write_u8(byte).await.unwrap();
+        assert_eq!(d.read_u8().await.unwrap(), byte);
+    }
+    assert!([&mut a, &mut b, &mut left].iter_mut().all(|end| end.read_u8().now_or_never().is_none()));
+    network.heal_all();
+    assert_eq!((b.read_u8().await.unwrap(), a.read_u8().await.unwrap(), left.read(&mut [0]).await.unwrap()), (1, 2, 0));
 }

@@ -1,0 +1,144 @@
+//! The node files of a fleet on loopback. Uses [`Node`] and [`Network`]. Tests: every process test.
+
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use serde_json::{Map, Value, json};
+
+use crate::port::Port;
+use crate::{Network, Node};
+
+/// A caller may change the files, the build and the variables before it takes a [`Fleet::node`].
+#[derive(Default)]
+pub struct Fleet {
+    dir: PathBuf,
+    pub files: Vec<Value>,
+    /// The operator's token.
+    pub token: String,
+    /// The build of the nodes. `None` for this program.
+    pub program: Option<PathBuf>,
+    pub variables: Vec<(&'static str, OsString)>,
+    /// The file with the first company.
+    company: Option<PathBuf>,
+    network: Option<Network>,
+    ports: Vec<Arc<Port>>,
+}
+
+impl Fleet {
+    /// The members `n1`, `n2` and so on, each with its own broker. A single one runs alone.
+    pub fn new(dir: &Path, token: &str, members: usize) -> io::Result<Fleet> {
+        let (mut fleet, mut peers) =
+            (Fleet { dir: dir.to_owned(), token: token.to_owned(), ..Fleet::default() }, Map::new());
+        for name in (1..=members).map(|number| format!("n{number}")) {
+            fleet.add(&name, &json!({"store_dir": "broker"}))?;
+            peers.insert(name, format!("127.0.0.1:{}", fleet.port()?).into());
+        }
+        if members > 1 {
+            let cluster = json!({"name": "fleet", "peers": peers, "secret": format!("cluster-{token}")});
+            fleet.set(&json!({"stream": {"cluster": cluster}}));
+        }
+        Ok(fleet)
+    }
+
+    /// Nodes on an external NATS. Its `urls` contain the password, which stays out of the files.
+    pub fn on_brokers(
+        dir: &Path,
+        token: &str,
+        urls: &str,
+        names: impl IntoIterator<Item: AsRef<str>>,
+    ) -> io::Result<Fleet> {
+        let mut fleet = Fleet { variables: vec![("BROKERS", urls.into())], ..Fleet::new(dir, token, 0)? };
+        for name in names {
+            fleet.add(name.as_ref(), &json!({"type": "nats", "urls": ["${BROKERS}"]}))?;
+        }
+        Ok(fleet)
+    }
+
+    fn port(&mut self) -> io::Result<u16> {
+        Ok(self.ports.push_mut(Port::reserve()?.into()).number)
+    }
+
+    fn add(&mut self, name: &str, stream: &Value) -> io::Result<()> {
+        let api = json!({"port": self.port()?, "auth": {"tokens": [{"id": "operator", "token": self.token}]}});
+        self.files.push(json!({"node": {"id": name}, "stream": stream, "store": {"path": "node.db"}, "api": api}));
+        Ok(())
+    }
+
+    /// Merges settings into every file. Null removes a key.
+    pub fn set(&mut self, settings: &Value) {
+        self.files.iter_mut().for_each(|file| merge(file, settings));
+    }
+
+    /// Lets the first node that starts activate this company.
+    pub fn seed(&mut self, company: &Value) -> io::Result<()> {
+        fs::write(self.company.insert(self.dir.join("company.json")), company.to_string())
+    }
+
+    /// Puts a relay at the address of each member. Call it before the nodes start.
+    pub fn route_through(&mut self, network: &Network) -> io::Result<()> {
+        self.network = Some(network.clone());
+        (0..self.files.len()).try_for_each(|index| self.relay(index))
+    }
+
+    fn relay(&mut self, index: usize) -> io::Result<()> {
+        let Some(network) = self.network.clone() else { return Ok(()) };
+        let (name, port) = (self.name(index).to_owned(), self.port()?);
+        let cluster = &mut self.files[index]["stream"]["cluster"];
+        cluster["port"] = port.into();
+        let public: SocketAddr = serde_json::from_value(cluster["peers"][&name].clone())?;
+        network.relay_member(&name, public, (public.ip(), port).into())
+    }
+
+    /// Gives a member a new id, directory and broker address. Its API keeps its address. No file is written yet.
+    pub fn replace(&mut self, index: usize, name: &str) -> io::Result<()> {
+        let address = format!("127.0.0.1:{}", self.port()?);
+        self.set(&json!({"stream": {"cluster": {"peers": {self.name(index): null, name: address}}}}));
+        self.files[index]["node"]["id"] = name.into();
+        self.relay(index)
+    }
+
+    pub fn name(&self, index: usize) -> &str {
+        self.files[index]["node"]["id"].as_str().unwrap_or_default()
+    }
+
+    pub fn home(&self, index: usize) -> PathBuf {
+        self.dir.join(self.name(index))
+    }
+
+    /// Writes a node's file for its next process, and returns the path.
+    pub fn write(&self, index: usize) -> io::Result<PathBuf> {
+        let path = self.home(index).join("node.yaml");
+        fs::create_dir_all(self.home(index))?;
+        // JSON is a part of YAML.
+        fs::write(&path, self.files[index].to_string()).map(|()| path)
+    }
+
+    /// Writes a node's file, and returns the node, not yet started.
+    pub fn node(&self, index: usize) -> io::Result<Node> {
+        let (mut node, file) = (Node::new(&self.home(index), ["run".into(), self.write(index)?]), &self.files[index]);
+        node.args.extend(self.company.iter().flat_map(|company| ["--company".into(), company.into()]));
+        node.store_dir = node.home.join(file["stream"]["store_dir"].as_str().unwrap_or_default());
+        node.url = format!("http://127.0.0.1:{}", file["api"]["port"]);
+        (node.name, node.token) = (self.name(index).to_owned(), self.token.clone());
+        (node.program, node.variables) = (self.program.clone(), self.variables.clone());
+        node.reserved = Some(Box::new((self.ports.clone(), self.network.clone())));
+        Ok(node)
+    }
+
+    pub fn nodes(&self) -> io::Result<Vec<Node>> {
+        (0..self.files.len()).map(|index| self.node(index)).collect()
+    }
+}
+
+fn merge(file: &mut Value, settings: &Value) {
+    let Some(settings) = settings.as_object() else { return file.clone_from(settings) };
+    let mut fields = file.as_object_mut().map(std::mem::take).unwrap_or_default();
+    for (key, value) in settings {
+        merge(fields.entry(key).or_insert(Value::Null), value);
+    }
+    fields.retain(|_, value| !value.is_null());
+    *file = fields.into();
+}

@@ -1,0 +1,105 @@
+//! Relays on loopback between named ends, whose links can be cut. They need no privileges.
+//!
+//! The relays have their own thread, so a busy caller does not hold up its servers. Tests: `network/tests.rs`.
+
+mod relay;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use engine::broker::{Route, Routes};
+use engine::env::Env;
+use engine::tasks;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+use self::relay::{Relay, Shared};
+
+/// Links that carry nothing, and take no new connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// Both ends of one link, or the one end of all its links.
+    ends: Vec<String>,
+    closes: bool,
+}
+
+impl Cut {
+    /// Connections stay open and hold their data until the link heals, as when a network drops packets.
+    pub fn silent(ends: &[&str]) -> Cut {
+        Cut { ends: ends.iter().map(|end| (*end).to_owned()).collect(), closes: false }
+    }
+
+    /// Connections close, and lose the data in transit.
+    pub fn closed(ends: &[&str]) -> Cut {
+        Cut { closes: true, ..Cut::silent(ends) }
+    }
+
+    fn hits(&self, link: [&str; 2]) -> bool {
+        self.ends.iter().all(|end| link.contains(&end.as_str()))
+    }
+}
+
+/// Clones share the relays. Dropping the last one closes their connections.
+#[derive(Clone)]
+pub struct Network {
+    shared: Arc<Shared>,
+    runtime: Handle,
+    _running: Arc<oneshot::Sender<()>>,
+}
+
+impl Network {
+    pub fn new(env: &Env) -> io::Result<Network> {
+        let (own, (running, dropped)) = (Builder::new_current_thread().enable_all().build()?, oneshot::channel());
+        let runtime = own.handle().clone();
+        tasks::thread("relays", move || own.block_on(dropped))?;
+        let _entered = runtime.enter();
+        Ok(Network { shared: Shared::new(env).into(), runtime: runtime.clone(), _running: running.into() })
+    }
+
+    /// Starts a relay, and returns the address at which `from` reaches the server `to`.
+    pub fn relay(&self, from: &str, to: &str, server: SocketAddr) -> io::Result<SocketAddr> {
+        self.listen((Ipv4Addr::LOCALHOST, 0).into(), Relay { from: Some(from.to_owned()), to: to.to_owned(), server })
+    }
+
+    /// Starts the relay at which all other brokers reach that of a node.
+    pub(crate) fn relay_member(&self, name: &str, public: SocketAddr, server: SocketAddr) -> io::Result<()> {
+        self.shared.brokers.lock().insert(name.to_owned(), server);
+        self.listen(public, Relay { from: None, to: name.to_owned(), server }).map(drop)
+    }
+
+    /// The setting that connects the members of an [`engine::broker::Cluster`] through this network. Clients bypass it.
+    pub fn routes(&self) -> Routes {
+        let network = self.clone();
+        Routes::Through(Arc::new(move |Route { from, to, address }| {
+            network.relay(&format!("n{}", from + 1), &format!("n{}", to + 1), address).expect("a port on loopback")
+        }))
+    }
+
+    fn listen(&self, address: SocketAddr, relay: Relay) -> io::Result<SocketAddr> {
+        let (_entered, listener) = (self.runtime.enter(), std::net::TcpListener::bind(address)?);
+        listener.set_nonblocking(true)?;
+        let address = listener.local_addr()?;
+        tasks::detach(relay.serve(self.shared.clone(), listener.try_into()?));
+        Ok(address)
+    }
+
+    /// Cuts links. A link that two faults cut stays cut until both have ended.
+    pub fn cut(&self, cuts: &[Cut]) {
+        self.shared.cuts.send_modify(|all| all.extend_from_slice(cuts));
+        self.shared.closings.send_modify(|all| all.extend(cuts.iter().filter(|cut| cut.closes).cloned()));
+    }
+
+    /// Takes back one call of [`Network::cut`].
+    pub fn heal(&self, cuts: &[Cut]) {
+        for cut in cuts {
+            self.shared.cuts.send_modify(|all| drop(all.extract_if(.., |other| other == cut).next()));
+        }
+    }
+
+    pub fn heal_all(&self) {
+        self.shared.cuts.send_modify(Vec::clear);
+    }
+}

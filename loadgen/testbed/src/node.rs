@@ -1,0 +1,163 @@
+//! One node: its directory, and its processes, of which one runs at a time. Tests: every process test.
+
+use std::any::Any;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use engine::broker::{Access, Tls};
+use engine::env::Env;
+use rustix::process::Signal;
+use tokio::process::{Child, Command};
+
+use crate::process;
+
+/// The name under which `loadgen` is `crewlet`.
+pub const CREWLET: &str = "crewlet";
+
+/// The line in a node's log before the first line of a process. The name of the process follows.
+pub const LOG_MARK: &str = "loadgen starts ";
+
+/// How long a process may take to end: longer than a drain with a running turn.
+const ENDS_WITHIN: Duration = Duration::from_secs(60);
+
+/// This program. Linux starts the one that runs, also when a build has replaced its file.
+pub fn program() -> io::Result<PathBuf> {
+    if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
+}
+
+/// `crewlet` as a child process. `other` is `None` for this program.
+pub fn command(other: Option<&Path>) -> io::Result<Command> {
+    let mut command = Command::new(other.map_or_else(program, |path| Ok(path.to_owned()))?);
+    // Ctrl-C reaches the load generator only, which then stops its nodes.
+    command.arg0(CREWLET).env_remove("RUST_LOG").process_group(0).stdin(Stdio::null()).kill_on_drop(true);
+    Ok(command)
+}
+
+/// A client for the APIs of nodes. It trusts only the CA in this file.
+#[cfg(feature = "http")]
+pub fn http(ca: Option<&Path>) -> io::Result<reqwest::Client> {
+    // Another part of the process may have installed it.
+    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let roots = reqwest::Certificate::from_pem_bundle(&ca.map(fs::read).transpose()?.unwrap_or_default());
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only(roots.map_err(io::Error::other)?);
+    // A node closes an idle connection after 15 s, and a request at that moment would get no answer.
+    client.timeout(Duration::from_secs(5)).pool_idle_timeout(Duration::from_secs(10)).build().map_err(io::Error::other)
+}
+
+/// Dropping it kills its process.
+#[derive(Default)]
+pub struct Node {
+    pub name: String,
+    /// The directory with its file, and with its standard output and error as `out` and `log`.
+    pub home: PathBuf,
+    /// Its broker's directory.
+    pub store_dir: PathBuf,
+    pub url: String,
+    pub token: String,
+    /// The CA of an API with TLS.
+    pub ca: Option<PathBuf>,
+    /// The build of its next process. `None` for this program.
+    pub program: Option<PathBuf>,
+    pub args: Vec<OsString>,
+    pub variables: Vec<(&'static str, OsString)>,
+    /// Its fleet's ports and relays, which must last as long as it does.
+    pub(crate) reserved: Option<Box<dyn Any + Send + Sync>>,
+    processes: u32,
+    child: Option<Child>,
+}
+
+impl Node {
+    /// `crewlet` with these arguments, not yet started.
+    pub fn new(home: &Path, args: impl IntoIterator<Item: Into<OsString>>) -> Node {
+        Node { home: home.to_owned(), args: args.into_iter().map(Into::into).collect(), ..Node::default() }
+    }
+
+    /// The name of the current process, such as `n1.2`.
+    pub fn process(&self) -> String {
+        format!("{}.{}", self.name, self.processes)
+    }
+
+    /// Starts the next process. Its name goes into the log, and into `PROVIDER_KEY`, so that a provider sees which process calls.
+    pub fn start(&mut self) -> io::Result<()> {
+        self.processes += 1;
+        // A kill may have cut off the last line.
+        writeln!(self.append("log")?, "\n{LOG_MARK}{}", self.process())?;
+        let mut command = command(self.program.as_deref())?;
+        self.start_as(command.env("PROVIDER_KEY", self.process()))
+    }
+
+    /// Starts a process without a name. `command` is `crewlet`, or a wrapper whose last argument it is.
+    pub fn start_as(&mut self, command: &mut Command) -> io::Result<()> {
+        command.args(&self.args).envs(self.variables.iter().cloned()).kill_on_drop(true);
+        self.child =
+            Some(command.stdin(Stdio::null()).stdout(self.append("out")?).stderr(self.append("log")?).spawn()?);
+        Ok(())
+    }
+
+    fn append(&self, name: &str) -> io::Result<File> {
+        fs::create_dir_all(&self.home)?;
+        File::options().create(true).append(true).open(self.home.join(name))
+    }
+
+    /// A file of its home. A missing one is empty.
+    pub fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.home.join(name)).unwrap_or_default()
+    }
+
+    /// `None` once the end of the process was seen.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().and_then(Child::id)
+    }
+
+    pub fn broker_pid(&self) -> Option<u32> {
+        process::children(self.pid()?).into_iter().find(|child| process::is_broker(*child))
+    }
+
+    /// The login of the user `crewlet` or `system` at its own broker.
+    pub fn broker_access(&self, user: &str) -> io::Result<Access> {
+        let file = fs::read_to_string(self.store_dir.join("server/nats.conf"))?;
+        let quoted = |after: &str| file.split_once(after)?.1.split('"').nth(1);
+        let login = quoted("listen:").zip(quoted(&format!("user: \"{user}\", password:")));
+        let (address, password) = login.ok_or(io::ErrorKind::InvalidData)?;
+        Access::external(&format!("nats://{user}:{password}@{address}"), None, Tls::default()).map_err(io::Error::other)
+    }
+
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        Ok(process::signal(self.pid().ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
+    }
+
+    /// Waits for the end of the process. It can be asked again.
+    pub async fn exit(&mut self) -> io::Result<ExitStatus> {
+        self.child.as_mut().ok_or_else(|| io::Error::other("it does not run"))?.wait().await
+    }
+
+    /// The status of a process that has ended since the last call.
+    pub fn try_end(&mut self) -> io::Result<Option<ExitStatus>> {
+        let status = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        self.child.take_if(|_| status.is_some());
+        Ok(status)
+    }
+
+    /// The last line of its log.
+    pub fn last_line(&self) -> String {
+        let log = self.read("log");
+        log.lines().next_back().filter(|line| !line.starts_with(LOG_MARK)).unwrap_or("its log is empty").to_owned()
+    }
+
+    /// Waits until the process ends by itself, and describes that with the last line of its log.
+    pub async fn failure(&mut self) -> String {
+        let status = self.exit().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        format!("{} ended at its start ({status}): {}", self.name, self.last_line())
+    }
+
+    /// Waits until the process has ended, and returns its exit status. `None` if it had to be killed.
+    pub async fn ended(&mut self, env: &Env) -> Option<i32> {
+        let mut child = self.child.take()?;
+        let ended = env.within(env.now() + ENDS_WITHIN, child.wait()).await;
+        ended.ok()?.ok()?.code()
+    }
+}

@@ -24,6 +24,7 @@ use engine::store::listing::LIST_WITHIN;
 use engine::store::nats::Nats;
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 use futures_util::future::join_all;
+use kit::Hooked;
 use tests::exact::{Counts, Row, differences, parse, render};
 use tests::{Brokers, Watched, class, held, resource, terms};
 
@@ -99,16 +100,16 @@ static ALLOCATOR: Counting = Counting;
 /// The sources of the counts. The meter sees only the operation's own task. The connection and the store see all tasks.
 struct Gauge {
     jetstream: Jetstream,
-    store: Watched<Nats>,
+    store: Hooked<Nats, Watched>,
 }
 
 impl Gauge {
     /// Runs `work` as one operation, and returns its cost. Everything, the connection included, runs on this thread.
     async fn counted<T>(&self, work: impl Future<Output = T>) -> (T, Counts) {
-        let (stats, rounds, allocated) = (self.jetstream.stats(), self.store.rounds(), ALLOCATED.get());
+        let (stats, rounds, allocated) = (self.jetstream.stats(), self.store.hooks.rounds(), ALLOCATED.get());
         let (output, cost) = Meter::measure(work).await;
         let allocated = ALLOCATED.get() - allocated;
-        let (all, rounds) = (self.jetstream.stats().since(&stats), self.store.rounds() - rounds);
+        let (all, rounds) = (self.jetstream.stats().since(&stats), self.store.hooks.rounds() - rounds);
         let (bytes_out, bytes_in) = (cost.bytes_out.max(all.bytes_out), cost.bytes_in.max(all.bytes_in));
         (output, [cost.requests.max(all.total()), cost.rounds.max(rounds), bytes_out, bytes_in, allocated])
     }
@@ -149,7 +150,7 @@ impl Found {
 }
 
 /// Measures every operation of the table on `store`, which sends its requests through `jetstream`.
-async fn count(env: &Env, store: Watched<Nats>, jetstream: Jetstream, config: Config) -> Vec<Row> {
+async fn count(env: &Env, store: Hooked<Nats, Watched>, jetstream: Jetstream, config: Config) -> Vec<Row> {
     let gauge = &Gauge { jetstream, store };
     let store = &gauge.store;
     let mut found = Found::nothing(gauge).await;
@@ -326,7 +327,13 @@ async fn brokers() -> (Brokers, Nats, Config) {
 #[tokio::test]
 async fn every_operation_costs_what_the_table_says() {
     let (brokers, store, config) = brokers().await;
-    let found = Box::pin(count(&brokers.env, Watched::new(store.clone()), store.jetstream().clone(), config)).await;
+    let found = Box::pin(count(
+        &brokers.env,
+        Hooked::new(store.clone(), Watched::default()),
+        store.jetstream().clone(),
+        config,
+    ))
+    .await;
     let (path, text) = table();
     let mode = engine::input::variable("CREWLET_BASELINE").expect("a text").unwrap_or_default();
     if !mode.trim().is_empty() {
@@ -345,8 +352,13 @@ async fn every_operation_costs_what_the_table_says() {
 #[tokio::test]
 async fn a_request_too_many_is_caught_and_its_operation_named() {
     let (brokers, store, config) = brokers().await;
-    let found =
-        Box::pin(count(&brokers.env, Watched::wasteful(store.clone()), store.jetstream().clone(), config)).await;
+    let found = Box::pin(count(
+        &brokers.env,
+        Hooked::new(store.clone(), Watched::wasteful()),
+        store.jetstream().clone(),
+        config,
+    ))
+    .await;
     let differences = differences(&found, &parse(&table().1).expect("a table"));
     let told = |what: &str| {
         assert!(differences.iter().any(|line| line == what), "{what}: not in\n  {}", differences.join("\n  "));

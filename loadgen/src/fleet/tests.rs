@@ -5,13 +5,14 @@ use std::collections::HashSet;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
+use coordproto::answer::Error;
+use coordproto::key::Key;
+use coordproto::listing::{Index, Version};
 use engine::env::{Env, Instant};
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
-use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, Sent, Values, Write};
+use engine::store::{Bucket, Condition, Last, Sent, Write};
+use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
 use super::*;
@@ -362,7 +363,7 @@ async fn after_an_outage_longer_than_the_ttl_all_is_held_again_and_heartbeats_st
 #[tokio::test(start_paused = true)]
 async fn every_lie_fails_the_run_under_its_own_name() {
     for lie in [Lie::Free, Lie::FreeAndUncounted, Lie::Absent, Lie::HiddenNode, Lie::HiddenSeat, Lie::Forgotten] {
-        let (fleet, ran) = whole(|below, _| Lying { below, lie, writes: Arc::default() }).await;
+        let (fleet, ran) = whole(|below, _| Hooked::new(below, Lying { lie, writes: 0.into() })).await;
         let found = *fleet.run.found.lock();
         assert!(ran == WHOLE, "{lie:?}: {ran:?}");
         assert_eq!(Findings::from(found).verdict, Verdict::Failed, "{lie:?}");
@@ -407,25 +408,15 @@ enum Lie {
     Forgotten,
 }
 
-#[derive(Clone)]
-struct Lying<T> {
-    below: T,
+struct Lying {
     lie: Lie,
-    writes: Arc<AtomicU64>,
+    writes: AtomicU64,
 }
 
-impl<St: Store> Store for Lying<St> {
-    type Bucket = Lying<St::Bucket>;
-
-    async fn open(&self, spec: &BucketSpec) -> Result<Self::Bucket, OpenError> {
-        Ok(Lying { below: self.below.open(spec).await?, lie: self.lie, writes: self.writes.clone() })
-    }
-}
-
-impl<B: Bucket> Lying<B> {
-    fn lies_about(&self, key: &Key) -> bool {
+impl Lying {
+    fn lies_about(&self, bucket: &str, key: &Key) -> bool {
         let contested = key.as_str().contains("contest");
-        let leases = self.below.name().ends_with("leases");
+        let leases = bucket.ends_with("leases");
         match self.lie {
             Lie::Free | Lie::Absent => contested && leases,
             Lie::FreeAndUncounted => contested,
@@ -436,91 +427,38 @@ impl<B: Bucket> Lying<B> {
     }
 }
 
-impl<B: Bucket> Bucket for Lying<B> {
-    type KeyScan = B::KeyScan;
-
-    fn name(&self) -> &str {
-        self.below.name()
+impl Hooks for Lying {
+    fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
+        let hides = matches!(self.lie, Lie::Free | Lie::FreeAndUncounted | Lie::Absent);
+        last.filter(|_| !(hides && self.lies_about(bucket, key)))
     }
 
-    fn age(&self) -> Option<Duration> {
-        self.below.age()
-    }
-
-    fn replicas(&self) -> u8 {
-        self.below.replicas()
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.below.value_bytes_max()
-    }
-
-    fn env(&self) -> &Env {
-        self.below.env()
-    }
-
-    fn deadline(&self) -> Instant {
-        self.below.deadline()
-    }
-
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        let last = self.below.last(key, at_least, by).await?;
-        let absent = match self.lie {
-            Lie::Free | Lie::FreeAndUncounted | Lie::Absent => self.lies_about(key),
-            _ => false,
-        };
-        Ok(last.filter(|_| !absent))
-    }
-
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        below: &impl Bucket,
+        key: &Key,
+        write: Write,
+        condition: Option<Condition>,
+        by: Instant,
+    ) -> Result<Sent, Error> {
+        let lies = self.lies_about(below.name(), key);
         let condition = match self.lie {
-            Lie::Free | Lie::FreeAndUncounted if self.lies_about(key) => None,
+            Lie::Free | Lie::FreeAndUncounted if lies => None,
             _ => condition,
         };
         // The claim's write of the record comes first.
-        if self.lie == Lie::Forgotten && self.lies_about(key) && self.writes.fetch_add(1, Ordering::Relaxed) == 1 {
-            self.below.purge(key, u64::MAX).await?;
+        if self.lie == Lie::Forgotten && lies && self.writes.fetch_add(1, Ordering::Relaxed) == 1 {
+            below.purge(key, u64::MAX).await?;
         }
-        self.below.send(key, write, condition, by).await
+        below.send(key, write, condition, by).await
     }
 
-    async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.below.purge(key, through).await
+    fn index(&self, bucket: &str, index: Index) -> Index {
+        let keys = index.keys().filter(|key| self.lie == Lie::Forgotten || !self.lies_about(bucket, key)).collect();
+        Index::of_keys(keys, index.stream())
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        let index = self.below.index(filter, by).await?;
-        if self.lie != Lie::Forgotten {
-            let keys = index.keys().filter(|key| !self.lies_about(key)).collect();
-            return Ok(Index::of_keys(keys, index.stream()));
-        }
-        Ok(index)
-    }
-
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
-        self.below.pass(filter, values, by).await
-    }
-
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
-        let copy = self.below.copy(names, by).await?;
-        Ok(match copy {
-            Copy::Whole(mut held) if self.lie != Lie::Forgotten => {
-                held.entries.retain(|(key, _)| !self.lies_about(key));
-                Copy::Whole(held)
-            }
-            other => other,
-        })
-    }
-
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        self.below.drain(by).await
-    }
-
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.below.standing(by).await
-    }
-
-    fn notes(&self) -> &Notes {
-        self.below.notes()
+    fn copy(&self, bucket: &str, entries: &mut Vec<(Key, Version)>) {
+        entries.retain(|(key, _)| self.lie == Lie::Forgotten || !self.lies_about(bucket, key));
     }
 }

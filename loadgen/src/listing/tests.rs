@@ -1,13 +1,12 @@
 //! Complete runs on the in-memory store, with simulated time. Even there, a plain scan misses keys and the other strategies do
 //! not. Each kind of false answer fails the run under its own name.
 
-use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
-use engine::env::{Env, Instant};
+use coordproto::key::Key;
+use coordproto::listing::{FullScan, Index, Version};
+use engine::env::Env;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
-use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, Sent, Values, Write};
+use kit::{Hooked, Hooks};
 
 use super::*;
 use crate::cli::tests::{parse, senseless};
@@ -227,7 +226,7 @@ async fn a_way_that_is_never_answered_fails_the_run() {
 async fn every_lie_fails_the_run_under_its_own_name() {
     for lie in [Lie::Hidden, Lie::Old] {
         let env = Env::seeded(42);
-        let lying = Lying { below: store(&env), lie };
+        let lying = Hooked::new(store(&env), lie);
         let (listing, ran) = run(&env, (SMALL, 60), lying, std::future::pending()).await;
         assert_eq!(ran, WHOLE, "{lie:?}");
         let found = *listing.run.found.lock();
@@ -255,7 +254,7 @@ async fn what_a_drain_hides_is_found_too() {
         let args = ("--keys 1100 --churned 0 --count 20 --readers 1", 60);
         let listing = match lie {
             None => run(&env, args, store, std::future::pending()).await.0,
-            Some(lie) => run(&env, args, Lying { below: store, lie }, std::future::pending()).await.0,
+            Some(lie) => run(&env, args, Hooked::new(store, lie), std::future::pending()).await.0,
         };
         assert!(drained.load(std::sync::atomic::Ordering::Relaxed) > 0);
         let short = if lie.is_none() { 0 } else { 40 };
@@ -272,101 +271,25 @@ enum Lie {
     Old,
 }
 
-#[derive(Clone)]
-struct Lying<T> {
-    below: T,
-    lie: Lie,
-}
-
-impl<St: Store> Store for Lying<St> {
-    type Bucket = Lying<St::Bucket>;
-
-    async fn open(&self, spec: &BucketSpec) -> Result<Self::Bucket, OpenError> {
-        Ok(Lying { below: self.below.open(spec).await?, lie: self.lie })
+impl Lie {
+    fn hides(self, key: &Key) -> bool {
+        self == Lie::Hidden && key.as_str().ends_with("k000004")
     }
 }
 
-impl<B> Lying<B> {
-    fn hides(&self, key: &Key) -> bool {
-        self.lie == Lie::Hidden && key.as_str().ends_with("k000004")
-    }
-}
-
-impl<B: Bucket> Bucket for Lying<B> {
-    type KeyScan = B::KeyScan;
-
-    fn name(&self) -> &str {
-        self.below.name()
+impl Hooks for Lie {
+    fn index(&self, _: &str, index: Index) -> Index {
+        Index::of_keys(index.keys().filter(|key| !self.hides(key)).collect(), index.stream())
     }
 
-    fn age(&self) -> Option<Duration> {
-        self.below.age()
+    fn copy(&self, _: &str, entries: &mut Vec<(Key, Version)>) {
+        entries.retain(|(key, _)| !self.hides(key));
+        let old = entries.iter_mut().filter(|(key, _)| *self == Lie::Old && key.as_str().contains(".k"));
+        old.for_each(|(_, held)| held.revision = 1);
     }
 
-    fn replicas(&self) -> u8 {
-        self.below.replicas()
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.below.value_bytes_max()
-    }
-
-    fn env(&self) -> &Env {
-        self.below.env()
-    }
-
-    fn deadline(&self) -> Instant {
-        self.below.deadline()
-    }
-
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        self.below.last(key, at_least, by).await
-    }
-
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
-        self.below.send(key, write, condition, by).await
-    }
-
-    async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.below.purge(key, through).await
-    }
-
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        let index = self.below.index(filter, by).await?;
-        let named = index.keys().filter(|key| !self.hides(key)).collect();
-        Ok(Index::of_keys(named, index.stream()))
-    }
-
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
-        self.below.pass(filter, values, by).await
-    }
-
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
-        let copy = self.below.copy(names, by).await?;
-        let Copy::Whole(mut held) = copy else { return Ok(copy) };
-        held.entries.retain(|(key, _)| !self.hides(key));
-        if self.lie == Lie::Old {
-            held.entries
-                .iter_mut()
-                .filter(|(key, _)| key.as_str().contains(".k"))
-                .for_each(|(_, held)| held.revision = 1);
-        }
-        Ok(Copy::Whole(held))
-    }
-
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        let mut drained = self.below.drain(by).await?;
-        let before = drained.entries.len() as u64;
-        drained.entries.retain(|(key, _)| !self.hides(key));
-        drained.after.records -= before - drained.entries.len() as u64;
-        Ok(drained)
-    }
-
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.below.standing(by).await
-    }
-
-    fn notes(&self) -> &Notes {
-        self.below.notes()
+    fn drain(&self, mut scan: FullScan) -> FullScan {
+        scan.after.records -= scan.entries.extract_if(.., |(key, _)| self.hides(key)).count() as u64;
+        scan
     }
 }

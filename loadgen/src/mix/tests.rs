@@ -2,15 +2,15 @@
 //! Each kind of false answer, in each family, fails the run under its own name.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
-use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Index, StreamState};
+use coordproto::answer::Error;
+use coordproto::key::Key;
+use coordproto::listing::{Index, Version};
 use engine::env::{Env, Instant};
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
 use engine::store::memory::Memory;
-use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Refusal, Sent, Values, Write};
+use engine::store::{Bucket, Condition, Last, Refusal, Sent, Write};
+use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
 use super::schedule::{Each, ROUND, ROUNDS};
@@ -266,7 +266,7 @@ async fn every_lie_fails_the_run_under_its_own_name() {
     ];
     let mut missed = Vec::new();
     for (about, expected) in lies {
-        let (mix, _) = whole(|memory, _| Lying { below: memory, about, first: Arc::default() }).await;
+        let (mix, _) = whole(|memory, _| Hooked::new(memory, Lying { about, first: Mutex::default() })).await;
         let found = *mix.run.found.lock();
         if found.each()[expected] == 0 || Findings::from(found).verdict != Verdict::Failed {
             missed.push((about, expected, found));
@@ -275,26 +275,16 @@ async fn every_lie_fails_the_run_under_its_own_name() {
     assert_eq!(missed, [], "lies that are not found under their names");
 }
 
-#[derive(Clone)]
-struct Lying<T> {
-    below: T,
+struct Lying {
     about: About,
     /// The first value of each key, and the number of writes.
-    first: Arc<Mutex<(HashMap<Key, Last>, u64)>>,
+    first: Mutex<(HashMap<Key, Last>, u64)>,
 }
 
-impl<St: Store> Store for Lying<St> {
-    type Bucket = Lying<St::Bucket>;
-
-    async fn open(&self, spec: &BucketSpec) -> Result<Self::Bucket, OpenError> {
-        Ok(Lying { below: self.below.open(spec).await?, about: self.about, first: self.first.clone() })
-    }
-}
-
-impl<B: Bucket> Lying<B> {
-    fn lies(&self, lie: Lie, key: &Key) -> bool {
+impl Lying {
+    fn lies(&self, lie: Lie, name: &str, key: &Key) -> bool {
         let (told, bucket, part) = self.about;
-        told == lie && self.below.name().ends_with(&format!("_{bucket}")) && key.as_str().contains(part)
+        told == lie && name.ends_with(&format!("_{bucket}")) && key.as_str().contains(part)
     }
 
     fn fourth(&self) -> bool {
@@ -304,97 +294,51 @@ impl<B: Bucket> Lying<B> {
     }
 }
 
-impl<B: Bucket> Bucket for Lying<B> {
-    type KeyScan = B::KeyScan;
-
-    fn name(&self) -> &str {
-        self.below.name()
-    }
-
-    fn age(&self) -> Option<Duration> {
-        self.below.age()
-    }
-
-    fn replicas(&self) -> u8 {
-        self.below.replicas()
-    }
-
-    fn value_bytes_max(&self) -> usize {
-        self.below.value_bytes_max()
-    }
-
-    fn env(&self) -> &Env {
-        self.below.env()
-    }
-
-    fn deadline(&self) -> Instant {
-        self.below.deadline()
-    }
-
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        let last = self.below.last(key, at_least, by).await?;
-        if self.lies(Lie::Old, key)
-            && let Some(last) = &last
-        {
-            return Ok(Some(self.first.lock().0.entry(key.clone()).or_insert_with(|| last.clone()).clone()));
+impl Hooks for Lying {
+    fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
+        if self.lies(Lie::Old, bucket, key) {
+            return Some(self.first.lock().0.entry(key.clone()).or_insert(last?).clone());
         }
-        Ok(last.filter(|_| !self.lies(Lie::Blind, key)))
+        last.filter(|_| !self.lies(Lie::Blind, bucket, key))
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        below: &impl Bucket,
+        key: &Key,
+        write: Write,
+        condition: Option<Condition>,
+        by: Instant,
+    ) -> Result<Sent, Error> {
+        let lies = |lie| self.lies(lie, below.name(), key);
         let removal = matches!(write, Write::Removal);
-        let unheard = removal && self.lies(Lie::Unheard, key);
-        let dropped = self.lies(Lie::Dropped, key) && self.fourth();
-        if unheard || dropped || removal && self.lies(Lie::Kept, key) {
-            let stands = self.below.last(key, 0, by).await?;
+        let unheard = removal && lies(Lie::Unheard);
+        let dropped = lies(Lie::Dropped) && self.fourth();
+        if unheard || dropped || removal && lies(Lie::Kept) {
+            let stands = below.last(key, 0, by).await?;
             if unheard {
-                self.below.purge(key, u64::MAX).await?;
+                below.purge(key, u64::MAX).await?;
             }
             return Ok(Sent::Stored(stands.map_or(1, |last| last.version.revision + 1)));
         }
-        if condition.as_ref().is_some_and(|condition| condition.over == 0) && self.lies(Lie::Denied, key) {
+        if condition.as_ref().is_some_and(|condition| condition.over == 0) && lies(Lie::Denied) {
             // Without its attempt id, the writer does not recognize its own write.
             let nameless = condition.map(|condition| Condition { attempt: None, ..condition });
-            return Ok(match self.below.send(key, write, nameless, by).await? {
+            return Ok(match below.send(key, write, nameless, by).await? {
                 Sent::Stored(revision) => Sent::Refused(Refusal::Newer(revision)),
                 refused => refused,
             });
         }
-        let condition = condition.filter(|_| !self.lies(Lie::Ungated, key));
-        self.below.send(key, write, condition, by).await
+        let condition = condition.filter(|_| !lies(Lie::Ungated));
+        below.send(key, write, condition, by).await
     }
 
-    async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.below.purge(key, through).await
+    fn index(&self, bucket: &str, index: Index) -> Index {
+        let is_named = |key: &Key| !self.lies(Lie::Hidden, bucket, key) && !self.lies(Lie::Blind, bucket, key);
+        Index::of_keys(index.keys().filter(is_named).collect(), index.stream())
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        let index = self.below.index(filter, by).await?;
-        let named = index.keys().filter(|key| !self.lies(Lie::Hidden, key) && !self.lies(Lie::Blind, key)).collect();
-        Ok(Index::of_keys(named, index.stream()))
-    }
-
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
-        self.below.pass(filter, values, by).await
-    }
-
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
-        let mut copy = self.below.copy(names, by).await?;
-        if let Copy::Whole(held) = &mut copy {
-            held.entries.retain(|(key, _)| !self.lies(Lie::Blind, key));
-        }
-        Ok(copy)
-    }
-
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        self.below.drain(by).await
-    }
-
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.below.standing(by).await
-    }
-
-    fn notes(&self) -> &Notes {
-        self.below.notes()
+    fn copy(&self, bucket: &str, entries: &mut Vec<(Key, Version)>) {
+        entries.retain(|(key, _)| !self.lies(Lie::Blind, bucket, key));
     }
 }

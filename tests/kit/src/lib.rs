@@ -4,6 +4,7 @@
 
 mod command;
 mod fleet;
+mod hooked;
 mod node;
 mod pki;
 pub mod provider;
@@ -11,6 +12,7 @@ mod wait;
 
 pub use self::command::{run, text};
 pub use self::fleet::{Fleet, ROUTED, TOKEN};
+pub use self::hooked::{Hooked, Hooks};
 pub use self::node::{Node, free_port};
 pub use self::pki::Authority;
 pub use self::wait::{SOON, Wait, until, until_gone};

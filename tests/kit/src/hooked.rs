@@ -1,0 +1,167 @@
+//! A store whose requests pass a test's hooks, which count them or falsify their answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::key::{Filter, Key};
+use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use engine::env::{Env, Instant};
+use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
+
+/// Each method is named after a request of [`Bucket`], and changes nothing by default.
+pub trait Hooks: Send + Sync + 'static {
+    /// Whether the hooks change answers. The bucket then offers no shortcut around them.
+    const LIES: bool = true;
+
+    /// The result lives as long as a request runs. A write has only the hook `send`.
+    fn call(&self) -> impl Send {}
+
+    fn last(&self, _bucket: &str, _key: &Key, last: Option<Last>) -> Option<Last> {
+        last
+    }
+
+    fn index(&self, _bucket: &str, index: Index) -> Index {
+        index
+    }
+
+    fn copy(&self, _bucket: &str, _entries: &mut Vec<(Key, Version)>) {}
+
+    fn drain(&self, scan: FullScan) -> FullScan {
+        scan
+    }
+
+    fn send(
+        &self,
+        below: &impl Bucket,
+        key: &Key,
+        write: Write,
+        condition: Option<Condition>,
+        by: Instant,
+    ) -> impl Future<Output = Result<Sent, Error>> + Send {
+        below.send(key, write, condition, by)
+    }
+}
+
+/// A store or one of its buckets.
+pub struct Hooked<T, H> {
+    below: T,
+    pub hooks: Arc<H>,
+}
+
+impl<T, H> Hooked<T, H> {
+    pub fn new(below: T, hooks: H) -> Self {
+        Hooked { below, hooks: hooks.into() }
+    }
+}
+
+impl<T: Clone, H> Clone for Hooked<T, H> {
+    fn clone(&self) -> Self {
+        Hooked { below: self.below.clone(), hooks: self.hooks.clone() }
+    }
+}
+
+impl<S: Store, H: Hooks> Store for Hooked<S, H> {
+    type Bucket = Hooked<S::Bucket, H>;
+
+    async fn open(&self, spec: &BucketSpec) -> Result<Self::Bucket, OpenError> {
+        Ok(Hooked { below: self.below.open(spec).await?, hooks: self.hooks.clone() })
+    }
+}
+
+impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
+    type KeyScan = B::KeyScan;
+
+    fn name(&self) -> &str {
+        self.below.name()
+    }
+
+    fn age(&self) -> Option<Duration> {
+        self.below.age()
+    }
+
+    fn replicas(&self) -> u8 {
+        self.below.replicas()
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.below.value_bytes_max()
+    }
+
+    fn env(&self) -> &Env {
+        self.below.env()
+    }
+
+    fn deadline(&self) -> Instant {
+        self.below.deadline()
+    }
+
+    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
+        let _call = self.hooks.call();
+        Ok(self.hooks.last(self.name(), key, self.below.last(key, at_least, by).await?))
+    }
+
+    async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
+        if H::LIES {
+            return Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision));
+        }
+        let _call = self.hooks.call();
+        self.below.revision(key, by).await
+    }
+
+    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+        self.hooks.send(&self.below, key, write, condition, by).await
+    }
+
+    async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
+        let _call = self.hooks.call();
+        self.below.purge(key, through).await
+    }
+
+    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+        let _call = self.hooks.call();
+        Ok(self.hooks.index(self.name(), self.below.index(filter, by).await?))
+    }
+
+    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
+        let _call = self.hooks.call();
+        self.below.pass(filter, values, by).await
+    }
+
+    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+        let _call = self.hooks.call();
+        let mut copy = self.below.copy(names, by).await?;
+        if let Copy::Whole(held) = &mut copy {
+            self.hooks.copy(self.name(), &mut held.entries);
+        }
+        Ok(copy)
+    }
+
+    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
+        let _call = self.hooks.call();
+        Ok(self.hooks.drain(self.below.drain(by).await?))
+    }
+
+    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
+        let _call = self.hooks.call();
+        self.below.standing(by).await
+    }
+
+    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+        let _call = self.hooks.call();
+        if H::LIES { Ok(None) } else { self.below.head(by).await }
+    }
+
+    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        let _call = self.hooks.call();
+        self.below.tail(filter, after, most, by).await
+    }
+
+    fn may_be_lost(&self, revision: u64) -> bool {
+        self.below.may_be_lost(revision)
+    }
+
+    fn notes(&self) -> &Notes {
+        self.below.notes()
+    }
+}

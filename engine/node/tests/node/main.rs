@@ -26,5 +26,6 @@ mod stored;
 mod terminal;
 mod together;
 mod unattended;
+mod upgrade;
 
 const CREWLET: &str = env!("CARGO_BIN_EXE_crewlet");

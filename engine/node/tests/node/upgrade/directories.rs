@@ -1,0 +1,167 @@
+//! Release 0.1.0 writes its directories and stops. Today's build starts on them, and finds everything.
+
+use std::fs;
+use std::process::Command;
+
+use futures_util::future::join_all;
+use kit::provider::{Provider, Reply, Request};
+
+use super::*;
+use crate::faults::means::until_told;
+
+/// The default directory below a node's home.
+const DATA: &str = ".local/share/crewlet";
+
+/// The first reply with status 200.
+async fn get(node: &Node, path: &str) -> Value {
+    node.eventually(async || node.get(path).await.filter(|reply| reply.0 == 200).ok_or_else(|| path.to_owned())).await.1
+}
+
+/// Runs a command once. Its arguments are separated by commas.
+async fn run(node: &Node, args: &str, input: &str) {
+    let (exit, told) = node.crewlet(&Vec::from_iter(args.split(',')), input).await;
+    assert_eq!(exit, 0, "{args}: {told}");
+}
+
+async fn turns(node: &Node) -> usize {
+    get(node, "/query/events?type=turn_ended").await["events"].as_array().unwrap().len()
+}
+
+async fn until_turns(node: &Node, count: usize) {
+    node.wait(ROUTED).until(&format!("{count} turns have ended"), async || turns(node).await == count).await;
+}
+
+/// Whether a request has the secret, the first exchange, and then this message.
+fn continues(request: &Request, message: &str) -> bool {
+    let body = request.body["messages"].to_string();
+    let rest = ["worked before", "noted", message].iter().try_fold(&*body, |rest, part| Some(rest.split_once(part)?.1));
+    request.key == "test-key-value" && rest.is_some()
+}
+
+async fn assert_company_and_secret(node: &Node) {
+    assert_eq!(get(node, "/config").await["name"], "Acme");
+    assert_eq!(get(node, "/secrets?reveal=true").await["secrets"][0]["value"], "test-key-value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released builds: .ci/long upgrade"]
+async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
+    let (dir, old) = (tempfile::tempdir().unwrap(), released("0.1.0"));
+    let (provider, key) = (Provider::start(|_| Reply::Says("noted".to_owned())).await, dir.path().join("key"));
+    let made = kit::run(text(&old), &["secrets", "keygen"], &[], "").await.1;
+    fs::write(&key, made.lines().find_map(|line| line.strip_prefix("material = ")).unwrap().replace('"', "") + "\n")
+        .unwrap();
+    // The node uses its default id and directory, makes its own token, and reads a key file.
+    let defaults = json!({"store": null, "stream": {"store_dir": null}, "secrets": {"keys": [{"id": "k1", "material_file": key}]}});
+    let mut lone = Fleet::new(&dir.path().join("lone"), 1);
+    lone.set(&defaults);
+    lone.set(&json!({"node": null, "api": {"auth": null}}));
+    let data = lone.home(0).join(DATA);
+    let mut start = async |program: Option<&PathBuf>, keep_old_format: Option<bool>, until: &str| {
+        lone.program = program.cloned();
+        lone.set(&json!({"secrets": {"keep_old_format": keep_old_format}}));
+        let mut node = lone.start(0, &[]);
+        node.until("it listens", ROUTED, |_| true).await;
+        node.token = node.read(text(&data.join("api-token"))).trim().to_owned();
+        get(&node, until).await;
+        node
+    };
+    let read = |file: &str| fs::read(data.join(file)).unwrap();
+    let kept_files = || ["api-token", "broker/members", "broker/owner", "broker/port"].map(read);
+
+    let node = start(Some(&old), None, "/query/fleet").await;
+    let main = json!({"base_url": provider.url, "model": "small", "api_keys": ["${LLM_KEY}"]});
+    let company = json!({"name": "Acme", "providers": {"main": main}, "roles": {"ada": {}}});
+    run(&node, "secrets,set,LLM_KEY", "test-key-value\n").await;
+    run(&node, "config,apply,-,--wait", &company.to_string()).await;
+    run(&node, "seats,send,ada,worked before", "").await;
+    until_turns(&node, 1).await;
+    run(&node, "seats,pause,ada,--why,upgrade", "").await;
+    run(&node, "seats,send,ada,waits for the upgrade", "").await;
+    let epoch = async |node: &Node| get(node, "/health").await["applied_epoch"].as_u64().unwrap();
+    let revision = async |node: &Node| get(node, "/config/revisions").await["revisions"][0]["id"].take();
+    let (applied, spend) = ((epoch(&node).await, revision(&node).await), get(&node, "/budgets").await);
+    stop(node).await;
+    let (files, mut three) = (kept_files(), Fleet::new(dir.path(), 3));
+    assert!(Command::new("cp").arg("-a").arg(dir.path().join("lone")).arg(three.home(0)).status().unwrap().success());
+    assert!(!read("broker/lock").is_empty() && !read("node.db.lock").is_empty(), "the old node left no lock files");
+
+    let node = start(None, Some(true), "/ready").await;
+    run(&node, "seats,send,ada,sent by the new node", "").await;
+    stop(node).await;
+    let node = start(Some(&old), None, "/ready").await;
+    assert_eq!(get(&node, "/query/seats/ada/placement").await["waiting"], 2);
+    run(&node, "seats,resume,ada", "").await;
+    until_turns(&node, 2).await;
+    assert!(provider.requests().iter().any(|request| continues(request, "sent by the new node")));
+    run(&node, "seats,pause,ada,--why,upgrade", "").await;
+    run(&node, "seats,send,ada,waits for good", "").await;
+    stop(node).await;
+
+    let node = start(None, None, "/ready").await;
+    assert_eq!((kept_files(), &(epoch(&node).await, revision(&node).await)), (files, &applied));
+    assert_company_and_secret(&node).await;
+    assert_eq!(turns(&node).await, 2, "an old turn is lost, or the paused seat worked");
+    run(&node, "seats,resume,ada", "").await;
+    until_turns(&node, 3).await;
+    assert!(provider.requests().iter().any(|request| continues(request, "waits for good")));
+    run(&node, "seats,send,ada,sealed at last,--wait", "").await;
+    stop(node).await;
+    assert_eq!(kit::run("grep", &["-rl", "sealed at last", text(&data)], &[], "").await, (1, String::new()));
+
+    // The copy of the old node's directory becomes n1 of three. The others then have everything, also without n1.
+    let before = provider.requests().len();
+    three.set(&defaults);
+    let [n3, n1, n2] = [2, 0, 1].map(|index| three.start(index, &[]));
+    join_all([&n1, &n2, &n3].map(|node| get(node, "/ready"))).await;
+    until_told(&n3, &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;
+    stop(n1).await;
+    assert_eq!(get(&n3, "/budgets").await, spend);
+    assert_company_and_secret(&n3).await;
+    assert!(epoch(&n3).await > applied.0);
+    let is_paused = |told: &str| told.lines().any(|line| line.contains("paused") && line.contains("upgrade"));
+    until_told(&n3, &["explain", "seat", "ada"], "", |exit, told| exit == 0 && is_paused(told)).await;
+    assert_eq!(provider.requests().len(), before, "the paused seat worked");
+    until_told(&n3, &["seats", "resume", "ada"], "", |exit, _| exit == 0).await;
+    let is_worked = async || provider.requests()[before..].iter().any(|it| continues(it, "waits for the upgrade"));
+    n3.wait(ROUTED).until("the waiting message is worked", is_worked).await;
+    join_all([n2, n3].map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released builds: .ci/long upgrade"]
+async fn one_new_node_gives_five_replicas_to_a_released_cluster_of_five() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(dir.path(), 5);
+    fleet.program = Some(released("0.1.0"));
+    fleet.set(&json!({"secrets": {"keys": [{"id": "k1", "material": "A".repeat(43) + "="}]}}));
+    let mut nodes = fleet.start_all().await;
+    join_all(nodes.iter().map(|node| until_told(node, &["fleet"], "", |exit, _| exit == 0))).await;
+    stop(nodes.remove(0)).await;
+    fleet.program = None;
+    nodes.insert(0, fleet.start(0, &[]));
+    let streams = |node: &Node| fs::read_dir(node.store_dir.join("server/data/jetstream/CREWLET/streams"));
+    nodes[0]
+        .wait(ROUTED)
+        .until("each has 24 buckets", async || nodes.iter().flat_map(streams).flatten().count() == 120)
+        .await;
+    nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;
+    until_told(&nodes[0], &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;
+    nodes.drain(..2);
+    until_told(&nodes[2], &["config", "apply", "-", "--force"], "name: Five", |exit, _| exit == 0).await;
+    until_told(&nodes[2], &["fleet"], "", |exit, _| exit == 0).await;
+    join_all(nodes.into_iter().map(stop)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released builds: .ci/long upgrade"]
+async fn broker_keeps_its_url_and_its_fencing_counter() {
+    let (dir, mut first) = (tempfile::tempdir().unwrap(), None);
+    for (program, token) in [(released("0.1.0"), "1"), (crate::CREWLET.into(), "2")] {
+        let broker = broker(&program, &dir.path().join(token), "1").await;
+        assert_eq!(*first.get_or_insert_with(|| broker.url.clone()), broker.url);
+        let lock = ["lock", "job", "--url", &broker.url, "--", "printenv", "CREWLET_TOKEN"];
+        assert_eq!(kit::run(text(&program), &lock, &[], "").await.1.lines().next(), Some(token));
+        stop(broker).await;
+    }
+}

@@ -128,6 +128,9 @@ pub(crate) enum Command {
     #[command(hide = true)]
     Tool(crate::tool::ToolArgs),
     #[cfg(feature = "rollout")]
+    #[command(hide = true)]
+    Testbed(crate::remote::TestbedArgs),
+    #[cfg(feature = "rollout")]
     Rollout(Order<crate::rollout::RolloutArgs>),
     Peers(Order<crate::peers_args::PeersArgs>),
     /// Measures how fast a configuration reaches every node (needs a build with --features rollout).

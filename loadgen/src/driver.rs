@@ -89,6 +89,8 @@ async fn dispatch(command: Command) -> ExitCode {
             #[cfg(feature = "rollout")]
             Command::Tool(args) => crate::tool::command(args).await,
             #[cfg(feature = "rollout")]
+            Command::Testbed(args) => crate::remote::command(args, first).await,
+            #[cfg(feature = "rollout")]
             Command::Rollout(order) => drive::<crate::rollout::Rollout>(order, first).await,
             #[cfg(all(feature = "peers", not(feature = "rollout")))]
             Command::Peers(order) if order.args.work.contains(&crate::peers_args::Work::Handover) => {

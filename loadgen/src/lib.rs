@@ -45,6 +45,8 @@ mod peers_args;
 mod provider;
 mod rate;
 pub mod recorder;
+#[cfg(feature = "rollout")]
+mod remote;
 pub mod report;
 #[cfg(feature = "rollout")]
 mod rollout;

@@ -1,14 +1,11 @@
-"""Real `crewlet` processes on loopback, and a stand-in for their provider."""
+"""Real `crewlet` processes and their provider, from `loadgen testbed`."""
 
 import json
 import os
-import random
-import socket
 import subprocess
-import threading
 import time
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import requests
 
@@ -20,77 +17,35 @@ SENDER = "the-token-of-a-sender"
 SOON = 120
 
 
-def free_ports(count):
-    """The system gives no port of this range to a connection, so they stay free until the nodes start."""
-
-    def is_free(port):
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) != 0
-
-    return [port for port in random.SystemRandom().sample(range(10_000, 30_000), 50) if is_free(port)][:count]
-
-
-class Provider(BaseHTTPRequestHandler):
-    """Answers `pong`. It refuses a message with the word `oversized`, which then becomes a dead letter."""
-
-    def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        answer = {"message": {"role": "assistant", "content": "pong"}, "finish_reason": "stop"}
-        status, reply = 200, {"choices": [answer], "usage": {"prompt_tokens": 5, "completion_tokens": 2}}
-        if "oversized" in json.dumps(request["messages"][-1]):
-            status, reply = 413, {"error": {"message": "the request is too large"}}
-        body = json.dumps(reply).encode()
-        self.send_response(status)
-        self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
-
-
 @contextmanager
-def provider():
-    """Serves the stand-in, and gives its `base_url`."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), Provider) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}/v1"
-        finally:
-            server.shutdown()
+def fleet(home, members=1):
+    """Gives the nodes once they have joined. A single one has its store in memory."""
+    tokens = [{"id": "operator", "token": TOKEN}, {"id": "sender", "token": SENDER, "scopes": ["send"]}]
+    settings = {
+        "stream": {"type": "memory", "store_dir": None} if members == 1 else {},
+        "secrets": {"keys": [{"id": "k1", "material": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]},
+        "api": {"auth": {"tokens": tokens}},
+    }
+    flags = [f"--members={members}", f"--crewlet={CREWLET}", f"--settings={json.dumps(settings)}"]
+    command = [os.environ["LOADGEN"], "testbed", home, *flags]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as testbed:
+        started = json.loads(testbed.stdout.readline())["ok"]
+        nodes = [Node(testbed, started["provider"], node) for node in started["nodes"]]
+        nodes[0].until("/query/fleet", lambda listed: len(listed["nodes"]) == members)
+        yield nodes
 
 
 class Node:
-    """A running node, which ends with its `with` block. Without `cluster`, its store is in memory."""
-
-    def __init__(self, home, name, port=None, cluster=None):
-        self.name, self.home = name, home / name
-        self.home.mkdir()
-        port = port or free_ports(1)[0]
-        self.url = f"http://127.0.0.1:{port}"
-        tokens = [{"id": "operator", "token": TOKEN}, {"id": "sender", "token": SENDER, "scopes": ["send"]}]
-        settings = {
-            "node": {"id": name},
-            "store": {"path": "node.db"},
-            "stream": {"store_dir": "broker", "cluster": cluster} if cluster else {"type": "memory"},
-            "secrets": {"keys": [{"id": "k1", "material": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="}]},
-            "api": {"port": port, "auth": {"tokens": tokens}},
-        }
-        (self.home / "node.json").write_text(json.dumps(settings))
+    def __init__(self, testbed, provider, node):
+        self.testbed, self.provider = testbed, provider
+        self.name, self.url, self.home = node["id"], node["url"], Path(node["home"])
         self.http = requests.Session()
         self.http.trust_env = False
         self.env = os.environ | {"CREWLET_API": self.url, "CREWLET_API_TOKEN": TOKEN, "NO_PROXY": "127.0.0.1"}
-        with open(self.home / "log", "w") as log:
-            self.process = subprocess.Popen([CREWLET, "run", "node.json"], cwd=self.home, stdout=log, stderr=log)
 
-    def __enter__(self):
-        return self
-
-    def __exit__(self, *_):
-        # Its broker ends with it.
-        self.process.kill()
-        self.process.wait()
+    def act(self, action):
+        print(json.dumps({action: self.name}), file=self.testbed.stdin, flush=True)
+        return json.loads(self.testbed.stdout.readline())["ok"]
 
     def get(self, path):
         return self.http.get(self.url + path, headers={"Authorization": f"Bearer {TOKEN}"}, timeout=SOON)
@@ -98,7 +53,7 @@ class Node:
     def until(self, path, holds):
         """Repeats a request until its reply has status 200 and meets the condition."""
         by, last = time.monotonic() + SOON, None
-        while time.monotonic() < by and self.process.poll() is None:
+        while time.monotonic() < by:
             try:
                 response = self.get(path)
                 last = response.text
@@ -108,7 +63,3 @@ class Node:
                 last = error
             time.sleep(0.05)
         raise AssertionError(f"{path}: {last}\n{(self.home / 'log').read_text()}")
-
-    def started(self, nodes=1):
-        self.until("/query/fleet", lambda fleet: len(fleet["nodes"]) == nodes)
-        return self

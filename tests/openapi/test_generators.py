@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
-from nodes import CREWLET, SOON, Node, provider
+from nodes import CREWLET, SOON, fleet
 
 MANUAL = (Path(__file__).parents[2] / "docs/operating/clients.md").read_text().split("## Generate a client")[1]
 
@@ -28,8 +28,8 @@ def run(node, *command, status=0):
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Node(tmp_path_factory.mktemp("generators"), "n1") as node:
-        yield node.started()
+    with fleet(tmp_path_factory.mktemp("generators")) as [node]:
+        yield node
 
 
 @pytest.fixture(scope="module")
@@ -57,23 +57,23 @@ def test_generator_warns_of_nothing_and_omits_no_operation(node, generated):
 
 
 def test_client_applies_a_company_and_reads_an_answer(node, generated):
-    with provider() as base_url:
-        company = {
-            "name": "Acme",
-            "x-owner": {"team": "support"},
-            "providers": {"p": {"base_url": base_url, "model": "m", "body": {"temperature": 0}}},
-            "roles": {"ada": {"budget": {"day": 1_000_000}}},
-        }
-        (node.home / "company.json").write_text(json.dumps(company))
-        assert run(node, sys.executable, "-c", example("python")) == "pong\n"
+    base_url = node.provider
+    company = {
+        "name": "Acme",
+        "x-owner": {"team": "support"},
+        "providers": {"p": {"base_url": base_url, "model": "large", "body": {"temperature": 0}}},
+        "roles": {"ada": {"budget": {"day": 1_000_000}}},
+    }
+    (node.home / "company.json").write_text(json.dumps(company))
+    assert run(node, sys.executable, "-c", example("python")) == "Noted: ping\n"
 
-        # The first company would still answer, so the example must notice that these two fail.
-        unset = {"providers": {"p": {"base_url": base_url, "model": "${NOT_SET}"}}}
-        for change, says in [({"rolls": {}}, "invalid_company: rolls"), (unset, "the rollout is refused_by_all")]:
-            (node.home / "company.json").write_text(json.dumps(company | change))
-            assert run(node, sys.executable, "-c", example("python"), status=1).startswith(says)
-        (node.home / "company.json").write_text(json.dumps(company))
-        assert run(node, sys.executable, "-c", example("python")) == "pong\n"
+    # The first company would still answer, so the example must notice that these two fail.
+    unset = {"providers": {"p": {"base_url": base_url, "model": "${NOT_SET}"}}}
+    for change, says in [({"rolls": {}}, "invalid_company: rolls"), (unset, "the rollout is refused_by_all")]:
+        (node.home / "company.json").write_text(json.dumps(company | change))
+        assert run(node, sys.executable, "-c", example("python"), status=1).startswith(says)
+    (node.home / "company.json").write_text(json.dumps(company))
+    assert run(node, sys.executable, "-c", example("python")) == "Noted: ping\n"
 
     sys.path.insert(0, str(node.home))
     from crewlet_client import AuthenticatedClient, models

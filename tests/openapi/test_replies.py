@@ -7,14 +7,13 @@ active, because a company starts programs and names addresses.
 import json
 import subprocess
 import time
-from contextlib import ExitStack
 
 import jsonschema
 import pytest
 from schemathesis.core.failures import FailureGroup
 
 from checked import Checked
-from nodes import CREWLET, SENDER, SOON, Node, free_ports, provider
+from nodes import CREWLET, SENDER, SOON, fleet
 
 SUMMARY = {"X-Summary": "a test"}
 VIEWS = ["health", "fleet", "budgets", "rollout", "changes", "dead_letters", "seat", "seat_log"]
@@ -27,8 +26,8 @@ def home(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def node(home):
-    with Node(home, "n1") as node:
-        yield node.started()
+    with fleet(home) as [node]:
+        yield node
 
 
 @pytest.fixture(scope="module")
@@ -44,29 +43,29 @@ def converge(node):
 @pytest.fixture(scope="module")
 def company(node, api):
     """The active company, on a node that has revisions, answers, events, a pause and dead letters."""
-    with provider() as base_url:
-        company = {
-            "name": "Acme",
-            "budget": {"day": 1_000_000, "reserve": True},
-            "providers": {"p": {"base_url": base_url, "model": "m", "api_keys": ["a-key"], "body": {"max_tokens": 9}}},
-            "public_url": "https://a.example",
-            # The provider is no sender, so the registration has a finding.
-            "integrations": {
-                "shop": {"seat": "ada", "signing_secret": "a-signing-secret", "register": {"url": f"{base_url}/hooks"}}
-            },
-            "roles": {"ada": {"budget": {"week": 900_000}}, "bob": {}, "far": {"placement": {"labels": {"zone": "b"}}}},
-        }
-        for name in ["First", "Second", "Acme"]:
-            api.call(node, "apply_company", 201, body=company | {"name": name}, headers=SUMMARY)
-        converge(node)
-        api.call(node, "set_secret", 204, name="KEY", body=b"a secret value")
-        api.call(node, "pause_seat", 200, handle="bob", body={"why": "a test"})
-        api.call(node, "send_message", 202, handle="bob", body={"text": "Later", "id": "waits"})
-        for name, text in [("m1", "Hello"), ("dead1", "oversized"), ("dead2", "oversized")]:
-            api.call(node, "send_message", 202, handle="ada", body={"text": text, "id": name})
-            node.until(f"/seats/ada/messages/{name}?wait=5", lambda message: message["outcome"])
-        assert len(node.get("/dead-letters").json()["dead_letters"]) == 2
-        yield company
+    base_url = node.provider
+    company = {
+        "name": "Acme",
+        "budget": {"day": 1_000_000, "reserve": True},
+        "providers": {"p": {"base_url": base_url, "model": "large", "api_keys": ["a-key"], "body": {"max_tokens": 9}}},
+        "public_url": "https://a.example",
+        # The provider is no sender, so the registration has a finding.
+        "integrations": {
+            "shop": {"seat": "ada", "signing_secret": "a-signing-secret", "register": {"url": f"{base_url}/hooks"}}
+        },
+        "roles": {"ada": {"budget": {"week": 900_000}}, "bob": {}, "far": {"placement": {"labels": {"zone": "b"}}}},
+    }
+    for name in ["First", "Second", "Acme"]:
+        api.call(node, "apply_company", 201, body=company | {"name": name}, headers=SUMMARY)
+    converge(node)
+    api.call(node, "set_secret", 204, name="KEY", body=b"a secret value")
+    api.call(node, "pause_seat", 200, handle="bob", body={"why": "a test"})
+    api.call(node, "send_message", 202, handle="bob", body={"text": "Later", "id": "waits"})
+    for name, text in [("m1", "Hello"), ("dead1", "oversized"), ("dead2", "oversized")]:
+        api.call(node, "send_message", 202, handle="ada", body={"text": text, "id": name})
+        node.until(f"/seats/ada/messages/{name}?wait=5", lambda message: message["outcome"])
+    assert len(node.get("/dead-letters").json()["dead_letters"]) == 2
+    return company
 
 
 def confine(name, case):
@@ -233,8 +232,7 @@ def test_node_without_a_company_and_its_restore(home, node, api, company):
     manifest = json.loads((backup / "manifest.json").read_text())
     api.call(node, "record_backup", 204, body=manifest)
     api.call(node, "begin_restore", 409, run=7, body=manifest)
-    with Node(home, "empty") as empty:
-        empty.started()
+    with fleet(home / "empty") as [empty]:
         for name, operation in api.operations.items():
             if operation.method.upper() == "GET":
                 for case in api.generate(name, examples=1):
@@ -247,22 +245,16 @@ def test_node_without_a_company_and_its_restore(home, node, api, company):
 
 
 def test_cluster_also_without_a_quorum(home, api):
-    names, ports = ["m1", "m2", "m3"], free_ports(6)
-    peers = {name: f"127.0.0.1:{port}" for name, port in zip(names, ports[3:], strict=True)}
-    cluster = {"name": "test", "peers": peers, "secret": "the secret of the test's cluster"}
-    with ExitStack() as stack:
-        nodes = [stack.enter_context(Node(home, name, ports[n], cluster)) for n, name in enumerate(names)]
-        first, second, last = nodes
-        first.started(nodes=3)
+    with fleet(home / "cluster", 3) as [first, second, last]:
         first.until("/query/fleet?margin=true", lambda fleet: fleet["margin"]["may_fail"] == 1)
         api.call(first, "get_fleet", 200, query={"margin": "true"})
         api.call(first, "check_stop", 200, node=last.name)
         api.call(first, "retire_member", 409, member=last.name)
         api.call(first, "retire_member", 200, member="gone")
         api.call(first, "drain_node", 202, node=last.name, query={"force": "true"})
-        assert last.process.wait(SOON) == 0
+        assert last.act("wait") == 0
 
-        second.process.kill()
+        second.act("kill")
         first.until("/health", lambda health: "no_quorum" in [fault["kind"] for fault in health["faults"]])
         assert api.call(first, "get_health", 200).json()["faults"]
         assert not api.call(first, "get_readiness", 503).json()["ready"]

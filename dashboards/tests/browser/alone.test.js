@@ -2,16 +2,14 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { launch, open, shows } from "./support/browser.js";
-import { Node, company } from "./support/fleet.js";
-import { freePort, killAll, until } from "./support/processes.js";
-import { provider } from "./support/provider.js";
+import { company, start } from "./support/fleet.js";
+import { killAll, until } from "./support/processes.js";
 
-let browser, node, acme;
+let browser, node, llm, acme;
 
 before(async () => {
-  node = new Node("n1", await freePort(), { stream: { store_dir: "broker" } });
-  node.start();
-  [browser, acme] = await Promise.all([launch(), provider().then(({ url }) => company(url)), node.joined()]);
+  [browser, { nodes: [node], llm }] = await Promise.all([launch(), start("--members=1")]);
+  acme = company(llm.url);
   await node.apply(acme);
 });
 after(() => Promise.all([browser?.close(), killAll()]));
@@ -80,10 +78,10 @@ test("a hidden tab closes its stream and dates its title, and is live again once
 test("a node that hangs with its connection open makes the data old, until it goes on", async (t) => {
   const page = await open(t, browser, node, { failures: /net::ERR_/ });
   await shows(page.locator("#answer"), /^All is well$/);
-  node.child.kill("SIGSTOP");
+  await node.act("freeze");
   await page.locator("#view-nodes.old").waitFor();
   await shows(page.locator("#answer"), /^The page (cannot read|has lost)/);
-  node.child.kill("SIGCONT");
+  await node.act("thaw");
   await shows(page.locator("#answer"), /^All is well$/);
   await until("nothing is marked old", async () => (await page.locator(".old").count()) === 0);
 });

@@ -4,13 +4,12 @@ import { after, before, test } from "node:test";
 import { VIEWS, inspect, launch, open, picture, shows, view } from "./support/browser.js";
 import { cluster, company } from "./support/fleet.js";
 import { killAll, until } from "./support/processes.js";
-import { provider } from "./support/provider.js";
 
 let browser, n1, n2, n3;
 
 before(async () => {
   let llm;
-  [browser, [n1, n2, n3], llm] = await Promise.all([launch(), cluster({ leaseSeconds: 10 }), provider()]);
+  [browser, { nodes: [n1, n2, n3], llm }] = await Promise.all([launch(), cluster({ leaseSeconds: 10 })]);
   await n1.apply(company(llm.url));
 });
 after(() => Promise.all([browser?.close(), killAll()]));
@@ -21,7 +20,7 @@ test("a killed node shows on another node's page, and its own page marks its dat
   for (const each of [page, own]) await shows(each.locator("#answer"), /^All is well$/);
   await shows(own.locator("#seat-facts"), /Holder\s+n\d/);
   await own.locator("#seat-message").fill("Typed before the fault");
-  await n3.kill();
+  await n3.act("kill");
 
   await shows(own.locator("#answer"), "The page has lost node n3");
   await shows(own.locator("#link"), /Not current: .* \d+ (s|min) old/);
@@ -38,7 +37,7 @@ test("a killed node shows on another node's page, and its own page marks its dat
   await picture(page, "node-killed");
 
   await t.test("without a quorum, no data looks current", async () => {
-    await n2.kill();
+    await n2.act("kill");
     await page.locator("#attention [data-cause=no_quorum]").waitFor();
     assert.equal(await page.locator("#link").isVisible(), false, "the page's own node still answers");
     // A broker without a quorum may still answer a read, so each view must be old from now on.
@@ -53,8 +52,8 @@ test("a killed node shows on another node's page, and its own page marks its dat
   });
 
   await t.test("both pages recover without a reload", async () => {
-    n2.start();
-    n3.start();
+    await n2.act("start");
+    await n3.act("start");
     for (const each of [page, own]) {
       await shows(each.locator("#answer"), /^All is well$/);
       await until("nothing is marked old", async () => (await each.locator(".old, .stale").filter({ visible: true }).count()) === 0);

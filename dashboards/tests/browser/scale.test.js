@@ -4,7 +4,6 @@ import { after, before, test } from "node:test";
 import { inspect, launch, open, shows, view } from "./support/browser.js";
 import { NODES, SEATS, crowd, homeOf } from "./support/crowd.js";
 import { killAll, until } from "./support/processes.js";
-import { provider } from "./support/provider.js";
 
 /** Both grow with the nodes, and not with the seats. */
 const ELEMENTS_MAX = 1500;
@@ -13,7 +12,7 @@ const TAB_STOPS_MAX = 40;
 let browser, fleet;
 
 before(async () => {
-  [browser, fleet] = await Promise.all([launch(), provider().then(({ url }) => crowd(url))]);
+  [browser, fleet] = await Promise.all([launch(), crowd()]);
   await until("n0 holds the seats that are left", async () => (await fleet.node.call("GET", "/health")).seats === 100);
 });
 after(async () => {

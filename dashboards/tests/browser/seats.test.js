@@ -4,12 +4,11 @@ import { after, before, test } from "node:test";
 import { inspect, launch, open, shows, tabTo } from "./support/browser.js";
 import { READER, SEATS, cluster, company } from "./support/fleet.js";
 import { killAll, until } from "./support/processes.js";
-import { TOO_LONG, provider } from "./support/provider.js";
 
 let browser, nodes, llm;
 
 before(async () => {
-  [browser, nodes, llm] = await Promise.all([launch(), cluster(), provider()]);
+  [browser, { nodes, llm }] = await Promise.all([launch(), cluster()]);
   const document = company(llm.url);
   document.roles.archive = { provider: "main", placement: { labels: { zone: "vault" } } };
   await nodes[0].apply(document);
@@ -19,7 +18,7 @@ after(() => Promise.all([browser?.close(), killAll()]));
 
 const mapped = (page) => page.locator(".seat-map a").evaluateAll((links) => links.map((link) => link.dataset.seat).sort().join());
 const maps = (page, ...seats) => until(`the map shows ${seats}`, async () => (await mapped(page)) === seats.sort().join());
-const timesAsked = (text) => llm.asked.join("\n").split(text).length - 1;
+const timesAsked = async (text) => (await llm.asked()).join("\n").split(text).length - 1;
 const send = async (page, text) => {
   await page.getByLabel("Message", { exact: true }).fill(text);
   await page.getByRole("button", { name: "Send" }).click();
@@ -71,7 +70,7 @@ test("a message whose reply is lost is delivered once, also when it is sent agai
   // A seat works in order, so a second delivery would come before this one.
   await send(page, "Thank you");
   await shows(page.locator("#seat-log .replied"), "Noted: Thank you");
-  assert.equal(timesAsked("Refund order 7"), 1);
+  assert.equal(await timesAsked("Refund order 7"), 1);
 });
 
 test("the keyboard alone opens a seat, pauses it, sends a message and resumes it", async (t) => {
@@ -91,7 +90,7 @@ test("the keyboard alone opens a seat, pauses it, sends a message and resumes it
   await keyboard.type("Sort the new tickets");
   await keyboard.press("Control+Enter");
   await shows(page.locator("#seat-log"), /Sort the new tickets\s+Operator paused the seat/i);
-  assert.equal(timesAsked("Sort the new tickets"), 0);
+  assert.equal(await timesAsked("Sort the new tickets"), 0);
   await tabTo(page, "#seat-pause", "Shift+Tab");
   await shows(page.locator(":focus"), "Resume");
   await keyboard.press("Space");
@@ -132,7 +131,7 @@ test("a seat with a wrong model says why it waits, and what helps", async (t) =>
 
 test("a message that becomes a dead letter shows its error, and the command that replays it", async (t) => {
   const page = await open(t, browser, nodes[0], { hash: "#seats/orders-2" });
-  await send(page, TOO_LONG);
+  await send(page, "Summarise the oversized archive");
   await page.getByText("Dead letters: 1").click();
   const [, id] = /id (\S+)\.$/.exec(await page.locator("#seat-sent").innerText());
   await shows(page.locator("#seat-dead"), new RegExp(`The request is too large[^]*crewlet seats replay orders-2 ${id}`));

@@ -4,7 +4,6 @@ import { after, before, test } from "node:test";
 import { VIEWS, inspect, launch, open, picture, shows, tabTo, view } from "./support/browser.js";
 import { TOKEN, cluster, company } from "./support/fleet.js";
 import { killAll, until } from "./support/processes.js";
-import { provider } from "./support/provider.js";
 
 /** Markup, with a source that would be requested and a handler that would run. */
 const hostile = (where) => `<img src=x onerror="window.ran='${where}'"><b id=planted>${where}</b>`;
@@ -12,7 +11,7 @@ const hostile = (where) => `<img src=x onerror="window.ran='${where}'"><b id=pla
 let browser, nodes, llm;
 
 before(async () => {
-  [browser, nodes, llm] = await Promise.all([launch(), cluster({ labels: { note: hostile("label") } }), provider()]);
+  [browser, { nodes, llm }] = await Promise.all([launch(), cluster({ labels: { note: hostile("label") } })]);
   await nodes[0].apply({ ...company(llm.url), _summary: "The first company" });
   await nodes[0].holder("billing-1");
 });

@@ -83,6 +83,9 @@ impl Node {
 
     /// Starts the next process. Its name goes into the log, and into `PROVIDER_KEY`, so that a provider sees which process calls.
     pub fn start(&mut self) -> io::Result<()> {
+        if self.pid().is_some_and(process::is_alive) {
+            return Err(io::Error::other(format!("{} runs already", self.name)));
+        }
         self.processes += 1;
         // A kill may have cut off the last line.
         writeln!(self.append("log")?, "\n{LOG_MARK}{}", self.process())?;
@@ -128,6 +131,19 @@ impl Node {
 
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(process::signal(self.pid().ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
+    }
+
+    /// Kills the process, and waits until it and its broker have ended.
+    pub async fn kill(&mut self, env: &Env) -> io::Result<()> {
+        let broker = self.broker_pid();
+        self.signal(Signal::KILL)?;
+        self.ended(env).await;
+        let gone = async {
+            while broker.is_some_and(process::is_alive) {
+                env.sleep(Duration::from_millis(10)).await;
+            }
+        };
+        env.within(env.now() + ENDS_WITHIN, gone).await.map_err(io::Error::other)
     }
 
     /// Waits for the end of the process. It can be asked again.

@@ -8,7 +8,7 @@ use super::tree;
 const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
 
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
-const ALLOWED: [(&str, &str); 12] = [
+const ALLOWED: [(&str, &str); 13] = [
     ("engine/src/input.rs", "the reader itself"),
     ("engine/src/broker/blocks.rs", "the broker's data"),
     ("engine/src/broker/damage.rs", "the broker's data"),
@@ -20,6 +20,7 @@ const ALLOWED: [(&str, &str); 12] = [
     ("loadgen/src/chaos/logs.rs", "the logs of its nodes"),
     ("loadgen/src/sampler.rs", "files below /proc"),
     ("loadgen/src/size/waits.rs", "files below /proc"),
+    ("loadgen/src/remote.rs", "the requests of a test"),
     ("loadgen/src/tool.rs", "the requests of a node"),
 ];
 

@@ -1,25 +1,17 @@
 // A fleet of 100 nodes and 10,000 seats. The broker, the node `n0`, its 100 seats and its stream are real. The other 99 nodes are
 // records in the store: copies of the presence and the report of `n0`, and a lease for each of their seats.
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { connect } from "@nats-io/transport-node";
-import { Node } from "./fleet.js";
-import { crewlet, freePort, scratch, until } from "./processes.js";
+import { start } from "./fleet.js";
+import { until } from "./processes.js";
 
 export const NODES = Array.from({ length: 100 }, (_, number) => `n${number}`);
 export const SEATS = Array.from({ length: 10_000 }, (_, number) => `seat-${number}`);
 /** @param {number} number Of a seat. */
 export const homeOf = (number) => NODES[Math.floor(number / 100)];
 
-/** @param {string} providerUrl */
-export async function crowd(providerUrl) {
-  const log = join(scratch, "broker.log");
-  crewlet(["broker", "--memory"], log);
-  const url = await until("the broker serves", () => readFileSync(log, "utf8").match(/^(nats:\S+)\n/m)?.[1]);
+export async function crowd() {
   // The copied leases outlast the test without a renewal.
-  const node = new Node("n0", await freePort(), { stream: { type: "nats", urls: [url], replicas: 1 }, coordination: { lease_ttl_seconds: 1800 } });
-  node.start();
-  await node.joined();
+  const { nodes: [node], broker: url, llm } = await start("--external", { node: { id: "n0" }, coordination: { lease_ttl_seconds: 1800 } });
 
   const { host, username, password } = new URL(url);
   const nats = await connect({ servers: host, user: username, pass: password, reconnect: false });
@@ -40,7 +32,7 @@ export async function crowd(providerUrl) {
   await nats.flush();
 
   const roles = Object.fromEntries(SEATS.map((seat) => [seat, {}]));
-  const { epoch } = await node.apply({ name: "Acme", providers: { main: { base_url: providerUrl, model: "large" } }, roles });
+  const { epoch } = await node.apply({ name: "Acme", providers: { main: { base_url: llm.url, model: "large" } }, roles });
   const report = await until("n0 has reported", async () => {
     const record = await get("status", "n0");
     return record.epoch === epoch && record;

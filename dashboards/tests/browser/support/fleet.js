@@ -1,35 +1,14 @@
-// Real nodes on loopback: their files, their processes and their API.
+// Real nodes on loopback: their settings and their API.
 import assert from "node:assert/strict";
-import { mkdirSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
-import { crewlet, freePort, kill, scratch, until } from "./processes.js";
+import { testbed, until } from "./processes.js";
 
 /** The token of an operator, and one that may only read. No URL changes their characters, so a search finds them. */
 export const TOKEN = "operator-token-5e1f0c7a9b3d";
 export const READER = "reader-token-8c2d6f4e1a7b";
 
 export class Node {
-  /**
-   * @param {string} id
-   * @param {number} port Of its API.
-   * @param {object} sections Of its node file.
-   */
-  constructor(id, port, sections) {
-    this.id = id;
-    this.url = `http://127.0.0.1:${port}`;
-    this.home = join(scratch, id);
-    const tokens = [{ id: "operator", token: TOKEN }, { id: "reader", token: READER, scopes: ["read"] }];
-    const file = { ...sections, node: { id, ...sections.node }, store: { path: "node.db" }, api: { port, auth: { tokens } } };
-    mkdirSync(this.home);
-    writeFileSync(join(this.home, "node.json"), JSON.stringify(file));
-  }
-
-  start() {
-    this.child = crewlet(["run", join(this.home, "node.json")], join(this.home, "log"));
-  }
-
-  kill() {
-    return kill(this.child);
+  constructor({ id, url }, act) {
+    Object.assign(this, { id, url, act: (action) => act({ [action]: id }) });
   }
 
   /**
@@ -68,20 +47,21 @@ export class Node {
 }
 
 /**
- * Starts the cluster of n1, n2 and n3.
- * @param {{labels?: Record<string, string>, leaseSeconds?: number}} [options] Of each node.
+ * Starts nodes and their provider, and waits until the nodes have joined.
+ * @param {string} flag Of `loadgen testbed`.
+ * @param {object} [sections] Of each node file.
  */
-export async function cluster({ labels = {}, leaseSeconds = 20 } = {}) {
-  const ids = ["n1", "n2", "n3"];
-  const peers = {};
-  for (const id of ids) peers[id] = `127.0.0.1:${await freePort()}`;
-  const stream = { store_dir: "broker", cluster: { name: "fleet", peers, secret: "a secret of the fleet" } };
-  const nodes = [];
-  for (const id of ids) nodes.push(new Node(id, await freePort(), { node: { labels }, stream, coordination: { lease_ttl_seconds: leaseSeconds } }));
-  for (const node of nodes) node.start();
+export async function start(flag, sections) {
+  const tokens = [{ id: "operator", token: TOKEN }, { id: "reader", token: READER, scopes: ["read"] }];
+  const { act, provider, broker, ...started } = await testbed([flag, "--settings", JSON.stringify({ ...sections, api: { auth: { tokens } } })]);
+  const nodes = started.nodes.map((node) => new Node(node, act));
   await Promise.all(nodes.map((node) => node.joined()));
-  return nodes;
+  return { nodes, broker, llm: { url: provider, asked: () => act("asked") } };
 }
+
+/** Starts the cluster of n1, n2 and n3. */
+export const cluster = ({ labels = {}, leaseSeconds = 20 } = {}) =>
+  start("--members=3", { node: { labels }, coordination: { lease_ttl_seconds: leaseSeconds } });
 
 const TEAMS = ["billing", "orders", "returns", "sales", "support", "triage"];
 /** The handles of the company's seats. */

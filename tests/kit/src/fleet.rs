@@ -65,7 +65,7 @@ impl Fleet {
     pub async fn start_all(&self) -> Vec<Node> {
         let nodes: Vec<_> = (0..self.files.len()).map(|index| self.start(index, &[])).collect();
         for node in &nodes {
-            node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+            node.joined().await;
         }
         nodes
     }

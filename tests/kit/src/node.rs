@@ -95,6 +95,62 @@ impl Node {
         self.wait(within).get(health).await
     }
 
+    pub async fn joined(&self) {
+        self.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+    }
+
+    /// The first reply with status 200 that meets a condition.
+    pub async fn shows(&self, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
+        self.eventually(async || match self.get(path).await {
+            Some((200, reply)) if holds(&reply) => Ok(reply),
+            other => Err(format!("{path}: {other:?}")),
+        })
+        .await
+    }
+
+    pub async fn reply(&self, path: &str) -> Value {
+        self.shows(path, |_| true).await
+    }
+
+    /// Runs a command once. It must succeed.
+    pub async fn run(&self, args: &[&str], input: &str) -> String {
+        let (exit, told) = self.crewlet(args, input).await;
+        assert_eq!(exit, 0, "{args:?}: {told}\n{}", self.read("log"));
+        told
+    }
+
+    /// Repeats a command while its result is unknown. It must then succeed.
+    pub async fn must(&self, args: &[&str], input: &str) -> String {
+        self.until_told(args, input, |exit, told| {
+            assert!(matches!(exit, 0 | 4), "{args:?}: {exit}: {told}\n{}", self.read("log"));
+            exit == 0
+        })
+        .await
+    }
+
+    /// Repeats a command until it succeeds.
+    pub async fn succeeds(&self, args: &[&str], input: &str) -> String {
+        self.until_told(args, input, |exit, _| exit == 0).await
+    }
+
+    /// Runs a command until its exit code and its output are as expected.
+    pub async fn until_told(&self, args: &[&str], input: &str, holds: impl Fn(i32, &str) -> bool) -> String {
+        self.eventually(async || {
+            let (exit, told) = self.crewlet(args, input).await;
+            if holds(exit, &told) { Ok(told) } else { Err(format!("{args:?}: {exit}: {told}")) }
+        })
+        .await
+    }
+
+    pub async fn apply(&self, company: &Value) {
+        self.run(&["config", "apply", "-", "--wait"], &company.to_string()).await;
+    }
+
+    pub async fn stop(&mut self) {
+        self.signal(Signal::INT);
+        assert_eq!(self.ended().await, Some(0), "{}", self.read("log"));
+    }
+
     pub async fn serves(&self, epoch: &Value) {
         let what = format!("epoch {epoch} is served");
         self.until(&what, Duration::from_secs(60), |health| {

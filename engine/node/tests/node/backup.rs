@@ -51,18 +51,6 @@ fn company(name: &str, provider: &str) -> String {
         .to_string()
 }
 
-/// Runs a command that must succeed, again while its result is unknown.
-async fn must(node: &Node, args: &[&str], input: &str) -> String {
-    let by = node.env.now() + ROUTED;
-    loop {
-        match node.crewlet(args, input).await {
-            (0, told) => return told,
-            (exit, told) => assert!(exit == 4 && node.env.now() < by, "{args:?}: {exit}: {told}\n{}", node.read("log")),
-        }
-        node.env.sleep(Duration::from_millis(200)).await;
-    }
-}
-
 /// Runs a command that must end with this exit code, and say these words.
 async fn refused(node: &Node, args: &[&str], exit: i32, words: &str) {
     let (found, told) = node.crewlet(args, "").await;
@@ -71,8 +59,8 @@ async fn refused(node: &Node, args: &[&str], exit: i32, words: &str) {
 
 /// Gives a fleet a secret and a company.
 async fn configure(node: &Node, name: &str, provider: &str) {
-    must(node, &["secrets", "set", "KEY"], "the key of the provider").await;
-    must(node, &["config", "apply", "-", "--wait"], &company(name, provider)).await;
+    node.must(&["secrets", "set", "KEY"], "the key of the provider").await;
+    node.must(&["config", "apply", "-", "--wait"], &company(name, provider)).await;
 }
 
 /// Sends a request, and returns the status and the body.
@@ -84,12 +72,7 @@ async fn send(node: &Node, method: Method, path: &str, body: Vec<u8>) -> (u16, S
 
 /// Waits until a reply has what `find` looks for.
 async fn until<T>(node: &Node, path: &str, find: impl Fn(&Value) -> Option<T>) -> T {
-    node.eventually(async || {
-        let reply = node.get(path).await;
-        let found = reply.as_ref().filter(|(status, _)| *status == 200).and_then(|(_, body)| find(body));
-        found.ok_or_else(|| format!("{path}: {reply:?}"))
-    })
-    .await
+    find(&node.shows(path, |body| find(body).is_some()).await).unwrap()
 }
 
 async fn epoch(node: &Node) -> u64 {
@@ -119,9 +102,4 @@ async fn seat_token(node: &Node, seat: &str) -> u64 {
 fn keys(backup: &Path, part: &str) -> Vec<String> {
     let frames = frame::split(fs::read(backup.join(format!("{part}.records"))).unwrap().into()).unwrap();
     frames.into_iter().map(|(key, _)| key).collect()
-}
-
-async fn stop(node: &mut Node) {
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0), "{}", node.read("log"));
 }

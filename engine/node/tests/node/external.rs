@@ -100,7 +100,6 @@ fn client_of(dir: &Path, url: &str, mut stream: Value) -> Fleet {
 async fn serving(fleet: &Fleet, variables: &[(&str, &str)]) -> Node {
     let node = fleet.start(0, variables);
     node.logged("node_started", 1).await;
-    let (exit, told) = node.config(&["apply", "-", "--wait"], "name: Acme\nroles: {ada: {}}\n").await;
-    assert_eq!(exit, 0, "{told}\n{}", node.read("log"));
+    node.run(&["config", "apply", "-", "--wait"], "name: Acme\nroles: {ada: {}}\n").await;
     node
 }

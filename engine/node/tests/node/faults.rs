@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kit::{Fleet, Node, ROUTED};
-use means::{brokers, limit_files, until_told};
+use means::{brokers, limit_files};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testbed::{Cut, process};
@@ -31,18 +31,18 @@ fn fleet(dir: &Path, members: usize, lease_ttl: u64) -> Fleet {
 }
 
 async fn fleet_says(node: &Node, text: &str) -> String {
-    until_told(node, &["fleet"], "", |exit, told| exit == 0 && told.contains(text)).await
+    node.until_told(&["fleet"], "", |exit, told| exit == 0 && told.contains(text)).await
 }
 
 /// Activates a company with the seat `ada`.
 async fn activate(node: &Node) {
     let provider = json!({"base_url": "http://127.0.0.1:1", "model": "m", "api_keys": ["k"]});
     let company = json!({"name": "Acme", "providers": {"main": provider}, "roles": {"ada": {}}});
-    until_told(node, &["config", "apply", "-", "--force"], &company.to_string(), |exit, _| exit == 0).await;
+    node.succeeds(&["config", "apply", "-", "--force"], &company.to_string()).await;
 }
 
 async fn pause(node: &Node) {
-    until_told(node, &["seats", "pause", "ada", "--why", "on purpose"], "", |exit, _| exit == 0).await;
+    node.succeeds(&["seats", "pause", "ada", "--why", "on purpose"], "").await;
 }
 
 /// The first fault of a kind in an answer of `/health`.

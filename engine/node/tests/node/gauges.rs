@@ -53,18 +53,6 @@ async fn shown(nodes: &[Node], expected: &[(&str, f64)]) -> usize {
     until(nodes, &format!("{expected:?}"), has_all).await
 }
 
-/// Runs a command that must succeed, again while its result is unknown.
-async fn must(node: &Node, args: &[&str], input: &str) {
-    let by = node.env.now() + ROUTED;
-    loop {
-        match node.crewlet(args, input).await {
-            (0, _) => return,
-            (exit, told) => assert!(exit == 4 && node.env.now() < by, "{args:?}: {exit}: {told}"),
-        }
-        node.env.sleep(Duration::from_millis(200)).await;
-    }
-}
-
 async fn send(node: &Node, seat: &str) {
     let by = node.env.now() + ROUTED;
     loop {
@@ -88,8 +76,8 @@ async fn one_of_three_nodes_exports_the_gauges_until_the_quorum_is_lost() {
         "providers": {"main": {"base_url": provider.url, "model": "m", "api_keys": ["k"]}},
         "roles": {"ada": {}, "bob": {}, "far": {"placement": {"node": "away"}}},
     });
-    must(&nodes[0], &["config", "apply", "-", "--force", "--wait"], &company.to_string()).await;
-    must(&nodes[0], &["seats", "pause", "ada", "--why", "on purpose"], "").await;
+    nodes[0].must(&["config", "apply", "-", "--force", "--wait"], &company.to_string()).await;
+    nodes[0].must(&["seats", "pause", "ada", "--why", "on purpose"], "").await;
     send(&nodes[1], "ada").await;
     send(&nodes[2], "bob").await;
     let spent = |page: &Gauges| page.get("budget_spent_tokens{period=month}").copied();
@@ -136,14 +124,14 @@ async fn only_a_complete_backup_sets_its_age_and_a_restore_keeps_it() {
     assert_eq!(keys.send().await.unwrap().status(), 200);
     assert_eq!(old[0].crewlet(&["backup", dir.path().to_str().unwrap()], "").await.0, 3);
     let began = old[0].env.now();
-    must(&old[0], &["backup", backup.to_str().unwrap()], "").await;
+    old[0].must(&["backup", backup.to_str().unwrap()], "").await;
     let objects = coordproto::backup::frame::split(std::fs::read(backup.join("objects.records")).unwrap().into());
     assert!(objects.unwrap().iter().all(|(key, _)| key != coordproto::backup::last::KEY));
 
     let is_recent = |page: &Gauges| {
         page.get(BACKUP_AGE).is_some_and(|age| *age <= old[0].env.now().since(began).as_secs_f64() + 1.0)
     };
-    must(&new[0], &["restore", backup.to_str().unwrap()], "").await;
+    new[0].must(&["restore", backup.to_str().unwrap()], "").await;
     until(&old, "the backup has an age", is_recent).await;
     until(&new, "the restored backup has an age", is_recent).await;
 }

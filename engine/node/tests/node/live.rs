@@ -27,11 +27,6 @@ async fn started(fleet: &Fleet) -> Node {
     node
 }
 
-async fn stop(node: &mut Node) {
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
-}
-
 /// A request without a token, and without a limit on its time.
 fn request(node: &Node, method: Method, path: &str) -> RequestBuilder {
     let http = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
@@ -45,14 +40,9 @@ async fn answer(request: RequestBuilder) -> (u16, Value) {
 
 /// Activates a company, and waits for the event of its apply. Returns its revision.
 async fn apply(node: &Node, company: &Value) -> String {
-    let (exit, told) = node.config(&["apply", "-", "--wait"], &company.to_string()).await;
-    assert_eq!(exit, 0, "{told}");
+    node.apply(company).await;
     let revision = get(node, "/config/rollout/active").await["revision"].as_str().unwrap().to_owned();
-    let by = node.env.now() + SOON;
-    while !get(node, "/query/events?type=config_revision_applied").await.to_string().contains(&revision) {
-        assert!(node.env.now() < by, "no event names {revision}");
-        node.env.sleep(Duration::from_millis(20)).await;
-    }
+    node.shows("/query/events?type=config_revision_applied", |page| page.to_string().contains(&revision)).await;
     revision
 }
 

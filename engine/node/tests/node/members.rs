@@ -7,23 +7,9 @@ mod growth;
 
 use std::time::Duration;
 
-use engine::env::Env;
 use kit::{Fleet, Node, ROUTED, free_port};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-/// Repeats a command until it succeeds, and returns its output.
-async fn succeeds(node: &Node, args: &[&str], input: &str) -> String {
-    node.eventually(async || match node.crewlet(args, input).await {
-        (0, told) => Ok(told),
-        (exit, told) => Err(format!("{args:?}: {exit}: {told}")),
-    })
-    .await
-}
-
-async fn joined(node: &Node) {
-    node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
-}
 
 async fn stop(node: &mut Node, signal: Signal) {
     node.signal(signal);
@@ -34,7 +20,7 @@ async fn stop(node: &mut Node, signal: Signal) {
 async fn restart(fleet: &Fleet, nodes: &mut [Node], index: usize) {
     stop(&mut nodes[index], Signal::INT).await;
     nodes[index] = fleet.start(index, &[]);
-    joined(&nodes[index]).await;
+    nodes[index].joined().await;
 }
 
 /// A client of the node's own broker.
@@ -62,7 +48,7 @@ async fn replicated(node: &Node, count: usize, members: &[&str]) {
 async fn works(node: &Node) {
     let client = client(node).await;
     node.eventually(async || client.replicas().await.map_err(|error| error.to_string())).await;
-    succeeds(node, &["secrets", "set", "WRITTEN"], "a value").await;
+    node.succeeds(&["secrets", "set", "WRITTEN"], "a value").await;
 }
 
 /// The details of a node's faults `members_differ`.

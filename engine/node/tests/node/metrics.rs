@@ -65,8 +65,3 @@ fn company(url: &str, seats: usize) -> Value {
     let roles: BTreeMap<_, _> = (0..seats).map(|seat| (format!("s{seat}"), json!({}))).collect();
     json!({"name": "Acme", "providers": {"p": {"base_url": url, "model": "m", "api_keys": ["key-1"]}}, "roles": roles})
 }
-
-async fn apply(node: &Node, document: &Value) {
-    let (exit, told) = node.config(&["apply", "-", "--wait"], &document.to_string()).await;
-    assert_eq!(exit, 0, "{told}");
-}

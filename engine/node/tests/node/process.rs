@@ -25,14 +25,7 @@ fn company(seats: usize) -> Value {
 
 /// An election may leave the first attempts without an answer.
 async fn apply(node: &Node, document: &Value) {
-    let by = node.env.now() + ROUTED;
-    loop {
-        let (exit, told) = node.config(&["apply", "-", "--force"], &document.to_string()).await;
-        if exit == 0 {
-            return;
-        }
-        assert!(exit == 4 && node.env.now() < by, "{exit}: {told}");
-    }
+    node.must(&["config", "apply", "-", "--force"], &document.to_string()).await;
 }
 
 async fn until(what: &str, holds: impl AsyncFnMut() -> bool) {

@@ -8,16 +8,17 @@ mod shipped;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::faults::means::{brokers, limit_files, until_told};
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
 use engine::tasks::{self, Task};
 use kit::{Fleet, Node, ROUTED};
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 use server::{Prometheus, promtool};
 use tokio::net::TcpListener;
+
+use crate::faults::means::{brokers, limit_files};
 
 const BLOCKED: &str = "CrewletSeatsBlocked";
 const BUDGET: &str = "CrewletBudgetNearlySpent";
@@ -56,7 +57,7 @@ struct Trial {
 
 impl Trial {
     async fn run(&self, args: &[&str], input: &str) {
-        until_told(&self.nodes[0], args, input, |exit, _| exit == 0).await;
+        self.nodes[0].succeeds(args, input).await;
     }
 
     async fn activate(&self, model: &str, seats: usize, ceiling: u64) {

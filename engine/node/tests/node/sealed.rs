@@ -8,8 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use kit::provider::{Provider, Reply};
-use kit::{Fleet, Node, ROUTED};
-use rustix::process::Signal;
+use kit::{Fleet, Node};
 use secrecy::ExposeSecret;
 use serde_json::{Value, json};
 
@@ -39,12 +38,6 @@ async fn provider() -> Provider {
     .await
 }
 
-async fn run(node: &Node, args: &[&str], input: &str) -> String {
-    let (exit, told) = node.crewlet(args, input).await;
-    assert_eq!(exit, 0, "{args:?}: {told}\n{}", node.read("log"));
-    told
-}
-
 async fn apply(node: &Node, provider: &Provider, key: &str) {
     let company = json!({
         "name": "Acme",
@@ -52,7 +45,7 @@ async fn apply(node: &Node, provider: &Provider, key: &str) {
         "roles": {"ada": {}, "bob": {}, "cy": {}},
         "integrations": {"shop": {"seat": "ada", "signing_secret": "signing-word"}},
     });
-    run(node, &["config", "apply", "-", "--wait", "--allow-removal"], &company.to_string()).await;
+    node.run(&["config", "apply", "-", "--wait", "--allow-removal"], &company.to_string()).await;
 }
 
 async fn send(node: &Node, seat: &str, id: &str, text: &str) -> u16 {
@@ -75,13 +68,12 @@ async fn shows(node: &Node, path: &str, text: &str) {
 
 async fn start(fleet: &Fleet, index: usize) -> Node {
     let node = fleet.start(index, &[]);
-    node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+    node.joined().await;
     node
 }
 
 async fn stop(mut node: Node) {
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0), "{}", node.read("log"));
+    node.stop().await;
 }
 
 /// The subjects of the node's faults of the kind `key_missing`.
@@ -120,7 +112,7 @@ fn found<'a>(dir: &Path, words: &[&'a str]) -> BTreeSet<&'a str> {
 /// Makes a node store each of [`WORDS`]. Returns those that its files had at some step.
 async fn converse(node: &Node, provider: &Provider) -> BTreeSet<&'static str> {
     apply(node, provider, "literal-key-word").await;
-    run(node, &["seats", "pause", "cy", "--why", "test"], "").await;
+    node.run(&["seats", "pause", "cy", "--why", "test"], "").await;
     // The broker deletes a block of the inbox when its last record leaves. This one stays.
     assert_eq!(send(node, "cy", "m0", "paused-word").await, 202);
     assert_eq!(send(node, "ada", "m1", "message-word").await, 202);
@@ -142,7 +134,7 @@ async fn lone_node_without_a_setting_stores_no_plain_word() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), provider().await);
     let fleet = Fleet::new(dir.path(), 1);
     let node = start(&fleet, 0).await;
-    run(&node, &["secrets", "set", "NAME"], "secret-word").await;
+    node.run(&["secrets", "set", "NAME"], "secret-word").await;
     assert_eq!(converse(&node, &provider).await, BTreeSet::new());
     let (file, key) = (fleet.home(0).join("node.db.key"), key_of_secret(&node).await);
     let written = fs::read_to_string(&file).unwrap();
@@ -180,9 +172,9 @@ async fn old_format_stays_plain_and_opens_after_the_setting_is_lifted() {
 
     fleet.files[0]["secrets"] = json!({});
     let node = start(&fleet, 0).await;
-    run(&node, &["secrets", "rekey"], "").await;
+    node.run(&["secrets", "rekey"], "").await;
     assert_eq!(send(&node, "cy", "m4", "later-word").await, 202);
-    run(&node, &["seats", "resume", "cy"], "").await;
+    node.run(&["seats", "resume", "cy"], "").await;
     shows(&node, "/seats/cy/messages/m0", "reply-word").await;
     shows(&node, "/seats/cy/log", "later-word").await;
     shows(&node, "/seats/ada/log", "message-word").await;
@@ -199,11 +191,11 @@ async fn node_with_data(fleet: &Fleet, provider: &Provider) -> Node {
 }
 
 async fn fill(node: &Node, provider: &Provider) {
-    run(node, &["secrets", "set", "LLM_KEY"], "secret-word").await;
+    node.run(&["secrets", "set", "LLM_KEY"], "secret-word").await;
     apply(node, provider, "${LLM_KEY}").await;
     assert_eq!(send(node, "ada", "m1", "first").await, 202);
     shows(node, "/seats/ada/messages/m1", "reply-word").await;
-    run(node, &["seats", "pause", "ada", "--why", "test"], "").await;
+    node.run(&["seats", "pause", "ada", "--why", "test"], "").await;
     assert_eq!(send(node, "ada", "m2", "paused-word").await, 202);
 }
 
@@ -211,7 +203,7 @@ async fn fill(node: &Node, provider: &Provider) {
 async fn has_its_data(node: &Node, provider: &Provider) {
     assert_eq!(missing(node).await, [""; 0]);
     shows(node, "/seats/ada/messages/m1", "reply-word").await;
-    run(node, &["seats", "resume", "ada"], "").await;
+    node.run(&["seats", "resume", "ada"], "").await;
     shows(node, "/seats/ada/messages/m2", "reply-word").await;
     let request = provider.requests().pop().unwrap();
     assert!(request.key == "secret-word" && request.body.to_string().contains("first"), "{request:?}");
@@ -245,9 +237,9 @@ async fn lost_key_file_is_named_and_never_replaced_in_silence() {
 
     fs::remove_file(&file).unwrap();
     let node = start(&fleet, 0).await;
-    assert!(run(&node, &["secrets", "forget-key", &key], "").await.contains("1 records are deleted"));
+    assert!(node.run(&["secrets", "forget-key", &key], "").await.contains("1 records are deleted"));
     node.until("the fault ends", SOON, |health| !health["faults"].to_string().contains("key_missing")).await;
-    run(&node, &["secrets", "set", "LLM_KEY"], "another").await;
+    node.run(&["secrets", "set", "LLM_KEY"], "another").await;
     assert_ne!(key_of_secret(&node).await, key);
     apply(&node, &provider, "${LLM_KEY}").await;
     assert_eq!(send(&node, "ada", "m3", "again").await, 202);
@@ -271,9 +263,9 @@ async fn rekey_lets_every_earlier_key_leave_the_files() {
 
     fleet.files[0]["secrets"] = json!({"keys": [k1, k2], "active_key_id": "k2"});
     let node = start(&fleet, 0).await;
-    run(&node, &["secrets", "rekey"], "").await;
+    node.run(&["secrets", "rekey"], "").await;
     assert_eq!(key_of_secret(&node).await, "k2");
-    assert!(run(&node, &["secrets", "rekey"], "").await.contains("0 records were sealed"));
+    assert!(node.run(&["secrets", "rekey"], "").await.contains("0 records were sealed"));
     stop(node).await;
 
     for name in ["node.db.key", "node.db.keys"] {
@@ -299,13 +291,13 @@ async fn message_of_a_missing_key_waits_until_the_key_is_back() {
     fleet.files[0]["secrets"] = json!({"keys": [k2]});
     let node = start(&fleet, 0).await;
     assert_eq!(missing(&node).await, ["k1"]);
-    run(&node, &["secrets", "set", "LLM_KEY"], "secret-word").await;
+    node.run(&["secrets", "set", "LLM_KEY"], "secret-word").await;
     apply(&node, &provider, "${LLM_KEY}").await;
-    run(&node, &["seats", "resume", "ada"], "").await;
+    node.run(&["seats", "resume", "ada"], "").await;
     shows(&node, "/query/fleet", "wait.ada").await;
     assert_eq!(node.get("/dead-letters").await.unwrap().1["dead_letters"], json!([]));
     assert_ne!(node.crewlet(&["secrets", "rekey"], "").await.0, 0);
-    run(&node, &["seats", "pause", "ada", "--why", "test"], "").await;
+    node.run(&["seats", "pause", "ada", "--why", "test"], "").await;
     stop(node).await;
 
     fleet.files[0]["secrets"] = json!({"keys": [k1, k2], "active_key_id": "k2"});

@@ -11,7 +11,6 @@ mod reload;
 use std::fs;
 use std::path::PathBuf;
 
-use engine::env::Env;
 use kit::{Node, ROUTED, free_port, text};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -93,6 +92,6 @@ impl Made {
 
 async fn joined(nodes: &[Node]) {
     for node in nodes {
-        node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node.joined().await;
     }
 }

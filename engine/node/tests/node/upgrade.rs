@@ -15,8 +15,7 @@ fn released(version: &str) -> PathBuf {
 }
 
 async fn stop(mut node: Node) {
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0), "{}", node.read("log"));
+    node.stop().await;
 }
 
 /// Starts `crewlet broker` on the directory `broker` beside `home`. Its `url` has the addresses that it prints.

@@ -68,7 +68,7 @@ async fn api_with_tls_serves_curl_and_the_command_line_and_no_plain_request() {
 async fn import_with_a_node_file_reaches_that_node_and_not_the_https_address_of_the_environment() {
     let dir = tempfile::tempdir().unwrap();
     let (fleet, authority) = with_tls(dir.path());
-    let node = started(&fleet, &[]).await;
+    let _node = started(&fleet, &[]).await;
     let (file, other) = (fleet.home(0).join("node.yaml"), free_port());
     let import = async |host: &str, company: &str| {
         let api = format!("https://{host}:{other}");
@@ -108,8 +108,7 @@ async fn sighup_takes_a_new_pair_and_keeps_the_old_one_beside_a_bad_pair() {
     assert_eq!(subject(&node, &authority).await, "second");
 
     let _silent = TcpStream::connect(address(&node)).await.unwrap();
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
     assert!(!node.read("log").contains("http_requests_cut_off"), "a handshake does not hold the exit up");
 }
 

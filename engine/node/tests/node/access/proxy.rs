@@ -96,11 +96,9 @@ async fn node_sends_no_credential_to_the_proxy() {
         "mcp_servers": {"wiki": {"url": tools.url, "headers": {"Authorization": "Bearer wiki-key"}}},
         "roles": {"ada": {"tools": []}},
     });
-    let (exit, told) = node.config(&["apply", "-"], &company.to_string()).await;
-    assert_eq!(exit, 0, "{told}");
+    node.run(&["config", "apply", "-"], &company.to_string()).await;
     until(|| tools.heard().contains("wiki-key") || !proxy.heard().is_empty(), || node.read("log")).await;
-    let (exit, told) = node.crewlet(&["seats", "send", "ada", "ping"], "").await;
-    assert_eq!(exit, 0, "{told}");
+    node.run(&["seats", "send", "ada", "ping"], "").await;
     until(|| !provider.keys().is_empty() || !proxy.heard().is_empty(), || node.read("log")).await;
     assert_eq!(proxy.heard(), "");
 }

@@ -29,7 +29,7 @@ async fn put_back_twice(members: usize) {
         if round > 0 {
             copy(&kept, &live);
             for (index, node) in nodes.iter().enumerate() {
-                must(node, &["restore", "--cold", text(&fleet.home(index).join("node.yaml"))], "").await;
+                node.must(&["restore", "--cold", text(&fleet.home(index).join("node.yaml"))], "").await;
             }
         }
         nodes = fleet.start_all().await;
@@ -40,7 +40,7 @@ async fn put_back_twice(members: usize) {
         assert_eq!(raises, usize::from(round > 0), "the floors are set once for all nodes");
         assert!(nodes.iter().all(|node| !node.home.join("node.db.restored").exists()));
         until(&nodes[0], "/config", |company| company.to_string().contains("Acme").then_some(())).await;
-        must(&nodes[0], &["config", "reload", "--wait"], "").await;
+        nodes[0].must(&["config", "reload", "--wait"], "").await;
         issued = epoch(&nodes[0]).await;
         stop_all(&mut nodes).await;
     }
@@ -69,7 +69,7 @@ async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = External::start(dir.path()).await;
     configure(&fleet.node, "Acme", "http://127.0.0.1:1").await;
-    stop(&mut fleet.node).await;
+    fleet.node.stop().await;
     let before = fleet.store.config().target().await.unwrap().unwrap();
     let bucket = |name: &str| &fleet.store.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1;
     let (records, _) = bulk::page(bucket("config"), Cursor::default()).await.unwrap();

@@ -9,10 +9,10 @@ async fn damaged_or_partial_backup_is_refused_by_the_name_of_its_file() {
     let dir = tempfile::tempdir().unwrap();
     let (mut source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
-    let told = must(&source.node, &["backup", text(&backup), "--output", "json"], "").await;
+    let told = source.node.must(&["backup", text(&backup), "--output", "json"], "").await;
     refused(&source.node, &["backup", text(&backup)], 3, "the directory is not empty").await;
-    stop(&mut source.node).await;
-    must(&source.node, &["backup", "--verify", text(&backup)], "").await;
+    source.node.stop().await;
+    source.node.must(&["backup", "--verify", text(&backup)], "").await;
     refused(&source.node, &["backup", text(&dir.path().join("other"))], 4, "no node answers").await;
 
     let manifest: Value = serde_json::from_str(&told).unwrap();
@@ -48,5 +48,5 @@ async fn damaged_or_partial_backup_is_refused_by_the_name_of_its_file() {
         fs::write(&file, whole).unwrap();
     }
     assert_eq!(token(&target.store, "lock:a").await, 1, "no refused restore has touched the store");
-    must(&target.node, &["restore", text(&backup)], "").await;
+    target.node.must(&["restore", text(&backup)], "").await;
 }

@@ -18,7 +18,7 @@ async fn token_after_a_restore_is_above_all_that_were_issued_after_the_backup() 
     for name in &names[..2] {
         token(&source.store, name).await;
     }
-    must(&source.node, &["backup", text(&backup)], "").await;
+    source.node.must(&["backup", text(&backup)], "").await;
     let mut issued = 0;
     for name in names.repeat(3) {
         issued = token(&source.store, name).await.max(issued);
@@ -27,7 +27,7 @@ async fn token_after_a_restore_is_above_all_that_were_issued_after_the_backup() 
     for first in [2, 3] {
         let target = External::start(&dir.path().join(format!("target{first}"))).await;
         token(&target.store, "lock:known").await;
-        must(&target.node, &["restore", text(&backup)], "").await;
+        target.node.must(&["restore", text(&backup)], "").await;
         let before = issued;
         for name in names.iter().cycle().skip(first).take(8) {
             let token = token(&target.store, name).await;

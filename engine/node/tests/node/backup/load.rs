@@ -53,7 +53,7 @@ async fn backup_under_writes_has_every_accepted_message_and_every_rewritten_reco
     let backups = async {
         for round in 0..4 {
             let backup = dir.path().join(format!("backup{round}"));
-            must(&node, &["backup", text(&backup)], "").await;
+            node.must(&["backup", text(&backup)], "").await;
             let all = [keys(&backup, "inbox"), keys(&backup, "ledger")].concat();
             let count = |is_journal: bool| {
                 let own = all.iter().filter(|key| key.starts_with("journal.") == is_journal);

@@ -37,11 +37,11 @@ async fn restore_passes_a_proxy_of_one_mebibyte_and_names_the_status_of_a_refusa
         let (status, body) = send(&source.node, Method::PUT, &format!("/secrets/S{number}"), vec![b'x'; 64_000]).await;
         assert!(status < 300, "{body}");
     }
-    must(&source.node, &["backup", text(&backup)], "").await;
+    source.node.must(&["backup", text(&backup)], "").await;
     let target = External::start(&dir.path().join("target")).await;
     let (narrow, _serving) = proxy(&target.node, 100).await;
     refused(&target.node, &["restore", text(&backup), "--api", &narrow], 2, "answered 413").await;
     let (usual, _serving) = proxy(&target.node, 1 << 20).await;
-    must(&target.node, &["restore", text(&backup), "--api", &usual], "").await;
+    target.node.must(&["restore", text(&backup), "--api", &usual], "").await;
     assert_eq!(until(&target.node, "/secrets", |all| all["secrets"].as_array().map(Vec::len)).await, 40);
 }

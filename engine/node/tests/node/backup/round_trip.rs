@@ -1,35 +1,34 @@
 //! A backup comes back in a store of another shape.
 
 use super::*;
-use crate::faults::means::until_told;
 
 /// A lone node with two revisions, a secret, spend, an outcome, a pause and waiting messages. Returns its backup's secrets.
 async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> (Value, [u64; 2]) {
     let files = Fleet::new(&dir.join("lone"), 1);
     let mut node = files.start_all().await.remove(0);
     configure(&node, "First", &provider.url).await;
-    must(&node, &["config", "apply", "-", "--wait"], &company("Second", &provider.url)).await;
+    node.must(&["config", "apply", "-", "--wait"], &company("Second", &provider.url)).await;
     let message = async |seat: &str, id: &str, text: &str| {
         let body = json!({"id": id, "text": text}).to_string().into_bytes();
         assert_eq!(send(&node, Method::POST, &format!("/seats/{seat}/messages"), body).await.0, 202);
     };
     message("alpha", "old", "worked before").await;
-    must(&node, &["seats", "show", "alpha", "old", "--wait"], "").await;
-    must(&node, &["seats", "pause", "beta", "--why", "a test"], "").await;
+    node.must(&["seats", "show", "alpha", "old", "--wait"], "").await;
+    node.must(&["seats", "pause", "beta", "--why", "a test"], "").await;
     // The order of the ids is not that of the messages.
     for (id, text) in [("z", "waiting 1"), ("a", "waiting 2"), ("m", "waiting 3")] {
         message("beta", id, text).await;
     }
-    let told = must(&node, &["backup", text(backup)], "").await;
+    let told = node.must(&["backup", text(backup)], "").await;
     assert!(told.contains("node.db.key") && told.contains("takes back the spend and the work"), "{told}");
     for file in fs::read_dir(backup).unwrap() {
         let content = String::from_utf8_lossy(&fs::read(file.unwrap().path()).unwrap()).into_owned();
         assert!(["the key of the provider", "waiting 1", "worked before"].iter().all(|plain| !content.contains(plain)));
     }
-    must(&node, &["config", "reload", "--wait"], "").await;
+    node.must(&["config", "reload", "--wait"], "").await;
     let issued = [epoch(&node).await, seat_token(&node, "alpha").await];
     let key: Value = toml::from_str(&node.read("node.db.key")).unwrap();
-    stop(&mut node).await;
+    node.stop().await;
     (key["secrets"].clone(), issued)
 }
 
@@ -39,7 +38,7 @@ async fn has_everything(node: &Node, provider: &Provider) {
     assert_eq!(until(node, "/config/revisions", |page| page["revisions"].as_array().map(Vec::len)).await, 2);
     until(node, "/seats/alpha/messages/old", |message| (message["outcome"]["reply"] == "done").then_some(())).await;
     until(node, "/query/fleet", |fleet| fleet["paused"][0].is_object().then_some(())).await;
-    must(node, &["seats", "resume", "beta"], "").await;
+    node.must(&["seats", "resume", "beta"], "").await;
     until(node, "/seats/beta/messages/m", |message| message["outcome"]["reply"].as_str().map(drop)).await;
     let requests = provider.requests().split_off(turns);
     let said: String = requests.iter().map(kit::provider::Request::last).collect();
@@ -57,14 +56,14 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
     let mut grows = async |node: &Node| {
         let now = [epoch(node).await, seat_token(node, "alpha").await];
         assert!(now.iter().zip(issued).all(|(now, before)| (before + 1..1 << 53).contains(now)), "{issued:?} {now:?}");
-        must(node, &["config", "reload", "--wait"], "").await;
+        node.must(&["config", "reload", "--wait"], "").await;
         issued = [epoch(node).await, seat_token(node, "alpha").await];
     };
 
     let mut files = Fleet::new(&dir.path().join("three"), 3);
     files.files.iter_mut().for_each(|file| file["secrets"] = secrets.clone());
     let nodes = files.start_all().await;
-    let told = must(&nodes[1], &["restore", text(&backup)], "").await;
+    let told = nodes[1].must(&["restore", text(&backup)], "").await;
     assert!(told.contains("are taken back"), "{told}");
     for node in &nodes {
         node.serves(&epoch(&nodes[1]).await.into()).await;
@@ -75,7 +74,7 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
     drop(nodes);
 
     let external = External::with_secrets(&dir.path().join("external"), secrets).await;
-    must(&external.node, &["restore", text(&backup)], "").await;
+    external.node.must(&["restore", text(&backup)], "").await;
     epoch(&external.node).await;
     has_everything(&external.node, &provider).await;
     grows(&external.node).await;
@@ -86,7 +85,7 @@ async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_not
     let dir = tempfile::tempdir().unwrap();
     let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
-    must(&source.node, &["backup", text(&backup)], "").await;
+    source.node.must(&["backup", text(&backup)], "").await;
     let before = epoch(&source.node).await;
     refused(&source.node, &["restore", text(&backup)], 3, "the store has data: the bucket config").await;
     assert_eq!(source.store.config().target().await.unwrap().unwrap().epoch, before);
@@ -97,7 +96,7 @@ async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_not
         let target = External::with_secrets(&dir.path().join(id), secrets).await;
         refused(&target.node, &["restore", text(&backup)], 3, words).await;
         assert_eq!(token(&target.store, "lock:a").await, 1, "no floor was set");
-        must(&target.node, &["secrets", "set", "OTHER"], "a value").await;
+        target.node.must(&["secrets", "set", "OTHER"], "a value").await;
         refused(&target.node, &["restore", text(&backup)], 3, "the bucket secrets has the record OTHER").await;
     }
 }
@@ -113,17 +112,17 @@ async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restor
     let (External { store, node, .. }, backup) =
         (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&node, "Acme", &provider.url).await;
-    must(&node, &["seats", "pause", "beta", "--why", "a test"], "").await;
+    node.must(&["seats", "pause", "beta", "--why", "a test"], "").await;
     let ask = Delivery { id: ASK.into(), from: "seat:alpha".into(), text: "How many?".into(), at: store.now() };
     store.inbox().send("beta", &ask).await.unwrap();
     let answered = Channel { messages: 2, closed_at: Some(ask.at), ..Channel::open(ASK, "alpha", "beta", ask.at) };
     store.channels().put(&answered).await.unwrap();
-    must(&node, &["backup", text(&backup)], "").await;
+    node.must(&["backup", text(&backup)], "").await;
 
     let target = External::start(&dir.path().join("target")).await;
-    must(&target.node, &["restore", text(&backup)], "").await;
+    target.node.must(&["restore", text(&backup)], "").await;
     epoch(&target.node).await;
-    must(&target.node, &["seats", "resume", "beta"], "").await;
+    target.node.must(&["seats", "resume", "beta"], "").await;
     let path = "/seats/alpha/messages/answer-00c0ffee00c0ffee-1";
     until(&target.node, path, |message| message["outcome"]["reply"].as_str().map(drop)).await;
     let answer = format!("[The answer to {ASK}:]\ndone");
@@ -140,7 +139,7 @@ async fn restore_with_a_slow_clock_or_beside_release_0_1_0_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (External { store, node, .. }, backup) = (External::start(dir.path()).await, dir.path().join("backup"));
     let mut manifest: Manifest =
-        serde_json::from_str(&must(&node, &["backup", text(&backup), "--output", "json"], "").await).unwrap();
+        serde_json::from_str(&node.must(&["backup", text(&backup), "--output", "json"], "").await).unwrap();
     manifest.highest = (store.now() + Duration::from_secs(3600)).as_microsecond().unsigned_abs();
     manifest.ended_at = store.now() + Duration::from_secs(7200);
     manifest.checksum = manifest.digest();
@@ -161,7 +160,7 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     let (three, backup) = (Fleet::new(&dir.path().join("three"), 3), dir.path().join("backup"));
     let nodes = three.start_all().await;
     configure(&nodes[0], "Acme", &provider.url).await;
-    must(&nodes[2], &["backup", text(&backup)], "").await;
+    nodes[2].must(&["backup", text(&backup)], "").await;
     drop(nodes);
 
     let mut five = Fleet::new(&dir.path().join("five"), 5);
@@ -171,17 +170,17 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     refused(&nodes[1], &["restore", text(&backup)], 3, "previous_cluster_secret").await;
     // A new cluster of five first adds two replicas to each bucket. No member may stop before they are current.
     let is_sound = |exit, told: &str| exit == 0 && told.contains("2 more of 5 members may fail.");
-    until_told(&nodes[0], &["fleet"], "", is_sound).await;
+    nodes[0].until_told(&["fleet"], "", is_sound).await;
     // This member must later catch up over the lifted sequences.
-    stop(&mut nodes[4]).await;
-    must(&nodes[0], &["restore", text(&backup)], "").await;
+    nodes[4].stop().await;
+    nodes[0].must(&["restore", text(&backup)], "").await;
     nodes[4] = five.start(4, &[]);
     let restored = epoch(&nodes[0]).await;
     nodes[4].serves(&restored.into()).await;
-    until_told(&nodes[4], &["fleet"], "", is_sound).await;
-    stop(&mut nodes[0]).await;
-    stop(&mut nodes[1]).await;
-    must(&nodes[4], &["seats", "send", "alpha", "hello", "--wait"], "").await;
+    nodes[4].until_told(&["fleet"], "", is_sound).await;
+    nodes[0].stop().await;
+    nodes[1].stop().await;
+    nodes[4].must(&["seats", "send", "alpha", "hello", "--wait"], "").await;
     assert!(seat_token(&nodes[4], "alpha").await > 1 << 48);
 }
 
@@ -192,16 +191,16 @@ async fn backup_and_its_check_warn_of_a_missing_key() {
     let (files, [whole, lacking]) =
         (Fleet::new(&dir.path().join("lone"), 1), ["whole", "lacking"].map(|name| dir.path().join(name)));
     let mut node = files.start_all().await.remove(0);
-    must(&node, &["secrets", "set", "KEY"], "a value").await;
+    node.must(&["secrets", "set", "KEY"], "a value").await;
     let key = until(&node, "/secrets", |all| all["secrets"][0]["key_id"].as_str().map(str::to_owned)).await;
-    assert!(!must(&node, &["backup", text(&whole)], "").await.contains("warning"));
-    stop(&mut node).await;
+    assert!(!node.must(&["backup", text(&whole)], "").await.contains("warning"));
+    node.stop().await;
 
     fs::remove_file(files.home(0).join("node.db.key")).unwrap();
     let node = files.start(0, &[]);
     node.until("it names the key", ROUTED, |health| health["faults"].to_string().contains("key_missing")).await;
     for args in [&["backup", text(&lacking)][..], &["backup", "--verify", text(&lacking)]] {
-        let told = must(&node, args, "").await;
+        let told = node.must(args, "").await;
         assert!(told.contains("warning") && told.contains(&key) && !told.contains("seals nothing"), "{told}");
     }
 }

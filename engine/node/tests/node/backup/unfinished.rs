@@ -27,11 +27,11 @@ async fn unfinished_restore_stops_nodes_until_another_backup_replaces_it() {
     let [first, second] = ["first", "second"].map(|name| dir.path().join(name));
     let source = External::start(&dir.path().join("source")).await;
     configure(&source.node, "Second", "http://127.0.0.1:1").await;
-    must(&source.node, &["backup", text(&second)], "").await;
-    must(&source.node, &["secrets", "set", "ONLY_FIRST"], "a value").await;
-    must(&source.node, &["seats", "pause", "beta", "--why", "a test"], "").await;
-    must(&source.node, &["seats", "send", "beta", "only in the first"], "").await;
-    must(&source.node, &["backup", text(&first)], "").await;
+    source.node.must(&["backup", text(&second)], "").await;
+    source.node.must(&["secrets", "set", "ONLY_FIRST"], "a value").await;
+    source.node.must(&["seats", "pause", "beta", "--why", "a test"], "").await;
+    source.node.must(&["seats", "send", "beta", "only in the first"], "").await;
+    source.node.must(&["backup", text(&first)], "").await;
     drop(source);
 
     let External { store, files, mut node } = External::start(&dir.path().join("target")).await;
@@ -55,7 +55,7 @@ async fn unfinished_restore_stops_nodes_until_another_backup_replaces_it() {
     duties.retain(|duty| duty.resource.name() != "worker:gauges");
     assert_eq!((duties.len(), store.list("seat").await.unwrap().len()), (0, 0));
 
-    stop(&mut node).await;
+    node.stop().await;
     let (file, seed) = (files.home(0).join("node.yaml"), dir.path().join("company.json"));
     fs::write(&seed, json!({"name": "Seed"}).to_string()).unwrap();
     let port = node.url.rsplit(':').next().unwrap().parse().unwrap();
@@ -63,10 +63,10 @@ async fn unfinished_restore_stops_nodes_until_another_backup_replaces_it() {
     node.until("it waits for the restore", ROUTED, is_named).await;
     assert_eq!((node.ready().await.0, store.config().target().await.unwrap()), (503, None));
 
-    must(&node, &["restore", text(&second)], "").await;
+    node.must(&["restore", text(&second)], "").await;
     node.until("it serves", ROUTED, |health| health["configured"] == true && !is_named(health)).await;
     until(&node, "/config", |company| company.to_string().contains("Second").then_some(())).await;
-    let secrets = must(&node, &["secrets", "list"], "").await;
+    let secrets = node.must(&["secrets", "list"], "").await;
     assert!(secrets.contains("KEY") && !secrets.contains("ONLY_FIRST"), "{secrets}");
     assert!(store.inbox().seats_waiting().await.unwrap().is_empty());
     assert_eq!(until(&node, "/query/fleet", |fleet| fleet["paused"].as_array().map(Vec::len)).await, 0);
@@ -80,7 +80,7 @@ async fn pointer_below_an_unfinished_marker_is_not_applied() {
     let dir = tempfile::tempdir().unwrap();
     let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
-    must(&source.node, &["backup", text(&backup)], "").await;
+    source.node.must(&["backup", text(&backup)], "").await;
     let active = source.store.config().target().await.unwrap().unwrap();
     let Ok(engine::slots::config::Payload::Body(body)) = source.store.config().payload(&active.revision).await else {
         panic!("it is active")
@@ -107,7 +107,7 @@ async fn restores_at_once_fill_the_store_once_and_lose_no_confirmed_write() {
     let dir = tempfile::tempdir().unwrap();
     let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
-    must(&source.node, &["backup", text(&backup)], "").await;
+    source.node.must(&["backup", text(&backup)], "").await;
     drop(source);
 
     let (target, args) = (External::start(&dir.path().join("twice")).await, ["restore", text(&backup)]);
@@ -127,7 +127,7 @@ async fn restores_at_once_fill_the_store_once_and_lose_no_confirmed_write() {
         assert!([(204, 503), (409, 204), (409, 503)].contains(&(begun.0, written.0)), "{begun:?} {written:?}");
         if begun.0 == 409 {
             assert!(store.secrets().get("RACE").await.unwrap().is_some());
-            must(&node, &["secrets", "set", "NEXT"], "the refused restore has left no marker").await;
+            node.must(&["secrets", "set", "NEXT"], "the refused restore has left no marker").await;
         }
     }
 }

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bytes::Bytes;
 use coordproto::api::Put;
-use engine::env::Env;
 use engine::jetstream::Write;
 use kit::{SOON, free_port};
 use serde_json::{Value, json};
@@ -75,7 +74,7 @@ async fn account_that_requires_sizes_serves_with_sized_buckets() {
 /// Each of three clustered servers has less storage than one bucket's size.
 #[tokio::test]
 async fn cluster_without_room_ends_the_start() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), Env::system());
+    let dir = tempfile::tempdir().unwrap();
     let addresses = [(); 3].map(|()| format!("127.0.0.1:{}", free_port()));
     let routes = json!(addresses.each_ref().map(|address| format!("nats://{address}")));
     let mut servers = Vec::new();
@@ -90,8 +89,7 @@ async fn cluster_without_room_ends_the_start() {
 }
 
 async fn stop(mut node: super::Node) {
-    node.signal(rustix::process::Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
     std::fs::remove_file(node.home.join("log")).unwrap();
 }
 

@@ -22,7 +22,7 @@ pub(super) async fn answering(nodes: &[Node]) -> Provider {
     let provider = Provider::start(|_| Reply::Says("done".to_owned())).await;
     let main = json!({"base_url": provider.url, "model": "m", "api_keys": ["k"]});
     let company = json!({"name": "Acme", "providers": {"main": main}, "roles": {"ada": {}}}).to_string();
-    until_told(&nodes[0], &["config", "apply", "-", "--force"], &company, |exit, _| exit == 0).await;
+    nodes[0].succeeds(&["config", "apply", "-", "--force"], &company).await;
     for node in nodes {
         node.until("it has the company", ROUTED, |health| health["applied_epoch"].is_u64()).await;
     }
@@ -31,7 +31,7 @@ pub(super) async fn answering(nodes: &[Node]) -> Provider {
 }
 
 pub(super) async fn answers(node: &Node) {
-    until_told(node, &["seats", "send", "ada", "hello", "--wait"], "", |exit, _| exit == 0).await;
+    node.succeeds(&["seats", "send", "ada", "hello", "--wait"], "").await;
 }
 
 /// Makes the broker of `leader` lead these buckets.

@@ -10,7 +10,7 @@ async fn missing_link_shows_in_the_fleet_and_keeps_the_third_member_from_stoppin
     let network = fleet.network();
     let nodes = fleet.start_all().await;
     activate(&nodes[0]).await;
-    let may_stop = async || until_told(&nodes[0], &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;
+    let may_stop = async || nodes[0].succeeds(&["ok-to-stop", "n1"], "").await;
     may_stop().await;
     fleet_says(&nodes[0], "1 more of 3 members may fail.").await;
 
@@ -19,11 +19,11 @@ async fn missing_link_shows_in_the_fleet_and_keeps_the_third_member_from_stoppin
         assert_ne!(exit, 0, "{told}");
         exit == 14 && told.contains("the members that stay cannot reach each other: n2 and n3")
     };
-    until_told(&nodes[0], &["ok-to-stop", "n1"], "", is_refused).await;
+    nodes[0].until_told(&["ok-to-stop", "n1"], "", is_refused).await;
     assert_eq!(named(&nodes[1], "route_missing").await["subject"], "n3");
     assert_eq!(named(&nodes[2], "route_missing").await["subject"], "n2");
     let is_shown = |_, told: &str| told.contains(": route_missing n") && told.contains("0 more of 3 members may fail");
-    until_told(&nodes[0], &["fleet"], "", is_shown).await;
+    nodes[0].until_told(&["fleet"], "", is_shown).await;
 
     network.heal_all();
     may_stop().await;

@@ -1,15 +1,6 @@
-//! How a test reaches a node's broker, fails its disk, and waits for a command. `prometheus.rs` uses these too.
+//! How a test reaches a node's broker and fails its disk. `prometheus.rs` uses these too.
 
 use kit::Node;
-
-/// Runs a command until its exit code and its output are as expected.
-pub(crate) async fn until_told(node: &Node, args: &[&str], input: &str, holds: impl Fn(i32, &str) -> bool) -> String {
-    node.eventually(async || {
-        let (exit, told) = node.crewlet(args, input).await;
-        if holds(exit, &told) { Ok(told) } else { Err(format!("{args:?}: {exit}: {told}")) }
-    })
-    .await
-}
 
 /// The process of each start of the node's broker, the first one first.
 pub(crate) fn brokers(node: &Node) -> Vec<u32> {

@@ -24,7 +24,7 @@ async fn lost_quorum_is_named_and_restarts_no_broker() {
         nodes[0].env.sleep(Duration::from_millis(250)).await;
     }
     assert_eq!(nodes[0].ready().await.0, 200);
-    until_told(&nodes[0], &["fleet"], "", |exit, told| exit == 4 && told.contains("no_quorum: ")).await;
+    nodes[0].until_told(&["fleet"], "", |exit, told| exit == 4 && told.contains("no_quorum: ")).await;
 
     (nodes[1], nodes[2]) = (fleet.start(1, &[]), fleet.start(2, &[]));
     fleet_says(&nodes[0], "1 more of 3 members may fail.").await;
@@ -78,7 +78,7 @@ async fn frozen_node_is_shown(is_bound: bool) {
     let (_nats, nodes) = on_external_nats(fleet, 1).await;
     nodes[1].logged("seats_bound seat_ttl_s=900", is_bound.into()).await;
     well(&nodes[1]).await;
-    until_told(&nodes[0], &["fleet"], "", |_, told| told.matches(" serve ").count() == 2).await;
+    nodes[0].until_told(&["fleet"], "", |_, told| told.matches(" serve ").count() == 2).await;
     nodes[1].signal(Signal::STOP);
 
     let told = fleet_says(&nodes[0], "silent ").await;

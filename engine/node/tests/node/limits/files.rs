@@ -50,8 +50,7 @@ async fn document_is_read_below_its_limit_and_refused_above_it_also_from_aliases
 async fn manifest_is_read_below_its_limit_and_refused_above() {
     let (rig, limit, dir) = (Rig::start().await, limit("the manifest of a backup"), tempfile::tempdir().unwrap());
     let (path, manifest) = (dir.path().to_str().unwrap(), dir.path().join("manifest.json"));
-    let (exit, told) = rig.node.crewlet(&["backup", path], "").await;
-    assert_eq!(exit, 0, "{told}");
+    rig.node.run(&["backup", path], "").await;
     let text = fs::read_to_string(&manifest).unwrap();
     fs::write(&manifest, format!("{}{text}", " ".repeat(limit.most - text.len()))).unwrap();
     assert_eq!(crewlet(&["backup", "--verify", path]).await.0, Some(0));

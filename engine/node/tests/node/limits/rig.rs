@@ -1,6 +1,5 @@
 //! A node under a cap on memory, with `server.py` as its provider and its MCP servers.
 
-use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -68,8 +67,7 @@ impl Rig {
             "mcp_servers": servers,
             "roles": {"ada": ada},
         });
-        let (exit, told) = self.node.config(&["apply", "-", "--wait"], &company.to_string()).await;
-        assert_eq!(exit, 0, "{told}\n{}", self.node.read("log"));
+        self.node.run(&["config", "apply", "-", "--wait"], &company.to_string()).await;
     }
 
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {

@@ -58,7 +58,7 @@ async fn stream_resumes_after_a_restart_in_the_stored_order_and_names_a_restore(
     let mut node = started(&fleet).await;
     let mut stream = Stream::open(&node, "").await;
     stream.expect("cursor").await;
-    stop(&mut node).await;
+    node.stop().await;
     assert_eq!(stream.expect("end").await, json!({"why": "the node stops"}));
     assert!(stream.messages.next().await.is_none(), "the body ends in order");
 
@@ -75,7 +75,7 @@ async fn stream_resumes_after_a_restart_in_the_stored_order_and_names_a_restore(
     }
 
     // The same events get the same numbers again, and the cursor still proves nothing.
-    stop(&mut node).await;
+    node.stop().await;
     fs::copy(&copy, &database).unwrap();
     store(&fleet, &ids(5), "").await;
     let node = started(&fleet).await;
@@ -177,7 +177,7 @@ async fn stream_whose_client_reads_nothing_does_not_delay_the_exit() {
         node.env.sleep(Duration::from_millis(20)).await;
     }
 
-    stop(&mut node).await;
+    node.stop().await;
     assert!(!node.read("log").contains("http_requests_cut_off"), "{}", node.read("log"));
     reading.until("end", |_| true).await;
 }

@@ -74,14 +74,14 @@ async fn follow_prints_the_newest_events_resumes_and_names_a_gap() {
     }
 
     apply(&node, &json!({"name": "Filtered"})).await;
-    stop(&mut node).await;
+    node.stop().await;
     follower.tells("lost the node: the node stops").await;
     store(&fleet, &["evt-missed".to_owned()], "").await;
     let mut node = started(&fleet).await;
     follower.tells("connected again").await;
     assert_eq!(follower.id().await, "evt-missed");
 
-    stop(&mut node).await;
+    node.stop().await;
     fs::remove_file(fleet.home(0).join("node.db")).unwrap();
     let _node = started(&fleet).await;
     follower.tells("events may be missing here").await;
@@ -114,7 +114,7 @@ async fn follow_without_a_stream_says_why() {
     node.token = "wrong".to_owned();
     let (exit, told) = node.crewlet(&["events", "--follow"], "").await;
     assert!(exit == 3 && told.contains("CREWLET_API_TOKEN"), "{exit} {told}");
-    stop(&mut node).await;
+    node.stop().await;
     let (exit, told) = node.crewlet(&["events", "--follow"], "").await;
     assert!(exit == 4 && told.contains("no node answers"), "{exit} {told}");
 

@@ -106,7 +106,7 @@ async fn views_of_a_node_that_has_not_connected_are_errors_and_health_keeps_comi
         assert_eq!(json!([views[name]["error"]["status"], views[name]["error"]["error"]]), json!([503, "starting"]));
     }
     stream.view("health", |view| view["read_at"] != views["health"]["read_at"]).await;
-    stop(&mut node).await;
+    node.stop().await;
     stream.until("end", |_| true).await;
     assert!(!node.read("log").contains("http_requests_cut_off"));
 }

@@ -47,7 +47,7 @@ async fn relative_paths_begin_at_the_node_file_with_every_kind_of_loopback_addre
     };
     let nodes = [0, 1, 2].map(start);
     for node in &nodes {
-        joined(node).await;
+        node.joined().await;
         assert!(node.home.join("node.db").exists());
     }
     replicated(&nodes[2], 3, &["n1", "n2", "n3"]).await;

@@ -23,17 +23,17 @@ async fn start_three(fleet: &mut Fleet, addresses: &Value) -> Vec<Node> {
     list(fleet, addresses, &FIVE[..3]);
     let nodes: Vec<_> = (0..3).map(|index| fleet.start(index, &[])).collect();
     for node in &nodes {
-        joined(node).await;
+        node.joined().await;
     }
     // A replica that restarts before its first entry cannot make a majority, and these tests remove a member for good.
     replicated(&nodes[0], 3, &FIVE[..3]).await;
-    succeeds(&nodes[0], &["secrets", "set", "KEPT"], "from before").await;
+    nodes[0].succeeds(&["secrets", "set", "KEPT"], "from before").await;
     nodes
 }
 
 async fn has_the_records(node: &Node) {
     works(node).await;
-    assert!(succeeds(node, &["secrets", "list"], "").await.contains("KEPT"));
+    assert!(node.succeeds(&["secrets", "list"], "").await.contains("KEPT"));
 }
 
 async fn agrees(node: &Node) {
@@ -111,9 +111,9 @@ async fn retire_moves_the_records_to_the_new_member_and_is_refused_before() {
     list(&mut fleet, &addresses, &["n1", "n2", "n4"]);
     let n4 = fleet.start(3, &[]);
     n4.until("it names the command", ROUTED, |health| differences(health).contains("`crewlet retire n3`")).await;
-    assert!(succeeds(&nodes[0], &["retire", "n3"], "").await.ends_with("The members are n1, n2, n4.\n"));
+    assert!(nodes[0].succeeds(&["retire", "n3"], "").await.ends_with("The members are n1, n2, n4.\n"));
     replicated(&n4, 3, &["n1", "n2", "n4"]).await;
-    assert!(succeeds(&n4, &["retire", "n3"], "").await.starts_with("n3 is not a member"));
+    assert!(n4.succeeds(&["retire", "n3"], "").await.starts_with("n3 is not a member"));
     stop(&mut nodes[0], Signal::INT).await;
     has_the_records(&n4).await;
 }
@@ -136,7 +136,7 @@ async fn new_member_that_is_away_is_not_retired_by_the_older_files() {
     }
     let n4 = fleet.start(3, &[]);
     stop(&mut nodes[2], Signal::INT).await;
-    succeeds(&nodes[0], &["retire", "n3"], "").await;
+    nodes[0].succeeds(&["retire", "n3"], "").await;
     replicated(&n4, 3, &["n1", "n2", "n4"]).await;
 }
 
@@ -168,7 +168,7 @@ async fn new_member_that_no_other_file_lists_dials_the_others() {
     (addresses["a4"], fleet.files[3]["node"]["id"]) = (addresses["n4"].clone(), json!("a4"));
     list(&mut fleet, &addresses, &["a4", "n1", "n2"]);
     let a4 = fleet.start(3, &[]);
-    succeeds(&a4, &["retire", "n3"], "").await;
+    a4.succeeds(&["retire", "n3"], "").await;
     replicated(&a4, 3, &["a4", "n1", "n2"]).await;
     let names = |health: &Value| differences(health).contains("lists n3, and the brokers have no such member");
     nodes[0].until("it names its outdated file", ROUTED, names).await;
@@ -189,7 +189,7 @@ async fn rotation_of_the_secret_keeps_every_replica_current() {
             stop(&mut nodes[index], Signal::INT).await;
             works(&nodes[(index + 1) % 3]).await;
             nodes[index] = fleet.start(index, &[]);
-            joined(&nodes[index]).await;
+            nodes[index].joined().await;
             replicated(&nodes[index], 3, &FIVE[..3]).await;
         }
     }

@@ -23,11 +23,7 @@ async fn next_token(node: &Node) -> u64 {
 }
 
 async fn budgets(node: &Node) -> Value {
-    node.eventually(async || match node.get("/budgets").await {
-        Some((200, budgets)) => Ok(budgets),
-        other => Err(format!("{other:?}")),
-    })
-    .await
+    node.reply("/budgets").await
 }
 
 impl Lone {
@@ -37,18 +33,18 @@ impl Lone {
         let cluster = fleet.files[0]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
         let provider = Provider::start(|_| Reply::Says("noted".to_owned())).await;
         let mut node = fleet.start(0, &[]);
-        joined(&node).await;
+        node.joined().await;
         let company = json!({
             "name": "Acme",
             "providers": {"p": {"base_url": provider.url, "model": "m", "api_keys": ["${LLM_KEY}"]}},
             "roles": {"ada": {}},
         });
-        succeeds(&node, &["secrets", "set", "LLM_KEY"], "the provider's key").await;
-        succeeds(&node, &["config", "apply", "-", "--wait"], &company.to_string()).await;
+        node.succeeds(&["secrets", "set", "LLM_KEY"], "the provider's key").await;
+        node.succeeds(&["config", "apply", "-", "--wait"], &company.to_string()).await;
         let unspent = budgets(&node).await;
-        succeeds(&node, &["seats", "send", "ada", "worked alone", "--wait"], "").await;
-        succeeds(&node, &["seats", "pause", "ada", "--why", "we grow"], "").await;
-        succeeds(&node, &["seats", "send", "ada", "waits for the cluster"], "").await;
+        node.succeeds(&["seats", "send", "ada", "worked alone", "--wait"], "").await;
+        node.succeeds(&["seats", "pause", "ada", "--why", "we grow"], "").await;
+        node.succeeds(&["seats", "send", "ada", "waits for the cluster"], "").await;
         let (budgets, token) = (budgets(&node).await, next_token(&node).await);
         assert_ne!(budgets, unspent);
         stop(&mut node, Signal::INT).await;
@@ -60,11 +56,11 @@ impl Lone {
     async fn is_all_in(&self, node: &Node) {
         assert_eq!(budgets(node).await, self.budgets);
         assert!(next_token(node).await > self.token);
-        assert!(succeeds(node, &["explain", "seat", "ada"], "").await.contains("we grow"));
+        assert!(node.succeeds(&["explain", "seat", "ada"], "").await.contains("we grow"));
         assert_eq!(self.provider.requests().len(), 1);
         let revealed = node.get("/secrets?reveal=true").await.unwrap().1;
         assert_eq!(revealed["secrets"][0]["value"], "the provider's key", "{revealed}");
-        succeeds(node, &["seats", "resume", "ada"], "").await;
+        node.succeeds(&["seats", "resume", "ada"], "").await;
         let turn = node.eventually(async || self.provider.requests().into_iter().nth(1).ok_or_else(String::new)).await;
         assert!(turn.last().contains("waits for the cluster") && turn.body.to_string().contains("worked alone"));
     }
@@ -80,7 +76,7 @@ async fn lone_node_brings_everything_into_its_new_cluster() {
     new[0].until("it waits for n1", ROUTED, waits).await;
     let mut n1 = lone.fleet.start(0, &[]);
     for node in new.iter().chain([&n1]) {
-        joined(node).await;
+        node.joined().await;
     }
     replicated(&n1, 3, &["n1", "n2", "n3"]).await;
     assert!(n1.home.join("broker/alone/server/data").exists() && !n1.home.join("broker/growing").exists());
@@ -107,7 +103,7 @@ async fn growth_continues_after_a_kill_at_each_step() {
     }
     let n1 = lone.fleet.start(0, &[]);
     for node in new.iter().chain([&n1]) {
-        joined(node).await;
+        node.joined().await;
     }
     lone.is_all_in(&new[0]).await;
 }
@@ -121,7 +117,7 @@ async fn growth_into_a_cluster_with_data_is_refused_and_loses_nothing() {
     lone.fleet.files[0]["stream"]["store_dir"] = json!("other");
     lone.fleet.files[0]["store"]["path"] = json!("other.db");
     let mut nodes = lone.fleet.start_all().await;
-    succeeds(&nodes[1], &["config", "apply", "-"], "name: Other").await;
+    nodes[1].succeeds(&["config", "apply", "-"], "name: Other").await;
     stop(&mut nodes[0], Signal::INT).await;
 
     lone.fleet.files[0] = file;
@@ -129,14 +125,14 @@ async fn growth_into_a_cluster_with_data_is_refused_and_loses_nothing() {
     assert_eq!(n1.ended().await, Some(3), "{}", n1.read("log"));
     let aside = n1.home.join("broker/alone");
     assert!(n1.read("log").contains(&format!("set stream.store_dir to {}", aside.display())), "{}", n1.read("log"));
-    assert!(succeeds(&nodes[1], &["config", "show"], "").await.contains("Other"));
+    assert!(nodes[1].succeeds(&["config", "show"], "").await.contains("Other"));
 
     // The helpers of this file look for the broker in its usual place.
     std::fs::rename(n1.home.join("broker"), n1.home.join("refused")).unwrap();
     std::os::unix::fs::symlink("refused/alone", n1.home.join("broker")).unwrap();
     lone.fleet.files[0]["stream"] = json!({"store_dir": "refused/alone"});
     let n1 = lone.fleet.start(0, &[]);
-    joined(&n1).await;
+    n1.joined().await;
     lone.is_all_in(&n1).await;
 }
 
@@ -162,7 +158,7 @@ async fn two_lone_nodes_are_told_to_choose_one() {
     let mut lone = Lone::new(dir.path()).await;
     let cluster = lone.fleet.files[1]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
     let mut n2 = lone.fleet.start(1, &[]);
-    joined(&n2).await;
+    n2.joined().await;
     stop(&mut n2, Signal::INT).await;
     lone.fleet.files[1]["stream"]["cluster"] = cluster;
 
@@ -197,7 +193,7 @@ async fn unfinished_growth_names_the_directory_with_the_latest_records() {
 
     lone.fleet.files[0]["stream"] = json!({"store_dir": aside});
     let mut n1 = lone.fleet.start(0, &[]);
-    joined(&n1).await;
+    n1.joined().await;
     assert_eq!(budgets(&n1).await, lone.budgets);
     stop(&mut n1, Signal::INT).await;
 

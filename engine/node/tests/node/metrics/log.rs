@@ -34,14 +34,13 @@ async fn node_its_broker_and_its_servers_write_json_without_secrets() {
     let fleet = as_json(Fleet::new(dir.path(), 1));
     let variables = [("RUST_LOG", "debug,verbose"), ("CREWLET_NODE_NAME", "a"), ("WIKI_KEY", "hunter2")];
     let mut node = fleet.start(0, &variables);
-    node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+    node.joined().await;
     let mut document = company("http://127.0.0.1:1", 1);
     let script = r#"printf '"}\\\033[2J %s \377\n' "$KEY" >&2; exec cat >/dev/null"#;
     document["mcp_servers"] = json!({"wiki": {"command": "sh", "args": ["-c", script], "env": {"KEY": "${WIKI_KEY}"}}});
-    apply(&node, &document).await;
+    node.apply(&document).await;
     node.until("the server wrote", ROUTED, |_| node.read("log").contains("mcp_server_output")).await;
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
 
     let (log, port) = (node.read("log"), &fleet.files[0]["api"]["port"]);
     let lines = lines(&log);
@@ -98,14 +97,14 @@ async fn full_pipe_drops_whole_lines_and_counts_them() {
     let node = fleet.start(0, &[]);
     // A test that fails reads this file.
     std::fs::remove_file(&path).unwrap();
-    node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+    node.joined().await;
     // JSON has six bytes for each of these characters, so four servers fill the pipe and the queue.
     let script = r"yes $(printf '\001%.0s' $(seq 1000)) | head -n 60 >&2; exec cat >/dev/null";
     let mut document = company("http://127.0.0.1:1", 1);
     for server in ["a", "b", "c", "d"] {
         document["mcp_servers"][server] = json!({"command": "sh", "args": ["-c", script]});
     }
-    apply(&node, &document).await;
+    node.apply(&document).await;
     shows(&node, &[("faults{kind=\"log_dropped\"}", 1)]).await;
 
     let (mut log, by) = (Vec::new(), node.env.now() + ROUTED);

@@ -94,7 +94,7 @@ async fn page_has_every_row_costs_no_request_and_does_not_grow_with_the_seats() 
     let with_seats = async |seats: u32| {
         let mut document = company("http://127.0.0.1:1", seats as usize);
         document["budget"] = json!({"day": 1000, "week": 1000, "month": 1000});
-        apply(&node, &document).await;
+        node.apply(&document).await;
         shows(&node, &[("seats_held", seats), ("ready", 1)]).await;
         samples(&complete_page(&node).await).into_keys().collect::<Vec<_>>()
     };

@@ -27,9 +27,9 @@ async fn turn_counts_while_it_runs_and_a_drain_ends_with_no_seat() {
     let node = fleet.start_all().await.remove(0);
     let mut document = company(&provider.url, 2);
     document["mcp_servers"] = json!({"broken": {"command": "false"}});
-    apply(&node, &document).await;
+    node.apply(&document).await;
     shows(&node, &[("mcp_servers{state=\"failed\"}", 1), ("mcp_servers{state=\"running\"}", 0)]).await;
-    apply(&node, &company(&provider.url, 2)).await;
+    node.apply(&company(&provider.url, 2)).await;
     shows(&node, &[("seats_held", 2), ("turns_max", 7), ("config_applies_total{result=\"ok\"}", 2)]).await;
 
     send(&node, "s0", "hello").await;
@@ -60,7 +60,7 @@ async fn provider_fault_counts_for_its_owner_and_a_wrong_model_shows_until_it_is
     let faults =
         |samples: &Samples, owner: &str| samples[&format!("crewlet_provider_faults_total{{owner=\"{owner}\"}}")];
     document["providers"]["p"] = json!({"base_url": provider.url, "model": "typo", "api_keys": ["revoked", "good"]});
-    apply(&node, &document).await;
+    node.apply(&document).await;
     send(&node, "s0", "hello").await;
     let cooling = [(blocked, 1), ("provider_keys_cooling", 1), ("provider_faults_total{owner=\"key\"}", 1)];
     shows(&node, &cooling).await;
@@ -74,7 +74,7 @@ async fn provider_fault_counts_for_its_owner_and_a_wrong_model_shows_until_it_is
     }
 
     document["providers"]["p"] = json!({"base_url": provider.url, "model": "m", "api_keys": ["good"]});
-    apply(&node, &document).await;
+    node.apply(&document).await;
     let corrected = [(blocked, 0), ("provider_keys_cooling", 0), ("turns_total{outcome=\"done\"}", 1)];
     let samples = shows(&node, &corrected).await;
     assert!(faults(&samples, "request") + faults(&samples, "outage") < 1.0);
@@ -92,13 +92,13 @@ async fn failed_apply_shows_until_another_revision_is_applied() {
     let dir = tempfile::tempdir().unwrap();
     let node = in_memory(dir.path()).start_all().await.remove(0);
     let mut document = company("http://127.0.0.1:1", 1);
-    apply(&node, &document).await;
+    node.apply(&document).await;
     document["providers"]["p"]["api_keys"] = json!(["${NOT_SET_ANYWHERE}"]);
     node.config(&["apply", "-", "--force"], &document.to_string()).await;
     let samples = shows(&node, &[("config_apply_failed", 1), ("posture{posture=\"isolated\"}", 1)]).await;
     assert!(samples["crewlet_config_epoch"] < samples["crewlet_config_target_epoch"]);
 
-    apply(&node, &company("http://127.0.0.1:1", 2)).await;
+    node.apply(&company("http://127.0.0.1:1", 2)).await;
     let samples = shows(&node, &[("config_apply_failed", 0), ("posture{posture=\"serve\"}", 1)]).await;
     assert!(samples["crewlet_config_epoch"] >= samples["crewlet_config_target_epoch"]);
     assert!(samples["crewlet_config_applies_total{result=\"error\"}"] > 0.0);
@@ -124,7 +124,7 @@ async fn each_refused_webhook_counts_once_for_its_reason() {
     refused("shop", signed, body(), 503, "unavailable").await;
     let mut document = company("http://127.0.0.1:1", 1);
     document["integrations"] = json!({"shop": {"seat": "s0", "signing_secret": "a secret"}});
-    apply(&node, &document).await;
+    node.apply(&document).await;
 
     refused("other", signed, body(), 404, "unknown_integration").await;
     refused("shop", ("X-Other", "a"), body(), 401, "signature").await;

@@ -55,15 +55,14 @@ async fn local_nodes_with_their_own_databases_have_their_own_stores() {
         fleet.files[0]["coordination"] = json!({"type": "local"});
         fleet.files[0]["stream"] = stream;
         let node = fleet.start(0, &[("XDG_DATA_HOME", dir.path().to_str().unwrap())]);
-        node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node.joined().await;
         node
     };
     let shared = json!({"store_dir": dir.path().join("crewlet/broker")});
     for (name, stream) in [("A", shared), ("B", json!({})), ("C", json!({}))] {
         let mut node = start(name, stream).await;
         assert_eq!(node.crewlet(&["secrets", "set", name], "hush").await.0, 0);
-        node.signal(Signal::INT);
-        assert_eq!(node.ended().await, Some(0));
+        node.stop().await;
     }
     let mut running = Vec::new();
     for name in ["C", "B", "A"] {

@@ -21,7 +21,7 @@ async fn flooded(fleet: &Fleet) -> (Node, fs::File) {
     let node = fleet.start(0, &[]);
     // A test that fails reads this file.
     fs::remove_file(&log).unwrap();
-    node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+    node.joined().await;
 
     let mut document = company(1);
     let script = format!("yes {} | head -n 200 >&2; touch \"$0\"; exec cat >/dev/null", "x".repeat(1000));
@@ -45,7 +45,7 @@ fn read_on(pipe: &mut fs::File, log: &mut Vec<u8>) -> String {
 #[tokio::test]
 async fn node_with_a_full_log_pipe_goes_on_and_counts_dropped_lines() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut node, mut pipe) = flooded(&Fleet::in_memory(dir.path())).await;
+    let (node, mut pipe) = flooded(&Fleet::in_memory(dir.path())).await;
     apply(&node, &company(2)).await;
     node.until("it works a new company", ROUTED, |health| health["seats"] == 2).await;
 

@@ -67,7 +67,7 @@ async fn process_one_reaps_orphans_and_leaves_the_node_its_exit_statuses() {
     let mut unshare = Command::new("unshare");
     unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", crate::CREWLET]);
     let mut node = Node::launch(unshare, fleet.node(0).unwrap(), &[]);
-    node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+    node.joined().await;
     let [init] = children(node.pid().unwrap())[..] else { panic!("unshare has one child") };
 
     let (mut document, end) = (company(1), dir.path().join("end"));

@@ -32,8 +32,7 @@ async fn document_and_secret_before_the_first_run_are_stored_for_it() {
     node.token = node.read(".local/share/crewlet/api-token").trim().to_owned();
     assert_eq!(node.get("/config").await.unwrap().1["name"], "Acme");
     assert_eq!(node.get("/secrets").await.unwrap().1["secrets"][0]["name"], "KEY");
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
 }
 
 #[tokio::test]
@@ -63,14 +62,12 @@ async fn node_without_a_file_works_and_finds_everything_again() {
     assert_eq!(node.get("/query/fleet").await.unwrap().1["nodes"][0]["version"], version);
     assert!(table.lines().nth(1).unwrap().ends_with(version), "{table}");
     let epoch = node.get("/health").await.unwrap().1["applied_epoch"].clone();
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
 
     let mut node = Node::start(home.path(), &[], 8080, Some(&node.token), &[]);
     node.serves(&epoch).await;
     assert_eq!(node.get("/config").await.unwrap().1["name"], "Acme");
-    node.signal(Signal::INT);
-    assert_eq!(node.ended().await, Some(0));
+    node.stop().await;
 }
 
 /// A node with its data in `home`, and its node file.
@@ -139,8 +136,7 @@ async fn flawed_company_file_stops_only_a_node_that_needs_it() {
         let mut node = start("--company", text);
         let serves = |health: &Value| health["applied_epoch"].as_u64() > Some(0) && health["waiting_for"].is_null();
         node.until("it serves the first file", Duration::from_secs(60), serves).await;
-        node.signal(Signal::INT);
-        assert_eq!(node.ended().await, Some(0));
+        node.stop().await;
         let log = node.read("log");
         let is_named = log.lines().any(|line| line.contains("company_seed_ignored") && line.contains("the tag !env"));
         assert_eq!(is_named, text == flawed, "{log}");

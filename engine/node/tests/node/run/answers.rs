@@ -17,13 +17,8 @@ async fn start_alone(home: &Path, node: Value, document: &Value) -> Node {
     fs::write(&path, file.to_string()).unwrap();
     let node = Node::start(home, &[path.to_str().unwrap()], port, Some(TOKEN), &[]);
     node.until("it started", SOON, |health| health["waiting_for"].is_null()).await;
-    apply(&node, document).await;
+    node.apply(document).await;
     node
-}
-
-async fn apply(node: &Node, document: &Value) {
-    let (exit, told) = node.config(&["apply", "-", "--wait"], &document.to_string()).await;
-    assert_eq!(exit, 0, "{told}");
 }
 
 fn company(provider: &Provider, model: &str, roles: Value) -> Value {
@@ -49,11 +44,7 @@ async fn send(node: &Node, seat: &str, text: &str) -> String {
 
 /// Repeats a command until its output has all parts.
 async fn until_shown(node: &Node, args: &[&str], parts: &[&str]) -> String {
-    let show = async || match node.crewlet(args, "").await.1 {
-        shown if parts.iter().all(|part| shown.contains(part)) => Ok(shown),
-        shown => Err(format!("{args:?} lacks {parts:?}:\n{shown}")),
-    };
-    node.wait(SOON).every_ms(100).get(show).await
+    node.until_told(args, "", |_, shown| parts.iter().all(|part| shown.contains(part))).await
 }
 
 async fn read_anonymously(node: &Node, path: &str) -> String {
@@ -123,10 +114,10 @@ async fn unknown_model_holds_the_messages_and_every_node_shows_the_providers_wor
     })
     .await;
     let home = tempfile::tempdir().unwrap();
-    let nodes = seats::start_two_nodes(&Env::system(), &fleet.embedded_url().unwrap(), home.path()).await;
+    let nodes = seats::start_two_nodes(&fleet.embedded_url().unwrap(), home.path()).await;
     let ([holder, other], on_n1) = (&nodes[..], json!({"placement": {"node": "n1"}})) else { panic!("two nodes") };
     let roles = json!({"alpha": on_n1, "beta": on_n1});
-    apply(other, &company(&provider, "typo", roles.clone())).await;
+    other.apply(&company(&provider, "typo", roles.clone())).await;
     let (id, _) = (send(other, "alpha", "one").await, send(other, "beta", "two").await);
 
     until_shown(other, &["fleet"], &["2 seats (alpha, beta) wait on n1", "(configuration)", WORDS]).await;
@@ -139,7 +130,7 @@ async fn unknown_model_holds_the_messages_and_every_node_shows_the_providers_wor
     let metrics = read_anonymously(holder, "/metrics").await;
     assert!(metrics.contains("crewlet_seats_waiting{reason=\"configuration\"} 2"), "{metrics}");
 
-    apply(other, &company(&provider, "right", roles)).await;
+    other.apply(&company(&provider, "right", roles)).await;
     let (exit, output, messages) = command(other, &["show", "alpha", &id, "--wait"]).await;
     assert_eq!((exit, &*output), (0, "at last\n"), "{messages}");
     holder
@@ -193,8 +184,7 @@ async fn drain_gives_a_running_turn_the_time_of_the_node_file() {
     // With the same time for both, the node that stops first would end its turn first.
     patient.signal(Signal::INT);
     patient.until("it drains", SOON, |health| health["unproven_seconds"].as_f64() > Some(0.5)).await;
-    hasty.signal(Signal::INT);
-    assert_eq!(hasty.ended().await, Some(0));
+    hasty.stop().await;
     let health = patient.get("/health").await.unwrap().1;
     assert_eq!((&health["status"], &health["in_flight"]), (&json!("shutting_down"), &json!(1)));
 }

@@ -10,14 +10,8 @@ fn company(name: &str, key: &str) -> String {
 
 /// Applies a document although some node cannot. An election may leave the first attempts without an answer.
 async fn force(node: &Node, document: &str) -> Value {
-    let by = node.env.now() + Duration::from_secs(60);
-    loop {
-        let (exit, told) = node.config(&["apply", "-", "--force", "--output", "json"], document).await;
-        if exit == 0 {
-            return serde_json::from_str::<Value>(told.lines().next().unwrap()).unwrap()["epoch"].clone();
-        }
-        assert!(exit == 4 && node.env.now() < by, "{exit}: {told}");
-    }
+    let told = node.must(&["config", "apply", "-", "--force", "--output", "json"], document).await;
+    serde_json::from_str::<Value>(told.lines().next().unwrap()).unwrap()["epoch"].take()
 }
 
 /// The postures of a node since `from`, a position in its log.
@@ -38,7 +32,7 @@ async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed()
     assert_eq!(n1.ready().await, (503, "unconfigured".to_owned()));
     let (mut n2, mut n3) = (fleet.start(1, &key), fleet.start(2, &[]));
     for node in [&n1, &n2, &n3] {
-        node.until("it started", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node.joined().await;
     }
     let epoch = force(&n1, &company("one", "literal")).await;
     for node in [&n1, &n2, &n3] {
@@ -89,8 +83,7 @@ async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed()
     }
 
     // A node that stops in order leaves the fleet at once, and not after a lease TTL.
-    n3.signal(Signal::INT);
-    assert_eq!(n3.ended().await, Some(0));
+    n3.stop().await;
     let fleet = n1.get("/query/fleet").await.unwrap().1;
     let present = fleet["nodes"].as_array().unwrap().iter().filter(|node| !node["owner"].is_null());
     assert!(present.clone().all(|node| node["id"] != "n3") && present.count() >= 1, "{fleet}");

@@ -39,9 +39,7 @@ fn server(home: &Path, name: &str) -> Value {
 
 /// Applies a document, and waits until the node serves it.
 async fn applies(node: &Node, document: &Value, more: &[&str]) {
-    let args: Vec<&str> = ["apply", "-", "--wait"].into_iter().chain(more.iter().copied()).collect();
-    let (exit, told) = node.config(&args, &document.to_string()).await;
-    assert_eq!(exit, 0, "{told}\n{}", node.read("log"));
+    node.run(&[&["config", "apply", "-", "--wait"], more].concat(), &document.to_string()).await;
 }
 
 /// Waits until the fleet's list says so about this node's servers.
@@ -67,8 +65,7 @@ async fn rotated_secret_restarts_only_the_servers_that_use_it() {
     let home = tempfile::tempdir().unwrap();
     let node = started(home.path(), &[]).await;
     let set = async |value: &str| {
-        let (exit, told) = node.crewlet(&["secrets", "set", "WIKI_KEY"], value).await;
-        assert_eq!(exit, 0, "{told}");
+        node.run(&["secrets", "set", "WIKI_KEY"], value).await;
     };
     set("hunter2-one").await;
     let (mut wiki, mail) = (server(home.path(), "wiki"), server(home.path(), "mail"));

@@ -28,8 +28,7 @@ async fn message_becomes_one_turn_also_after_its_node_was_killed() {
         "providers": {"p": {"base_url": provider.url, "model": "m", "api_keys": ["k"]}},
         "roles": {"alpha": {}, "beta": {}},
     });
-    let (exit, told) = nodes[0].config(&["apply", "-", "--wait"], &document.to_string()).await;
-    assert_eq!(exit, 0, "{told}");
+    nodes[0].run(&["config", "apply", "-", "--wait"], &document.to_string()).await;
 
     let holder = async |seat: &str| {
         let by = env.now() + SOON;

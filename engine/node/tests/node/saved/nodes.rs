@@ -3,16 +3,12 @@
 use engine::broker::{ClusterSettings, NodeBroker, NodeSettings, Secret};
 use engine::env::Env;
 use kit::provider::{Provider, Reply};
-use kit::{Authority, Fleet, Node, ROUTED, SOON, TOKEN, until};
+use kit::{Authority, Fleet, SOON, TOKEN, until};
 use serde_json::json;
 
 use super::*;
 
 const SECRET: &str = "a secret of the fleet";
-
-async fn joined(node: &Node) {
-    node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
-}
 
 /// A signing secret in each encoding, by file and by HTTP, and one in a variable that ends in CR. The token's file has a byte
 /// order mark, and the variables of the command line end in CR.
@@ -25,7 +21,7 @@ async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
     fleet.files[0]["logging"] = json!({"level": "verbose"});
     fleet.files[0]["api"]["auth"]["tokens"] = json!([{"id": "ada", "token_file": token}]);
     let node = fleet.start(0, &[("VARIABLE", "signing\r")]);
-    joined(&node).await;
+    node.joined().await;
     let (api, as_saved) = (format!("{}\r", node.url), fs::read_to_string(&token).unwrap());
     let variables = [("CREWLET_API", &*api), ("CREWLET_API_TOKEN", &*as_saved)];
 
@@ -103,7 +99,7 @@ async fn upgraded_member_joins_members_that_keep_the_line_end() {
     });
     let _released = futures_util::future::join_all(released).await;
     fleet.files[1]["stream"]["cluster"]["secret"] = "${SECRET}".into();
-    joined(&fleet.start(1, &[("SECRET", &exact)])).await;
+    fleet.start(1, &[("SECRET", &exact)]).joined().await;
 }
 
 /// The certificate and the key of the API in UTF-16, and its authority for the command line too.

@@ -198,8 +198,7 @@ async fn continues(node: &Node, provider: &Provider) {
     node.until("it holds the seats", SOON, |health| health["seats"] == 4).await;
     assert_eq!(column(&get(node, "/config/revisions").await["revisions"], "summary"), json!(["Sealed"]));
     for seat in ["ada", "cyd", "bob"] {
-        let (exit, told) = node.crewlet(&["seats", "resume", seat], "").await;
-        assert_eq!(exit, 0, "{told}");
+        node.run(&["seats", "resume", seat], "").await;
     }
     for texts in [&["first message", "order 1", "order 2"][..], &["ask bob", "tool_call_id"], &["ask bob", "eleven"]] {
         let has_all = |messages: String| texts.iter().all(|text| messages.contains(text));
@@ -236,8 +235,7 @@ async fn format_3_node_starts_and_continues_its_work() {
 async fn format_3_backup_restores_and_work_continues() {
     let (home, provider) = (home_with(&["node.db.key"]), provider().await);
     let node = start(home.path(), &node_file(), &[("PROVIDER_URL", &provider.url)]).await;
-    let (exit, told) = node.crewlet(&["restore", text(&path("format-3/backup"))], "").await;
-    assert_eq!(exit, 0, "{told}");
+    node.run(&["restore", text(&path("format-3/backup"))], "").await;
     continues(&node, &provider).await;
     assert!(get(&node, "/dead-letters").await.to_string().contains("refused message"));
 }

@@ -40,7 +40,7 @@ impl Company {
         let nodes = fleet.start_all().await;
         let providers = json!({"p": {"base_url": provider.url, "model": "m", "api_keys": ["k"]}});
         let document = json!({"name": "Acme", "providers": providers, "roles": {"ada": {"asks": ["bob"]}, "bob": {}}});
-        run(&nodes[0], &["config", "apply", "-", "--wait"], &document.to_string()).await;
+        nodes[0].succeeds(&["config", "apply", "-", "--wait"], &document.to_string()).await;
         let seats = nodes[0]
             .eventually(async || {
                 let mut seats = Vec::new();
@@ -83,9 +83,9 @@ impl Company {
     /// Kills the node of `ada` after her call, and lets `bob` work only then. Returns when the answer is in her inbox.
     async fn answer_after_the_asker_died(&self) {
         let node = &self.nodes[2];
-        run(node, &["seats", "pause", "bob", "--why", "a test"], "").await;
+        node.succeeds(&["seats", "pause", "bob", "--why", "a test"], "").await;
         self.kill_during("You asked bob, as", 0).await;
-        run(node, &["seats", "resume", "bob"], "").await;
+        node.succeeds(&["seats", "resume", "bob"], "").await;
         node.eventually(async || {
             let log = log(node, "ada").await?;
             let waits = log["waiting"].as_array().unwrap().iter().any(|row| row["from"] == "seat:bob");
@@ -93,15 +93,6 @@ impl Company {
         })
         .await;
     }
-}
-
-/// Repeats a command until it succeeds. An election leaves some attempts without an answer.
-pub(super) async fn run(node: &Node, args: &[&str], input: &str) -> String {
-    node.eventually(async || match node.crewlet(args, input).await {
-        (0, told) => Ok(told),
-        (exit, told) => Err(format!("{args:?} ends with {exit}: {told}")),
-    })
-    .await
 }
 
 /// Sends a message to `ada` until the node has decided. Returns the status and the body.
@@ -140,11 +131,11 @@ async fn until_answered(node: &Node, count: usize) {
 async fn seats_on_two_nodes_ask_and_answer_also_after_the_askers_node_was_killed() {
     let company = Company::start("You asked bob, as").await;
     let node = &company.nodes[2];
-    let shown = run(node, &["seats", "log", "bob"], "").await;
+    let shown = node.succeeds(&["seats", "log", "bob"], "").await;
     assert!(shown.contains("> From seat:ada") && shown.contains("> How many?\n< seven"), "{shown}");
     let id = shown.split(['[', ':']).find(|part| part.starts_with("ask-")).unwrap();
-    assert_eq!(run(node, &["seats", "show", "bob", id], "").await.lines().next(), Some("seven"));
-    let shown = run(node, &["seats", "log", "ada"], "").await;
+    assert_eq!(node.succeeds(&["seats", "show", "bob", id], "").await.lines().next(), Some("seven"));
+    let shown = node.succeeds(&["seats", "log", "ada"], "").await;
     assert!(shown.contains(&format!("[You asked bob, as {id}: How many?]")), "{shown}");
     let (status, told) = send(node, &id.replace("ask", "answer"), "nine").await;
     assert!(status == 400 && told.contains("belong to the asks and answers of seats"), "{status}: {told}");

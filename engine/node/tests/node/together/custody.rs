@@ -28,15 +28,6 @@ async fn listed(node: &Node, query: &str, count: usize) -> Vec<String> {
     .await
 }
 
-/// Repeats a command that an election may leave without an answer.
-async fn run(node: &Node, args: &[&str], input: &str) {
-    node.eventually(async || match node.crewlet(args, input).await {
-        (0, _) => Ok(()),
-        (_, told) => Err(told),
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn batch_that_two_data_nodes_take_is_kept_once() {
     const TURNS: &str = "type=turn_ended";
@@ -51,7 +42,7 @@ async fn batch_that_two_data_nodes_take_is_kept_once() {
     let Ok([one, two, mut node]) = <[Node; 3]>::try_from(fleet.start_all().await) else { panic!("three nodes") };
     let providers = json!({"p": {"base_url": provider.url, "model": "m", "api_keys": ["a-key"]}});
     let company = json!({"name": "Acme", "providers": providers, "roles": {"ada": {}}});
-    run(&node, &["config", "apply", "-"], &company.to_string()).await;
+    node.succeeds(&["config", "apply", "-"], &company.to_string()).await;
     let applies = listed(&node, APPLIES, 1).await;
     for data in [&one, &two] {
         assert_eq!(listed(data, APPLIES, 1).await, applies);
@@ -66,7 +57,7 @@ async fn batch_that_two_data_nodes_take_is_kept_once() {
         ["node n1 did not answer", "node n2 did not answer"].map(unanswered)
     };
     let from = node.read("log").len();
-    run(&node, &["seats", "send", "ada", "hello"], "").await;
+    node.succeeds(&["seats", "send", "ada", "hello"], "").await;
     node.eventually(
         async || if offers(&node.read("log")[from..]) == [true; 2] { Ok(()) } else { Err("offers".into()) },
     )

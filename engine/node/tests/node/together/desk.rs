@@ -10,8 +10,6 @@ use reqwest::RequestBuilder;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::channels::run;
-
 const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating/conversations.md"));
 const CUSTOMERS: usize = 200;
 const SENDER: &str = "the token of the shop";
@@ -53,7 +51,7 @@ async fn start(fleet: &Fleet, provider: &Provider) -> Vec<Node> {
     let variables = [("MODEL_URL", &*provider.url), ("MODEL", "m"), ("MODEL_KEY", "k")];
     let nodes = Vec::from_iter((0..fleet.files.len()).map(|index| fleet.start(index, &variables)));
     for node in &nodes {
-        node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node.joined().await;
     }
     nodes
 }
@@ -102,8 +100,8 @@ async fn commands_of_the_page_print_what_it_shows() {
 async fn key_in_any_form_of_request_is_honoured_or_refused() {
     let (provider, dir) = (model().await, tempfile::tempdir().unwrap());
     let node = start(&Fleet::in_memory(dir.path()), &provider).await.remove(0);
-    run(&node, &["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
-    run(&node, &["seats", "pause", "support", "--why", "a test"], "").await;
+    node.succeeds(&["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
+    node.succeeds(&["seats", "pause", "support", "--why", "a test"], "").await;
     let (form, mut ids) = ("application/x-www-form-urlencoded", Vec::new());
     for (kind, query, id, key, status) in [
         (form, "", "1", "a", 202),
@@ -121,7 +119,7 @@ async fn key_in_any_form_of_request_is_honoured_or_refused() {
         ids.extend(reply.json::<Value>().await.unwrap().get("id").cloned());
     }
     assert_eq!(node.get("/seats/support/log").await.unwrap().1["waiting"][0]["conversation"], "a");
-    run(&node, &["seats", "resume", "support"], "").await;
+    node.succeeds(&["seats", "resume", "support"], "").await;
     for id in ids {
         let shown = shell(&node, &format!("crewlet seats show support {id} --wait --output json")).await;
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["outcome"]["conversation"], "a");
@@ -140,12 +138,12 @@ async fn conversation_is_sealed_and_goes_on_after_a_restore() {
         nodes.extend(start(&fleet, &provider).await);
     }
     nodes[0].logged("records_sealed", 1).await;
-    run(&nodes[0], &["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
-    run(&nodes[0], &["seats", "pause", "billing", "--why", "a test"], "").await;
+    nodes[0].succeeds(&["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
+    nodes[0].succeeds(&["seats", "pause", "billing", "--why", "a test"], "").await;
     let sent =
         shell(&nodes[0], "crewlet seats send support 'A refund of order 77' --conversation t --wait --output json")
             .await;
-    run(&nodes[0], &["backup", backup.to_str().unwrap()], "").await;
+    nodes[0].succeeds(&["backup", backup.to_str().unwrap()], "").await;
     let files = std::fs::read_dir(&backup).unwrap().flat_map(|file| std::fs::read(file.unwrap().path()).unwrap());
     let stored = String::from_utf8_lossy(&Vec::from_iter(files)).into_owned();
     assert!(
@@ -154,8 +152,8 @@ async fn conversation_is_sealed_and_goes_on_after_a_restore() {
             && !stored.contains("order 77")
     );
 
-    run(&nodes[1], &["restore", backup.to_str().unwrap()], "").await;
-    run(&nodes[1], &["seats", "resume", "billing"], "").await;
+    nodes[1].succeeds(&["restore", backup.to_str().unwrap()], "").await;
+    nodes[1].succeeds(&["seats", "resume", "billing"], "").await;
     let id = &serde_json::from_str::<Value>(&sent).unwrap()["id"];
     assert_eq!(
         shell(&nodes[1], &format!("crewlet seats show support {id} --wait --final")).await,
@@ -189,7 +187,7 @@ async fn customers_on_three_nodes_stay_apart_and_get_their_final_replies_through
             .push(json!({"id": "shop", "token": SENDER, "scopes": ["send"]}));
     }
     let nodes = start(&fleet, &provider).await;
-    run(&nodes[0], &["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
+    nodes[0].succeeds(&["config", "apply", "-", "--wait"], blocks("yaml").next().unwrap()).await;
     for node in &nodes {
         node.until("it holds one seat", ROUTED, |health| health["seats"] == 1).await;
     }
@@ -220,5 +218,8 @@ async fn customers_on_three_nodes_stay_apart_and_get_their_final_replies_through
     for request in requests {
         assert_eq!(orders(&request.body["messages"].to_string()).len(), 1, "{}", request.body);
     }
-    assert_eq!(run(&nodes[1], &["conversations", "list", "billing"], "").await.matches("customer ").count(), CUSTOMERS);
+    assert_eq!(
+        nodes[1].succeeds(&["conversations", "list", "billing"], "").await.matches("customer ").count(),
+        CUSTOMERS
+    );
 }

@@ -29,23 +29,15 @@ async fn decided(node: &Node, path: &str, body: &Value) -> (u16, Value) {
     .await
 }
 
-pub(super) async fn read(node: &Node, path: &str) -> Value {
-    node.eventually(async || match node.get(path).await {
-        Some((200, reply)) => Ok(reply),
-        other => Err(format!("{other:?}")),
-    })
-    .await
-}
-
 async fn holders(node: &Node, class: &str) -> Vec<(String, String)> {
     let text = |value: &Value| value.as_str().unwrap().to_owned();
-    let list = read(node, &format!("/leases?class={class}")).await;
+    let list = node.reply(&format!("/leases?class={class}")).await;
     list["leases"].as_array().unwrap().iter().map(|lease| (text(&lease["name"]), text(&lease["holder"]))).collect()
 }
 
 /// Waits until the node has a store. Without a company it is not ready.
 async fn connected(node: &Node) {
-    read(node, "/leases").await;
+    node.reply("/leases").await;
 }
 
 fn terms(holder: &str, ttl_ms: u64) -> Value {
@@ -132,9 +124,9 @@ async fn three_nodes_share_leases_and_charges_and_a_renewal_takes_two_requests()
     assert_eq!((status, &refusal["refused_by"]), (409, &json!({"seat": null, "period": "month"})));
     let (status, refusal) = decided(&nodes[2], "/budgets/charge", &json!({"tokens": 1, "id": "c2"})).await;
     assert_eq!((status, &refusal["error"]), (422, &json!("id_reused")));
-    let spent = read(&nodes[2], "/budgets/spent?seat=ada").await;
+    let spent = nodes[2].reply("/budgets/spent?seat=ada").await;
     assert_eq!([&spent["company"][2]["spent"], &spent["seat"][2]["spent"]], [101, 60]);
-    assert_eq!(read(&nodes[0], "/budgets").await[0]["windows"], spent["company"]);
+    assert_eq!(nodes[0].reply("/budgets").await[0]["windows"], spent["company"]);
 }
 
 /// `coordination.type = "local"` deletes the node's own leases at its start.
@@ -173,7 +165,7 @@ async fn wait_says_how_long_the_holder_may_work_and_ends_with_its_client() {
     let (status, lease) = decided(&node, "/leases/a/acquire?wait=20", &terms("bob", HOUR_MS)).await;
     assert!(status == 200 && lease["token"].as_u64() > first["token"].as_u64(), "{lease}");
     let may_work = Duration::from_millis(lease["waited_ms"].as_u64().unwrap() + lease["valid_ms"].as_u64().unwrap());
-    let listed = read(&node, "/leases").await["leases"][0].take();
+    let listed = node.reply("/leases").await["leases"][0].take();
     let time = |field: &str| listed[field].as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
     assert!(sent + may_work < time("ends_at"), "{sent} + {may_work:?} is after {listed}");
     assert!(may_work.as_millis() >= u128::from(HOUR_MS - 500), "{lease}");
@@ -239,7 +231,7 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     let replies: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
     assert_eq!((&replies[0]["token"], &replies[1]), (&json!(1), &json!({"name": "lock:report", "token": 1})));
     assert_eq!(Vec::from_iter(replies[2..6].iter().map(|reply| &reply["seat"][2]["spent"])), [1200; 4]);
-    assert_eq!(read(&node, "/budgets/spent").await["company"][2]["spent"], 1200 + 1730);
+    assert_eq!(node.reply("/budgets/spent").await["company"][2]["spent"], 1200 + 1730);
 }
 
 #[tokio::test]

@@ -20,17 +20,8 @@ fn company(sender: &Sender, public_url: &str, signing_secret: &str) -> String {
     json!({"name": "Acme", "public_url": public_url, "roles": {"ada": {}}, "integrations": integrations}).to_string()
 }
 
-/// Runs a command until the store answers it.
-async fn run(node: &Node, args: &[&str], input: &str) -> String {
-    node.eventually(async || match node.crewlet(args, input).await {
-        (0, told) => Ok(told),
-        (exit, told) => Err(format!("{exit}: {told}")),
-    })
-    .await
-}
-
 async fn force(node: &Node, document: &str) {
-    run(node, &["config", "apply", "-", "--force"], document).await;
+    node.succeeds(&["config", "apply", "-", "--force"], document).await;
 }
 
 /// Waits until the status of `shop` has these fields.
@@ -59,7 +50,7 @@ async fn shedding_node_does_no_integration_pass_and_a_peer_takes_the_duty() {
     };
     let mut nodes: Vec<Node> = (0..3).map(start).collect();
     for node in &nodes {
-        node.until("it has joined", ROUTED, |health| health["waiting_for"].is_null()).await;
+        node.joined().await;
     }
     force(&nodes[0], &company(&sender, "https://a.example", "first-word")).await;
     let shop = until_shop(&nodes[0], json!({"phase": "ready"})).await;
@@ -79,7 +70,7 @@ async fn shedding_node_does_no_integration_pass_and_a_peer_takes_the_duty() {
 
     // The node that sheds stores a request, and leaves the work to the peer.
     sender.take();
-    run(shedding, &["integrations", "disconnect", "shop"], "").await;
+    shedding.succeeds(&["integrations", "disconnect", "shop"], "").await;
     let second = index(&until_shop(peer, json!({"phase": "disconnected"})).await);
     let tokens: Vec<String> = sender.take().into_iter().map(|(_, token)| token).collect();
     assert!(sender.calls().is_empty() && tokens.len() >= 2 && tokens.iter().all(|token| token == names[second]));
@@ -92,7 +83,7 @@ async fn shedding_node_does_no_integration_pass_and_a_peer_takes_the_duty() {
     // A holder that stops hands the duty over, long before its TTL.
     nodes[second].signal(Signal::INT);
     nodes[second].ended().await;
-    run(&nodes[first], &["integrations", "connect", "shop"], "").await;
+    nodes[first].succeeds(&["integrations", "connect", "shop"], "").await;
     until_shop(&nodes[first], json!({"phase": "ready", "address": "https://c.example/webhooks/shop"})).await;
     assert_eq!(sender.calls(), ["https://c.example/webhooks/shop third-word"]);
 }
@@ -108,7 +99,7 @@ async fn operator_sees_a_failure_without_secrets_and_repairs_it() {
     let is_named = |health: &Value| health["faults"].to_string().contains("the integration shop fails");
     node.until("it names the fault", ROUTED, is_named).await;
 
-    let told = run(&node, &["integrations"], "").await;
+    let told = node.succeeds(&["integrations"], "").await;
     let starts: Vec<String> =
         told.lines().map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" ")).collect();
     assert_eq!(starts[..3], ["INTEGRATION SEAT PHASE", "by-hand ada manual", "shop ada failing"]);
@@ -120,7 +111,7 @@ async fn operator_sees_a_failure_without_secrets_and_repairs_it() {
     }
 
     sender.hooks().instead.clear();
-    run(&node, &["integrations", "connect", "shop"], "").await;
+    node.succeeds(&["integrations", "connect", "shop"], "").await;
     until_shop(&node, json!({"phase": "ready", "findings": [], "hook_id": "1"})).await;
     node.until("the fault ends", ROUTED, |health| !is_named(health)).await;
 
@@ -144,7 +135,7 @@ async fn webhooks_with_a_wrong_signature_are_listed() {
         assert_eq!(request.send().await.unwrap().status(), 202);
     }
     let is_counted = async || {
-        let told = run(&node, &["integrations"], "").await;
+        let told = node.succeeds(&["integrations"], "").await;
         if told.contains("by-hand: dropped webhooks: 2 since ") { Ok(told) } else { Err(told) }
     };
     let told = node.eventually(is_counted).await;

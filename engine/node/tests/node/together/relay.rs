@@ -111,12 +111,6 @@ pub(crate) async fn post(node: &Node, path: &str, body: &Value) -> (u16, Value) 
 
 /// The names of the held leases of the class `lock`.
 pub(crate) async fn held(node: &Node) -> Vec<String> {
-    node.eventually(async || match node.get("/leases?class=lock").await {
-        Some((200, list)) => {
-            let leases = list["leases"].as_array().unwrap().iter();
-            Ok(leases.map(|lease| lease["name"].as_str().unwrap().to_owned()).collect())
-        }
-        other => Err(format!("{other:?}")),
-    })
-    .await
+    let list = node.reply("/leases?class=lock").await;
+    list["leases"].as_array().unwrap().iter().map(|lease| lease["name"].as_str().unwrap().to_owned()).collect()
 }

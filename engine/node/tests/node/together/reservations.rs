@@ -9,7 +9,7 @@ use kit::{Fleet, Node, ROUTED};
 use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
-use super::http_leases::{read, request};
+use super::http_leases::request;
 
 const CEILING: u64 = 400_000;
 
@@ -75,7 +75,7 @@ async fn seats_and_clients_fill_the_ceiling_through_a_kill_and_never_pass_it() {
     client(100).await;
 
     let billed = 1000 * (calls.get() + provider.requests().len() as u64);
-    let month = read(&nodes[0], "/budgets/spent").await["company"][2].take();
+    let month = nodes[0].reply("/budgets/spent").await["company"][2].take();
     let counted = month["spent"].as_u64().unwrap() + month["reserved"].as_u64().unwrap_or(0);
     println!("{calls:?} calls of clients, {billed} billed: {month}");
     assert!(calls.get() > 120 && (billed..=CEILING).contains(&counted) && counted > CEILING * 9 / 10);

@@ -6,21 +6,8 @@ use kit::{Fleet, Node, ROUTED};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Waits until a route's reply satisfies `holds`.
-async fn reply(node: &Node, path: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    node.eventually(async || match node.get(path).await {
-        Some((200, reply)) if holds(&reply) => Ok(reply),
-        other => Err(format!("{path}: {other:?}")),
-    })
-    .await
-}
-
 async fn apply(node: &Node, company: &Value) {
-    node.eventually(async || match node.config(&["apply", "-", "--wait"], &company.to_string()).await {
-        (0, _) => Ok(()),
-        (_, text) => Err(text),
-    })
-    .await;
+    node.succeeds(&["config", "apply", "-", "--wait"], &company.to_string()).await;
 }
 
 fn missing_roles(health: &Value) -> Vec<&str> {
@@ -39,7 +26,7 @@ fn without_workers(dir: &tempfile::TempDir) -> Fleet {
 
 async fn names_workers_everywhere(n1: &Node) {
     n1.until("it names the role", ROUTED, |health| missing_roles(health) == ["workers"]).await;
-    let fleet = reply(n1, "/query/fleet", |fleet| fleet["missing_roles"].as_array().is_some_and(|all| all.len() == 1));
+    let fleet = n1.shows("/query/fleet", |fleet| fleet["missing_roles"].as_array().is_some_and(|all| all.len() == 1));
     assert_eq!(fleet.await["missing_roles"][0]["role"], "workers");
     n1.eventually(async || {
         let (_, text) = n1.crewlet(&["fleet"], "").await;
@@ -72,13 +59,13 @@ async fn fleet_names_its_missing_role_what_it_rebuilt_and_the_runs_of_another_no
         (&nodes[1], "n2", json!(["secrets", "company", "epoch"])),
     ] {
         let path = format!("/query/events?type=config_revision_applied&source={id}");
-        let page = reply(node, &path, |page| page["events"][0].is_object()).await;
-        let event = reply(node, &format!("/events/{}", page["events"][0]["id"].as_str().unwrap()), |_| true).await;
+        let page = node.shows(&path, |page| page["events"][0].is_object()).await;
+        let event = node.shows(&format!("/events/{}", page["events"][0]["id"].as_str().unwrap()), |_| true).await;
         assert_eq!(event["payload"]["applied_subsystems"], rebuilt, "{id}");
     }
 
     let runs =
-        reply(&nodes[0], "/query/scheduled-runs?seat=ada", |page| page["nodes"] == json!(["n1", "n2", "n3"])).await;
+        nodes[0].shows("/query/scheduled-runs?seat=ada", |page| page["nodes"] == json!(["n1", "n2", "n3"])).await;
     let delivery = format!("report@{at}");
     let run =
         json!({"seat": "ada", "schedule": "report", "delivery": delivery, "due_at": at, "fired_at": at, "node": "n3"});
@@ -89,13 +76,13 @@ async fn fleet_names_its_missing_role_what_it_rebuilt_and_the_runs_of_another_no
     assert!(exit == 0 && !text.contains(&delivery), "{text}");
     assert_eq!(nodes[0].get("/query/scheduled-runs?before=soon").await.unwrap().0, 400);
 
-    reply(&nodes[0], "/ready", |ready| ready["ready"] == true).await;
+    nodes[0].shows("/ready", |ready| ready["ready"] == true).await;
     names_workers_everywhere(&nodes[0]).await;
 
     nodes[2].signal(Signal::INT);
     nodes[0]
         .eventually(async || match nodes[0].crewlet(&["drain", "n2"], "").await {
-            (14, told) if told.lines().any(|line| line.contains("the role") && line.contains("data")) => Ok(()),
+            (14, told) if told.lines().any(|line| line.ends_with("the role ingress")) => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;
@@ -116,11 +103,11 @@ async fn node_that_gains_the_role_ends_the_fault_and_its_runs_are_listed() {
     fleet.files[2]["node"]["roles"] = json!(["workers"]);
     nodes[2] = fleet.start(2, &[]);
     nodes[0].until("the fault has ended", ROUTED, |health| missing_roles(health).is_empty()).await;
-    let page = reply(&nodes[0], "/query/scheduled-runs", |page| page["runs"][0].is_object()).await;
+    let page = nodes[0].shows("/query/scheduled-runs", |page| page["runs"][0].is_object()).await;
     let run = &page["runs"][0];
     assert_eq!([&run["node"], &run["seat"], &run["schedule"]], ["n3", "ada", "tick"]);
     let path = format!("/seats/ada/messages/{}", run["delivery"].as_str().unwrap());
-    assert_eq!(reply(&nodes[1], &path, |_| true).await["id"], run["delivery"]);
+    assert_eq!(nodes[1].shows(&path, |_| true).await["id"], run["delivery"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -130,7 +117,7 @@ async fn only_node_with_data_may_stop_and_drains_with_a_warning() {
     fleet.files[1..].iter_mut().for_each(|file| file["node"]["roles"] = json!(["seats", "ingress", "workers"]));
     let mut nodes = fleet.start_all().await;
     for (args, warns) in [(["ok-to-stop", "n2"], false), (["ok-to-stop", "n1"], true), (["drain", "n1"], true)] {
-        let told = crate::faults::means::until_told(&nodes[1], &args, "", |exit, _| exit == 0).await;
+        let told = nodes[1].succeeds(&args, "").await;
         assert_eq!(told.contains("warning: no other live node reports the role data"), warns, "{args:?}: {told}");
     }
     assert_eq!(nodes[0].ended().await, Some(0));

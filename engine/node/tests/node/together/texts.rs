@@ -66,11 +66,7 @@ fn prepared(dir: &Path) -> Fleet {
 
 async fn joined(fleet: &Fleet, variables: &[(&str, &str)]) -> Node {
     let node = fleet.start(0, variables);
-    let is_there = async || match node.get("/query/fleet").await {
-        Some((200, fleet)) if fleet["nodes"][0]["owner"].is_string() => Ok(()),
-        other => Err(format!("{other:?}")),
-    };
-    node.eventually(is_there).await;
+    node.shows("/query/fleet", |fleet| fleet["nodes"][0]["owner"].is_string()).await;
     node
 }
 

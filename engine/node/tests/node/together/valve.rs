@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use engine::env::Env;
@@ -10,7 +11,7 @@ use futures_util::future::{join, join_all};
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const CAP: usize = 5;
 
@@ -20,11 +21,7 @@ async fn place(node: &Node, provider: &Provider, holder: &str) {
     let providers = json!({"p": {"base_url": provider.url, "model": "m"}});
     let document =
         json!({"name": "Acme", "providers": providers, "roles": {"ada": role(CAP), "bob": role(1)}}).to_string();
-    node.eventually(async || match node.config(&["apply", "-", "--wait"], &document).await {
-        (0, _) => Ok(()),
-        (_, told) => Err(told),
-    })
-    .await;
+    node.succeeds(&["config", "apply", "-", "--wait"], &document).await;
 }
 
 async fn post(node: &Node, seat: &str, id: &str) {
@@ -32,15 +29,6 @@ async fn post(node: &Node, seat: &str, id: &str) {
         let request = node.http.post(format!("{}/seats/{seat}/messages", node.url)).bearer_auth(&node.token);
         let reply = request.json(&json!({"id": id, "text": id})).send().await.map_err(|error| error.to_string())?;
         reply.error_for_status().map(drop).map_err(|error| error.to_string())
-    })
-    .await;
-}
-
-/// Waits until a reply of the node passes the check.
-async fn shows(node: &Node, path: &str, holds: impl Fn(&Value) -> bool) {
-    node.eventually(async || match node.get(path).await {
-        Some((200, reply)) if holds(&reply) => Ok(()),
-        other => Err(format!("{path}: {other:?}")),
     })
     .await;
 }
@@ -78,11 +66,11 @@ async fn capped_seat_is_woken_at_most_five_times_a_second_through_three_nodes_an
             if name != "n1" {
                 place(&nodes[2], &provider, name).await;
             }
-            shows(holder, "/query/seats/ada/placement", |placement| placement["holder"] == name).await;
+            holder.shows("/query/seats/ada/placement", |placement| placement["holder"] == name).await;
             let before = wakes_of_ada();
             // A busy machine may keep `ada` below its cap. `bob` always reaches its own.
-            shows(holder, "/health", |health| health["seats_waiting"]["rate"].as_u64() > Some(0)).await;
-            shows(holder, "/health", |_| wakes_of_ada() > before + CAP).await;
+            holder.shows("/health", |health| health["seats_waiting"]["rate"].as_u64() > Some(0)).await;
+            holder.shows("/health", |_| wakes_of_ada() > before + CAP).await;
         }
         nodes[0]
             .eventually(async || match nodes[0].crewlet(&["explain", "seat", "bob"], "").await {
@@ -96,11 +84,11 @@ async fn capped_seat_is_woken_at_most_five_times_a_second_through_three_nodes_an
 
     for (seat, id) in &sent {
         let path = format!("/seats/{seat}/messages/{id}?wait=2");
-        shows(&nodes[2], &path, |found| found["outcome"]["reply"] == "done").await;
+        nodes[2].shows(&path, |found| found["outcome"]["reply"] == "done").await;
     }
     let seconds = seconds.lock().clone();
     assert!(seconds.iter().all(|((cap, _), wakes)| wakes <= cap), "{seconds:?}");
 
     post(&nodes[0], sent[0].0, &sent[0].1).await;
-    shows(&nodes[1], "/query/events?type=turn_trigger_skipped", |page| page["events"][0].is_object()).await;
+    nodes[1].shows("/query/events?type=turn_trigger_skipped", |page| page["events"][0].is_object()).await;
 }

@@ -7,24 +7,17 @@ use futures_util::future::join_all;
 use kit::provider::{Provider, Reply, Request};
 
 use super::*;
-use crate::faults::means::until_told;
 
 /// The default directory below a node's home.
 const DATA: &str = ".local/share/crewlet";
 
-/// The first reply with status 200.
-async fn get(node: &Node, path: &str) -> Value {
-    node.eventually(async || node.get(path).await.filter(|reply| reply.0 == 200).ok_or_else(|| path.to_owned())).await.1
-}
-
 /// Runs a command once. Its arguments are separated by commas.
 async fn run(node: &Node, args: &str, input: &str) {
-    let (exit, told) = node.crewlet(&Vec::from_iter(args.split(',')), input).await;
-    assert_eq!(exit, 0, "{args}: {told}");
+    node.run(&Vec::from_iter(args.split(',')), input).await;
 }
 
 async fn turns(node: &Node) -> usize {
-    get(node, "/query/events?type=turn_ended").await["events"].as_array().unwrap().len()
+    node.reply("/query/events?type=turn_ended").await["events"].as_array().unwrap().len()
 }
 
 async fn until_turns(node: &Node, count: usize) {
@@ -39,8 +32,8 @@ fn continues(request: &Request, message: &str) -> bool {
 }
 
 async fn assert_company_and_secret(node: &Node) {
-    assert_eq!(get(node, "/config").await["name"], "Acme");
-    assert_eq!(get(node, "/secrets?reveal=true").await["secrets"][0]["value"], "test-key-value");
+    assert_eq!(node.reply("/config").await["name"], "Acme");
+    assert_eq!(node.reply("/secrets?reveal=true").await["secrets"][0]["value"], "test-key-value");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,6 +49,7 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     let mut lone = Fleet::new(&dir.path().join("lone"), 1);
     lone.set(&defaults);
     lone.set(&json!({"node": null, "api": {"auth": null}}));
+    lone.token.clear();
     let data = lone.home(0).join(DATA);
     let mut start = async |program: Option<&PathBuf>, keep_old_format: Option<bool>, until: &str| {
         lone.program = program.cloned();
@@ -63,7 +57,7 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
         let mut node = lone.start(0, &[]);
         node.until("it listens", ROUTED, |_| true).await;
         node.token = node.read(text(&data.join("api-token"))).trim().to_owned();
-        get(&node, until).await;
+        node.reply(until).await;
         node
     };
     let read = |file: &str| fs::read(data.join(file)).unwrap();
@@ -78,9 +72,9 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     until_turns(&node, 1).await;
     run(&node, "seats,pause,ada,--why,upgrade", "").await;
     run(&node, "seats,send,ada,waits for the upgrade", "").await;
-    let epoch = async |node: &Node| get(node, "/health").await["applied_epoch"].as_u64().unwrap();
-    let revision = async |node: &Node| get(node, "/config/revisions").await["revisions"][0]["id"].take();
-    let (applied, spend) = ((epoch(&node).await, revision(&node).await), get(&node, "/budgets").await);
+    let epoch = async |node: &Node| node.reply("/health").await["applied_epoch"].as_u64().unwrap();
+    let revision = async |node: &Node| node.reply("/config/revisions").await["revisions"][0]["id"].take();
+    let (applied, spend) = ((epoch(&node).await, revision(&node).await), node.reply("/budgets").await);
     stop(node).await;
     let (files, mut three) = (kept_files(), Fleet::new(dir.path(), 3));
     assert!(Command::new("cp").arg("-a").arg(dir.path().join("lone")).arg(three.home(0)).status().unwrap().success());
@@ -90,7 +84,7 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     run(&node, "seats,send,ada,sent by the new node", "").await;
     stop(node).await;
     let node = start(Some(&old), None, "/ready").await;
-    assert_eq!(get(&node, "/query/seats/ada/placement").await["waiting"], 2);
+    assert_eq!(node.reply("/query/seats/ada/placement").await["waiting"], 2);
     run(&node, "seats,resume,ada", "").await;
     until_turns(&node, 2).await;
     assert!(provider.requests().iter().any(|request| continues(request, "sent by the new node")));
@@ -113,16 +107,16 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     let before = provider.requests().len();
     three.set(&defaults);
     let [n3, n1, n2] = [2, 0, 1].map(|index| three.start(index, &[]));
-    join_all([&n1, &n2, &n3].map(|node| get(node, "/ready"))).await;
-    until_told(&n3, &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;
+    join_all([&n1, &n2, &n3].map(|node| node.reply("/ready"))).await;
+    n3.succeeds(&["ok-to-stop", "n1"], "").await;
     stop(n1).await;
-    assert_eq!(get(&n3, "/budgets").await, spend);
+    assert_eq!(n3.reply("/budgets").await, spend);
     assert_company_and_secret(&n3).await;
     assert!(epoch(&n3).await > applied.0);
     let is_paused = |told: &str| told.lines().any(|line| line.contains("paused") && line.contains("upgrade"));
-    until_told(&n3, &["explain", "seat", "ada"], "", |exit, told| exit == 0 && is_paused(told)).await;
+    n3.until_told(&["explain", "seat", "ada"], "", |exit, told| exit == 0 && is_paused(told)).await;
     assert_eq!(provider.requests().len(), before, "the paused seat worked");
-    until_told(&n3, &["seats", "resume", "ada"], "", |exit, _| exit == 0).await;
+    n3.succeeds(&["seats", "resume", "ada"], "").await;
     let is_worked = async || provider.requests()[before..].iter().any(|it| continues(it, "waits for the upgrade"));
     n3.wait(ROUTED).until("the waiting message is worked", is_worked).await;
     join_all([n2, n3].map(stop)).await;
@@ -136,7 +130,7 @@ async fn one_new_node_gives_five_replicas_to_a_released_cluster_of_five() {
     fleet.program = Some(released("0.1.0"));
     fleet.set(&json!({"secrets": {"keys": [{"id": "k1", "material": "A".repeat(43) + "="}]}}));
     let mut nodes = fleet.start_all().await;
-    join_all(nodes.iter().map(|node| until_told(node, &["fleet"], "", |exit, _| exit == 0))).await;
+    join_all(nodes.iter().map(|node| node.succeeds(&["fleet"], ""))).await;
     stop(nodes.remove(0)).await;
     fleet.program = None;
     nodes.insert(0, fleet.start(0, &[]));
@@ -146,10 +140,10 @@ async fn one_new_node_gives_five_replicas_to_a_released_cluster_of_five() {
         .until("each has 24 buckets", async || nodes.iter().flat_map(streams).flatten().count() == 120)
         .await;
     nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;
-    until_told(&nodes[0], &["ok-to-stop", "n1"], "", |exit, _| exit == 0).await;
+    nodes[0].succeeds(&["ok-to-stop", "n1"], "").await;
     nodes.drain(..2);
-    until_told(&nodes[2], &["config", "apply", "-", "--force"], "name: Five", |exit, _| exit == 0).await;
-    until_told(&nodes[2], &["fleet"], "", |exit, _| exit == 0).await;
+    nodes[2].succeeds(&["config", "apply", "-", "--force"], "name: Five").await;
+    nodes[2].succeeds(&["fleet"], "").await;
     join_all(nodes.into_iter().map(stop)).await;
 }
 

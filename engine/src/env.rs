@@ -97,6 +97,11 @@ impl Env {
         self.wall.ahead_ms.fetch_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
+    /// Sets how far the wall clock is ahead of the machine's clock, or behind it. It simulates a wrong clock.
+    pub fn set_offset(&self, offset: jiff::SignedDuration) {
+        self.wall.ahead_ms.store(offset.as_millis().clamp(i64::MIN.into(), i64::MAX.into()) as i64, Ordering::Relaxed);
+    }
+
     /// Waits for `wait`.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub async fn sleep(&self, wait: Duration) {

@@ -17,11 +17,11 @@ const ALLOWED: [(&str, &str); 13] = [
     ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),
-    ("loadgen/src/chaos/logs.rs", "the logs of its nodes"),
-    ("loadgen/src/sampler.rs", "files below /proc"),
-    ("loadgen/src/size/waits.rs", "files below /proc"),
-    ("loadgen/src/remote.rs", "the requests of a test"),
-    ("loadgen/src/tool.rs", "the requests of a node"),
+    ("loadgen/src/nodes/logs.rs", "the logs of its nodes"),
+    ("loadgen/src/measure/sampler.rs", "files below /proc"),
+    ("loadgen/src/scenarios/size/waits.rs", "files below /proc"),
+    ("loadgen/src/cli/remote.rs", "the requests of a test"),
+    ("loadgen/src/nodes/tool.rs", "the requests of a node"),
 ];
 
 #[test]

@@ -35,6 +35,10 @@ const NODE: [&[&str]; 16] = [
     &["cli"],
 ];
 
+/// The same for the groups of the load generator.
+const LOADGEN: [&[&str]; 8] =
+    [&["support"], &["measure"], &["results"], &["harness"], &["nodes"], &["scenarios"], &["driver"], &["cli"]];
+
 /// Only tests compile it, and the seams that lead to it.
 const SIMULATION: &str = "engine/node/src/sim/";
 
@@ -56,13 +60,14 @@ fn sources(root: &str) -> Vec<(String, String)> {
     tree::files(&[".rs"]).into_iter().filter_map(source).collect()
 }
 
-/// The imports `from → to` between the top modules of a package, each with one of its files. Unit tests may import anything.
-fn imports(root: &str) -> BTreeMap<(String, String), String> {
+/// The imports `from → to` between the modules of a package at this depth, each with one of its files. Unit tests may import anything.
+fn imports(root: &str, depth: usize) -> BTreeMap<(String, String), String> {
     let mut found = BTreeMap::new();
     for (path, code) in sources(root) {
-        let from = path.split('/').next().unwrap_or_default().trim_end_matches(".rs");
+        let from = &*Vec::from_iter(path.trim_end_matches(".rs").split('/').take(depth)).join("::");
         for rest in code.split("crate::").skip(1).filter(|_| !["lib", "main", "bin"].contains(&from)) {
-            let to = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+            let to = rest.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).next().unwrap_or_default();
+            let to = &*Vec::from_iter(to.split("::").take(depth)).join("::");
             if !to.is_empty() && to != from && (root, to) != ("engine/node", "sim") {
                 found.entry((from.to_owned(), to.to_owned())).or_insert_with(|| format!("{root}/src/{path}"));
             }
@@ -91,6 +96,11 @@ fn node_module_imports_only_lower_layers() {
     check_layers("engine/node", &NODE);
 }
 
+#[test]
+fn loadgen_group_imports_only_lower_layers() {
+    check_layers("loadgen", &LOADGEN);
+}
+
 /// A new part takes arguments, and a new test runs in every check. Lower a number when its count falls.
 #[test]
 fn reaches_through_control_and_ignored_tests_only_become_fewer() {
@@ -112,7 +122,7 @@ fn node_asks_and_takes_duties_through_one_helper_each() {
 }
 
 fn check_layers(package: &str, layers: &[&[&str]]) {
-    let imports = imports(package);
+    let imports = imports(package, 1);
     assert!(imports.len() > 20, "only {} imports were found", imports.len());
     let layer = |name: &str| layers.iter().position(|modules| modules.contains(&name));
     for ((from, to), path) in &imports {
@@ -125,8 +135,8 @@ fn check_layers(package: &str, layers: &[&[&str]]) {
 
 #[test]
 fn module_imports_are_not_circular() {
-    for package in ["coordproto", "engine", "engine/node", "loadgen", "benches"] {
-        let mut imports = imports(package);
+    for package in ["coordproto", "engine", "engine/node", "loadgen", "loadgen/testbed", "benches"] {
+        let mut imports = imports(package, if package == "loadgen" { 2 } else { 1 });
         // The one known circle: a provider's failure reads its wait as a cooldown does.
         imports.retain(|(_, to), path| (&**path, &**to) != ("coordproto/src/chat/failure.rs", "record"));
         let circular = imports.iter().filter(|((from, to), _)| reached(&imports, to).contains(from.as_str()));

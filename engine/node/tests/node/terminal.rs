@@ -315,9 +315,9 @@ fn writers(dir: &Path, found: &mut Vec<String>) {
 fn only_the_sinks_write_to_a_terminal() {
     let mut found = Vec::new();
     ["src", "../../loadgen/src"].into_iter().for_each(|dir| writers(Path::new(dir), &mut found));
-    let sinks = ["src/cli/output.rs", "src/observe/log.rs", "loadgen/src/console.rs", "loadgen/src/log.rs"];
+    let sinks = ["src/cli/output.rs", "src/observe/log.rs", "loadgen/src/support/console.rs", "loadgen/src/cli/log.rs"];
     // They print the brokers' address, measure the terminal, speak MCP, and report a simulation in a test.
-    let others = ["src/cli/broker.rs", "loadgen/src/table.rs", "loadgen/src/tool.rs", "src/sim/batch.rs"];
+    let others = ["src/cli/broker.rs", "loadgen/src/results/table.rs", "loadgen/src/nodes/tool.rs", "src/sim/batch.rs"];
     found.retain(|path| !sinks.iter().chain(&others).any(|known| path.trim_start_matches("../../") == *known));
     assert_eq!(found, [""; 0], "print through the functions of {sinks:?}");
 }

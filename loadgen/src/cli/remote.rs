@@ -1,0 +1,135 @@
+//! `loadgen testbed`: a fleet for tests in other languages. `docs/internals/testbed.md` has its requests.
+//!
+//! Uses [`testbed`]. Tests: `tests/openapi` and `dashboards/tests/browser`.
+
+use std::error::Error;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use engine::broker::{Cluster, Settings, Store};
+use engine::env::Env;
+use engine::tasks;
+use parking_lot::Mutex;
+use rustix::process::Signal;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use testbed::provider::{Count, Model, Pace, Provider, Reply, Request};
+use testbed::{Fleet, Node};
+
+use crate::nodes::load::secret;
+use crate::nodes::node::other_program;
+use crate::support::console::{fail, print};
+use crate::support::duration::count;
+use crate::support::exit::Exit;
+use crate::support::signals::Signals;
+
+/// Starts nodes and a provider, and answers each line of standard input until that ends.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TestbedArgs {
+    /// The directory for the nodes' homes.
+    dir: PathBuf,
+    /// Nodes with their own broker: 1, 3 or 5.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count::<1, 5>)]
+    members: usize,
+    /// Starts one node on a separate broker in memory instead.
+    #[arg(long, conflicts_with = "members")]
+    external: bool,
+    /// An object that is merged into each node file.
+    #[arg(long, value_name = "JSON", default_value = "{}")]
+    settings: serde_json::Map<String, Value>,
+    /// The program to start as the nodes; defaults to this program.
+    #[arg(long, value_name = "PATH", value_parser = other_program)]
+    crewlet: Option<PathBuf>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Action {
+    Start(String),
+    Kill(String),
+    Freeze(String),
+    Thaw(String),
+    Wait(String),
+    Asked,
+}
+
+/// Repeats the last line that it was asked, and keeps each message that it answers.
+#[derive(Default)]
+struct Echo(Mutex<Vec<String>>);
+
+impl Model for Echo {
+    fn reply(&self, request: &Request, _: &Count) -> (Reply, u64) {
+        let reply = match request.body["model"].as_str().unwrap_or_default() {
+            "large" if request.last().contains("oversized") => Reply::Fails(413, "The request is too large".to_owned()),
+            "large" => {
+                self.0.lock().push(request.last().to_owned());
+                Reply::Says(format!("Noted: {}", request.last().trim().lines().next_back().unwrap_or_default()))
+            }
+            other => {
+                let error = json!({"code": "model_not_found", "message": format!("The model {other} does not exist")});
+                Reply::Raw(404, Vec::new(), json!({"error": error}).to_string())
+            }
+        };
+        (reply, 1000)
+    }
+}
+
+pub(crate) async fn command(args: TestbedArgs, mut signals: Signals) -> Result<Exit, Exit> {
+    tokio::select! {
+        served = Box::pin(serve(args)) => served.map_err(|error| fail(Exit::Failed, error)),
+        exit = signals.first() => Ok(exit),
+    }
+}
+
+async fn serve(args: TestbedArgs) -> Result<Exit, Box<dyn Error>> {
+    let (env, echo, mut broker) = (Env::system(), Arc::<Echo>::default(), None);
+    let provider = Provider::start(env.clone(), 0, Pace::default(), echo.clone()).await?;
+    let mut fleet = if args.external {
+        let started = Cluster::start(Settings { store: Store::Memory, ..Settings::new(1) }, env.clone()).await?;
+        Fleet::on_brokers(&args.dir, &secret(), &broker.insert(started).access().exposed(), ["n1"])?
+    } else {
+        Fleet::new(&args.dir, &secret(), args.members)?
+    };
+    fleet.program = args.crewlet;
+    fleet.set(&args.settings.into());
+    let mut running = Running { env, echo, nodes: fleet.nodes()? };
+    running.nodes.iter_mut().try_for_each(Node::start)?;
+    let nodes =
+        Vec::from_iter(running.nodes.iter().map(|node| json!({"id": node.name, "url": node.url, "home": node.home})));
+    let urls = broker.as_ref().map(|broker| broker.access().exposed());
+    let mut reply = json!({"ok": {"nodes": nodes, "token": fleet.token, "provider": provider.url, "broker": urls}});
+    loop {
+        if let Err(exit) = print(&format!("{reply}\n")) {
+            return Ok(exit);
+        }
+        let Some(line) = tasks::blocking(|| io::stdin().lines().next()).await else { return Ok(Exit::Ok) };
+        reply =
+            running.act(&line?).await.map_or_else(|error| json!({"error": error.to_string()}), |ok| json!({"ok": ok}));
+    }
+}
+
+struct Running {
+    env: Env,
+    echo: Arc<Echo>,
+    nodes: Vec<Node>,
+}
+
+impl Running {
+    fn node(&mut self, id: &str) -> Result<&mut Node, String> {
+        self.nodes.iter_mut().find(|node| node.name == id).ok_or_else(|| format!("the fleet has no node {id}"))
+    }
+
+    async fn act(&mut self, line: &str) -> Result<Value, Box<dyn Error>> {
+        let env = self.env.clone();
+        match serde_json::from_str(line)? {
+            Action::Start(id) => self.node(&id)?.start()?,
+            Action::Kill(id) => self.node(&id)?.kill(&env).await?,
+            Action::Freeze(id) => self.node(&id)?.signal(Signal::STOP)?,
+            Action::Thaw(id) => self.node(&id)?.signal(Signal::CONT)?,
+            Action::Wait(id) => return Ok(json!(self.node(&id)?.ended(&env).await)),
+            Action::Asked => return Ok(json!(*self.echo.0.lock())),
+        }
+        Ok(Value::Null)
+    }
+}

@@ -1,0 +1,11 @@
+//! Latencies, counts and resources, while a load runs.
+
+pub(crate) mod events;
+pub(crate) mod histogram;
+pub(crate) mod outcome;
+pub mod recorder;
+pub mod sampler;
+pub(crate) mod stall;
+pub(crate) mod stats;
+pub(crate) mod timeline;
+pub(crate) mod traffic;

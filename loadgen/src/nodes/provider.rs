@@ -1,0 +1,191 @@
+//! `loadgen provider`: a chat-completions provider with scripted answers, which counts the tokens of each.
+//!
+//! `loadgen company` runs the same provider inside. Uses [`testbed::provider`]. Tests: `loadgen/tests/scenarios/company.rs`.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use engine::env::{Env, Instant};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::{Value, json};
+use testbed::provider::{Count, Ending, Model, Pace, Provider, Reply, Request, tool_call};
+
+use crate::nodes::tool::Work;
+use crate::support::console::{fail, print};
+use crate::support::duration::{self, count};
+use crate::support::exit::Exit;
+use crate::support::signals::Signals;
+
+/// The tool calls of a turn. With two, a fault can come after one has finished and before the turn has.
+const STEPS: usize = 2;
+
+const EXAMPLES: &str = "\
+It prints the address for `base_url` in a company document. GET /count has its counts, which it also prints at its end.
+
+Examples:
+  loadgen provider
+  loadgen provider --latency 2s --failing 1 --limited 1";
+
+/// Runs a chat-completions provider on this machine until SIGINT or SIGTERM, and counts the tokens of its answers.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ProviderArgs {
+    /// The port on 127.0.0.1. With 0, the system chooses one.
+    #[arg(long, value_name = "PORT", default_value_t = 8081)]
+    port: u16,
+    #[command(flatten)]
+    answers: Answers,
+}
+
+// A doc comment would replace the help text of a scenario.
+#[derive(Clone, Copy, Debug, Args, Serialize)]
+pub(crate) struct Answers {
+    /// The provider's mean time for an answer. Each takes between half as long and one and a half times as long.
+    #[arg(long, value_name = "TIME", default_value = "500ms", value_parser = duration::parse)]
+    #[serde(serialize_with = "duration::serialize")]
+    latency: Duration,
+    /// How many of 100 calls of the provider fail with status 500.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 100>)]
+    failing: usize,
+    /// How many of 100 calls get status 429. A node then spaces its requests.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 100>)]
+    limited: usize,
+}
+
+impl Answers {
+    /// Every call gets an answer, after `latency` on average.
+    pub(crate) fn after(latency: Duration) -> Answers {
+        Answers { latency, failing: 0, limited: 0 }
+    }
+
+    /// Says so if the shares add up to more than all calls.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let left = 100 - self.failing;
+        (self.limited > left).then(|| format!("--limited counts as {left}: --failing takes the other calls"))
+    }
+}
+
+/// The message of the short request with which a node tests a failure.
+const TEST: &str = "Reply with OK.";
+
+/// A call that has ended.
+pub(crate) struct Call {
+    /// The API key.
+    pub(crate) key: String,
+    pub(crate) model: String,
+    /// Whether a node tests a failure with it. `asked` is then that of the failed call.
+    pub(crate) is_test: bool,
+    /// The user's last message.
+    pub(crate) asked: String,
+    /// The results of tools after that message.
+    pub(crate) results: Vec<String>,
+    /// Whether the answer calls tools.
+    pub(crate) calls_tools: bool,
+    /// The size of the request.
+    pub(crate) bytes: u64,
+    pub(crate) from: Instant,
+    pub(crate) to: Instant,
+    /// The tokens of the answer. `None` without one.
+    pub(crate) tokens: Option<u64>,
+}
+
+#[cfg(test)]
+impl Call {
+    /// A call without an answer that takes no time.
+    pub(crate) fn unanswered(asked: String, at: Instant) -> Call {
+        let (key, model, is_test, results, calls_tools, bytes, tokens) = Default::default();
+        Call { key, model, is_test, asked, results, calls_tools, bytes, from: at, to: at, tokens }
+    }
+}
+
+/// The numbers of the messages in a turn's text.
+pub(crate) fn numbers(asked: &str) -> impl Iterator<Item = usize> {
+    asked.lines().filter_map(|line| line.strip_prefix('#')?.parse().ok())
+}
+
+struct LoadModel<F> {
+    env: Env,
+    answers: Answers,
+    uses_tools: bool,
+    /// What the last failed call has asked, by the hash of its instructions.
+    failed: Mutex<HashMap<u64, String>>,
+    ended: F,
+}
+
+/// Starts a provider. With `uses_tools`, the first answer of a turn calls the tool of [`crate::nodes::tool`]. `ended` gets every call
+/// when it ends.
+pub(crate) async fn start(
+    env: Env,
+    port: u16,
+    answers: Answers,
+    uses_tools: bool,
+    ended: impl Fn(Call) + Send + Sync + 'static,
+) -> io::Result<Provider> {
+    let model = LoadModel { env: env.clone(), answers, uses_tools, failed: Mutex::default(), ended };
+    Provider::start(env, port, Pace { latency: answers.latency }, Arc::new(model)).await
+}
+
+fn seat_of(request: &Request) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(&request.body["messages"][0])
+}
+
+fn tool_of(request: &Request) -> Option<&str> {
+    request.body["tools"][0]["function"]["name"].as_str()
+}
+
+impl<F> LoadModel<F> {
+    fn call(&self, request: &Request) -> Call {
+        let Request { ref key, ref body, bytes, arrived: from, .. } = *request;
+        let messages = body["messages"].as_array().map_or(&[][..], Vec::as_slice);
+        let turn =
+            &messages[messages.iter().rposition(|message| message["role"] == "user").unwrap_or(messages.len())..];
+        let text = |message: &Value| message["content"].as_str().unwrap_or_default().to_owned();
+        let asked = turn.first().map(text).unwrap_or_default();
+        let tested = (asked == TEST).then(|| self.failed.lock().get(&seat_of(request)).cloned()).flatten();
+        let (is_test, asked) = (tested.is_some(), tested.unwrap_or(asked));
+        let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
+        let calls_tools = tool_of(request).is_some() && self.uses_tools && results.is_empty() && !is_test;
+        let (key, model) = (key.clone(), body["model"].as_str().unwrap_or_default().to_owned());
+        Call { key, model, is_test, asked, results, calls_tools, bytes, from, to: self.env.now(), tokens: None }
+    }
+}
+
+impl<F: Fn(Call) + Send + Sync + 'static> Model for LoadModel<F> {
+    fn reply(&self, request: &Request, count: &Count) -> (Reply, u64) {
+        let (call, drawn) = (self.call(request), self.env.below(100) as usize);
+        let work = |step| json!(Work { messages: numbers(&call.asked).collect(), step });
+        let reply = match tool_of(request).filter(|_| call.calls_tools) {
+            _ if drawn < self.answers.failing => Reply::Fails(500, "a failure of the script".to_owned()),
+            _ if drawn < self.answers.failing + self.answers.limited => Reply::Limited("1"),
+            Some(tool) => Reply::CallsAll((0..STEPS).map(|step| tool_call(step as u64, tool, &work(step))).collect()),
+            None => Reply::Says(format!("answer {}", count.answers + 1)),
+        };
+        (reply, 100 + self.env.below(10_000))
+    }
+
+    fn ended(&self, request: &Request, ending: Ending) {
+        let mut call = self.call(request);
+        match ending {
+            Ending::Answered(tokens) => call.tokens = Some(tokens),
+            Ending::Failed | Ending::Limited => drop(self.failed.lock().insert(seat_of(request), call.asked.clone())),
+            Ending::Abandoned => {}
+        }
+        (self.ended)(call);
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn command(args: ProviderArgs, mut signals: Signals) -> Result<Exit, Exit> {
+    let started = start(Env::system(), args.port, args.answers, false, |_| {}).await;
+    args.answers.warning().into_iter().for_each(crate::support::console::warn);
+    let provider = started.map_err(|error| fail(Exit::Failed, format_args!("--port {}: {error}", args.port)))?;
+    print(&format!("{}\n", provider.url))?;
+    signals.first().await;
+    print(&format!("{}\n", json!(provider.count())))?;
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,85 @@
+//! Checks whether two runs used the same parameters in the same environment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::results::report::{Report, Verdict};
+use crate::support::units::{percent, plural, time};
+
+/// What may differ between two runs of one workload: the commit, and the results of any scenario among the parameters. Every other
+/// parameter is a setting of the run.
+const CAME_TO: &str = "git_commit schedule_digest floor claims_settled seats_held_at_end copies_differing listings charges \
+    figures ratios checks sizing cells nodes_cpu_percent brought_up logs traffic resizes log_events";
+
+/// Allowed difference in CPU use by other processes, in hundredths of a core. Brokers that wait for a core are slow in any build.
+const OTHER_WORK: f64 = 20.0;
+
+/// When other processes use more than this share of all cores, broker latency is mostly chance.
+const CROWDED: f64 = 0.25;
+
+/// How many faults may have changed the figures. `loadgen size` kills a broker only after it has measured them.
+pub(super) fn faults(report: &Report) -> u64 {
+    let is_size = report.params.contains_key("sizing");
+    report.faults.iter().filter(|fault| !is_size || fault.kind != "kill").count() as u64
+}
+
+/// Reasons why a difference between the figures may not come from the build.
+pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
+    let mut all = Vec::new();
+    let mut differ = |what: &str, was: String, is: String| {
+        if was != is {
+            all.push(format!("{what}: {was} before, {is} after"));
+        }
+    };
+    let known = |value: Option<&Value>| match value {
+        None | Some(Value::Null) => "unknown".to_owned(),
+        Some(Value::String(text)) => text.clone(),
+        Some(value) => value.to_string(),
+    };
+    let settings = |report: &Report| {
+        let environment = serde_json::to_value(&report.environment).expect("a report always serialises");
+        let all = environment.as_object().cloned().unwrap_or_default().into_iter().chain(report.params.clone());
+        let all = all.chain([("seed".to_owned(), report.seed.into())]);
+        all.filter(|(name, _)| CAME_TO.split(' ').all(|result| result != name)).collect::<BTreeMap<String, Value>>()
+    };
+    let [was, is] = [before, after].map(settings);
+    for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
+        differ(name, known(was.get(name)), known(is.get(name)));
+    }
+    // A search reports latencies at the size that it found, so both runs need the same size.
+    let [was, is] =
+        [before, after].map(|report| known(report.params.get("sizing").and_then(|sizing| sizing.get("seats"))));
+    differ("seats that held", was, is);
+    let (was, is) = (before.own.other_cpu_percent, after.own.other_cpu_percent);
+    let alike = match (was, is) {
+        (Some(was), Some(is)) => (was - is).abs() <= OTHER_WORK,
+        (None, None) => true,
+        _ => false,
+    };
+    if !alike {
+        let shown = |value: Option<f64>| value.map_or_else(|| "unknown".to_owned(), |value| format!("{value:.1} %"));
+        let of_a_core = if was.is_some() { " of a core" } else { "" };
+        all.push(format!("other work on the machine: {}{of_a_core} before, {} after", shown(was), shown(is)));
+    }
+    for (which, report) in [("earlier", before), ("later", after)] {
+        let stalls = &report.own.stalls;
+        let share = report.environment.cores.map(|cores| cores as f64 * 100.0 * CROWDED);
+        let crowded = report.own.other_cpu_percent.zip(share).filter(|(other, share)| other > share);
+        let wrong = [
+            (report.interrupted, "was interrupted".to_owned()),
+            (report.duration_ns == 0, "measured nothing".to_owned()),
+            (faults(report) > 0, format!("had {}", plural(faults(report), "fault", "faults"))),
+            (
+                crowded.is_some(),
+                format!("shared its machine with work that took {} of a core", percent(crowded.map_or(0.0, |c| c.0))),
+            ),
+            (stalls.count > 0, format!("stood still itself for {}, which is in its latencies", time(stalls.total_ns))),
+        ];
+        all.extend(wrong.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| format!("the {which} run {what}")));
+    }
+    if before.findings.verdict == Verdict::Failed {
+        all.push("the earlier run failed: it is no measure of another".to_owned());
+    }
+    all
+}

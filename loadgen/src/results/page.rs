@@ -1,0 +1,145 @@
+//! A report as one HTML file, which needs no other file and no network. `loadgen report` renders stored reports.
+//!
+//! The data stands in the page as JSON, and its scripts draw it. Charts come from uPlot, an unchanged copy of its npm package.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use coordproto::terminal::line;
+use serde_json::{Value, json};
+
+use crate::results::compare::Comparison;
+use crate::results::report::{FileError, Report, write_file};
+use crate::support::console::{fail, say};
+use crate::support::exit::Exit;
+
+const EXAMPLES: &str = "\
+Examples:
+  loadgen report reports/today
+  loadgen report reports/before reports/after";
+
+/// Renders the report of an earlier run as a page, or two runs side by side.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct PageArgs {
+    /// The report.json of a run, or its directory; for two runs, the earlier one first.
+    #[arg(value_name = "PATH", required = true, num_args = 1..=2)]
+    paths: Vec<PathBuf>,
+    /// The page to write; defaults to report.html beside the report, and to comparison.html beside the later of two.
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+}
+
+/// Runs `loadgen report`.
+pub(crate) fn command(args: &PageArgs) -> Result<Exit, Exit> {
+    let file = |path: &PathBuf| if path.is_dir() { path.join("report.json") } else { path.clone() };
+    let paths: Vec<PathBuf> = args.paths.iter().map(file).collect();
+    let runs: Result<Vec<Report>, FileError> = paths.iter().map(|path| Report::read(path)).collect();
+    let runs = runs.map_err(|error| fail(Exit::Usage, error))?;
+    let name = if runs.len() == 1 { "report.html" } else { "comparison.html" };
+    let beside = || paths[paths.len() - 1].with_file_name(name);
+    write(&args.html.clone().unwrap_or_else(beside), &runs.iter().collect::<Vec<_>>())
+        .map_err(|error| fail(Exit::Failed, error))?;
+    Ok(Exit::Ok)
+}
+
+/// Writes the page of these runs, and says where.
+pub(crate) fn write(path: &Path, runs: &[&Report]) -> Result<(), FileError> {
+    write_file(path, html(runs).as_bytes())?;
+    say(format_args!("page: {}", line(&path.to_string_lossy())));
+    Ok(())
+}
+
+/// The page of one run, or of two.
+fn html(runs: &[&Report]) -> String {
+    let comparison = match runs {
+        [before, after] => differences(&Comparison::of(before, after)),
+        _ => Value::Null,
+    };
+    let data = json!({ "runs": runs.iter().map(|run| readable(run)).collect::<Vec<_>>(), "comparison": comparison });
+    let style =
+        concat!(include_str!("../../../dashboards/uplot/uPlot.min.css"), include_str!("../../../dashboards/page.css"));
+    let uplot = concat!(
+        "/*\n",
+        include_str!("../../../dashboards/uplot/LICENSE"),
+        "\n*/\n",
+        include_str!("../../../dashboards/uplot/uPlot.iife.min.js")
+    );
+    let script = concat!(
+        include_str!("../../../dashboards/figures.js"),
+        include_str!("../../../dashboards/charts.js"),
+        include_str!("../../../dashboards/page.js")
+    );
+    include_str!("../../../dashboards/page.html")
+        .replace("{{style}}", style)
+        .replace("{{uplot}}", uplot)
+        .replace("{{script}}", script)
+        // No text of a report can end the element that holds it. The data comes last, because it may contain anything.
+        .replace("{{data}}", &data.to_string().replace('<', "\\u003c"))
+}
+
+/// The report for a script, which has no integers of 64 bits.
+fn readable(report: &Report) -> Value {
+    let mut value = serde_json::to_value(report).expect("a report always serialises");
+    value["seed"] = report.seed.to_string().into();
+    // The page does not draw these results, and would list them among the settings.
+    if let Some(params) = value["params"].as_object_mut() {
+        params.retain(|name, _| !["traffic", "resizes", "log_events"].contains(&name.as_str()));
+    }
+    value
+}
+
+fn differences(comparison: &Comparison) -> Value {
+    let row = |row: &crate::results::compare::Row| {
+        json!({
+            "of": row.of, "figure": row.figure, "before": row.before, "after": row.after,
+            "ratio": row.ratio.map(|[ratio, ..]| ratio), "finding": row.finding.name(),
+        })
+    };
+    json!({ "only_advice": comparison.only_advice, "rows": comparison.rows.iter().map(row).collect::<Vec<_>>() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::report::Anomalies;
+    use crate::results::report::tests::full;
+
+    #[test]
+    fn results_of_a_search_are_not_among_the_settings() {
+        let mut report = full(Anomalies::default());
+        let settings = json!(report.params);
+        report.params.extend(["traffic", "resizes", "log_events"].map(|result| (result.to_owned(), json!([1]))));
+        assert_eq!(readable(&report)["params"], settings);
+    }
+
+    #[test]
+    fn data_cannot_end_its_element_and_keeps_a_long_seed() {
+        let mut report = full(Anomalies::default());
+        report.seed = u64::MAX;
+        report.command.push("</script><b>{{script}}".to_owned());
+        let html = html(&[&report]);
+        assert_eq!(html.matches("</script>").count(), 3, "of the library, the data and the page");
+        let data = html.split(r#"id="data">"#).nth(1).unwrap().split("</script>").next().unwrap();
+        let data: Value = serde_json::from_str(data).unwrap();
+        assert_eq!(data["runs"][0]["seed"], "18446744073709551615");
+        assert_eq!(data["runs"][0]["command"][6], "</script><b>{{script}}");
+        assert!(html.contains("Leon Sorokin"), "the licence of uPlot");
+    }
+
+    #[test]
+    fn report_is_rendered_beside_its_file_alone_and_in_a_pair() {
+        let dir = tempfile::tempdir().unwrap();
+        let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
+        for dir in [&before, &after] {
+            full(Anomalies::default()).write(dir).unwrap();
+        }
+        command(&PageArgs { paths: vec![after.join("report.json")], html: None }).unwrap();
+        command(&PageArgs { paths: vec![before.clone(), after.clone()], html: None }).unwrap();
+        assert!(after.join("report.html").exists() && !before.join("report.html").exists());
+        let pair = std::fs::read_to_string(after.join("comparison.html")).unwrap();
+        assert!(pair.contains(r#""figure":"p50""#), "the figures of both are compared");
+        let missing = PageArgs { paths: vec![dir.path().join("none")], html: None };
+        assert_eq!(command(&missing), Err(Exit::Usage));
+    }
+}

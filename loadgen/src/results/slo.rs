@@ -1,0 +1,275 @@
+//! Service levels: upper limits for the figures of a run, such as `renew.p99<20ms`.
+//!
+//! A service level is an operation, a dot, a figure, `<` or `<=`, and a limit with its unit. `docs/measuring/report.md` lists the figures. A
+//! latency is the corrected one, from the intended start.
+//!
+//! A service level is missed when its figure was not measured: the operation never ran, or too rarely for the percentile.
+
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::measure::histogram::{Percentile, Samples, nanos};
+use crate::results::report::{Judged, Measurements, Operation, Unit};
+use crate::support::duration;
+
+/// A service level from the command line.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Slo {
+    text: String,
+    pub(crate) operation: String,
+    /// Where `report.json` has the figure, within the operation.
+    pointer: String,
+    or_equal: bool,
+    bound: f64,
+    unit: Unit,
+}
+
+const SHAPE: &str = "an operation, a figure, `<` or `<=` and a bound are expected, like `renew.p99<20ms`";
+const FIGURE: &str = "behind the operation's point a figure is expected: p50, p90, p99, p99.9 or max, also of other answers like \
+                      refused.p99; requests; refused, unknown, errors, dropped or in_flight";
+const NUMBER: &str = "its bound is a number in plain digits, or for a count of operations a share like 0.1%";
+
+impl FromStr for Slo {
+    type Err = String;
+
+    fn from_str(input: &str) -> Result<Slo, String> {
+        let wrong = |rule: &str| format!("`{input}` is no service level: {rule}");
+        let (asked, bound) = input.split_once('<').ok_or_else(|| wrong(SHAPE))?;
+        let (or_equal, bound) = bound.strip_prefix('=').map_or((false, bound), |bound| (true, bound));
+        let (asked, bound) = (asked.trim(), bound.trim());
+        let (operation, figure) = asked.split_once('.').ok_or_else(|| wrong(SHAPE))?;
+        if operation.is_empty() || bound.is_empty() {
+            return Err(wrong(SHAPE));
+        }
+        let (pointer, unit) = figure_of(figure, bound.ends_with('%')).ok_or_else(|| wrong(FIGURE))?;
+        let bound = match unit {
+            Unit::Ns => nanos(duration::parse(bound).map_err(|error| wrong(&error))?) as f64,
+            Unit::Operations => coordproto::input::count(bound).map_err(|error| wrong(&error.rule))? as f64,
+            Unit::Requests | Unit::Percent => {
+                let number = if unit == Unit::Percent { bound.trim_end_matches('%').trim_end() } else { bound };
+                let plain = number.chars().all(|c| c.is_ascii_digit() || c == '.');
+                number.parse().ok().filter(|_| plain).ok_or_else(|| wrong(NUMBER))?
+            }
+        };
+        let (text, operation) = (input.to_owned(), operation.to_owned());
+        Ok(Slo { text, operation, pointer, or_equal, bound, unit })
+    }
+}
+
+/// Where an operation in `report.json` has this figure, and its unit.
+fn figure_of(figure: &str, is_share: bool) -> Option<(String, Unit)> {
+    match figure {
+        "requests" => Some(("/requests_per_op".to_owned(), Unit::Requests)),
+        "refused" | "unknown" | "errors" | "dropped" | "in_flight" => {
+            Some((format!("/{figure}"), if is_share { Unit::Percent } else { Unit::Operations }))
+        }
+        _ => {
+            let other = figure.split_once('.').filter(|(of, _)| ["ok", "refused", "unknown", "errors"].contains(of));
+            let (answers, at) = other.unwrap_or(("ok", figure));
+            let known = ["p50", "p90", "p99", "p99.9", "max"].contains(&at);
+            known.then(|| (format!("/latency_{answers}/corrected/{}_ns", at.replace('.', "_")), Unit::Ns))
+        }
+    }
+}
+
+impl Slo {
+    /// Checks the measurements against this service level.
+    pub fn judge(&self, measurements: &Measurements) -> Judged {
+        let measured = measurements.ops.get(&self.operation).and_then(|op| self.measured(op));
+        let keeps = |figure: f64| figure < self.bound || self.or_equal && figure == self.bound;
+        Judged { slo: self.text.clone(), measured, unit: self.unit, met: measured.is_some_and(keeps) }
+    }
+
+    /// Whether a step misses this level even if all remaining answers are fast. `done` is the elapsed fraction of the step.
+    pub(crate) fn is_out_of_reach(&self, latencies: &Samples, done: f64) -> bool {
+        let Some(percentile) = self.percentile() else { return false };
+        let mut at_best = latencies.clone();
+        let further = (latencies.count() as f64 * (1.0 / done - 1.0)) as u64;
+        at_best.histogram.saturating_record_n(0, further);
+        let misses = |samples: &Samples| samples.percentile(percentile).is_some_and(|at| nanos(at) as f64 > self.bound);
+        misses(latencies) && misses(&at_best)
+    }
+
+    /// Whether a step must continue: the latency is too high, or the percentile has too few answers. The required margin shrinks
+    /// from half of the limit to zero.
+    pub(crate) fn lacks_margin(&self, latencies: &Samples, done: f64) -> bool {
+        let Some(percentile) = self.percentile() else { return false };
+        latencies.percentile(percentile).is_none_or(|at| nanos(at) as f64 > self.bound * f64::midpoint(1.0, done))
+    }
+
+    /// The limit, if this level is about a latency.
+    pub(crate) fn latency_limit(&self) -> Option<Duration> {
+        (self.unit == Unit::Ns).then(|| Duration::from_nanos(self.bound as u64))
+    }
+
+    /// The percentile of ok answers that this level limits, if any.
+    fn percentile(&self) -> Option<Percentile> {
+        match self.pointer.strip_prefix("/latency_ok/corrected/")? {
+            "p50_ns" => Some(Percentile::P50),
+            "p90_ns" => Some(Percentile::P90),
+            "p99_ns" => Some(Percentile::P99),
+            "p99_9_ns" => Some(Percentile::P99_9),
+            _ => None,
+        }
+    }
+
+    /// The value of the figure; `None` when it was not measured.
+    fn measured(&self, op: &Operation) -> Option<f64> {
+        let value = serde_json::to_value(op).ok()?.pointer(&self.pointer)?.as_f64()?;
+        let arrivals = &op.arrivals;
+        // Zero unknowns mean something only if operations ended, and zero in flight only if some started.
+        let behind = match self.pointer.as_str() {
+            "/dropped" => arrivals.scheduled,
+            "/in_flight" => arrivals.started,
+            _ => arrivals.started - arrivals.in_flight,
+        };
+        match self.unit {
+            Unit::Ns | Unit::Requests => Some(value),
+            Unit::Operations => (behind > 0).then_some(value),
+            Unit::Percent => (behind > 0).then_some(value / arrivals.scheduled as f64 * 100.0),
+        }
+    }
+}
+
+impl fmt::Display for Slo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::results::report::tests::full;
+    use crate::results::report::{Anomalies, Arrivals};
+
+    fn judged(slo: &str) -> Judged {
+        slo.parse::<Slo>().unwrap().judge(&full(Anomalies::default()).measurements)
+    }
+
+    #[test]
+    fn slo_with_too_many_slow_answers_is_out_of_reach() {
+        let mut latencies = Samples::default();
+        (0..2_000).for_each(|n| latencies.record(Duration::from_millis(if n < 60 { 80 } else { 5 })));
+        for (slo, done, expected) in [
+            ("renew.p99<50ms", 0.5, true),
+            ("renew.p99<50ms", 0.25, false),
+            ("renew.p99<90ms", 0.5, false),
+            ("renew.p90<50ms", 0.5, false),
+            ("renew.refused.p99<50ms", 0.5, false),
+        ] {
+            assert_eq!(slo.parse::<Slo>().unwrap().is_out_of_reach(&latencies, done), expected, "{slo} at {done}");
+        }
+    }
+
+    #[test]
+    fn a_figure_keeps_to_its_bound_or_misses_it() {
+        for (slo, met) in [
+            ("renew.p99<20ms", true),
+            ("renew.p99<500us", false),
+            ("renew.p99.9<1ms", true),
+            ("renew.max<1ms", true),
+            ("claim.max<=49ms", true),
+            ("claim.max<49ms", false),
+            ("renew.refused.p50<=3ms", true),
+            ("renew.refused.p50<3ms", false),
+            ("renew.unknown.max<2s", false),
+            ("renew.unknown.max<=2100ms", true),
+            ("renew.requests<=1", true),
+            ("renew.requests<1", false),
+            ("claim.requests<2.5", true),
+            ("renew.unknown<38", true),
+            ("renew.unknown < 1k", true),
+            ("renew.unknown<37", false),
+            ("renew.unknown<0.7%", true),
+            ("renew.unknown<0.6%", false),
+            ("renew.dropped<1", false),
+            ("renew.errors<=60", true),
+            ("renew.in_flight<1", true),
+            ("claim.refused<1", true),
+        ] {
+            let judged = judged(slo);
+            assert_eq!((judged.met, judged.slo.as_str()), (met, slo), "{judged}");
+            assert!(judged.measured.is_some());
+        }
+    }
+
+    #[test]
+    fn what_was_not_measured_keeps_to_nothing() {
+        for slo in
+            ["claim.p99<60s", "release.p50<60s", "release.unknown<1", "release.unknown<1%", "claim.refused.p50<1s"]
+        {
+            let judged = judged(slo);
+            assert!(!judged.met && judged.measured.is_none(), "{judged}");
+            assert!(judged.to_string().ends_with("not measured: MISSED"), "{judged}");
+        }
+        assert!(!judged("sweep.requests<100").met);
+    }
+
+    #[test]
+    fn what_never_ended_keeps_to_nothing() {
+        let mut measurements = full(Anomalies::default()).measurements;
+        let renew = measurements.ops.get_mut("renew").unwrap();
+        renew.arrivals = Arrivals { scheduled: 900, dropped: 900, ..Arrivals::default() };
+        let judge = |slo: &str, of: &Measurements| slo.parse::<Slo>().unwrap().judge(of);
+        for slo in ["renew.unknown<1", "renew.unknown<1%", "renew.errors<1", "renew.refused<1", "renew.in_flight<1"] {
+            let judged = judge(slo, &measurements);
+            assert!(!judged.met && judged.measured.is_none(), "{judged}");
+        }
+        assert_eq!(judge("renew.dropped<1", &measurements).measured, Some(900.0));
+        let renew = measurements.ops.get_mut("renew").unwrap();
+        renew.arrivals = Arrivals { scheduled: 900, started: 900, in_flight: 900, ..Arrivals::default() };
+        assert!(!judge("renew.unknown<1", &measurements).met);
+        assert_eq!(judge("renew.in_flight<1", &measurements).measured, Some(900.0));
+    }
+
+    #[test]
+    fn service_level_has_words_for_a_sentence() {
+        for (slo, asked, limit) in [
+            ("renew.p99<50ms", "renew p99", "< 50 ms"),
+            ("renew.unknown<=0.1%", "renew unknown", "≤ 0.1 %"),
+            ("claims/claim.p99.9<1s", "claims/claim p99.9", "< 1 s"),
+            ("renew.requests<2", "renew requests", "< 2"),
+        ] {
+            assert_eq!(Judged::words_of(slo), (asked.to_owned(), limit.to_owned()));
+        }
+    }
+
+    #[test]
+    fn what_is_asked_of_ok_answers_is_told_of_them_alone() {
+        let report = full(Anomalies::default());
+        let ok = report.measurements.ops["renew"].latency_ok.corrected.p99_ns.map(|ns| ns as f64);
+        assert_eq!(judged("renew.p99<1s").measured, ok);
+        assert_eq!(judged("renew.ok.p99<1s").measured, ok);
+        assert_ne!(judged("renew.refused.p50<1s").measured, judged("renew.p50<1s").measured);
+    }
+
+    #[test]
+    fn what_makes_no_sense_names_the_input_and_the_rule() {
+        for (input, rule) in [
+            ("renew", "like `renew.p99<20ms`"),
+            ("renew<20ms", "like `renew.p99<20ms`"),
+            (".p99<20ms", "like `renew.p99<20ms`"),
+            ("renew.p99>20ms", "`<` or `<=`"),
+            ("renew.p99<", "a bound"),
+            ("renew.p98<20ms", "p50, p90"),
+            ("renew.mean<20ms", "p50, p90"),
+            ("renew.late.p99<20ms", "p50, p90"),
+            ("renew.p99<20", "`20` is not a duration"),
+            ("renew.p99<0s", "longer than zero"),
+            ("renew.p99<1%", "not a duration"),
+            ("renew.requests<1ms", "plain digits"),
+            ("renew.requests<1%", "plain digits"),
+            ("renew.requests<NaN", "plain digits"),
+            ("renew.unknown<inf", "whole number"),
+            ("renew.unknown<-1", "negative"),
+            ("renew.unknown<1.5", "fraction"),
+            ("renew.unknown<%", "plain digits"),
+            ("renew.unknown<1.000", "ambiguous"),
+        ] {
+            let error = input.parse::<Slo>().unwrap_err().to_string();
+            assert!(error.contains(&format!("`{input}`")) && error.contains(rule), "{input}: {error}");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The engine's own leases and records. A claim gives a fencing token, and the leader certifies a listing.
+//!
+//! Uses [`engine::lease`] and [`engine::store`]. Tests: `loadgen/tests/scenarios/peers.rs`.
+
+use std::time::Duration;
+
+use coordproto::key::{Class, Filter, Key, Resource};
+use coordproto::listing::Version;
+use engine::lease::{self, Claim, Lease, LeaseRequest, LeaseView, Release, Renew};
+use engine::store::nats::{Nats, NatsBucket};
+use engine::store::{Bucket, BucketSpec, Expect, Listing, Put, ReadConsistency, Store, Write};
+
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed, unknown};
+use super::records::Records;
+use crate::harness::target::Unavailable;
+use crate::scenarios::peers_args::SEAT_TTL_FACTOR;
+
+/// The prefix of the plain records' keys.
+const RECORDS: &str = "record.";
+
+/// How long a listing of the plain records may take.
+const LIST_WITHIN: Duration = Duration::from_secs(30);
+
+/// The engine, with one connection for each node. With bound seats, each node also has its presence.
+#[derive(Clone)]
+pub(super) struct Engine(Vec<lease::Leases<Nats>>, Vec<Lease>);
+
+impl Engine {
+    pub(super) async fn open(nodes: Vec<lease::Leases<Nats>>, is_bound: bool) -> Result<Engine, Failed> {
+        let mut engine = Engine(nodes, Vec::new());
+        for node in (0..engine.0.len()).filter(|_| is_bound) {
+            let leases = &engine.0[node];
+            leases.bind_seats(leases.lease_ttl() * SEAT_TTL_FACTOR).await.map_err(failed)?;
+            match Box::pin(leases.claim(&engine.request(node, &format!("node:n{node}"))?)).await.map_err(failed)? {
+                Claim::Held(presence) => engine.1.push(presence),
+                Claim::Refused(refusal) => return Err(failed(refusal)),
+            }
+        }
+        Ok(engine)
+    }
+
+    fn request(&self, node: usize, name: &str) -> Result<LeaseRequest, Failed> {
+        Ok(LeaseRequest::new(Resource::parse(name).map_err(failed)?, format!("n{node}:0"), self.0[node].lease_ttl()))
+    }
+
+    async fn renew_all(&self, node: usize, leases: &[Lease]) -> Vec<Answer> {
+        let renewals = self.0[node].renew_all(leases).await.into_iter();
+        renewals.map(|renewal| Ok(renewal.answer.map_err(failed)? == Renew::Extended)).collect()
+    }
+}
+
+impl Leases for Engine {
+    type Lease = Lease;
+    type Listing = Vec<LeaseView>;
+
+    const RENEWS_APART: bool = false;
+
+    async fn claim(&self, node: usize, seat: &str) -> Claimed<Lease> {
+        let (leases, request) = (&self.0[node], self.request(node, &format!("seat:{seat}"))?);
+        let claim = match self.1.get(node) {
+            Some(presence) => leases.claim_under(presence, &request).await,
+            None => leases.claim(&request).await,
+        };
+        match claim.map_err(failed)? {
+            Claim::Held(lease) => {
+                let token = lease.epoch();
+                Ok(Some((lease, token)))
+            }
+            Claim::Refused(_) => Ok(None),
+        }
+    }
+
+    async fn offer(&self, node: usize, seats: Vec<String>) {
+        let seats = Vec::from_iter(seats.iter().flat_map(|seat| Resource::parse(&format!("seat:{seat}"))));
+        if let Err(error) = self.0[node].look_ahead(&seats).await {
+            unknown(failed(error));
+        }
+    }
+
+    /// A node renews its bound seats in one of 20 heartbeats. So in the one that is measured, one of 20 nodes does.
+    async fn renew(&self, node: usize, leases: &mut [Lease], _cheapest: bool) -> Vec<Answer> {
+        let Some(presence) = self.1.get(node..=node) else { return self.renew_all(node, leases).await };
+        let answer = self.renew_all(node, presence).await.remove(0);
+        let are_due =
+            node.is_multiple_of(SEAT_TTL_FACTOR as usize) || leases.iter().any(|seat| seat.seat_ttl().is_none());
+        if are_due && answer == Ok(true) { self.renew_all(node, leases).await } else { vec![answer; leases.len()] }
+    }
+
+    async fn release(&self, node: usize, lease: Lease) -> Answer {
+        Ok(self.0[node].release(&lease).await.map_err(failed)? == Release::Released)
+    }
+
+    async fn list(&self) -> Result<Vec<LeaseView>, Failed> {
+        self.0[0].list(&Class::seat(), &ReadConsistency::Leader).await.map_err(failed)
+    }
+
+    fn holdings(listing: Vec<LeaseView>) -> Vec<Holding> {
+        let holding = |view: LeaseView| {
+            let node = view.owner.trim_start_matches('n').trim_end_matches(":0");
+            (view.resource.name().trim_start_matches("seat:").to_owned(), node.to_owned())
+        };
+        listing.into_iter().map(holding).collect()
+    }
+}
+
+/// A bucket whose records do not expire.
+pub(super) struct EngineRecords {
+    spec: BucketSpec,
+    writer: NatsBucket,
+    /// The readers' connection.
+    store: Nats,
+    reader: NatsBucket,
+}
+
+impl EngineRecords {
+    pub(super) async fn open(spec: BucketSpec, writer: &Nats, store: &Nats) -> Result<EngineRecords, Unavailable> {
+        let (writer, reader) = (writer.open(&spec).await?, store.open(&spec).await?);
+        Ok(EngineRecords { spec, writer, store: store.clone(), reader })
+    }
+}
+
+impl Records for EngineRecords {
+    type Reader = NatsBucket;
+    type Listing = Listing;
+
+    const IS_ENGINE: bool = true;
+
+    async fn write(&self, record: usize, value: Vec<u8>) -> Result<(), Failed> {
+        let key = Key::parse(&format!("{RECORDS}{record}")).map_err(failed)?;
+        match self.writer.put(&key, Write::Value(value.into()), Expect::Any).await.map_err(failed)? {
+            Put::Stored(_) => Ok(()),
+            Put::Conflict(_) => Err("a write without a condition had a conflict".to_owned()),
+        }
+    }
+
+    async fn reader(&self, is_new: bool) -> Result<NatsBucket, Failed> {
+        if is_new { self.store.open(&self.spec).await.map_err(failed) } else { Ok(self.reader.clone()) }
+    }
+
+    async fn list(reader: &NatsBucket) -> Result<Listing, Failed> {
+        let class = Filter::below(&Key::parse(RECORDS.trim_end_matches('.')).map_err(failed)?);
+        Box::pin(reader.list(&class, &ReadConsistency::Leader, reader.env().now() + LIST_WITHIN)).await.map_err(failed)
+    }
+
+    fn entries(listing: &Listing) -> impl Iterator<Item = (&[u8], &[u8])> {
+        listing.entries.iter().map(|(key, Version { value, .. })| {
+            (key.as_str().trim_start_matches(RECORDS).as_bytes(), value.as_deref().unwrap_or_default())
+        })
+    }
+}

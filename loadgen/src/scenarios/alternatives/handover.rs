@@ -1,0 +1,172 @@
+//! The time from the release of a lock to its grant for a client that waits on another member.
+//!
+//! Each turn has a new cluster of three: `crewlet` nodes, or etcd. Tests: in this file, and `loadgen/tests/scenarios/peers.rs`.
+
+mod etcd;
+mod http;
+
+use std::time::Duration;
+
+use engine::env::{Env, Instant};
+
+use super::nodes::{Answer, Claimed, Failed};
+use crate::harness::run::Run;
+use crate::measure::recorder::Outcome;
+
+const MEMBERS: usize = 3;
+
+/// The members of the holders after member 0. Each ordered pair occurs once, so the place of a leader favours no design.
+const CYCLE: [usize; 6] = [1, 2, 0, 2, 1, 0];
+
+/// The measured cycles of a turn. One more comes first, and opens the connections.
+const CYCLES: usize = 10;
+
+/// How long a client waits before the release: at least, and at most how much longer. So no polling interval is favoured.
+const WAITS_FOR: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(250));
+
+/// Longer than the `wait` of an acquire, so that a refusal arrives.
+const ANSWER_WITHIN: Duration = Duration::from_secs(15);
+
+/// Longer than any turn, so that only a release frees the lock.
+const TTL: Duration = Duration::from_secs(1800);
+
+/// One lock, with a client on each member.
+trait Lock {
+    type Proof;
+
+    /// Waits for the lock.
+    async fn acquire(&self, member: usize) -> Claimed<Self::Proof>;
+
+    async fn release(&self, member: usize, proof: Self::Proof) -> Answer;
+}
+
+/// Why a turn ends without a figure.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum Failure {
+    #[error("the lock was granted before its release")]
+    TwoHolders,
+    #[error("the fencing token did not grow")]
+    TokenReused,
+    #[error("the only client that asked did not get the lock")]
+    NotGranted,
+    #[error("the holder's release was refused")]
+    Lost,
+    #[error("{0}")]
+    Unknown(Failed),
+}
+
+/// The seconds of each handover. `None` if the turn failed.
+pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<Vec<f64>> {
+    let measured = async {
+        if turn.ends_with("/etcd") {
+            let lock = Box::pin(etcd::Members::start(&run.env)).await.map_err(Failure::Unknown)?;
+            return Box::pin(measure(&run.env, &lock)).await;
+        }
+        let nodes = Box::pin(http::Nodes::start(run)).await.map_err(Failure::Unknown)?;
+        let measured = Box::pin(measure(&run.env, &nodes)).await;
+        nodes.stop(&run.env).await;
+        measured
+    };
+    record(run, turn, measured.await)
+}
+
+fn record(run: &Run, turn: &str, measured: Result<Vec<(Instant, Instant)>, Failure>) -> Option<Vec<f64>> {
+    let count = |outcome, (from, to): (Instant, Instant)| {
+        run.recorder.op(turn).arrival(from).start(from).finish(outcome, to, 0);
+        to.since(from).as_secs_f64()
+    };
+    let error = match measured {
+        Ok(handovers) => return Some(handovers.into_iter().map(|times| count(Outcome::Ok, times)).collect()),
+        Err(error) => error,
+    };
+    tracing::warn!(turn, %error, "handover_turn_failed");
+    let outcome = if matches!(error, Failure::Unknown(_)) { Outcome::Unknown } else { Outcome::Error };
+    count(outcome, (run.env.now(), run.env.now()));
+    if turn.ends_with("/engine") {
+        let mut found = run.found.lock();
+        match error {
+            Failure::TwoHolders => found.double_holders += 1,
+            Failure::TokenReused => found.epochs_reused += 1,
+            Failure::NotGranted => found.winners_told_not_held += 1,
+            Failure::Lost => found.live_leases_lost += 1,
+            Failure::Unknown(_) => {}
+        }
+    }
+    None
+}
+
+/// Passes the lock on. Returns when each release was sent, and when the next holder had its reply.
+async fn measure(env: &Env, lock: &impl Lock) -> Result<Vec<(Instant, Instant)>, Failure> {
+    let (mut proof, mut token) = in_time(env, lock.acquire(0)).await?.ok_or(Failure::NotGranted)?;
+    let (mut holder, mut times) = (0, Vec::new());
+    for waiter in CYCLE.repeat(1 + CYCLES) {
+        let acquire = async { (in_time(env, lock.acquire(waiter)).await, env.now()) };
+        let release = async {
+            env.sleep(WAITS_FOR.0 + env.jitter(WAITS_FOR.1)).await;
+            (env.now(), in_time(env, lock.release(holder, proof)).await)
+        };
+        let ((next, granted), (released, was_held)) = tokio::join!(acquire, release);
+        if matches!(next, Ok(Some(_))) && granted < released {
+            return Err(Failure::TwoHolders);
+        }
+        if !was_held? {
+            return Err(Failure::Lost);
+        }
+        let next = next?.ok_or(Failure::NotGranted)?;
+        if next.1 <= token {
+            return Err(Failure::TokenReused);
+        }
+        (holder, (proof, token)) = (waiter, next);
+        times.push((released, granted));
+    }
+    Ok(times.split_off(CYCLE.len()))
+}
+
+async fn in_time<T>(env: &Env, request: impl Future<Output = Result<T, Failed>>) -> Result<T, Failure> {
+    let answer = env.within(env.now() + ANSWER_WITHIN, Box::pin(request)).await;
+    answer.unwrap_or_else(|_| Err(format!("no answer within {ANSWER_WITHIN:?}"))).map_err(Failure::Unknown)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    /// A lock with at most one defect.
+    struct Mock {
+        defect: Option<Failure>,
+        free: Semaphore,
+        token: Cell<u64>,
+    }
+
+    impl Lock for Mock {
+        type Proof = ();
+
+        async fn acquire(&self, member: usize) -> Claimed<()> {
+            if self.defect != Some(Failure::TwoHolders) {
+                self.free.acquire().await.unwrap().forget();
+            }
+            self.token.set(self.token.get() + u64::from(self.defect != Some(Failure::TokenReused)));
+            Ok((member == 0 || self.defect != Some(Failure::NotGranted)).then(|| ((), self.token.get())))
+        }
+
+        async fn release(&self, _: usize, (): ()) -> Answer {
+            self.free.add_permits(1);
+            Ok(self.defect != Some(Failure::Lost))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn handover_with_a_wrong_answer_fails_and_the_wait_is_not_timed() {
+        let defects = [Failure::TwoHolders, Failure::TokenReused, Failure::NotGranted, Failure::Lost];
+        for defect in defects.into_iter().map(Some).chain([None]) {
+            let lock = Mock { defect, free: Semaphore::new(1), token: Cell::new(0) };
+            let measured = measure(&Env::seeded(1), &lock).await;
+            assert_eq!(measured.as_ref().err(), lock.defect.as_ref());
+            assert!(measured.iter().flatten().all(|(released, granted)| released == granted));
+        }
+    }
+}

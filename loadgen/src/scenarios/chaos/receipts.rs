@@ -1,0 +1,121 @@
+//! What the clients of a run were promised, and the checks of histories, leases and charges.
+//!
+//! Tests: `tests/receipts.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coordproto::record::history::{EXCHANGES_MAX, Exchange};
+use engine::env::Instant;
+
+use crate::nodes::account::{Check, handle};
+use crate::nodes::load::Clock;
+use crate::nodes::provider::numbers;
+
+/// The tokens of each charge. All turns of a run spend less, so a budget shows both sums apart.
+pub(super) const CHARGE_TOKENS: u64 = 1 << 38;
+
+/// The time in which a client could rely on its lease.
+pub(super) struct Tenure {
+    pub(super) token: u64,
+    pub(super) from: Instant,
+    pub(super) until: Instant,
+}
+
+/// A charge with an id. Its number is its place.
+#[derive(Default)]
+pub(super) struct Charge {
+    pub(super) seat: usize,
+    /// The processes that got it, and whether one of them has ended.
+    pub(super) processes: BTreeSet<String>,
+    pub(super) may_stay_open: bool,
+    pub(super) is_confirmed: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Receipts {
+    pub(super) tenures: Vec<Tenure>,
+    pub(super) charges: Vec<Charge>,
+    /// How often each delivery was in one reading of its history, at most.
+    remembered: BTreeMap<usize, usize>,
+    /// The time of each seat's newest exchange that was read.
+    newest: BTreeMap<usize, Instant>,
+    /// A seat, and two times between which its history dropped exchanges unread.
+    unread: Vec<(usize, Option<Instant>, Instant)>,
+}
+
+impl Receipts {
+    /// Adds a reading of a seat's history.
+    pub(super) fn read(&mut self, seat: usize, exchanges: &[Exchange], clock: Clock) {
+        let mut times = BTreeMap::<usize, usize>::new();
+        exchanges
+            .iter()
+            .flat_map(|exchange| numbers(&exchange.asked))
+            .for_each(|number| *times.entry(number).or_default() += 1);
+        let (Some(first), Some(last)) = (exchanges.first(), exchanges.last()) else { return };
+        let before = self.newest.insert(seat, clock.instant(last.at));
+        if exchanges.len() >= EXCHANGES_MAX && !times.keys().any(|number| self.remembered.contains_key(number)) {
+            self.unread.push((seat, before, clock.instant(first.at)));
+        }
+        for (number, times) in times {
+            self.remembered.entry(number).and_modify(|most| *most = times.max(*most)).or_insert(times);
+        }
+    }
+
+    /// Each finished delivery, given with its seat and its end, was in its seat's history once.
+    pub(super) fn histories(&self, done: impl Iterator<Item = (usize, usize, Instant)>) -> Check {
+        let is_read = |seat, at| !self.unread.iter().any(|(of, from, to)| *of == seat && *from < Some(at) && at < *to);
+        let judged: Vec<_> = done.filter(|(_, seat, at)| is_read(*seat, *at)).collect();
+        let case = |(number, seat, _): &(usize, usize, Instant)| {
+            let times = self.remembered.get(number).copied().unwrap_or_default();
+            (times != 1)
+                .then(|| format!("delivery-{number} is done, and {times} times in the history of {}", handle(*seat)))
+        };
+        let cases: Vec<String> = judged.iter().filter_map(case).collect();
+        let detail = format!("{} finished deliveries, {} not once in their history", judged.len(), cases.len());
+        Check::of("history", judged.len(), cases, detail)
+    }
+
+    /// A tenure begins after the one with the next lower token has ended.
+    pub(super) fn leases(&self) -> Check {
+        let mut tenures: Vec<&Tenure> = self.tenures.iter().filter(|tenure| tenure.from < tenure.until).collect();
+        tenures.sort_by_key(|tenure| (tenure.token, tenure.from));
+        let wrong = tenures.windows(2).filter(|two| two[0].token == two[1].token || two[1].from < two[0].until);
+        let cases: Vec<String> = wrong
+            .map(|two| format!("the lease had the holders {} and {} at once", two[0].token, two[1].token))
+            .collect();
+        let detail =
+            format!("{} tenures of HTTP clients, {} beside another or with its token", tenures.len(), cases.len());
+        Check::of("leases", tenures.len(), cases, detail)
+    }
+
+    /// The charges without a result, with their numbers.
+    pub(super) fn open(&self) -> impl Iterator<Item = (usize, &Charge)> {
+        self.charges.iter().enumerate().filter(|(_, charge)| !charge.is_confirmed)
+    }
+
+    /// Each budget has every confirmed charge once, and a node that lives leaves none in doubt. Takes the charges out of `spent`.
+    pub(super) fn charges(&self, spent: Option<&mut BTreeMap<Option<usize>, u64>>) -> Check {
+        let lasting = self.open().filter(|(_, charge)| !charge.may_stay_open);
+        let mut cases: Vec<String> =
+            lasting.map(|(number, _)| format!("charge-{number} stays in doubt, and its node lives")).collect();
+        if let Some(spent) = spent {
+            let mut right: BTreeMap<_, (u64, u64)> = spent.keys().map(|scope| (*scope, (0, 0))).collect();
+            for (scope, charge) in self.charges.iter().flat_map(|charge| [(None, charge), (Some(charge.seat), charge)])
+            {
+                let (least, most) = right.entry(scope).or_default();
+                (*least, *most) = (*least + u64::from(charge.is_confirmed), *most + 1);
+            }
+            for (scope, (least, most)) in right {
+                let tokens = spent.entry(scope).or_default();
+                let counted = std::mem::replace(tokens, *tokens % CHARGE_TOKENS) / CHARGE_TOKENS;
+                if !(least..=most).contains(&counted) {
+                    let scope = scope.map_or_else(|| "the company".to_owned(), handle);
+                    cases.push(format!("{scope} has {counted} charges, and {least} to {most} are right"));
+                }
+            }
+        }
+        let (all, open) = (self.charges.len(), self.open().count());
+        let detail = format!("{all} charges with a repeated id, {open} in doubt, {} wrong answers", cases.len());
+        Check::of("charges", all, cases, detail)
+    }
+}

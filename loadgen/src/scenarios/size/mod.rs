@@ -1,0 +1,566 @@
+//! `loadgen size`: finds how many seats the brokers carry at a service level.
+//!
+//! The fleet is real `nodes`, or a `fleet` with a synthetic load. It grows in steps, and each step measures it for up to four
+//! heartbeats. `search` chooses the sizes and `step` decides whether one holds. The size found is measured for a minute, and again
+//! after the loss of the broker that leads the leases.
+
+mod args;
+mod fleet;
+mod load;
+#[cfg(feature = "rollout")]
+mod nodes;
+mod notes;
+mod result;
+mod search;
+mod sentence;
+mod step;
+mod waits;
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::broker::Member;
+use engine::env::Env;
+use engine::store::nats::Nats;
+use engine::tasks;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+pub(crate) use args::SizeArgs;
+pub use result::{Answer, Before, BrokerLoad, Limit, Load, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
+
+use crate::harness::members::Members;
+use crate::harness::run::Run;
+use crate::harness::scenario::Scenario;
+use crate::harness::target::{Target, Unavailable};
+use crate::measure::histogram::nanos;
+use crate::measure::recorder::Outcome;
+use crate::results::report::{Fault, Judged, Measurements, Report};
+use crate::results::slo::Slo;
+use crate::results::table::Style;
+use crate::scenarios::mix::{self, Mix};
+use crate::support::console::say;
+use crate::support::duration;
+use crate::support::exit::Exit;
+use crate::support::rate::Rate;
+use crate::support::units::count as shown;
+use fleet::Fleet;
+use load::{OPS_OF_NODES, Work};
+use notes::Resized;
+use search::{NEAR_CPU_LIMIT, Search};
+use step::Measuring;
+
+/// The first size of a search.
+const SEATS_FIRST: u64 = 2_000;
+
+/// The largest size: a listing has at most this many keys.
+const SEATS_MOST: usize = 100_000;
+
+/// The most real nodes, unless `--nodes` says otherwise. Each keeps the whole company in this process.
+#[cfg(feature = "rollout")]
+const NODES_MOST: usize = 100;
+
+/// How long to look at the machine before the first step.
+const LOOK: Duration = Duration::from_secs(5);
+
+/// A window is one heartbeat, capped at this value. A step lasts at least one window, or a third of it on idle cores.
+const WINDOW_MOST: Duration = Duration::from_secs(15);
+
+/// The proof's length, in windows. It also caps a search step.
+const PROOF: u32 = 4;
+
+/// How many times as long the measurement after a broker's loss takes.
+const AFTER_LOSS: u32 = 2;
+
+/// How often a step is measured that does not hold.
+const TRIES: usize = 2;
+
+/// How often a step is measured that other work disturbs.
+const TRIES_DISTURBED: usize = 4;
+
+/// The wait after a resize. The brokers finish the burst of claims in this time.
+const SETTLE: Duration = Duration::from_secs(5);
+
+/// The length of a measurement that ends with an event.
+const UNLIMITED: Duration = Duration::from_secs(24 * 60 * 60);
+
+fn turns_by_default() -> Rate {
+    mix::TURNS.parse().expect("a constant rate")
+}
+
+/// A fleet whose number of seats can change.
+trait Resize {
+    fn seats(&self) -> usize;
+
+    /// How long the seats of a new size may take to get a holder.
+    fn up_within(&self) -> Duration;
+
+    /// Changes the number of seats. Returns whether all of them came up in time.
+    async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable>;
+}
+
+pub(crate) struct Size {
+    run: Arc<Run>,
+    args: SizeArgs,
+    slos: Vec<Slo>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// What it does now, for the progress.
+    doing: String,
+    /// The load that runs; unset before it is chosen.
+    work: Option<Work>,
+    answer: Option<Answer>,
+    seats: Option<u64>,
+    too_many: Option<u64>,
+    limit: Option<Limit>,
+    before: Before,
+    steps: Vec<Step>,
+    resizes: Vec<Resized>,
+    lost_broker: Option<LostBroker>,
+}
+
+/// The brokers that this run has started.
+struct Brokers<'a> {
+    members: &'a [Member],
+    asked: Members,
+    /// The first part of the names of the fleet's buckets.
+    prefix: &'a str,
+}
+
+impl Brokers<'_> {
+    fn pids(&self) -> Vec<(String, u32)> {
+        self.members.iter().filter_map(|member| Some((member.name().to_owned(), member.pid()?))).collect()
+    }
+
+    /// The broker that leads the leases.
+    async fn leader(&self) -> Option<String> {
+        self.asked.leader(self.pids().len(), &format!("KV_{}_leases", self.prefix)).await
+    }
+}
+
+impl Size {
+    fn window(&self) -> Duration {
+        self.args.heartbeat.min(WINDOW_MOST)
+    }
+
+    fn doing(&self, what: String) {
+        tracing::info!(what, "size_step");
+        self.state.lock().doing = what;
+    }
+
+    async fn search(&self, fleet: &mut impl Resize, brokers: Option<&Brokers<'_>>) -> Result<Answer, Unavailable> {
+        let (run, before) = (&self.run, self.state.lock().before);
+        if let Some(seats) = self.args.seats {
+            let next = (Stage::Prove, seats as u64);
+            let verdict = self.step(fleet, next, brokers).await?;
+            let mut state = self.state.lock();
+            return Ok(match verdict {
+                _ if run.is_over() => Answer::None,
+                StepVerdict::Holds => {
+                    state.seats = Some(next.1);
+                    Answer::Fits
+                }
+                StepVerdict::TooSlow => {
+                    state.too_many = Some(next.1);
+                    Answer::DoesNotFit
+                }
+                StepVerdict::Disturbed | StepVerdict::Unmeasured | StepVerdict::Wrong => Answer::None,
+            });
+        }
+        if step::is_disturbed(before.other_cpu_percent, step::cores()) {
+            return Ok(Answer::None);
+        }
+        let mut search = Search::new(SEATS_FIRST, SEATS_MOST as u64);
+        while let Some(next) = search.next() {
+            let holds = match self.step(fleet, next, brokers).await? {
+                _ if run.is_over() => return Ok(Answer::None),
+                _ if step::lasting_overload(&self.state.lock().steps).is_some() => return Ok(Answer::None),
+                StepVerdict::Holds => true,
+                StepVerdict::TooSlow => false,
+                StepVerdict::Disturbed | StepVerdict::Unmeasured | StepVerdict::Wrong => return Ok(Answer::None),
+            };
+            let used = self.state.lock().steps.last().map_or(0.0, step::used);
+            search.measured(next, holds, used);
+            if self.state.lock().steps.last().is_some_and(step::is_overloaded) {
+                search.overloaded();
+            }
+            if self.state.lock().steps.last().is_some_and(|step| step::is_near_level(step, &self.slos)) {
+                search.near_level();
+            }
+            let limit = self.limit(&search, brokers).await;
+            let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
+            {
+                let mut state = self.state.lock();
+                (state.seats, state.too_many, state.limit) = (search.holds(), search.too_many(), limit);
+            }
+            if let Some(seats) = search.found() {
+                if self.resize(fleet, (Stage::Prove, seats), brokers).await?.is_some() {
+                    return Ok(Answer::None);
+                }
+                if let Some(brokers) = brokers.filter(|brokers| brokers.members.len() > 1 && !run.is_over()) {
+                    self.lose_broker(seats, brokers).await?;
+                }
+                return Ok(if generator || search.too_many().is_none() { Answer::AtLeast } else { Answer::Carries });
+            }
+        }
+        Ok(Answer::DoesNotFit)
+    }
+
+    /// Looks for other work on the machine, and measures its disk.
+    async fn look(&self, is_here: bool) {
+        let run = &self.run;
+        run.enter("look");
+        self.doing("looking for other work on this machine".to_owned());
+        let from = run.env.now();
+        run.before(from + LOOK).await;
+        run.sampler.sample();
+        let other_cpu_percent = run.sampler.other_cpu_percent(from, run.env.now());
+        let env = run.env.clone();
+        let synced = if is_here { tasks::blocking(move || synced_write(&env)).await } else { Ok(None) };
+        let synced = synced.inspect_err(|error| tracing::warn!(%error, "synced_write_not_measured"));
+        self.state.lock().before = Before { other_cpu_percent, synced_write_ns: synced.ok().flatten().map(nanos) };
+    }
+
+    /// Brings the fleet to a size and measures it, again if it does not hold.
+    async fn step(
+        &self,
+        fleet: &mut impl Resize,
+        (stage, seats): (Stage, u64),
+        brokers: Option<&Brokers<'_>>,
+    ) -> Result<StepVerdict, Unavailable> {
+        match self.resize(fleet, (stage, seats), brokers).await? {
+            Some(failed) => Ok(failed),
+            None => self.measure((stage, seats), self.window() * PROOF, brokers).await,
+        }
+    }
+
+    /// Brings the fleet to a size. Returns a verdict when its seats do not come up.
+    async fn resize(
+        &self,
+        fleet: &mut impl Resize,
+        (stage, seats): (Stage, u64),
+        brokers: Option<&Brokers<'_>>,
+    ) -> Result<Option<StepVerdict>, Unavailable> {
+        let (run, before) = (&self.run, fleet.seats() as u64);
+        if before != seats {
+            run.enter("grow");
+            self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
+            let pids = brokers.map(Brokers::pids).unwrap_or_default();
+            let mut growing = Measuring::begin(run, pids, (stage, seats), UNLIMITED);
+            let began = run.env.now();
+            let is_up = growing.watch_disks_while(Box::pin(fleet.resize(seats as usize))).await?;
+            if !run.is_over() {
+                let seats_held_ns = is_up.then(|| nanos(run.env.now().since(began)));
+                self.state.lock().resizes.push(Resized { from: before, seats, seats_held_ns });
+            }
+            if !is_up {
+                let within = duration::format(fleet.up_within());
+                return Ok(Some(self.record(growing.fail(format!("not all seats came up within {within}")))));
+            }
+            run.before(run.env.now() + SETTLE).await;
+        }
+        Ok(None)
+    }
+
+    /// Adds a step to the result, unless a signal cut it short.
+    fn record(&self, step: Step) -> StepVerdict {
+        let Step { seats, verdict, .. } = step;
+        tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
+        if !self.run.is_over() {
+            self.state.lock().steps.push(step);
+        }
+        verdict
+    }
+
+    async fn measure(
+        &self,
+        (stage, seats): (Stage, u64),
+        length: Duration,
+        brokers: Option<&Brokers<'_>>,
+    ) -> Result<StepVerdict, Unavailable> {
+        let run = &self.run;
+        let (mut slow, mut disturbed) = (0, 0);
+        // The user needs the figures of the last step, also when it misses a service level.
+        let is_last = self.args.seats.is_some() || stage == Stage::BrokerLost;
+        let is_idle =
+            stage == Stage::Double && brokers.is_some() && self.state.lock().steps.last().is_none_or(step::is_idle);
+        let min_length = match () {
+            () if is_last => length,
+            () if is_idle => self.window() / 3,
+            () => self.window(),
+        };
+        loop {
+            run.enter(stage.name());
+            self.doing(format!("{} seats: measuring for up to {}", shown(seats), duration::format(length)));
+            let began = run.env.now();
+            if stage == Stage::Prove {
+                run.recorder.measure_only(&(began..began + length));
+            }
+            let pids = brokers.map(Brokers::pids).unwrap_or_default();
+            let step =
+                Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, min_length)).await;
+            let (used, is_overloaded) = (step::used(&step), step::is_overloaded(&step));
+            let verdict = self.record(step);
+            slow += usize::from(verdict == StepVerdict::TooSlow);
+            disturbed += usize::from(verdict == StepVerdict::Disturbed);
+            let is_final = match verdict {
+                StepVerdict::Holds | StepVerdict::Unmeasured | StepVerdict::Wrong => true,
+                // Near the CPU limit, the load explains the miss. Skip the retry.
+                StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && !is_last => true,
+                // A proof is long enough to count.
+                StepVerdict::TooSlow => is_overloaded || stage == Stage::Prove || slow >= TRIES,
+                StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
+            };
+            if is_final || run.is_over() {
+                return Ok(verdict);
+            }
+            // Without this wait, one short job on the machine would disturb all tries.
+            let pause = if stage == Stage::Prove { length } else { min_length.max(self.window()) };
+            if verdict == StepVerdict::Disturbed && run.before(began + pause).await {
+                return Ok(verdict);
+            }
+        }
+    }
+
+    /// What filled up first at the smallest size that did not hold.
+    async fn limit(&self, search: &Search, brokers: Option<&Brokers<'_>>) -> Option<Limit> {
+        let too_many = search.too_many()?;
+        let leader = match brokers {
+            Some(brokers) => brokers.leader().await,
+            None => None,
+        };
+        let state = self.state.lock();
+        let step = state.steps.iter().rfind(|step| step.seats == too_many && step.verdict == StepVerdict::TooSlow)?;
+        step::limit(step, step::cores(), leader.as_deref())
+    }
+
+    /// Kills the broker that leads the leases, and measures the fleet after the election.
+    async fn lose_broker(&self, seats: u64, brokers: &Brokers<'_>) -> Result<(), Unavailable> {
+        let run = &self.run;
+        let leader = brokers.leader().await;
+        let Some(member) = brokers.members.iter().find(|member| Some(member.name()) == leader.as_deref()) else {
+            tracing::warn!("leader_not_found");
+            return Ok(());
+        };
+        run.enter(Stage::BrokerLost.name());
+        self.doing(format!("{} seats: killed {}, which led the leases", shown(seats), member.name()));
+        let killed = run.env.now();
+        member.kill().await?;
+        run.sampler.set_pid(member.name(), None);
+        run.recorder.begin_step(&(run.env.now()..killed + UNLIMITED));
+        let answered = || {
+            let ok = |op| run.recorder.op(op).step_counts().of(Outcome::Ok);
+            ok("renew") + ok("renew_retry") > 0
+        };
+        while !answered() && run.env.now().since(killed) < self.args.heartbeat * 3 {
+            if run.before(run.env.now() + Duration::from_millis(20)).await {
+                return Ok(());
+            }
+        }
+        let silence = run.env.now().since(killed);
+        // Every node renews its seats again, and the other streams finish their elections.
+        run.before(run.env.now() + self.args.heartbeat).await;
+        let lapsed = step::lapsed(&Measurements::of(&run.recorder.step()));
+        let mut lost = LostBroker {
+            name: member.name().to_owned(),
+            t_ns: nanos(killed.since(run.recorder.origin())),
+            silence_ns: answered().then(|| nanos(silence)),
+            lapsed,
+            holds: None,
+        };
+        self.state.lock().lost_broker = Some(lost.clone());
+        let verdict = self.measure((Stage::BrokerLost, seats), self.window() * AFTER_LOSS, Some(brokers)).await?;
+        if !run.is_over() {
+            lost.holds = match verdict {
+                StepVerdict::Holds => Some(true),
+                StepVerdict::TooSlow | StepVerdict::Wrong => Some(false),
+                StepVerdict::Disturbed | StepVerdict::Unmeasured => None,
+            };
+            self.state.lock().lost_broker = Some(lost);
+        }
+        Ok(())
+    }
+
+    fn chosen(&self) -> Work {
+        self.state.lock().work.or(self.args.load).unwrap_or(Work::Mix)
+    }
+
+    /// Searches with real nodes.
+    #[cfg(feature = "rollout")]
+    async fn on_nodes(&self, target: &Target, brokers: Option<Brokers<'_>>) -> Result<Answer, Unavailable> {
+        let SizeArgs { seats, nodes, heartbeat, turns, .. } = self.args;
+        let nodes = nodes.unwrap_or_else(|| mix::nodes(seats.unwrap_or(SEATS_MOST)).min(NODES_MOST));
+        let options = nodes::Options { nodes, heartbeat, turns: turns.unwrap_or_else(turns_by_default) };
+        let brokers = brokers.map(|brokers| Brokers { prefix: nodes::PREFIX, ..brokers });
+        self.run.enter("start");
+        self.doing(format!("starting {nodes} nodes"));
+        let search = async |fleet: &mut nodes::Nodes| {
+            let answer = Box::pin(self.search(fleet, brokers.as_ref())).await;
+            self.doing("stopping the nodes".to_owned());
+            answer
+        };
+        Ok(nodes::with(&self.run, target, options, search).await?.unwrap_or(Answer::None))
+    }
+
+    /// Searches with a synthetic load.
+    async fn simulated(
+        &self,
+        target: &Target,
+        first: &Nats,
+        brokers: Option<Brokers<'_>>,
+    ) -> Result<Answer, Unavailable> {
+        let open = async |client| if client == 0 { Ok(first.clone()) } else { target.store(client).await };
+        let mut fleet = Fleet::new(&self.run, self.chosen().load(), self.args.heartbeat, open);
+        fleet.turns = self.args.turns.unwrap_or(fleet.turns);
+        let answer = Box::pin(self.search(&mut fleet, brokers.as_ref())).await;
+        self.run.enter(crate::harness::run::DRAIN);
+        self.doing("checking the seats and the company's records".to_owned());
+        Box::pin(fleet.end()).await;
+        answer
+    }
+
+    fn sizing(&self) -> Sizing {
+        let work = self.chosen();
+        let state = self.state.lock();
+        let mut sizing = Sizing {
+            sentence: String::new(),
+            answer: state.answer.unwrap_or(Answer::None),
+            seats: state.seats,
+            too_many: state.too_many,
+            slos: self.slos.iter().map(ToString::to_string).collect(),
+            load: work.load(),
+            heartbeat_ns: nanos(self.args.heartbeat),
+            limit: state.limit.clone(),
+            before: state.before,
+            steps: state.steps.clone(),
+            lost_broker: state.lost_broker.clone(),
+        };
+        sizing.sentence = sentence::sentence(&sizing, work);
+        sizing
+    }
+}
+
+/// The median time to write and sync 4 KiB in the directory of temporary files, where the brokers have theirs.
+fn synced_write(env: &Env) -> io::Result<Option<Duration>> {
+    let mut file = tempfile::tempfile()?;
+    let mut took = Vec::new();
+    for _ in 0..31 {
+        let began = env.now();
+        file.write_all(&[7; 4096])?;
+        file.sync_data()?;
+        took.push(env.now().since(began));
+    }
+    took.sort_unstable();
+    Ok(took.get(took.len() / 2).copied())
+}
+
+impl Scenario for Size {
+    const NAME: &'static str = "size";
+    const CLIENTS: &'static str = "seats";
+    const FILES: u64 = 2;
+
+    type Args = SizeArgs;
+
+    fn ops() -> Vec<&'static str> {
+        let mut ops = Mix::ops();
+        ops.extend(OPS_OF_NODES.into_iter().filter(|op| !Mix::ops().contains(op)));
+        ops
+    }
+
+    fn clients(args: &SizeArgs) -> usize {
+        mix::nodes(args.seats.unwrap_or(SEATS_MOST))
+    }
+
+    fn new(args: SizeArgs, run: Arc<Run>) -> Size {
+        Size { run, args, slos: Vec::new(), state: Mutex::default() }
+    }
+
+    fn expect(&mut self, slos: &[Slo]) {
+        self.slos = slos.to_vec();
+    }
+
+    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+        let (work, obstacle) = Work::choose(self.args.load, target.members().is_some(), &self.slos)?;
+        self.state.lock().work = Some(work);
+        if let Some(obstacle) = obstacle {
+            say(format_args!("loadgen: {obstacle}, so this run simulates the turns (--load mix)"));
+        }
+        work.void_flags(&self.args).for_each(crate::support::console::warn);
+        let mut brokers = None;
+        if let Some((members, system)) = target.members() {
+            let asked = Members::connect(&self.run.env, system).await?;
+            brokers = Some(Brokers { members, asked, prefix: &self.run.prefix });
+        }
+        self.look(brokers.is_some()).await;
+        let answer = match work {
+            #[cfg(feature = "rollout")]
+            Work::Nodes => Box::pin(self.on_nodes(target, brokers)).await,
+            _ => Box::pin(self.simulated(target, first, brokers)).await,
+        };
+        let now = self.run.env.now();
+        if !self.run.is_over() && self.run.recorder.measured_from().is_none() {
+            self.run.recorder.measure_only(&(now..now));
+        }
+        self.state.lock().answer = Some(answer?);
+        Ok(())
+    }
+
+    fn results(&self) -> Vec<(&'static str, Value)> {
+        let resizes = json!(self.state.lock().resizes);
+        vec![
+            ("load", json!(self.chosen())),
+            ("sizing", json!(self.sizing())),
+            ("traffic", json!(self.run.traffic.rows())),
+            ("resizes", resizes),
+            ("log_events", json!(*crate::measure::events::COUNTS.lock())),
+        ]
+    }
+
+    fn faults(&self) -> Vec<Fault> {
+        let killed = |lost: &LostBroker| Fault {
+            t_ns: lost.t_ns,
+            kind: "kill".into(),
+            server: lost.name.clone(),
+            detail: "killed by the run".into(),
+        };
+        self.state.lock().lost_broker.iter().map(killed).collect()
+    }
+
+    fn progress(&self, _phase: &str) -> Option<String> {
+        Some(self.state.lock().doing.clone())
+    }
+
+    fn slos(&self) -> Option<Vec<Judged>> {
+        let state = self.state.lock();
+        let proof = state.steps.iter().rfind(|step| step.stage == Stage::Prove).or_else(|| state.steps.last());
+        Some(proof.map(|step| step.slos.clone()).unwrap_or_default())
+    }
+
+    fn exit(&self) -> Option<Exit> {
+        let state = self.state.lock();
+        Some(match state.answer? {
+            _ if state.lost_broker.as_ref().and_then(LostBroker::fleet_survived) == Some(false) => Exit::Missed,
+            Answer::Carries | Answer::AtLeast | Answer::Fits => Exit::Ok,
+            Answer::DoesNotFit => Exit::Missed,
+            Answer::None => Exit::Unavailable,
+        })
+    }
+
+    fn summary(report: &Report, style: &Style) -> Option<String> {
+        let sizing = report.params.get("sizing").cloned().and_then(|sizing| serde_json::from_value(sizing).ok())?;
+        let notes = notes::lines(&report.params);
+        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, &notes, style.colour))
+    }
+
+    fn remarks(report: &Report) -> Vec<String> {
+        let sentence = report.params.get("sizing").and_then(|sizing| sizing.get("sentence")).and_then(Value::as_str);
+        sentence.map(|sentence| sentence.replace("**", "")).into_iter().chain(notes::lines(&report.params)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

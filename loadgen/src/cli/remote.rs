@@ -2,10 +2,12 @@
 //!
 //! Uses [`testbed`]. Tests: `tests/openapi` and `dashboards/tests/browser`.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::broker::{Cluster, Settings, Store};
 use engine::env::Env;
@@ -14,9 +16,12 @@ use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use testbed::aged::PastWork;
+use testbed::disk::{self, Damage, Files, SlowDisk};
 use testbed::provider::{Count, Model, Pace, Provider, Reply, Request};
-use testbed::{Fleet, Node};
+use testbed::{Fleet, Network, Node};
 
+use crate::driver::options::round_trip;
 use crate::nodes::load::secret;
 use crate::nodes::node::other_program;
 use crate::support::console::{fail, print};
@@ -35,6 +40,15 @@ pub(crate) struct TestbedArgs {
     /// Starts one node on a separate broker in memory instead.
     #[arg(long, conflicts_with = "members")]
     external: bool,
+    /// Further nodes that are no members.
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 200>)]
+    non_members: usize,
+    /// Uses the files of `crewlet init`, with TLS.
+    #[arg(long, conflicts_with = "external")]
+    init: bool,
+    /// Connects the members through relays with this round trip, which may be 0ms.
+    #[arg(long, value_name = "TIME", value_parser = round_trip)]
+    round_trip: Option<Duration>,
     /// An object that is merged into each node file.
     #[arg(long, value_name = "JSON", default_value = "{}")]
     settings: serde_json::Map<String, Value>,
@@ -52,6 +66,11 @@ enum Action {
     Thaw(String),
     Wait(String),
     Asked,
+    HangUp(String),
+    Lead(String, String),
+    Damage(String, Files, Damage),
+    SlowDisk(String, u64),
+    Age(String, PastWork),
 }
 
 /// Repeats the last line that it was asked, and keeps each message that it answers.
@@ -88,15 +107,26 @@ async fn serve(args: TestbedArgs) -> Result<Exit, Box<dyn Error>> {
     let mut fleet = if args.external {
         let started = Cluster::start(Settings { store: Store::Memory, ..Settings::new(1) }, env.clone()).await?;
         Fleet::on_brokers(&args.dir, &secret(), &broker.insert(started).access().exposed(), ["n1"])?
+    } else if args.init {
+        Fleet::init(&args.dir, args.crewlet.as_deref(), args.members, &[]).await?
     } else {
         Fleet::new(&args.dir, &secret(), args.members)?
     };
     fleet.program = args.crewlet;
+    for _ in 0..args.non_members {
+        fleet.add_non_member().await?;
+    }
+    if let Some(round_trip) = args.round_trip {
+        let network = Network::new(&env)?;
+        network.set_round_trip(round_trip);
+        fleet.route_through(&network)?;
+    }
     fleet.set(&args.settings.into());
-    let mut running = Running { env, echo, nodes: fleet.nodes()? };
+    let mut running = Running { env, echo, nodes: fleet.nodes()?, slow_disks: BTreeMap::new() };
     running.nodes.iter_mut().try_for_each(Node::start)?;
-    let nodes =
-        Vec::from_iter(running.nodes.iter().map(|node| json!({"id": node.name, "url": node.url, "home": node.home})));
+    let nodes = Vec::from_iter(
+        running.nodes.iter().map(|node| json!({"id": node.name, "url": node.url, "home": node.home, "ca": node.ca})),
+    );
     let urls = broker.as_ref().map(|broker| broker.access().exposed());
     let mut reply = json!({"ok": {"nodes": nodes, "token": fleet.token, "provider": provider.url, "broker": urls}});
     loop {
@@ -113,6 +143,7 @@ struct Running {
     env: Env,
     echo: Arc<Echo>,
     nodes: Vec<Node>,
+    slow_disks: BTreeMap<String, SlowDisk>,
 }
 
 impl Running {
@@ -128,6 +159,22 @@ impl Running {
             Action::Freeze(id) => self.node(&id)?.signal(Signal::STOP)?,
             Action::Thaw(id) => self.node(&id)?.signal(Signal::CONT)?,
             Action::Wait(id) => return Ok(json!(self.node(&id)?.ended(&env).await)),
+            Action::HangUp(id) => self.node(&id)?.signal(Signal::HUP)?,
+            Action::Lead(id, bucket) => self.node(&id)?.try_lead(&bucket).await?,
+            Action::Damage(id, files, how) => return Ok(disk::damage(self.node(&id)?, files, how)?.len().into()),
+            Action::SlowDisk(id, ms) => {
+                if let Some(earlier) = self.slow_disks.remove(&id) {
+                    earlier.heal().await?;
+                }
+                let broker = self.node(&id)?.broker_pid().ok_or("its broker does not run");
+                if ms > 0 {
+                    self.slow_disks.insert(id, SlowDisk::attach(broker?, Duration::from_millis(ms)).await?);
+                }
+            }
+            Action::Age(id, work) => {
+                let store = engine::connect_to(self.node(&id)?.broker_access("crewlet")?).await?;
+                return Ok(json!(Box::pin(work.write(&env, &store)).await?));
+            }
             Action::Asked => return Ok(json!(*self.echo.0.lock())),
         }
         Ok(Value::Null)

@@ -1,7 +1,7 @@
 //! Runs a scenario: starts the brokers, drives the load, shows its progress, and writes and compares its report.
 
-pub(crate) mod limits;
-pub(crate) mod live;
+mod distance;
+mod live;
 pub(crate) mod options;
 
 use std::convert::Infallible;
@@ -14,8 +14,10 @@ use engine::broker::{Access, Tls};
 use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
 use engine::tasks;
+use futures_util::future::OptionFuture;
 use serde_json::{Map, Value};
 
+use self::distance::Distance;
 use self::options::{Common, Order, Output};
 use crate::harness::baseline::{self, BaselinePlan};
 use crate::harness::members::Members;
@@ -35,6 +37,7 @@ use crate::results::table::{self, Style};
 use crate::results::trend::Trend;
 use crate::support::console::{Progress, clear_progress, fail, print, progress, say, show_progress, warn};
 use crate::support::exit::Exit;
+use crate::support::limits;
 use crate::support::signals::Signals;
 
 /// The seed of a run that names none, so that any two runs can be compared.
@@ -60,21 +63,27 @@ pub(crate) async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signa
         let why = format!("--slo: `{unknown}` is no operation of {}, which has {}", S::NAME, known.join(", "));
         return Err(fail(Exit::Usage, why));
     }
+    if common.round_trip.is_some() && common.brokers == 1 {
+        return Err(fail(Exit::Usage, "--round-trip is the distance between brokers, so it needs --brokers 3 or 5"));
+    }
     S::warnings(args).into_iter().for_each(warn);
     let brokers = if common.url.is_none() { common.brokers } else { 0 };
     let clients = (S::clients(args), S::CLIENTS, S::FILES);
-    limits::ensure(clients, brokers).map_err(|error| fail(Exit::Failed, error))?;
+    limits::ensure(clients, brokers * if common.round_trip.is_some() { limits::WITH_RELAYS } else { 1 })
+        .map_err(|error| fail(Exit::Failed, error))?;
     if let Some(dir) = common.out.clone() {
         let writable = tasks::blocking(move || ensure_writable(&dir)).await;
         writable.map_err(|error| fail(Exit::Failed, format_args!("--out: {error}")))?;
     }
     let env = Env::seeded(seed);
+    let distance = OptionFuture::from(common.round_trip.map(|asked| Distance::start(env.clone(), asked))).await;
+    let distance = distance.transpose().map_err(|error| fail(Exit::Failed, format_args!("--round-trip: {error}")))?;
     let reached = async {
         if S::HAS_BROKERS {
             return Ok(None);
         }
         let target = match &common.url {
-            None => Target::embedded(common.brokers, &env).await?,
+            None => Target::embedded(common.brokers, &env, distance.as_ref().map(|it| &it.network)).await?,
             Some(urls) => {
                 let tls = Tls { ca: common.tls_ca.clone(), ..Tls::default() };
                 Target::external(Access::external(urls, common.creds.clone(), tls)?, &env)
@@ -90,7 +99,9 @@ pub(crate) async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signa
         }
     };
     let (target, first) = brokers.unzip();
-    let ended = measure::<S>(order, (seed, earlier), &env, target.as_ref().zip(first), signals).await;
+    let ended =
+        Box::pin(measure::<S>(order, (seed, earlier), &env, distance.as_ref(), target.as_ref().zip(first), signals))
+            .await;
     if let Some(target) = target {
         target.stop().await.map_err(unavailable).ok();
     }
@@ -120,6 +131,7 @@ async fn measure<S: Scenario>(
     Order { args, common }: Order<S::Args>,
     (seed, earlier): (u64, Option<Report>),
     env: &Env,
+    distance: Option<&Distance>,
     brokers: Option<(&Target, Nats)>,
     mut signals: Signals,
 ) -> Result<(Exit, String), Exit> {
@@ -133,12 +145,15 @@ async fn measure<S: Scenario>(
     let run_id = format!("{:016x}", Env::system().random());
     let named = (format!("loadgen_{run_id}"), replicas);
     let run = Run::new(env, &S::ops(), seed, common.duration, named);
+    if let Some(distance) = distance {
+        run.network.get_or_init(|| distance.network.clone());
+    }
     let started_at = env.wall();
     let raw = if common.floor { S::baseline(&args) } else { BaselinePlan::default() };
     let params = serde_json::to_value(&args).expect("arguments always serialise");
     let mut scenario = S::new(args, run.clone());
     scenario.expect(&common.slo);
-    let session = Session { common, earlier, target, environment, run_id, started_at, params, run, scenario };
+    let session = Session { common, earlier, target, distance, environment, run_id, started_at, params, run, scenario };
     let Session { run, scenario, .. } = &session;
 
     tracing::info!(buckets = run.prefix, replicas = run.replicas, "scenario_started");
@@ -209,6 +224,7 @@ struct Session<'a, S: Scenario> {
     common: Common,
     earlier: Option<Report>,
     target: Option<&'a Target>,
+    distance: Option<&'a Distance>,
     environment: Environment,
     run_id: String,
     started_at: jiff::Timestamp,
@@ -315,7 +331,7 @@ impl<S: Scenario> Session<'_, S> {
                     Some(text) if !has_failed => text,
                     _ => table::summary(&report, &remarks, &style),
                 };
-                let text = format!("{text}{}", S::appendix(&report));
+                let text = format!("{text}{}{}", distance::remark(&report).unwrap_or_default(), S::appendix(&report));
                 compared.map_or_else(|| text.clone(), |compared| format!("{text}\n{compared}"))
             }
             Output::Json => {
@@ -388,6 +404,7 @@ impl<S: Scenario> Session<'_, S> {
     fn params(&self) -> Map<String, Value> {
         let mut params = self.params.as_object().cloned().unwrap_or_default();
         let results = self.scenario.results().into_iter().chain([("scenario", S::NAME.into())]);
+        let results = results.chain(self.distance.into_iter().flat_map(Distance::params));
         params.extend(results.map(|(name, value)| (name.to_owned(), value)));
         params
     }

@@ -27,6 +27,9 @@ pub(crate) struct Common {
     /// NATS servers to start, which end with the run: 1, 3 or 5.
     #[arg(long, value_name = "N", default_value = "3", value_parser = brokers, conflicts_with = "url")]
     pub(crate) brokers: u8,
+    /// Round trip between any two brokers, like 2ms for three zones, up to 1s; defaults to plain loopback.
+    #[arg(long, value_name = "TIME", value_parser = round_trip, conflicts_with = "url")]
+    pub(crate) round_trip: Option<Duration>,
     /// Addresses of a running NATS to use instead, separated by commas.
     #[arg(long, value_name = "URL[,URL]")]
     pub(crate) url: Option<String>,
@@ -78,4 +81,9 @@ fn brokers(input: &str) -> Result<u8, String> {
         "5" => Ok(5),
         _ => Err("1, 3 or 5: an even number survives no more than the odd one below it".to_owned()),
     }
+}
+
+pub(crate) fn round_trip(text: &str) -> Result<Duration, String> {
+    let given = input::duration(text).map_err(|error| error.rule)?;
+    if given <= Duration::from_secs(1) { Ok(given) } else { Err("at most 1s is expected".to_owned()) }
 }

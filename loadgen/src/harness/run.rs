@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use coordproto::answer::Error;
@@ -18,13 +18,14 @@ use engine::tasks::Task;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use testbed::Network;
+use testbed::alarm::Alarm;
 use tokio::sync::watch;
 
 use crate::measure::recorder::{Op, Outcome, Recorder};
 use crate::measure::sampler::Sampler;
 use crate::measure::traffic::Traffic;
 use crate::results::report::Found;
-use crate::support::alarm::Alarm;
 
 /// The phase before a scenario enters its first one.
 pub(crate) const OPENING: &str = "opening";
@@ -48,6 +49,8 @@ pub(crate) struct Run {
     pub(crate) sampler: Arc<Sampler>,
     pub(crate) found: Found,
     pub(crate) traffic: Traffic,
+    /// The network between the members of each cluster, if the run has a round trip.
+    pub(crate) network: OnceLock<Network>,
     alarm: Alarm,
     phases: Mutex<Vec<(&'static str, Instant)>>,
     end: watch::Sender<Option<Instant>>,
@@ -78,6 +81,7 @@ impl Run {
             sampler: Arc::new(Sampler::new(env.clone(), origin)),
             found: Found::default(),
             traffic: Traffic::default(),
+            network: OnceLock::new(),
             alarm: Alarm::new(env),
             phases: Mutex::default(),
             end: watch::Sender::new(None),
@@ -98,6 +102,7 @@ impl Run {
             sampler: self.sampler.clone(),
             found: self.found.clone(),
             traffic: Traffic::default(),
+            network: self.network.clone(),
             alarm: Alarm::new(&self.env),
             phases: Mutex::default(),
             end: watch::Sender::new(None),

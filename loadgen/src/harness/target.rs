@@ -11,6 +11,7 @@ use engine::store::OpenError;
 use engine::store::nats::Nats;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use parking_lot::Mutex;
+use testbed::Network;
 
 use crate::measure::histogram::nanos;
 use crate::measure::sampler::Sampler;
@@ -90,8 +91,8 @@ impl Target {
     ///
     /// # Errors
     /// When a broker does not start.
-    pub(crate) async fn embedded(members: u8, env: &Env) -> Result<Target, Unavailable> {
-        let settings = Settings::new(members);
+    pub(crate) async fn embedded(members: u8, env: &Env, network: Option<&Network>) -> Result<Target, Unavailable> {
+        let settings = Settings { routes: network.map(Network::routes).unwrap_or_default(), ..Settings::new(members) };
         let sync = settings.sync;
         let cluster = Cluster::start(settings, env.clone()).await?;
         Ok(Target {

@@ -10,7 +10,7 @@ use crewlet::api::messages::{Accepted, Message};
 use crewlet::client::{CallError, Client};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use testbed::node::{CREWLET, Node, program};
+use testbed::node::{CREWLET, Node, REQUEST_TIMEOUT, program};
 
 use crate::measure::sampler::Sampler;
 
@@ -53,7 +53,7 @@ pub(crate) fn start(node: &mut Node, sampler: &Sampler) -> io::Result<()> {
 }
 
 pub(crate) fn clients<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> io::Result<Vec<Client>> {
-    let http = testbed::node::http(None)?;
+    let http = testbed::node::http(None, REQUEST_TIMEOUT)?;
     Ok(nodes.into_iter().map(|node| Client::new(&http, &node.url, Some(&node.token))).collect())
 }
 

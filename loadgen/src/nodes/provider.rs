@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,12 +56,16 @@ pub(crate) struct Answers {
     /// How many of 100 calls get status 429. A node then spaces its requests.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = count::<0, 100>)]
     limited: usize,
+    /// The provider's limit, above which a call gets status 429 with a true Retry-After; defaults to none. A call then costs a token for every four bytes, and 100 more.
+    #[arg(long, value_name = "N", value_parser = count::<1, 1_000_000_000>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tokens_per_minute: Option<usize>,
 }
 
 impl Answers {
     /// Every call gets an answer, after `latency` on average.
     pub(crate) fn after(latency: Duration) -> Answers {
-        Answers { latency, failing: 0, limited: 0 }
+        Answers { latency, failing: 0, limited: 0, tokens_per_minute: None }
     }
 
     /// Says so if the shares add up to more than all calls.
@@ -127,7 +132,8 @@ pub(crate) async fn start(
     ended: impl Fn(Call) + Send + Sync + 'static,
 ) -> io::Result<Provider> {
     let model = LoadModel { env: env.clone(), answers, uses_tools, failed: Mutex::default(), ended };
-    Provider::start(env, port, Pace { latency: answers.latency }, Arc::new(model)).await
+    let tokens_per_minute = answers.tokens_per_minute.and_then(|limit| NonZeroU64::new(limit as u64));
+    Provider::start(env, port, Pace { latency: answers.latency, tokens_per_minute }, Arc::new(model)).await
 }
 
 fn seat_of(request: &Request) -> u64 {

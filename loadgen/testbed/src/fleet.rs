@@ -1,5 +1,7 @@
 //! The node files of a fleet on loopback. Uses [`Node`] and [`Network`]. Tests: every process test.
 
+mod init;
+
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,8 @@ pub struct Fleet {
     pub variables: Vec<(&'static str, OsString)>,
     /// The file with the first company.
     company: Option<PathBuf>,
+    /// The files as `crewlet init` wrote them.
+    initial: Vec<Value>,
     network: Option<Network>,
     ports: Vec<Arc<Port>>,
 }
@@ -67,6 +71,21 @@ impl Fleet {
         Ok(())
     }
 
+    /// Adds a node that is no member to a cluster, and returns its index. It lacks earlier settings outside `stream`.
+    pub async fn add_non_member(&mut self) -> io::Result<usize> {
+        let (index, port) = (self.files.len(), self.port()?);
+        let stream = self.files.first().map(|file| file["stream"].clone()).filter(|it| it["cluster"].is_object());
+        let mut stream = stream.ok_or_else(|| io::Error::other("a node that is no member needs a cluster"))?;
+        if self.initial.is_empty() {
+            stream["cluster"]["port"] = port.into();
+            self.add(&format!("n{}", index + 1), &stream)?;
+        } else {
+            self.run_init(&["--add", &init::host(index, port)]).await?;
+            self.read_next()?;
+        }
+        self.relay(index).map(|()| index)
+    }
+
     /// Merges settings into every file. Null removes a key.
     pub fn set(&mut self, settings: &Value) {
         self.files.iter_mut().for_each(|file| merge(file, settings));
@@ -87,9 +106,16 @@ impl Fleet {
         let Some(network) = self.network.clone() else { return Ok(()) };
         let (name, port) = (self.name(index).to_owned(), self.port()?);
         let cluster = &mut self.files[index]["stream"]["cluster"];
+        if cluster.is_null() {
+            return Err(io::Error::other("only the members of a cluster have links"));
+        }
         cluster["port"] = port.into();
-        let public: SocketAddr = serde_json::from_value(cluster["peers"][&name].clone())?;
-        network.relay_member(&name, public, (public.ip(), port).into())
+        let Some(public) = cluster["peers"].get(&name) else {
+            network.introduce(&name, ([127, 0, 0, 1], port).into());
+            return Ok(());
+        };
+        let public: SocketAddr = serde_json::from_value(public.clone())?;
+        network.relay_member(&name, public, (public.ip(), port).into(), cluster.get("tls").is_some())
     }
 
     /// Gives a member a new id, directory and broker address. Its API keeps its address. No file is written yet.
@@ -108,8 +134,11 @@ impl Fleet {
         self.dir.join(self.name(index))
     }
 
-    /// Writes a node's file for its next process, and returns the path.
+    /// Writes a node's file for its next process, and returns the path. An unchanged file of `crewlet init` stays.
     pub fn write(&self, index: usize) -> io::Result<PathBuf> {
+        if self.initial.get(index) == Some(&self.files[index]) {
+            return Ok(self.home(index).join("node.toml"));
+        }
         let path = self.home(index).join("node.yaml");
         fs::create_dir_all(self.home(index))?;
         // JSON is a part of YAML.
@@ -121,7 +150,11 @@ impl Fleet {
         let (mut node, file) = (Node::new(&self.home(index), ["run".into(), self.write(index)?]), &self.files[index]);
         node.args.extend(self.company.iter().flat_map(|company| ["--company".into(), company.into()]));
         node.store_dir = node.home.join(file["stream"]["store_dir"].as_str().unwrap_or_default());
-        node.url = format!("http://127.0.0.1:{}", file["api"]["port"]);
+        node.ca = (!self.initial.is_empty()).then(|| self.dir.join("operator/ca.pem"));
+        node.url = match node.ca {
+            Some(_) => format!("https://127.0.0.{}:{}", index + 1, file["api"]["port"]),
+            None => format!("http://127.0.0.1:{}", file["api"]["port"]),
+        };
         (node.name, node.token) = (self.name(index).to_owned(), self.token.clone());
         (node.program, node.variables) = (self.program.clone(), self.variables.clone());
         node.reserved = Some(Box::new((self.ports.clone(), self.network.clone())));

@@ -3,7 +3,10 @@
 //! A node is a process of any build, so this package does not depend on the node's library.
 #![expect(missing_docs, clippy::missing_errors_doc, reason = "only this repository uses the package")]
 
+pub mod aged;
+pub mod alarm;
 pub mod clock;
+pub mod disk;
 mod fleet;
 pub mod network;
 pub mod node;

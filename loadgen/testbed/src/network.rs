@@ -1,4 +1,4 @@
-//! Relays on loopback between named ends, whose links can be cut. They need no privileges.
+//! Relays on loopback between named ends, whose links can be delayed and cut. They need no privileges.
 //!
 //! The relays have their own thread, so a busy caller does not hold up its servers. Tests: `network/tests.rs`.
 
@@ -9,14 +9,20 @@ mod tests;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use engine::broker::{Route, Routes};
 use engine::env::Env;
 use engine::tasks;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use self::relay::{Relay, Shared};
+
+/// The name of a dialler that a relay cannot tell from others.
+pub const ANY: &str = "*";
 
 /// Links that carry nothing, and take no new connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,10 +70,38 @@ impl Network {
         self.listen((Ipv4Addr::LOCALHOST, 0).into(), Relay { from: Some(from.to_owned()), to: to.to_owned(), server })
     }
 
-    /// Starts the relay at which all other brokers reach that of a node.
-    pub(crate) fn relay_member(&self, name: &str, public: SocketAddr, server: SocketAddr) -> io::Result<()> {
+    /// Starts the relay at which all other brokers reach that of a member. TLS hides who dials.
+    pub(crate) fn relay_member(
+        &self,
+        name: &str,
+        public: SocketAddr,
+        server: SocketAddr,
+        has_tls: bool,
+    ) -> io::Result<()> {
+        self.introduce(name, server);
+        self.listen(public, Relay { from: has_tls.then(|| ANY.to_owned()), to: name.to_owned(), server }).map(drop)
+    }
+
+    /// Lets the relays recognise the broker of a node.
+    pub(crate) fn introduce(&self, name: &str, server: SocketAddr) {
         self.shared.brokers.lock().insert(name.to_owned(), server);
-        self.listen(public, Relay { from: None, to: name.to_owned(), server }).map(drop)
+    }
+
+    /// Delays every link, also its open connections.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.set_round_trip_of(ANY, round_trip);
+    }
+
+    /// Delays the links of one end. A link takes the longest time that is set for it.
+    pub fn set_round_trip_of(&self, end: &str, round_trip: Duration) {
+        self.shared.round_trips.lock().insert(end.to_owned(), round_trip);
+    }
+
+    /// A connection through a relay like the others.
+    pub async fn probe(&self) -> io::Result<Probe> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let near = TcpStream::connect(self.relay(ANY, ANY, listener.local_addr()?)?).await?;
+        Ok(Probe { env: self.shared.env.clone(), near, far: listener.accept().await?.0 })
     }
 
     /// The setting that connects the members of an [`engine::broker::Cluster`] through this network. Clients bypass it.
@@ -101,5 +135,22 @@ impl Network {
 
     pub fn heal_all(&self) {
         self.shared.cuts.send_modify(Vec::clear);
+    }
+}
+
+/// Measures what a network really does, which depends on the machine's load.
+pub struct Probe {
+    env: Env,
+    near: TcpStream,
+    far: TcpStream,
+}
+
+impl Probe {
+    pub async fn round_trip(&mut self) -> io::Result<Duration> {
+        let sent = self.env.now();
+        self.near.write_u8(0).await?;
+        let byte = self.far.read_u8().await?;
+        self.far.write_u8(byte).await?;
+        self.near.read_u8().await.map(|_| self.env.now().since(sent))
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use engine::broker::{Access, Tls};
 use engine::env::Env;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use crate::process;
@@ -37,15 +38,18 @@ pub fn command(other: Option<&Path>) -> io::Result<Command> {
     Ok(command)
 }
 
+/// How long a client that can try another node waits for one.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A client for the APIs of nodes. It trusts only the CA in this file.
 #[cfg(feature = "http")]
-pub fn http(ca: Option<&Path>) -> io::Result<reqwest::Client> {
+pub fn http(ca: Option<&Path>, timeout: Duration) -> io::Result<reqwest::Client> {
     // Another part of the process may have installed it.
     let _installed = rustls::crypto::ring::default_provider().install_default();
     let roots = reqwest::Certificate::from_pem_bundle(&ca.map(fs::read).transpose()?.unwrap_or_default());
     let client = reqwest::Client::builder().no_proxy().tls_certs_only(roots.map_err(io::Error::other)?);
     // A node closes an idle connection after 15 s, and a request at that moment would get no answer.
-    client.timeout(Duration::from_secs(5)).pool_idle_timeout(Duration::from_secs(10)).build().map_err(io::Error::other)
+    client.timeout(timeout).pool_idle_timeout(Duration::from_secs(10)).build().map_err(io::Error::other)
 }
 
 /// Dropping it kills its process.
@@ -127,6 +131,24 @@ impl Node {
         let login = quoted("listen:").zip(quoted(&format!("user: \"{user}\", password:")));
         let (address, password) = login.ok_or(io::ErrorKind::InvalidData)?;
         Access::external(&format!("nats://{user}:{password}@{address}"), None, Tls::default()).map_err(io::Error::other)
+    }
+
+    /// Asks the leader of a bucket to hand over to this member. Succeeds if it leads already, and all replicas are current.
+    pub async fn try_lead(&self, bucket: &str) -> Result<(), Box<dyn std::error::Error>> {
+        let access = self.broker_access("crewlet")?;
+        let options = access.connect_options().await?.request_timeout(Some(Duration::from_secs(1)));
+        let client = Box::pin(options.connect(access.urls())).await?;
+        let ask = |verb: &str, body: Value| {
+            client.request(format!("$JS.API.STREAM.{verb}.KV_crewlet_{bucket}"), body.to_string().into())
+        };
+        let info: Value = serde_json::from_slice(&ask("INFO", json!({})).await?.payload)?;
+        let group = info.get("cluster").ok_or_else(|| info["error"].to_string())?;
+        if group["leader"] != *self.name {
+            ask("LEADER.STEPDOWN", json!({"placement": {"preferred": self.name}})).await?;
+        } else if group["replicas"].as_array().into_iter().flatten().all(|replica| replica["current"] == true) {
+            return Ok(());
+        }
+        Err(format!("not yet: {group}").into())
     }
 
     pub fn signal(&self, signal: Signal) -> io::Result<()> {

@@ -3,8 +3,11 @@
 //! An answer counts when it is complete, so a call whose client leaves earlier costs no tokens.
 //! Tests: `loadgen/tests/scenarios/company.rs`.
 
+mod limit;
+
 use std::future::pending;
 use std::io;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +23,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+
+use self::limit::TokenBucket;
 
 /// What the provider answers.
 pub enum Reply {
@@ -91,6 +96,8 @@ pub trait Model: Send + Sync + 'static {
 pub struct Pace {
     /// The mean. Each call takes between half as long and one and a half times as long.
     pub latency: Duration,
+    /// The limit for all keys together. A call then costs a token for every four bytes of its request, and 100 for its answer.
+    pub tokens_per_minute: Option<NonZeroU64>,
 }
 
 /// A provider that runs until it is dropped.
@@ -103,6 +110,7 @@ pub struct Provider {
 struct Shared {
     env: Env,
     pace: Pace,
+    bucket: Mutex<TokenBucket>,
     model: Arc<dyn Model>,
     /// How many replies the model has chosen, and the ended calls.
     count: Mutex<(u64, Count)>,
@@ -113,7 +121,7 @@ impl Provider {
     pub async fn start(env: Env, port: u16, pace: Pace, model: Arc<dyn Model>) -> io::Result<Provider> {
         let listener = TcpListener::bind(("127.0.0.1", port)).await?;
         let url = format!("http://{}/v1", listener.local_addr()?);
-        let shared = Arc::new(Shared { env, pace, model, count: Mutex::default() });
+        let shared = Arc::new(Shared { env, pace, bucket: Mutex::default(), model, count: Mutex::default() });
         let count = get(async |State(shared): State<Arc<Shared>>| Json(shared.count.lock().1));
         let router = Router::new()
             .route("/count", count)
@@ -163,6 +171,10 @@ async fn complete(
     let bytes = header(CONTENT_LENGTH).parse().unwrap_or_default();
     let request = Request { key, body, headers, uri: uri.to_string(), bytes, arrived: env.now() };
     let mut call = Call(&shared, &request, Ending::Abandoned);
+    if let Some(refusal) = shared.refusal(&request) {
+        call.2 = Ending::Limited;
+        return refusal;
+    }
     if !latency.is_zero() {
         env.sleep(latency / 2 + env.jitter(latency)).await;
     }
@@ -171,10 +183,23 @@ async fn complete(
     response
 }
 
+fn cost(request: &Request) -> u64 {
+    request.bytes / 4 + 100
+}
+
 impl Shared {
+    fn refusal(&self, request: &Request) -> Option<Response> {
+        let (tokens, limit) = (cost(request), self.pace.tokens_per_minute?);
+        let wait = self.bucket.lock().take(tokens, limit, request.arrived).err()?;
+        let what = if wait.is_some() { "Rate limit reached" } else { "Request too large" };
+        let header = wait.map(|wait| [(RETRY_AFTER, wait.as_secs_f64().ceil().to_string())]);
+        Some(with_status(429, (header, error(&format!("{what} on tokens per min: Limit {limit}, Requested {tokens}")))))
+    }
+
     fn respond(&self, request: &Request) -> Option<(Ending, Response)> {
         let (replies, count) = &mut *self.count.lock();
         let (reply, tokens) = self.model.reply(request, count);
+        let tokens = self.pace.tokens_per_minute.map_or(tokens, |_| cost(request));
         *replies += 1;
         let calling = |calls: Vec<Value>| json!({"role": "assistant", "content": null, "tool_calls": calls});
         let message = match reply {

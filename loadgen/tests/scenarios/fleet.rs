@@ -344,3 +344,18 @@ fn too_few_open_files_are_found_out_before_anything_starts() {
     let (ended, code) = shell(&format!("ulimit -S -n 40; {small}; echo $? >\"$1/code\""));
     assert_eq!(code, "0", "{}", ended.stderr);
 }
+
+#[test]
+fn fleet_with_a_round_trip_pays_it_for_a_renewal_and_reports_it() {
+    let args =
+        "--seats 10 --nodes 2 --claimers 2 --claims 10 --heartbeat 3s --warmup 3s --duration 6s --round-trip 40ms";
+    let ended = Running::scenario("fleet", &format!("{args} --slo renew.p50<39ms")).end();
+    assert_eq!(ended.code, Some(3), "{}", ended.stderr);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    assert!(report["slos"][0]["met"] == false && report["ops"]["renew"]["ok"].as_u64() > Some(0));
+    assert!(report["params"]["round_trip_measured"]["p50_ns"].as_u64() >= Some(40_000_000));
+    assert!(ended.stdout.contains("round trip between brokers: 40ms asked"), "{}", ended.stdout);
+    assert_eq!(Running::scenario("fleet", &format!("{args} --brokers 1")).end().code, Some(2));
+}

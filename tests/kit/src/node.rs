@@ -55,7 +55,8 @@ impl Node {
         command.env_remove("RUST_LOG").env("HOME", &process.home).env("XDG_CACHE_HOME", cache);
         command.env_remove("XDG_DATA_HOME").env_remove("CREWLET_NODE_ID").envs(variables.iter().copied());
         process.start_as(&mut command).unwrap();
-        Node { env: Env::system(), http: testbed::node::http(process.ca.as_deref()).unwrap(), process }
+        let timeout = if process.ca.is_some() { SOON } else { testbed::node::REQUEST_TIMEOUT };
+        Node { env: Env::system(), http: testbed::node::http(process.ca.as_deref(), timeout).unwrap(), process }
     }
 
     /// The status and the answer. `None` without an answer.

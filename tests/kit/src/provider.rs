@@ -33,9 +33,13 @@ pub struct Provider {
 impl Provider {
     /// Starts a provider that answers each request with `answer`.
     pub async fn start(answer: impl FnMut(&Request) -> Reply + Send + 'static) -> Provider {
+        Provider::paced(Pace::default(), answer).await
+    }
+
+    /// The same with a latency or a limit. The script sees no request that the limit refuses.
+    pub async fn paced(pace: Pace, answer: impl FnMut(&Request) -> Reply + Send + 'static) -> Provider {
         let script = Arc::new(Script { answer: Mutex::new(Box::new(answer)), requests: Mutex::default() });
-        let server =
-            testbed::provider::Provider::start(Env::system(), 0, Pace::default(), script.clone()).await.unwrap();
+        let server = testbed::provider::Provider::start(Env::system(), 0, pace, script.clone()).await.unwrap();
         Provider { url: server.url.clone(), script, server }
     }
 

@@ -4,6 +4,7 @@
 mod access;
 mod backup;
 mod broker_cli;
+mod conditions;
 mod documents;
 mod external;
 mod faults;

@@ -11,7 +11,7 @@ mod reload;
 use std::fs;
 use std::path::PathBuf;
 
-use kit::{Node, ROUTED, free_port, text};
+use kit::{Node, ROUTED, text};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -37,17 +37,15 @@ async fn until_fault(node: &Node, kind: &str, words: &str) {
 /// The files that `crewlet init` has written for three members on loopback.
 pub(crate) struct Made {
     pub(crate) dir: TempDir,
-    api_port: u16,
-    broker_port: u16,
+    fleet: kit::Fleet,
 }
 
 impl Made {
     pub(crate) async fn new(valid_for: &str) -> Made {
-        let [api_port, broker_port] = [(); 2].map(|()| free_port());
-        let made = Made { dir: tempfile::tempdir().unwrap(), api_port, broker_port };
-        let [n1, n2, n3] = [1, 2, 3].map(|nth| format!("n{nth}=127.0.0.{nth}:{broker_port}"));
-        made.init(&[&n1, &n2, &n3, "--api-port", &api_port.to_string(), "--valid-for", valid_for]).await;
-        made
+        let (dir, flags) = (tempfile::tempdir().unwrap(), ["--valid-for", valid_for]);
+        let fleet =
+            testbed::Fleet::init(&dir.path().join("the fleet's"), Some(crate::CREWLET.as_ref()), 3, &flags).await;
+        Made { dir, fleet: kit::Fleet(fleet.unwrap()) }
     }
 
     pub(crate) fn path(&self, below: &str) -> PathBuf {
@@ -55,17 +53,11 @@ impl Made {
     }
 
     async fn init(&self, args: &[&str]) {
-        let (exit, told) = crewlet(&[&["init", text(&self.path(""))], args].concat()).await;
-        assert_eq!(exit, 0, "{told}");
+        self.fleet.run_init(args).await.unwrap();
     }
 
     fn start(&self, nth: usize) -> Node {
-        let (home, token) = (self.path(&format!("n{nth}")), fs::read_to_string(self.path("operator/token")).unwrap());
-        let mut node = Node::start(&home, &[text(&home.join("node.toml"))], self.api_port, Some(token.trim()), &[]);
-        let ca = reqwest::Certificate::from_pem(&fs::read(self.path("operator/ca.pem")).unwrap()).unwrap();
-        node.url = format!("https://127.0.0.{nth}:{}", self.api_port);
-        node.http = reqwest::Client::builder().no_proxy().tls_certs_only([ca]).timeout(kit::SOON).build().unwrap();
-        node
+        self.fleet.start(nth - 1, &[])
     }
 
     /// Starts the members, with the seat `ada` on this provider.

@@ -3,21 +3,23 @@
 //! A renewal needs no quorum write. Every read is linearizable. Tests: `loadgen/tests/scenarios/peers.rs`.
 
 use std::io;
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use std::time::Duration;
 
-use engine::env::Env;
 use etcd_client::{
     Client, Compare, CompareOp, GetOptions, GetResponse, KeyValue, KvClient, LeaseKeepAliveStream, LeaseKeeper,
     PutOptions, Txn, TxnOp,
 };
 use futures_util::future::join_all;
 use tempfile::TempDir;
+use testbed::free_port;
+use testbed::network::ANY;
 use tokio::process::{Child, Command};
 
 use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
 use super::records::Records;
+use crate::harness::run::Run;
 use crate::harness::target::Unavailable;
 
 /// Timeout for the cluster's start.
@@ -40,11 +42,11 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts the members and waits until they answer a linearizable read. `None` when etcd is not in PATH.
-    pub(super) async fn start(env: &Env, members: usize) -> Result<Option<Cluster>, Unavailable> {
+    pub(super) async fn start(run: &Run, members: usize) -> Result<Option<Cluster>, Unavailable> {
         let data = tempfile::Builder::new().prefix("loadgen-etcd-").tempdir().map_err(unavailable)?;
-        let urls = free_urls(2 * members).map_err(unavailable)?;
-        let (clients, peers) = urls.split_at(members);
-        let all: Vec<String> = peers.iter().enumerate().map(|(n, url)| format!("e{n}={url}")).collect();
+        let addresses = (0..members).map(|_| member_urls(run)).collect::<io::Result<(Vec<_>, Vec<_>, Vec<_>)>>();
+        let (clients, peers, dialled) = addresses.map_err(unavailable)?;
+        let all: Vec<String> = dialled.iter().enumerate().map(|(n, url)| format!("e{n}={url}")).collect();
         let start = |n: usize| {
             let mut command = Command::new("etcd");
             // etcd also reads settings from the environment, and one of them turns syncing off.
@@ -53,7 +55,7 @@ impl Cluster {
             }
             command.arg("--name").arg(format!("e{n}")).arg("--data-dir").arg(data.path().join(format!("e{n}")));
             command.args(["--listen-client-urls", &clients[n], "--advertise-client-urls", &clients[n]]);
-            command.args(["--listen-peer-urls", &peers[n], "--initial-advertise-peer-urls", &peers[n]]);
+            command.args(["--listen-peer-urls", &peers[n], "--initial-advertise-peer-urls", &dialled[n]]);
             command.args(["--initial-cluster", &all.join(","), "--log-level", "error"]);
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()
         };
@@ -61,8 +63,8 @@ impl Cluster {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             members => members.map_err(unavailable)?,
         };
-        let cluster = Cluster { members, endpoints: clients.to_vec(), _data: data };
-        let by = env.now() + READY_WITHIN;
+        let cluster = Cluster { members, endpoints: clients, _data: data };
+        let (env, by) = (&run.env, run.env.now() + READY_WITHIN);
         loop {
             let answer = async { cluster.client(0).await?.get("ready", None).await };
             match env.within(by, Box::pin(answer)).await {
@@ -105,10 +107,11 @@ impl Cluster {
     }
 }
 
-/// Finds free ports on loopback. Another process may take one before etcd binds it, and etcd then fails to start.
-fn free_urls(count: usize) -> io::Result<Vec<String>> {
-    let held = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-    held.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?))).collect()
+/// Where a member listens for clients and for other members, and where those dial it.
+fn member_urls(run: &Run) -> io::Result<(String, String, String)> {
+    let [client, peer] = [free_port()?, free_port()?].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let dialled = run.network.get().map_or(Ok(peer), |network| network.relay(ANY, "etcd", peer))?;
+    Ok([client, peer, dialled].map(|address| format!("http://{address}")).into())
 }
 
 /// The client for keys. A range of many records is larger than its default limit.

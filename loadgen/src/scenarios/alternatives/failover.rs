@@ -32,7 +32,7 @@ pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<f64> {
 }
 
 async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
-    let target = Target::embedded(MEMBERS, &run.env).await.map_err(failed)?;
+    let target = Target::embedded(MEMBERS, &run.env, run.network.get()).await.map_err(failed)?;
     let config = ::engine::lease::Config { replicas: MEMBERS, ..Default::default() };
     let store = target.store(0).await.map_err(failed)?;
     let leases = ::engine::lease::Leases::open(run.env.clone(), &store, &config).await.map_err(failed)?;
@@ -49,7 +49,7 @@ async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
 
 async fn of_etcd(run: &Run) -> Result<(Instant, Instant), Failed> {
     let members = usize::from(MEMBERS);
-    let mut cluster = Cluster::start(&run.env, members).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
+    let mut cluster = Cluster::start(run, members).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
     let leases = EtcdNode::open(&cluster, members).await.map_err(failed)?;
     run.env.sleep(RUNS_FOR).await;
     let leader = cluster.leader().await?;

@@ -59,7 +59,7 @@ enum Failure {
 pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<Vec<f64>> {
     let measured = async {
         if turn.ends_with("/etcd") {
-            let lock = Box::pin(etcd::Members::start(&run.env)).await.map_err(Failure::Unknown)?;
+            let lock = Box::pin(etcd::Members::start(run)).await.map_err(Failure::Unknown)?;
             return Box::pin(measure(&run.env, &lock)).await;
         }
         let nodes = Box::pin(http::Nodes::start(run)).await.map_err(Failure::Unknown)?;

@@ -173,7 +173,7 @@ impl Alternatives {
             designs.kv = Some(Fleet::new(run, args, Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?));
         }
         if args.has(|turn| turn.contains("/etcd")) {
-            designs.cluster = Box::pin(Cluster::start(&run.env, run.replicas.into())).await?;
+            designs.cluster = Box::pin(Cluster::start(run, run.replicas.into())).await?;
         }
         let Some(cluster) = &designs.cluster else { return Ok(designs) };
         cluster.processes().for_each(|(name, pid)| run.sampler.set_pid(&name, pid));

@@ -71,7 +71,8 @@ impl Cluster {
         (lease_ttl, token): (Duration, &str),
         program: Option<&Path>,
     ) -> io::Result<Cluster> {
-        let (links, mut files) = (Network::new(&run.env)?, Fleet::new(dir, token, run.replicas.into())?);
+        let links = run.network.get().cloned().map_or_else(|| Network::new(&run.env), Ok)?;
+        let mut files = Fleet::new(dir, token, run.replicas.into())?;
         files.program = program.map(Path::to_owned);
         files.set(&node::lease_settings(lease_ttl, None));
         files.route_through(&links)?;

@@ -4,6 +4,7 @@
 //! with the dialler's server id, and each broker greets with its id. Tests: `tests.rs`.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,15 +16,18 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, mpsc, watch};
 
-use super::Cut;
+use super::{ANY, Cut};
+use crate::alarm::Alarm;
 
 /// How long the relay may take to find out who dials. The broker dials again after that.
 const KNOWN_WITHIN: Duration = Duration::from_secs(10);
 /// The pause after a failed `accept`, for example without a free file descriptor.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
 const CHUNK: usize = 64 * 1024;
+/// The most bytes in transit in one direction, as in the largest TCP window of Linux.
+const WINDOW_BYTES: usize = 4 << 20;
 
 pub(super) struct Relay {
     /// `None` if any broker may dial.
@@ -82,7 +86,10 @@ fn is_cut(cuts: &[Cut], link: [&str; 2]) -> bool {
 
 /// What the relays of one network share.
 pub(super) struct Shared {
-    env: Env,
+    pub(super) env: Env,
+    alarm: Alarm,
+    /// The round trip of the links of each end.
+    pub(super) round_trips: Mutex<BTreeMap<String, Duration>>,
     pub(super) cuts: watch::Sender<Vec<Cut>>,
     /// Every closing cut so far, so that a connection misses none that heals at once.
     pub(super) closings: watch::Sender<Vec<Cut>>,
@@ -94,26 +101,56 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(env: &Env) -> Shared {
-        let (cuts, closings, brokers, ids) = Default::default();
-        Shared { env: env.clone(), cuts, closings, brokers, ids }
+        let (round_trips, cuts, closings, brokers, ids) = Default::default();
+        Shared { env: env.clone(), alarm: Alarm::new(env), round_trips, cuts, closings, brokers, ids }
     }
 
-    /// Forwards one direction. During a cut it holds what it has read, including an end of stream.
-    async fn carry(
+    /// Forwards one direction, half a round trip later. During a cut it holds what it has read, including an end of stream.
+    pub(super) async fn carry(
         &self,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
         link: [&str; 2],
     ) -> io::Result<()> {
-        let (mut chunk, mut cuts) = (vec![0; CHUNK], self.cuts.subscribe());
-        loop {
-            let read = from.read(&mut chunk).await;
-            cuts.wait_for(|cuts| !is_cut(cuts, link)).await.map(drop).map_err(io::Error::other)?;
-            match read? {
-                0 => return Ok(()),
-                read => to.write_all(&chunk[..read]).await?,
+        let window = Semaphore::new(WINDOW_BYTES);
+        let (sent, mut in_transit) = mpsc::unbounded_channel();
+        // Reading goes on during a delay, or the delays of successive chunks would add up.
+        let reading = async {
+            let mut buffer = vec![0; CHUNK];
+            loop {
+                // A reset ends the stream too.
+                let length = from.read(&mut buffer).await.unwrap_or_default();
+                let room = window.acquire_many(length as u32).await;
+                let due = self.env.now() + self.round_trip(link) / 2;
+                if sent.send((due, buffer[..length].to_vec(), room)).is_err() || length == 0 {
+                    return pending().await;
+                }
             }
+        };
+        let writing = async {
+            let mut cuts = self.cuts.subscribe();
+            while let Some((due, chunk, _room)) = in_transit.recv().await {
+                self.alarm.wait_until(due).await;
+                cuts.wait_for(|cuts| !is_cut(cuts, link)).await.map(drop).map_err(io::Error::other)?;
+                if chunk.is_empty() {
+                    return Ok(());
+                }
+                // The other direction still delivers what this peer sent before it closed.
+                if to.write_all(&chunk).await.is_err() {
+                    break;
+                }
+            }
+            pending().await
+        };
+        tokio::select! {
+            ended = reading => ended,
+            ended = writing => ended,
         }
+    }
+
+    fn round_trip(&self, link: [&str; 2]) -> Duration {
+        let all = self.round_trips.lock();
+        [ANY, link[0], link[1]].iter().filter_map(|end| all.get(*end)).max().copied().unwrap_or_default()
     }
 
     /// The member whose broker has this server id. A frozen broker never greets, so all are asked at once.

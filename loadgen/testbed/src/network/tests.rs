@@ -1,7 +1,5 @@
 use engine::tasks::Task;
 use futures_util::FutureExt;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 
@@ -9,7 +7,7 @@ use super::*;
 async fn member(links: &Network, name: &'static str) -> (SocketAddr, Task<()>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let relay = (Ipv4Addr::LOCALHOST, crate::free_port().unwrap()).into();
-    links.relay_member(name, relay, listener.local_addr().unwrap()).unwrap();
+    links.relay_member(name, relay, listener.local_addr().unwrap(), false).unwrap();
     let broker = tasks::spawn(async move {
         while let Ok((mut route, _)) = listener.accept().await {
             tasks::detach(async move {
@@ -83,4 +81,36 @@ async fn cut_around_one_end_holds_both_directions_and_the_end_of_a_stream() {
     assert!([&mut a, &mut b, &mut left].iter_mut().all(|end| end.read_u8().now_or_never().is_none()));
     network.heal_all();
     assert_eq!((b.read_u8().await.unwrap(), a.read_u8().await.unwrap(), left.read(&mut [0]).await.unwrap()), (1, 2, 0));
+}
+
+#[tokio::test]
+async fn round_trip_delays_only_the_links_that_have_it() {
+    let (network, round_trip) = (Network::new(&Env::system()).unwrap(), Duration::from_millis(30));
+    let (mut probe, [mut near, mut far]) = (network.probe().await.unwrap(), connected(&network, "n1", "n3").await);
+    network.set_round_trip(round_trip);
+    network.set_round_trip_of("n3", Duration::from_secs(3600));
+    near.write_u8(1).await.unwrap();
+    assert!(probe.round_trip().await.unwrap() >= round_trip);
+    assert!(far.read_u8().now_or_never().is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_chunk_and_the_end_arrive_half_a_round_trip_after_their_own_send() {
+    let env = Env::seeded(1);
+    let (shared, began) = (Shared::new(&env), env.now());
+    shared.round_trips.lock().insert(ANY.to_owned(), Duration::from_secs(60));
+    let ((mut sender, from), (to, mut receiver)) = (tokio::io::duplex(8), tokio::io::duplex(8));
+    let sending = async {
+        for byte in 0..3 {
+            sender.write_u8(byte).await.unwrap();
+            env.sleep(Duration::from_secs(1)).await;
+        }
+        drop(sender);
+    };
+    let receiving = async {
+        for expected in [(Some(0), 30), (Some(1), 31), (Some(2), 32), (None, 33)] {
+            assert_eq!((receiver.read_u8().await.ok(), env.now().since(began).as_secs()), expected);
+        }
+    };
+    tokio::join!(shared.carry(from, to, ["n1", "n2"]), sending, receiving).0.unwrap();
 }

@@ -36,27 +36,8 @@ pub(super) async fn answers(node: &Node) {
 
 /// Makes the broker of `leader` lead these buckets.
 async fn lead(leader: &Node, buckets: &[&str]) {
-    let access = leader.broker_access("crewlet").unwrap();
-    let options = access.connect_options().await.unwrap().request_timeout(Some(Duration::from_secs(1)));
-    let client = Box::pin(options.connect(access.urls())).await.unwrap();
-    let name = client.server_info().server_name;
     for bucket in buckets {
-        let request = async |verb: &str, body: Value| {
-            let reply =
-                client.request(format!("$JS.API.STREAM.{verb}.KV_crewlet_{bucket}"), body.to_string().into()).await;
-            reply
-                .map(|reply| serde_json::from_slice::<Value>(&reply.payload).unwrap())
-                .map_err(|error| error.to_string())
-        };
-        let leads = async || {
-            let group = request("INFO", json!({})).await?["cluster"].take();
-            if group["leader"] != name {
-                return Err(request("LEADER.STEPDOWN", json!({"placement": {"preferred": name}})).await?.to_string());
-            }
-            let is_current = group["replicas"].as_array().unwrap().iter().all(|replica| replica["current"] == true);
-            if is_current { Ok(()) } else { Err(group.to_string()) }
-        };
-        leader.eventually(leads).await;
+        leader.eventually(async || leader.try_lead(bucket).await.map_err(|error| error.to_string())).await;
     }
 }
 

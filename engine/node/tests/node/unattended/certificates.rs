@@ -7,10 +7,14 @@ use super::*;
 impl Made {
     /// Whether a member's broker shows the certificate that its file has now.
     async fn broker_has_its_file(&self, nth: usize) -> bool {
-        let shown =
-            kit::run("openssl", &["s_client", "-connect", &format!("127.0.0.{nth}:{}", self.broker_port)], &[], "")
-                .await
-                .1;
+        let shown = kit::run(
+            "openssl",
+            &["s_client", "-connect", &format!("127.0.0.{nth}:{}", self.fleet.files[0]["stream"]["cluster"]["port"])],
+            &[],
+            "",
+        )
+        .await
+        .1;
         shown.contains(fs::read_to_string(self.path(&format!("n{nth}/node.pem"))).unwrap().trim())
     }
 
@@ -62,7 +66,7 @@ impl Made {
 
 #[tokio::test]
 async fn expired_certificates_are_named_forbid_a_stop_and_are_renewed_without_a_restart() {
-    let (made, provider) = (Made::new("1d").await, Provider::start(|_| Reply::Silent).await);
+    let (mut made, provider) = (Made::new("1d").await, Provider::start(|_| Reply::Silent).await);
     made.separate_apis();
     let mut nodes = made.start_all(&provider.url).await;
     made.until(&nodes[0], &["ok-to-stop", "n3"], "", 0).await;
@@ -83,7 +87,7 @@ async fn expired_certificates_are_named_forbid_a_stop_and_are_renewed_without_a_
     nodes[2].logged("setting_warning", 1).await;
     until_fault(&nodes[2], "member_unreachable", "A TLS handshake of this broker has failed").await;
     made.renew(&nodes, "1d").await;
-    made.init(&["--add", &format!("n4=127.0.0.4:{}", free_port())]).await;
+    made.fleet.add_non_member().await.unwrap();
     nodes.push(made.start(4));
     joined(&nodes).await;
     nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;

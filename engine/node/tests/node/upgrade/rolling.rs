@@ -207,7 +207,8 @@ impl Upgrade {
 
 async fn under_load(release: &str, steps: impl AsyncFnOnce(&Upgrade)) {
     let (dir, old, calls) = (tempfile::tempdir().unwrap(), released(release), Arc::<Calls>::default());
-    let provider = Provider::start(Env::system(), 0, Pace { latency: PAUSE }, calls.clone()).await.unwrap();
+    let provider =
+        Provider::start(Env::system(), 0, Pace { latency: PAUSE, ..Pace::default() }, calls.clone()).await.unwrap();
     let broker = broker(&old, &dir.path().join("brokers"), "3").await;
     let mut files = testbed::Fleet::on_brokers(dir.path(), kit::TOKEN, &broker.url, ["n1", "n2", "n3", "n4"]).unwrap();
     let main = json!({"base_url": provider.url, "model": "small", "api_keys": ["${PROVIDER_KEY}"]});
@@ -288,4 +289,16 @@ async fn releases_without_bound_seats_upgrade_bind_and_go_back() {
     for release in ["0.1.0", "0.2.0"] {
         Box::pin(under_load(release, steps)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs released builds: .ci/long upgrade"]
+async fn newest_release_upgrades_and_goes_back() {
+    let steps = async |fleet: &Upgrade| {
+        for (index, build) in [Build::New, Build::Old].into_iter().flat_map(|build| (0..3).zip([build; 3])) {
+            fleet.replace(index, build).await;
+            fleet.until_accepted(SEATS).await;
+        }
+    };
+    Box::pin(under_load("0.3.0", steps)).await;
 }

@@ -2,10 +2,10 @@
 //!
 //! Uses [`Cluster`]. Tests: `loadgen/tests/scenarios/peers.rs`.
 
-use engine::env::Env;
 use etcd_client::{Client, LockOptions};
 
 use super::{Lock, MEMBERS, TTL};
+use crate::harness::run::Run;
 use crate::scenarios::alternatives::etcd::Cluster;
 use crate::scenarios::alternatives::nodes::{Answer, Claimed, Failed, failed};
 
@@ -16,8 +16,8 @@ pub(super) struct Members {
 }
 
 impl Members {
-    pub(super) async fn start(env: &Env) -> Result<Members, Failed> {
-        let cluster = Cluster::start(env, MEMBERS).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
+    pub(super) async fn start(run: &Run) -> Result<Members, Failed> {
+        let cluster = Cluster::start(run, MEMBERS).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
         let mut sessions = Vec::new();
         for member in 0..MEMBERS {
             let client = cluster.client(member).await.map_err(failed)?;

@@ -47,7 +47,9 @@ impl Nodes {
 
     fn spawn(run: &Run) -> io::Result<Nodes> {
         let dir = tempfile::Builder::new().prefix("loadgen-handover-").tempdir()?;
-        let mut all = Fleet::new(dir.path(), &secret(), MEMBERS)?.nodes()?;
+        let mut files = Fleet::new(dir.path(), &secret(), MEMBERS)?;
+        run.network.get().map_or(Ok(()), |network| files.route_through(network))?;
+        let mut all = files.nodes()?;
         all.iter_mut().try_for_each(|node| node::start(node, &run.sampler))?;
         let clients = node::clients(&all)?.iter().map(|client| client.within(ANSWER_WITHIN)).collect();
         Ok(Nodes { all, clients, _dir: dir })

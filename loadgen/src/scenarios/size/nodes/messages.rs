@@ -13,6 +13,7 @@ use engine::env::Instant;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use testbed::free_port;
+use testbed::node::REQUEST_TIMEOUT;
 use testbed::provider::Provider;
 
 use super::handle;
@@ -62,7 +63,7 @@ impl Account {
 impl Messages {
     /// Starts the provider, and gives the first nodes an API.
     pub(super) async fn start(run: &Run, nodes: &mut [Settings]) -> Result<Messages, Unavailable> {
-        let (token, http, mut clients) = (secret(), testbed::node::http(None)?, Vec::new());
+        let (token, http, mut clients) = (secret(), testbed::node::http(None, REQUEST_TIMEOUT)?, Vec::new());
         for settings in nodes.iter_mut().take(WITH_API) {
             let (host, port, tokens) = ("127.0.0.1".to_owned(), free_port()?, Tokens::new([("loadgen", &*token)]));
             clients.push(Client::new(&http, &format!("http://{host}:{port}"), Some(&token)));

@@ -20,11 +20,11 @@ use serde_json::{Map, Value, json};
 use self::messages::Messages;
 use self::renewals::Marker;
 use super::Resize;
-use crate::driver::limits;
 use crate::harness::run::Run;
 use crate::harness::target::{Target, Unavailable};
 use crate::measure::traffic::Source;
 use crate::nodes::in_process;
+use crate::support::limits;
 use crate::support::rate::Rate;
 
 /// The first part of the names of a real fleet's buckets.

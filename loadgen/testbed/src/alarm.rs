@@ -13,20 +13,20 @@ use tokio::sync::{mpsc, oneshot};
 
 type Request = (Instant, oneshot::Sender<()>);
 
-pub(crate) struct Alarm {
+pub struct Alarm {
     env: Env,
     requests: mpsc::UnboundedSender<Request>,
     _ringing: Task<()>,
 }
 
 impl Alarm {
-    pub(crate) fn new(env: &Env) -> Alarm {
+    pub fn new(env: &Env) -> Alarm {
         let (requests, requested) = mpsc::unbounded_channel();
         Alarm { env: env.clone(), requests, _ringing: tasks::spawn(ring(env.clone(), requested)) }
     }
 
     /// Waits until `at`; returns at once when it has passed. Cancel-safe.
-    pub(crate) async fn wait_until(&self, at: Instant) {
+    pub async fn wait_until(&self, at: Instant) {
         if at <= self.env.now() {
             return;
         }

@@ -5,6 +5,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// For each embedded broker: two reserved ports, output, log, and readiness checks.
 const OF_A_BROKER: u64 = 12;
 
+/// With relays between the brokers, each needs this many times as many.
+pub(crate) const WITH_RELAYS: u8 = 5;
+
 /// For the process: the runtime, signals, standard streams, the report.
 const OF_THE_PROCESS: u64 = 40;
 

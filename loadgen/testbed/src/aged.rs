@@ -1,0 +1,135 @@
+//! Fills a store with the records that days of finished work leave. Their volume is real, and their times are the present.
+//!
+//! It writes through the library, so the formats are the product's. Tests: here, and `engine/node/tests/node/conditions.rs`.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use coordproto::key::Key;
+use coordproto::record::chain::{Chain, MessageId};
+use coordproto::record::channel::Channel;
+use coordproto::record::outcome::{End, Outcome};
+use engine::env::Env;
+use engine::store::{Bucket, Expect, Write};
+use engine::{Acquire, Coordination, Error};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+const CONCURRENT_WRITES: usize = 256;
+const WRITE_ATTEMPTS: usize = 5;
+const REPLY_BYTES: usize = 500;
+
+/// How long a fleet keeps outcomes and closed channels, and the record of a released lock.
+const KEPT_DAYS: f64 = 7.0;
+const LOCK_KEPT_DAYS: f64 = 3.0 / 24.0;
+
+/// The past work of a whole fleet.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PastWork {
+    pub days: f64,
+    /// The work is spread over the seats `s0`, `s1` and so on.
+    pub seats: NonZeroU64,
+    pub messages_per_minute: f64,
+    pub asks_per_minute: f64,
+    /// Each has a name of its own.
+    pub locks_per_minute: f64,
+}
+
+/// How much of that work a store still has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub struct Retained {
+    pub messages: u64,
+    pub asks: u64,
+    pub locks: u64,
+    /// A lock's fencing counter stays for ever.
+    pub counters: u64,
+}
+
+impl Default for PastWork {
+    fn default() -> PastWork {
+        let seats = NonZeroU64::new(100).expect("it is not zero");
+        PastWork { days: KEPT_DAYS, seats, messages_per_minute: 0.0, asks_per_minute: 0.0, locks_per_minute: 0.0 }
+    }
+}
+
+impl PastWork {
+    pub fn retained(&self) -> Retained {
+        let of = |per_minute: f64, kept: f64| (per_minute * self.days.min(kept) * 1440.0).round() as u64;
+        let [messages, asks] = [self.messages_per_minute, self.asks_per_minute].map(|rate| of(rate, KEPT_DAYS));
+        let [locks, counters] = [LOCK_KEPT_DAYS, self.days].map(|kept| of(self.locks_per_minute, kept));
+        Retained { messages, asks, locks: locks.max(counters.min(1)), counters }
+    }
+
+    /// Writes the records, with names from `aged0` on. A second call writes the same names.
+    pub async fn write(&self, env: &Env, store: &Coordination) -> Result<Retained, Error> {
+        let (retained, at) = (self.retained(), env.wall());
+        let seat = |number: u64| format!("s{}", number % self.seats);
+        let mut outcome = Outcome::new(End::Done, at);
+        (outcome.reply, outcome.tokens, outcome.rounds) = (Some("x".repeat(REPLY_BYTES)), Some(1000), Some(1));
+        let conclude = async |seat: &str, id: &str| Ok(store.ledger().conclude(seat, id, &outcome).await.map(drop)?);
+        each(retained.messages, async |number| conclude(&seat(number), &format!("aged{number}")).await).await?;
+        let ask = async |number| {
+            let (asker, asked, turn) = (seat(number), seat(number + 1), format!("aged{number}"));
+            let (mut chain, id) = (Chain::new(&turn, at), MessageId::ask(&turn, 1));
+            chain.add("call", &asker, None, at).expect("a new chain has room");
+            let channel =
+                Channel { messages: 2, closed_at: Some(at), ..Channel::open(&id.to_string(), &asker, &asked, at) };
+            let _created =
+                (store.channels().chains().upsert(&chain, 0).await?, store.channels().create(&channel).await?);
+            conclude(&asked, &channel.id).await?;
+            conclude(&asker, &id.answer().to_string()).await
+        };
+        each(retained.asks, ask).await?;
+        let lock = async |number| {
+            // A refusal means that the record exists, from an attempt that was in doubt.
+            if let Acquire::Held(lease) = store.acquire(&format!("lock:aged{number}"), Duration::from_secs(60)).await? {
+                lease.release().await?;
+            }
+            Ok(())
+        };
+        each(retained.locks, lock).await?;
+        let (_, counters) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").expect("every slot is open");
+        let key = |number: u64| Key::parse(&format!("lock.aged{number}")).expect("it needs no escape");
+        let Some(first) = counters.get(&key(0)).await?.and_then(|version| version.value) else { return Ok(retained) };
+        let copy = async |number| {
+            let mut counter: Value = serde_json::from_slice(&first).expect("the library wrote it");
+            counter["resource"] = format!("lock:aged{}", retained.locks + number).into();
+            let write = Write::Value(counter.to_string().into());
+            Ok(counters.put(&key(retained.locks + number), write, Expect::At(0)).await.map(drop)?)
+        };
+        each(retained.counters - retained.locks, copy).await.map(|()| retained)
+    }
+}
+
+/// Makes many writes at once. Each can be repeated, so an election does not end the whole fill.
+async fn each(count: u64, write: impl AsyncFn(u64) -> Result<(), Error>) -> Result<(), Error> {
+    let repeated = async |number| {
+        for _ in 1..WRITE_ATTEMPTS {
+            if let Ok(()) = Box::pin(write(number)).await {
+                return Ok(());
+            }
+        }
+        Box::pin(write(number)).await
+    };
+    stream::iter(0..count).map(repeated).buffer_unordered(CONCURRENT_WRITES).try_collect().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn month_leaves_a_week_of_messages_and_asks_and_three_hours_of_locks() {
+        let work = PastWork {
+            days: 30.0,
+            messages_per_minute: 1.0,
+            asks_per_minute: 4.6,
+            locks_per_minute: 10.0,
+            ..PastWork::default()
+        };
+        assert_eq!(work.retained(), Retained { messages: 10_080, asks: 46_368, locks: 1800, counters: 432_000 });
+        assert_eq!(PastWork { days: 1.0, ..work }.retained().messages, 1440);
+    }
+}

@@ -1,0 +1,42 @@
+//! A fleet from the files of `crewlet init`, with TLS. Its hosts are 127.0.0.1, 127.0.0.2 and so on.
+//!
+//! Tests: `engine/node/tests/node/unattended.rs` and `conditions.rs`.
+
+use std::path::Path;
+use std::{fs, io};
+
+use super::Fleet;
+use crate::node::command;
+
+pub(super) fn host(index: usize, port: u16) -> String {
+    format!("n{0}=127.0.0.{0}:{port}", index + 1)
+}
+
+impl Fleet {
+    /// Lets a build write the files of a cluster into an empty directory. `flags` go to `crewlet init`.
+    pub async fn init(dir: &Path, program: Option<&Path>, members: usize, flags: &[&str]) -> io::Result<Fleet> {
+        let mut fleet = Fleet { dir: dir.to_owned(), program: program.map(Path::to_owned), ..Fleet::default() };
+        let (api_port, port) = (fleet.port()?.to_string(), fleet.port()?);
+        let hosts = Vec::from_iter((0..members).map(|index| host(index, port)));
+        let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
+        fleet.run_init(&[&hosts, &["--api-port", &api_port][..], flags].concat()).await?;
+        fleet.token = fs::read_to_string(dir.join("operator/token"))?.trim().to_owned();
+        (0..members).try_for_each(|_| fleet.read_next()).map(|()| fleet)
+    }
+
+    /// Runs `crewlet init` on the fleet's directory.
+    pub async fn run_init(&self, args: &[&str]) -> io::Result<()> {
+        let ended = command(self.program.as_deref())?.arg("init").arg(&self.dir).args(args).output().await?;
+        if ended.status.success() {
+            Ok(())
+        } else {
+            Err(io::Error::other(String::from_utf8_lossy(&ended.stderr).trim()))
+        }
+    }
+
+    pub(super) fn read_next(&mut self) -> io::Result<()> {
+        let text = fs::read_to_string(self.dir.join(format!("n{}/node.toml", self.files.len() + 1)))?;
+        self.files.push(self.initial.push_mut(toml::from_str(&text).map_err(io::Error::other)?).clone());
+        Ok(())
+    }
+}

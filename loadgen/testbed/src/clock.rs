@@ -1,4 +1,4 @@
-//! Sets the wall clock of a running node, with libfaketime. A broker reads its clock past that library.
+//! Sets the wall clock of a running node. Its broker's clock stays right.
 //!
 //! Tests: `loadgen/tests/scenarios/chaos.rs`.
 
@@ -6,15 +6,16 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The library, where the distributions install it.
+/// libfaketime, where the distributions install it.
 pub fn library() -> Option<PathBuf> {
     let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
     let places = [&*debian, "/usr/lib64", "/usr/lib", "/usr/local/lib"].into_iter();
     places.map(|place| Path::new(place).join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
 }
 
-/// The variables of a process whose clock follows `file`.
-pub fn variables(library: &Path, file: &Path) -> Vec<(&'static str, OsString)> {
+/// The variables of a process whose clock follows `file`. Without the library, the node does that itself, from release 0.4.0 on.
+pub fn variables(library: Option<&Path>, file: &Path) -> Vec<(&'static str, OsString)> {
+    let Some(library) = library else { return vec![("TESTBED_CLOCK_FILE", file.into())] };
     let switches = ["FAKETIME_CACHE_DURATION", "DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|name| (name, "1".into()));
     [("LD_PRELOAD", library.into()), ("FAKETIME_TIMESTAMP_FILE", file.into())].into_iter().chain(switches).collect()
 }

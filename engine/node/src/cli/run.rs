@@ -122,7 +122,9 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let (stop, stopped) = oneshot::channel();
     // The sender lives as long as the node runs.
     let stopped = async { stopped.await.unwrap_or_default() };
-    let mut running = Box::pin(run::run_with(Env::system(), (settings, additions), seed, started, stopped));
+    let env = Env::system();
+    let _clock = crate::support::test_clock::follow(&env);
+    let mut running = Box::pin(run::run_with(env, (settings, additions), seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
         signal = interrupts.next_stop(reloads) => {

@@ -5,3 +5,4 @@ pub(crate) mod json;
 pub(crate) mod outbound;
 pub(crate) mod race;
 pub(crate) mod redact;
+pub(crate) mod test_clock;

@@ -12,7 +12,8 @@ async fn put(node: &Served, kind: Option<&str>, body: impl Into<Vec<u8>>) -> (St
 
 /// Without `-H`, curl calls every body a form. `-d` also removes its line ends.
 #[tokio::test]
-async fn yaml_by_curl_without_a_content_type_is_read() {
+#[ignore = "needs curl: .ci/examples installs it"]
+async fn curl_sends_yaml_without_a_content_type_and_it_is_read() {
     let (node, dir) = (Served::start().await, tempfile::tempdir().unwrap());
     let file = dir.path().join("company.yaml");
     std::fs::write(&file, "name: one # the company\nroles:\n  ada: {}\n").unwrap();
@@ -36,6 +37,7 @@ async fn content_type_counts_in_any_letter_case_and_with_parameters() {
         (Some("Application/JSON; charset=UTF-8"), json),
         (Some("Text/X-YAML; charset=utf-8"), yaml),
         (Some("text/plain"), yaml),
+        (Some("application/x-www-form-urlencoded"), yaml),
         (None, yaml),
         (None, json),
     ] {

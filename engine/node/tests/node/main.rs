@@ -25,6 +25,7 @@ mod sealed;
 mod signature;
 mod stored;
 mod terminal;
+mod tls;
 mod together;
 mod unattended;
 mod upgrade;

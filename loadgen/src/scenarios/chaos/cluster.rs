@@ -178,8 +178,8 @@ impl Cluster {
         member.find_broker().map_or(Ok(()), |_| member.limit_files(has_fault.then_some(0)))
     }
 
-    /// Starts every later process with libfaketime, at the true time.
-    pub(super) fn fake_clocks(&self, library: &Path) -> io::Result<()> {
+    /// Starts every later process with a clock that can be set, at the true time.
+    pub(super) fn fake_clocks(&self, library: Option<&Path>) -> io::Result<()> {
         for (place, member) in self.members.lock().iter_mut().enumerate() {
             member.node.variables = clock::variables(library, &self.clock_file(place));
             self.set_clock(place, 0)?;

@@ -57,7 +57,7 @@ Examples:
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ChaosArgs {
-    /// The kinds of faults to draw, separated by commas; defaults to all. The kind clock needs libfaketime.
+    /// The kinds of faults to draw, separated by commas; defaults to all. Without libfaketime, clock is drawn only if it is named.
     #[arg(long, value_name = "KIND[,KIND]", value_enum, value_delimiter = ',')]
     faults: Vec<Kind>,
     /// The crewlet of the last release. The fleet starts on it, and the first fault is a rolling upgrade.

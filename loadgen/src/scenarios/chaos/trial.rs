@@ -91,8 +91,12 @@ impl<'a> Trial<'a> {
             cluster.places().into_iter().try_for_each(|place| cluster.bind(place))?;
         }
         if args.faults.contains(&Kind::Clock) {
-            let missing = || Unavailable::Client("--faults clock needs libfaketime: install that package".to_owned());
-            cluster.fake_clocks(&testbed::clock::library().ok_or_else(missing)?)?;
+            let library = testbed::clock::library();
+            if library.is_none() && args.crewlet.is_some() {
+                let why = "--faults clock needs libfaketime for another build: install that package";
+                return Err(Unavailable::Client(why.to_owned()));
+            }
+            cluster.fake_clocks(library.as_deref())?;
         }
         Ok(Trial {
             chaos,

@@ -52,7 +52,7 @@ impl Trial<'_> {
         // Whether a fault meets a tool call is chance.
         checks.iter_mut().filter(|check| check.name == "hit").for_each(|check| check.wrong = 0);
         checks.iter_mut().filter(|check| is_complete && self.has_cause(check.name)).for_each(require_evidence);
-        if testbed::clock::library().is_none() {
+        if testbed::clock::library().is_none() && !chaos.args.faults.contains(&super::schedule::Kind::Clock) {
             checks.push(Check::of("clock", 0, Vec::new(), "libfaketime is not installed".to_owned()));
         }
         if chaos.args.previous.is_none() {

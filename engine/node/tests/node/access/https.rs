@@ -1,4 +1,4 @@
-//! The API over HTTPS, as curl, openssl and the command line see it.
+//! The API over HTTPS, as curl, rustls and the command line see it.
 
 use std::fs;
 
@@ -25,14 +25,13 @@ fn address(node: &Node) -> &str {
 
 /// The subject of the certificate that a new connection gets.
 async fn subject(node: &Node, authority: &Authority) -> String {
-    let args = ["s_client", "-connect", address(node), "-CAfile", text(&authority.file), "-verify_return_error"];
-    let (exit, shown) = run("openssl", &args, &[], "").await;
-    assert_eq!(exit, 0, "{shown}");
-    shown.lines().find(|line| line.starts_with("subject=")).unwrap().rsplit([' ', '=']).next().unwrap().to_owned()
+    let shown = crate::tls::presented(address(node), &authority.file).await.unwrap();
+    x509_parser::parse_x509_certificate(&shown).unwrap().1.subject().to_string().replace("CN=", "")
 }
 
 #[tokio::test]
-async fn api_with_tls_serves_curl_and_the_command_line_and_no_plain_request() {
+#[ignore = "needs curl: .ci/examples installs it"]
+async fn curl_reads_the_api_with_both_versions_of_tls() {
     let dir = tempfile::tempdir().unwrap();
     let (fleet, authority) = with_tls(dir.path());
     let node = started(&fleet, &[]).await;
@@ -42,6 +41,20 @@ async fn api_with_tls_serves_curl_and_the_command_line_and_no_plain_request() {
         let args = [&["-fsS", "--cacert", ca, "-H", &header, &health][..], &version].concat();
         let (exit, shown) = run("curl", &args, &[], "").await;
         assert!(exit == 0 && shown.contains("nodes"), "{exit} {shown}");
+    }
+}
+
+#[tokio::test]
+async fn api_with_tls_serves_both_versions_and_the_command_line_and_no_plain_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fleet, authority) = with_tls(dir.path());
+    let node = started(&fleet, &[]).await;
+    let (url, ca) = (format!("https://{}", address(&node)), text(&authority.file));
+    for version in [reqwest::tls::Version::TLS_1_2, reqwest::tls::Version::TLS_1_3] {
+        let root = reqwest::Certificate::from_pem(&fs::read(ca).unwrap()).unwrap();
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([root]).timeout(SOON);
+        let http = http.tls_version_min(version).tls_version_max(version).build().unwrap();
+        assert_eq!(crewlet::client::Client::new(&http, &url, Some(TOKEN)).fleet().await.unwrap().this_node, "n1");
     }
     assert!(node.read("out").contains(&url) && !node.read("log").contains("api_without_tls"));
 

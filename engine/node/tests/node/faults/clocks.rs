@@ -1,26 +1,20 @@
-//! Real nodes whose clocks are wrong. `faketime` moves a node's clock, and not that of its broker.
+//! Real nodes whose clocks are wrong. The testbed moves a node's clock, and not that of its broker.
 
 use reqwest::Method;
 
 use super::elections::{answering, answers, ask};
 use super::*;
 
-/// Starts a node whose clock follows its file `clock`.
-fn start(fleet: &Fleet, index: usize, offset: &str) -> Node {
-    let asked = std::process::Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]).output();
-    let library = String::from_utf8(asked.expect("this test needs faketime").stdout).unwrap();
-    let file = set(fleet, index, offset);
-    let mut variables = vec![("LD_PRELOAD", library.trim()), ("FAKETIME_TIMESTAMP_FILE", kit::text(&file))];
-    variables.extend(["FAKETIME_CACHE_DURATION", "DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|name| (name, "1")));
-    fleet.start(index, &variables)
+/// Starts a node whose clock is ahead, and can be set.
+fn start(fleet: &Fleet, index: usize, seconds: i64) -> Node {
+    let [(name, file)] = &testbed::clock::variables(None, &set(fleet, index, seconds))[..] else { panic!() };
+    fleet.start(index, &[(name, file.to_str().unwrap())])
 }
 
-fn set(fleet: &Fleet, index: usize, offset: &str) -> std::path::PathBuf {
-    let home = fleet.home(index);
-    std::fs::create_dir_all(&home).unwrap();
-    std::fs::write(home.join("next"), offset).unwrap();
-    std::fs::rename(home.join("next"), home.join("clock")).unwrap();
-    home.join("clock")
+fn set(fleet: &Fleet, index: usize, seconds: i64) -> std::path::PathBuf {
+    let file = fleet.home(index).with_extension("clock");
+    testbed::clock::set(&file, seconds).unwrap();
+    file
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -28,12 +22,12 @@ async fn node_a_year_ahead_names_a_fault_refuses_charges_and_rolls_no_window() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = fleet(dir.path(), 3, 21);
     fleet.files[1..].iter_mut().for_each(|file| file["node"]["roles"] = json!(["data"]));
-    let nodes = [start(&fleet, 0, "+0"), fleet.start(1, &[]), fleet.start(2, &[])];
+    let nodes = [start(&fleet, 0, 0), fleet.start(1, &[]), fleet.start(2, &[])];
     let _provider = answering(&nodes).await;
     let offset = async || metric(&nodes[0], "crewlet_clock_offset_seconds").await.parse::<f64>().unwrap();
     assert!(offset().await.abs() < 0.5);
 
-    set(&fleet, 0, "+365d");
+    set(&fleet, 0, 365 * 86_400);
     assert_eq!(named(&nodes[0], "clock_offset").await["subject"], "n1");
     assert_eq!((offset().await / 86_400.0).round(), 365.0);
     fleet_says(&nodes[1], "clock_offset").await;
@@ -46,7 +40,7 @@ async fn node_a_year_ahead_names_a_fault_refuses_charges_and_rolls_no_window() {
     let day_ends: jiff::Timestamp = spent["company"][0]["ends_at"].as_str().unwrap().parse().unwrap();
     assert!(nodes[1].env.wall().duration_until(day_ends).as_hours() <= 24, "{spent}");
 
-    set(&fleet, 0, "+0");
+    set(&fleet, 0, 0);
     well(&nodes[0]).await;
     assert_eq!(ask(&nodes[0], Method::POST, "/budgets/charge", json!({"tokens": 1})).await.0, 200);
 }
@@ -58,16 +52,16 @@ async fn member_forty_days_ahead_opens_its_store_only_after_its_clock_is_set() {
     let mut nodes = fleet.start_all().await;
     activate(&nodes[0]).await;
     end(&mut nodes[2], Signal::INT).await;
-    nodes[2] = start(&fleet, 2, "+40d");
+    nodes[2] = start(&fleet, 2, 40 * 86_400);
     let is_named =
         |health: &Value| fault(health, "clock_offset").is_some_and(|it| it["detail"].to_string().contains("ahead"));
     nodes[2].until("it names its clock", ROUTED, is_named).await;
-    set(&fleet, 2, "+11m");
+    set(&fleet, 2, 660);
     let is_nearer =
         |health: &Value| fault(health, "clock_offset").is_some_and(|it| it["detail"].to_string().contains("node is 6"));
     nodes[2].until("it names the 660 s", ROUTED, is_nearer).await;
     assert_eq!(nodes[2].read("log").matches("jetstream=true").count(), 1, "only the first process opened the store");
-    set(&fleet, 2, "+0");
+    set(&fleet, 2, 0);
     well(&nodes[2]).await;
     fleet_says(&nodes[0], "1 more of 3 members may fail.").await;
 }

@@ -5,17 +5,13 @@ use kit::provider::{Provider, Reply};
 use super::*;
 
 impl Made {
-    /// Whether a member's broker shows the certificate that its file has now.
+    /// Whether a member's broker shows the valid certificate that its file has now.
     async fn broker_has_its_file(&self, nth: usize) -> bool {
-        let shown = kit::run(
-            "openssl",
-            &["s_client", "-connect", &format!("127.0.0.{nth}:{}", self.fleet.files[0]["stream"]["cluster"]["port"])],
-            &[],
-            "",
-        )
-        .await
-        .1;
-        shown.contains(fs::read_to_string(self.path(&format!("n{nth}/node.pem"))).unwrap().trim())
+        let address = self.fleet.files[0]["stream"]["cluster"]["peers"][format!("n{nth}")].as_str().unwrap();
+        match crate::tls::presented(address, &self.path("operator/ca.pem")).await {
+            Err(error) if error.to_string().contains("expired") => false,
+            shown => shown.unwrap() == crate::tls::read(&self.path(&format!("n{nth}/node.pem"))),
+        }
     }
 
     pub(crate) async fn renew(&self, nodes: &[Node], valid_for: &str) {

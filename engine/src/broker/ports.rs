@@ -65,6 +65,7 @@ mod tests {
             let server = std::net::TcpListener::bind(held.address()).unwrap();
             let client = std::net::TcpStream::connect(held.address()).unwrap();
             drop((server.accept().unwrap(), client));
+            kit::stop_listening(server);
         }
     }
 }

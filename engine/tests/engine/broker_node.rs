@@ -104,7 +104,7 @@ async fn restarted(node: &NodeBroker, before: u32) -> u32 {
 
 /// A free port on loopback.
 fn free_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|port| port.local_addr()).expect("a free port")
+    ([127, 0, 0, 1], kit::free_port()).into()
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn single_node_keeps_its_port_and_its_data() {
     let error = start(&settings).await.map(drop).unwrap_err().to_string();
     let port = taken.local_addr().unwrap();
     assert!(error.contains(&format!("{port} for clients")) && error.contains("node/port"), "{error}");
-    drop(taken);
+    kit::stop_listening(taken);
 
     let node = start(&settings).await.unwrap();
     assert_eq!(node.access().urls(), urls);

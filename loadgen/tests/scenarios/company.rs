@@ -2,7 +2,7 @@
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -100,7 +100,7 @@ fn ask(port: u16, request: &str, body: &str) -> String {
 
 #[test]
 fn provider_counts_the_tokens_of_its_answers() {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = kit::free_port();
     let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
     command.args(["provider", "--latency", "1ms", "--port", &port.to_string()]);
     let running = Running::start(command, tempfile::tempdir().unwrap());

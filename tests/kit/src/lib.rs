@@ -5,6 +5,7 @@
 mod command;
 mod fleet;
 mod hooked;
+mod listener;
 mod node;
 mod pki;
 pub mod provider;
@@ -13,6 +14,7 @@ mod wait;
 pub use self::command::{run, text};
 pub use self::fleet::{Fleet, ROUTED, TOKEN};
 pub use self::hooked::{Hooked, Hooks};
+pub use self::listener::stop_listening;
 pub use self::node::{Node, free_port};
 pub use self::pki::Authority;
 pub use self::wait::{SOON, Wait, until, until_gone};

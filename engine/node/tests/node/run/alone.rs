@@ -17,7 +17,7 @@ async fn default_port() -> (impl Drop, TcpListener) {
 #[tokio::test]
 async fn document_and_secret_before_the_first_run_are_stored_for_it() {
     let (_port, taken) = default_port().await;
-    drop(taken);
+    kit::stop_listening(taken);
     let home = tempfile::tempdir().unwrap();
     let file = home.path().join("company.yaml");
     fs::write(&file, "name: Acme\n").unwrap();
@@ -42,7 +42,7 @@ async fn node_without_a_file_works_and_finds_everything_again() {
     let mut refused = Node::start(home.path(), &[], 8080, None, &[]);
     assert_eq!(refused.ended().await, Some(3));
     assert!(refused.read("log").contains("api.port = 8080: cannot listen on 127.0.0.1: Address already in use"));
-    drop(taken);
+    kit::stop_listening(taken);
 
     let mut node = Node::start(home.path(), &[], 8080, None, &[]);
     node.until("it started", Duration::from_secs(60), |health| health["waiting_for"].is_null()).await;

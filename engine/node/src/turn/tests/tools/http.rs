@@ -1,6 +1,7 @@
 //! A seat's toolbox against a server over Streamable HTTP, on a port of this machine.
 
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
 
 use axum::body::Body;
 use axum::extract::State as Given;
@@ -39,25 +40,26 @@ struct Seen {
 struct Remote {
     address: SocketAddr,
     seen: Arc<Mutex<Seen>>,
-    serving: Option<Task<()>>,
+    serving: Option<(OwnedFd, Task<()>)>,
 }
 
 impl Remote {
     async fn start(seen: Seen) -> Remote {
-        let mut remote = Remote { address: ([127, 0, 0, 1], 0).into(), seen: Arc::new(seen.into()), serving: None };
+        let mut remote =
+            Remote { address: ([127, 0, 0, 1], kit::free_port()).into(), seen: Arc::new(seen.into()), serving: None };
         remote.listen().await;
         remote
     }
 
     async fn listen(&mut self) {
         let listener = TcpListener::bind(self.address).await.unwrap();
-        self.address = listener.local_addr().unwrap();
+        let socket = listener.as_fd().try_clone_to_owned().unwrap();
         let router = Router::new().route("/mcp", post(answer)).with_state(self.seen.clone());
-        self.serving = Some(tasks::spawn(async move { axum::serve(listener, router).await.unwrap() }));
+        self.serving = Some((socket, tasks::spawn(async move { axum::serve(listener, router).await.unwrap() })));
     }
 
     async fn close(&mut self) {
-        self.serving = None;
+        kit::stop_listening(self.serving.take().unwrap().0);
         tokio::task::yield_now().await;
     }
 

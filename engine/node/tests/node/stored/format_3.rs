@@ -1,4 +1,6 @@
 //! Reads what a lone node of format 3 stored: its sealed buckets, its database with its keys, and its backup.
+//!
+//! The sample of format 4 has the same work and more, so it shares these checks.
 
 use std::fs;
 use std::path::Path;
@@ -27,37 +29,48 @@ use super::node::rows_by_table;
 use super::running::{column, get, start};
 use super::sample::{HOUR, Sample, path, records};
 
-const BUCKETS: &str = "format-3/node-buckets.jsonl";
+const FORMAT: &str = "format-3";
 const FILES: [&str; 4] = ["node.toml", "node.db", "node.db.key", "node.db.keys"];
 
 /// A directory with copies of these files.
-fn home_with(files: &[&str]) -> TempDir {
+fn home_with(format: &str, files: &[&str]) -> TempDir {
     let home = tempfile::tempdir().unwrap();
     for file in files {
-        fs::copy(path("format-3").join(file), home.path().join(file)).unwrap();
+        fs::copy(path(format).join(file), home.path().join(file)).unwrap();
     }
     home
 }
 
-fn node_file() -> String {
-    fs::read_to_string(path("format-3/node.toml")).unwrap()
+fn node_file(format: &str) -> String {
+    fs::read_to_string(path(format).join("node.toml")).unwrap()
 }
 
 fn keyring(home: &Path) -> Keyring {
+    // Only `crewlet run` takes the `seat_ttl_seconds` of format 4. Both node files name the same database.
+    fs::write(home.join("node.toml"), node_file(FORMAT)).unwrap();
     crewlet::config::load(Some(&home.join("node.toml")), &|_| None).unwrap().keyring
+}
+
+/// Restores the buckets, and reads what both formats have. Also returns the time of the activation.
+pub(super) async fn read(format: &str) -> (Sample, Coordination, Timestamp) {
+    let (sample, home) =
+        (Sample::restore_for(&format!("{format}/node-buckets.jsonl"), HOUR).await, home_with(format, &FILES));
+    let (fleet, keyring) = (engine::connect_to(sample.access()).await.unwrap(), keyring(home.path()));
+    keyring.unseal(&fleet).await.unwrap();
+    assert_eq!(sample.buckets(), 24);
+    let at = configuration(&sample, &fleet, &keyring).await;
+    conversations(&sample, &fleet).await;
+    sample.skip_barriers();
+    (sample, fleet, at)
 }
 
 #[tokio::test]
 async fn format_3_buckets_read_back() {
-    let (sample, home) = (Sample::restore_for(BUCKETS, HOUR).await, home_with(&FILES));
-    let (fleet, keyring) = (engine::connect_to(sample.access()).await.unwrap(), keyring(home.path()));
-    keyring.unseal(&fleet).await.unwrap();
-    assert_eq!(sample.buckets(), 24);
+    let (sample, fleet, at) = Box::pin(read(FORMAT)).await;
     leases(&sample, &fleet).await;
-    let at = configuration(&sample, &fleet, &keyring).await;
-    conversations(&sample, &fleet).await;
-    accounts(&sample, &fleet, at).await;
-    sample.skip_barriers();
+    assert_eq!(fleet.inbox().waiting_count("bob").await.unwrap(), Some(1));
+    sample.check_whole("channels", "chain.", &fleet.channels().chains().list().await.unwrap()[0].record);
+    accounts(&sample, &fleet, at, 1221, &["shop=7Cd2", sample.key("claims", "shop=7Cbody")]).await;
     sample.assert_all_read();
 }
 
@@ -117,10 +130,14 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
         let outcome = fleet.ledger().outcome("ada", &key["ada=7C".len()..]).await.unwrap().unwrap();
         sample.check("ledger", &[key], outcome.reply.as_deref(), Some("noted"));
     }
-    for (seat, text) in [("ada", "order 2"), ("bob", "How many?"), ("cyd", "ask bob")] {
+    for (seat, id, text) in [("ada", "", "order 2"), ("bob", "ask", "How many?"), ("cyd", "", "ask bob")] {
         let waiting = records(inbox.waiting(seat, 10).await.unwrap());
-        let found = waiting.iter().map(|one| one.delivery.text.lines().last().unwrap()).collect();
-        sample.check("inbox", &[sample.key("inbox", &format!("wait.{seat}."))], found, vec![text]);
+        let found = waiting
+            .iter()
+            .filter(|one| one.delivery.id.starts_with(id))
+            .map(|one| one.delivery.text.lines().last().unwrap())
+            .collect();
+        sample.check("inbox", &[sample.key("inbox", &format!("wait.{seat}.{id}"))], found, vec![text]);
         sample.check_whole(
             "positions",
             &format!("seat_pause.{seat}"),
@@ -141,11 +158,11 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
     sample.check("inbox", &[&format!("entry.cyd.{turn}.0")], &*round.answer.calls[0].name, "ask_seat");
     sample.check("inbox", &[&format!("entry.cyd.{turn}.1")], text.contains(&ask), true);
     sample.check_whole("channels", &ask, fleet.channels().get(&ask).await.unwrap().unwrap().record);
-    sample.check_whole("channels", "chain.", fleet.channels().chains().get(&turn).await.unwrap().unwrap().record);
+    assert_eq!(fleet.channels().chains().get(&turn).await.unwrap().unwrap().record.id, turn);
 }
 
 /// The budgets, the charge of an HTTP client, and the claims of webhooks.
-async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp) {
+pub(super) async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp, total: u64, claims: &[&str]) {
     let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     for (seat, tokens) in [("ada", 1214), ("cyd", 7)] {
         let used = fleet.budgets().used(seat, &windows).await.unwrap();
@@ -153,12 +170,12 @@ async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp) {
             "budgets",
             &["org", &format!("seat=3A{seat}")],
             [spent(&used.org), spent(&used.seat)],
-            [[1221; 3], [tokens; 3]],
+            [[total; 3], [tokens; 3]],
         );
     }
     let repeat = ChargeRecord::begun("a repeat".to_owned(), Some("ada".to_owned()), 1200);
-    sample.check_whole("ledger", "charge.", fleet.ledger().note_charge("invoice-42", &repeat).await.unwrap());
-    for key in ["shop=7Cd2", sample.key("claims", "shop=7Cbody")] {
+    sample.check_whole("ledger", "charge.invoice", fleet.ledger().note_charge("invoice-42", &repeat).await.unwrap());
+    for key in claims {
         let attempt = fleet.deliveries().attempt("shop", &key["shop=7C".len()..].replace("=20", " ")).unwrap();
         let until = serde_json::from_value(sample.json("claims", key)["until"].take()).unwrap();
         sample.check(
@@ -170,15 +187,14 @@ async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp) {
     }
 }
 
-/// It uses the library, because a running node deletes events after 90 days.
-#[tokio::test]
-async fn format_3_database_reads_back_with_its_key_file() {
-    let home = home_with(&FILES);
+/// It uses the library, because a running node deletes events after 90 days. Returns their payloads.
+pub(super) async fn read_database(format: &str, events: usize) -> Vec<serde_json::Value> {
+    let home = home_with(format, &FILES);
     let (file, keyring) = (home.path().join("node.db"), keyring(home.path()));
     let mut stored = rows_by_table(&file);
     // The openings only bound the cursors of the event stream.
     stored.retain(|table, rows| *rows > 0 && table != "openings");
-    assert_eq!(json!(stored), json!({"revisions": 1, "claims": 2, "events": 5, "bootstrap_secrets": 1}));
+    assert_eq!(json!(stored), json!({"revisions": 1, "claims": 2, "events": events, "bootstrap_secrets": 1}));
     let local = Local::open(&file, Env::system()).await.unwrap();
     let active = local.active().await.unwrap().unwrap();
     assert_eq!((active.epoch, local.applied().await.unwrap().as_ref()), (Some(2), Some(&active)));
@@ -186,21 +202,32 @@ async fn format_3_database_reads_back_with_its_key_file() {
     assert_eq!(Content::open(&keyring, &revision.body).unwrap().summary, "Sealed");
     let secret = local.secrets().await.unwrap().remove(0);
     assert_eq!(&keyring.open("secret:OFFLINE", &secret.sealed).unwrap()[..], b"test-offline-value");
-    let mut tokens = Vec::new();
-    for row in local.events(&EventQuery { limit: 100, ..EventQuery::default() }).await.unwrap() {
-        tokens.push(local.event(&row.id).await.unwrap().unwrap().payload["tokens"].take());
+    let mut payloads = Vec::new();
+    let list = async |kind| local.events(&EventQuery { kind, limit: 100, ..EventQuery::default() }).await.unwrap();
+    // A listing without a type has no audit events.
+    for row in list(None).await.into_iter().chain(list(Some("operator_action".to_owned())).await) {
+        payloads.push(local.event(&row.id).await.unwrap().unwrap().payload);
     }
+    payloads
+}
+
+#[tokio::test]
+async fn format_3_database_reads_back_with_its_key_file() {
+    let tokens = Vec::from_iter(read_database(FORMAT, 5).await.iter().map(|payload| payload["tokens"].clone()));
     assert_eq!(json!(tokens), json!([7, 0, 7, 7, null]));
 }
 
 /// The waiting webhook gets its history, the open turn goes on from its journal, and the ask gets its answer.
-async fn continues(node: &Node, provider: &Provider) {
+async fn continues(node: &Node, provider: &Provider, more: &[&[&str]]) {
     node.until("it holds the seats", SOON, |health| health["seats"] == 4).await;
     assert_eq!(column(&get(node, "/config/revisions").await["revisions"], "summary"), json!(["Sealed"]));
     for seat in ["ada", "cyd", "bob"] {
         node.run(&["seats", "resume", seat], "").await;
     }
-    for texts in [&["first message", "order 1", "order 2"][..], &["ask bob", "tool_call_id"], &["ask bob", "eleven"]] {
+    for texts in [&["first message", "order 1", "order 2"][..], &["ask bob", "tool_call_id"], &["ask bob", "eleven"]]
+        .iter()
+        .chain(more)
+    {
         let has_all = |messages: String| texts.iter().all(|text| messages.contains(text));
         let is_sent = async || provider.requests().iter().any(|request| has_all(request.body["messages"].to_string()));
         node.wait(SOON).until(&format!("a request has {texts:?}"), is_sent).await;
@@ -221,21 +248,31 @@ async fn provider() -> Provider {
 
 #[tokio::test]
 async fn format_3_node_starts_and_continues_its_work() {
-    let (sample, home, provider) = (Sample::restore(BUCKETS).await, home_with(&FILES), provider().await);
+    Box::pin(starts(FORMAT, &[])).await;
+}
+
+/// Each of `more` has texts that one request to the provider must contain.
+pub(super) async fn starts(format: &str, more: &[&[&str]]) {
+    let (sample, home, provider) =
+        (Sample::restore(&format!("{format}/node-buckets.jsonl")).await, home_with(format, &FILES), provider().await);
     // The sample is in an external broker, so the node file lists the key.
-    let external = node_file().replace("store_dir = \"broker\"", "type = 'nats'\nurls = ['${NATS_URL}']");
+    let external = node_file(format).replace("store_dir = \"broker\"", "type = 'nats'\nurls = ['${NATS_URL}']");
     let file = fs::read_to_string(home.path().join("node.db.key")).unwrap() + &external;
     let node =
         start(home.path(), &file, &[("NATS_URL", &sample.access().exposed()), ("PROVIDER_URL", &provider.url)]).await;
-    continues(&node, &provider).await;
+    continues(&node, &provider, more).await;
     assert_eq!(column(&get(&node, "/secrets").await["secrets"], "name"), json!(["LLM_KEY", "OFFLINE", "SHOP_SECRET"]));
 }
 
 #[tokio::test]
 async fn format_3_backup_restores_and_work_continues() {
-    let (home, provider) = (home_with(&["node.db.key"]), provider().await);
-    let node = start(home.path(), &node_file(), &[("PROVIDER_URL", &provider.url)]).await;
-    node.run(&["restore", text(&path("format-3/backup"))], "").await;
-    continues(&node, &provider).await;
+    Box::pin(restores(FORMAT, &[])).await;
+}
+
+pub(super) async fn restores(format: &str, more: &[&[&str]]) {
+    let (home, provider) = (home_with(format, &["node.db.key"]), provider().await);
+    let node = start(home.path(), &node_file(format), &[("PROVIDER_URL", &provider.url)]).await;
+    node.run(&["restore", text(&path(format).join("backup"))], "").await;
+    continues(&node, &provider, more).await;
     assert!(get(&node, "/dead-letters").await.to_string().contains("refused message"));
 }

@@ -1,6 +1,6 @@
 //! Leases under broker faults, and with holders that die or stall.
 //!
-//! Tests without broker faults share one cluster. A test with faults has its own brokers. At most two tests run at once.
+//! Tests without broker faults share one cluster. A test with faults has its own brokers. At most four tests run at once.
 
 mod bound;
 mod cleanup;
@@ -40,7 +40,7 @@ use tokio::sync::{OnceCell, Semaphore};
 const DEFINITE_WITHIN: Duration = Duration::from_secs(30);
 
 /// How many tests run at once. They wait for brokers most of the time.
-const CONCURRENT_TESTS: u32 = 2;
+const CONCURRENT_TESTS: u32 = 4;
 static TEST_PERMITS: Semaphore = Semaphore::const_new(CONCURRENT_TESTS as usize);
 
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));

@@ -1,6 +1,6 @@
 //! `coordination.seat_ttl_seconds`: binds the fleet's seats, once every live node knows bound seats.
 //!
-//! Uses [`engine::Coordination::bind_seats`]. Tests: in this file, and `.ci/rolling-upgrade`.
+//! Uses [`engine::Coordination::bind_seats`]. Tests: in this file, and `engine/node/tests/node/upgrade/rolling.rs`.
 
 use std::time::Duration;
 

@@ -43,6 +43,7 @@ async fn message_with_id_or_text_in_the_query_is_accepted_with_a_warning() {
         assert!(reply.headers()["warning"].to_str().unwrap().contains(&format!("`{field}` has no effect")));
         assert!(reply.json::<Value>().await.unwrap()["id"].as_str().unwrap().starts_with("msg-"));
     }
+    assert_eq!(told(node.request(Method::POST, "/seats/ada/messages?text=lost")).await.0, 400);
 }
 
 #[tokio::test]

@@ -10,27 +10,35 @@ pub(super) fn decoded(text: &str) -> Option<String> {
         return None;
     }
     let (mut lines, only) = (String::new(), text.strip_prefix("payload=").filter(|value| !value.contains('&')));
-    let has_escapes = text.contains('%');
+    let mut is_ambiguous = false;
     for field in only.unwrap_or(text).split('&') {
         // Base64 can end in `=` too.
         if only.is_none() && field.split_once('=').is_none_or(|(name, _)| name.contains('+')) {
             return None;
         }
-        let value = field.split_once('=').filter(|_| only.is_none()).map_or(field, |(_, value)| value);
-        let plus = if has_literal_plus(value, has_escapes) { "+" } else { " " };
+        let value = field.split_once('=').filter(|_| only.is_none()).map_or("", |(_, value)| value);
+        let plus = if is_signed_number(value) { "+" } else { " " };
         lines += &percent_decode_str(&field.replace('+', plus)).decode_utf8().ok()?;
         lines.push('\n');
+        is_ambiguous |= may_have_literal_plus(value);
     }
     lines.pop();
+    // An escape shows that the sender encodes.
+    if is_ambiguous && !text.contains('%') {
+        lines += &format!("\nAs sent: {text}");
+    }
     Some(lines)
 }
 
-/// Whether a value was sent without encoding, so that its plus signs are no spaces. `has_escapes` is about the whole body.
-fn has_literal_plus(value: &str, has_escapes: bool) -> bool {
-    let bytes = value.as_bytes();
-    let is_signed_number = matches!(bytes, [b'+', b'0'..=b'9', ..]) && !value.contains('%');
-    let is_sum = bytes.windows(3).any(|three| matches!(three, [b'0'..=b'9', b'+', b'0'..=b'9']));
-    // Every encoder escapes these characters.
-    let is_unescaped = value.contains(['@', ':', '/', '=', ',', ';']);
-    is_signed_number || !has_escapes && (is_sum || is_unescaped || value.ends_with('+'))
+fn is_signed_number(value: &str) -> bool {
+    let is_of_a_number = |byte: &u8| byte.is_ascii_digit() || b"-.()".contains(byte);
+    matches!(value.as_bytes(), [b'+', b'0'..=b'9', rest @ ..] if rest.iter().all(is_of_a_number))
+}
+
+/// Whether a plus sign may be no space, as in `1+1`, `C++` or `ada+shop@example.com`.
+fn may_have_literal_plus(value: &str) -> bool {
+    let is_sum = value.as_bytes().windows(3).any(|three| matches!(three, [b'0'..=b'9', b'+', b'0'..=b'9']));
+    // An encoder would have escaped these characters.
+    let is_unescaped = value.contains('+') && value.contains(['@', ':', '/', '=', ',', ';']);
+    is_sum || is_unescaped || value.ends_with('+')
 }

@@ -21,7 +21,7 @@ use testbed::disk::{self, Damage, Files, SlowDisk};
 use testbed::provider::{Count, Model, Pace, Provider, Reply, Request};
 use testbed::{Fleet, Network, Node};
 
-use crate::driver::options::round_trip;
+use crate::driver::options::{brokers, round_trip};
 use crate::nodes::load::secret;
 use crate::nodes::node::other_program;
 use crate::support::console::{fail, print};
@@ -35,8 +35,8 @@ pub(crate) struct TestbedArgs {
     /// The directory for the nodes' homes.
     dir: PathBuf,
     /// Nodes with their own broker: 1, 3 or 5.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = count::<1, 5>)]
-    members: usize,
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = brokers)]
+    members: u8,
     /// Starts one node on a separate broker in memory instead.
     #[arg(long, conflicts_with = "members")]
     external: bool,
@@ -108,9 +108,9 @@ async fn serve(args: TestbedArgs) -> Result<Exit, Box<dyn Error>> {
         let started = Cluster::start(Settings { store: Store::Memory, ..Settings::new(1) }, env.clone()).await?;
         Fleet::on_brokers(&args.dir, &secret(), &broker.insert(started).access().exposed(), ["n1"])?
     } else if args.init {
-        Fleet::init(&args.dir, args.crewlet.as_deref(), args.members, &[]).await?
+        Fleet::init(&args.dir, args.crewlet.as_deref(), args.members.into(), &[]).await?
     } else {
-        Fleet::new(&args.dir, &secret(), args.members)?
+        Fleet::new(&args.dir, &secret(), args.members.into())?
     };
     fleet.program = args.crewlet;
     for _ in 0..args.non_members {
@@ -155,7 +155,11 @@ impl Running {
         let env = self.env.clone();
         match serde_json::from_str(line)? {
             Action::Start(id) => self.node(&id)?.start()?,
-            Action::Kill(id) => self.node(&id)?.kill(&env).await?,
+            Action::Kill(id) => {
+                // strace would keep the threads that it delays.
+                self.slow_disks.remove(&id);
+                self.node(&id)?.kill(&env).await?;
+            }
             Action::Freeze(id) => self.node(&id)?.signal(Signal::STOP)?,
             Action::Thaw(id) => self.node(&id)?.signal(Signal::CONT)?,
             Action::Wait(id) => return Ok(json!(self.node(&id)?.ended(&env).await)),
@@ -170,6 +174,9 @@ impl Running {
                 if ms > 0 {
                     self.slow_disks.insert(id, SlowDisk::attach(broker?, Duration::from_millis(ms)).await?);
                 }
+            }
+            Action::Age(_, work) if work.retained() == PastWork::default().retained() => {
+                return Err("that leaves no record: give days and a rate above 0".into());
             }
             Action::Age(id, work) => {
                 let store = engine::connect_to(self.node(&id)?.broker_access("crewlet")?).await?;

@@ -74,7 +74,7 @@ pub(crate) enum Output {
     Json,
 }
 
-fn brokers(input: &str) -> Result<u8, String> {
+pub(crate) fn brokers(input: &str) -> Result<u8, String> {
     match input {
         "1" => Ok(1),
         "3" => Ok(3),

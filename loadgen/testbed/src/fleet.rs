@@ -2,16 +2,21 @@
 
 mod init;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use engine::broker::{Lookup, resolve};
+use engine::env::Env;
 use serde_json::{Map, Value, json};
 
 use crate::port::Port;
 use crate::{Network, Node};
+
+const BROKER_SCRIPT: &str = "nats-server";
 
 /// A caller may change the files, the build and the variables before it takes a [`Fleet::node`].
 #[derive(Default)]
@@ -27,6 +32,8 @@ pub struct Fleet {
     company: Option<PathBuf>,
     /// The files as `crewlet init` wrote them.
     initial: Vec<Value>,
+    /// The address of the relay of each node that is no member.
+    advertised: BTreeMap<usize, SocketAddr>,
     network: Option<Network>,
     ports: Vec<Arc<Port>>,
 }
@@ -83,6 +90,9 @@ impl Fleet {
             self.run_init(&["--add", &init::host(index, port)]).await?;
             self.read_next()?;
         }
+        let public = ([127, 0, 0, 1], self.port()?).into();
+        self.advertised.insert(index, public);
+        write_broker_script(&self.home(index), public).await?;
         self.relay(index).map(|()| index)
     }
 
@@ -96,7 +106,7 @@ impl Fleet {
         fs::write(self.company.insert(self.dir.join("company.json")), company.to_string())
     }
 
-    /// Puts a relay at the address of each member. Call it before the nodes start.
+    /// Puts a relay before the broker of each node. Call it before the nodes start.
     pub fn route_through(&mut self, network: &Network) -> io::Result<()> {
         self.network = Some(network.clone());
         (0..self.files.len()).try_for_each(|index| self.relay(index))
@@ -110,11 +120,10 @@ impl Fleet {
             return Err(io::Error::other("only the members of a cluster have links"));
         }
         cluster["port"] = port.into();
-        let Some(public) = cluster["peers"].get(&name) else {
-            network.introduce(&name, ([127, 0, 0, 1], port).into());
-            return Ok(());
+        let public: SocketAddr = match self.advertised.get(&index) {
+            Some(address) => *address,
+            None => serde_json::from_value(cluster["peers"][&name].clone())?,
         };
-        let public: SocketAddr = serde_json::from_value(public.clone())?;
         network.relay_member(&name, public, (public.ip(), port).into(), cluster.get("tls").is_some())
     }
 
@@ -157,6 +166,9 @@ impl Fleet {
         };
         (node.name, node.token) = (self.name(index).to_owned(), self.token.clone());
         (node.program, node.variables) = (self.program.clone(), self.variables.clone());
+        if self.network.is_some() && self.advertised.contains_key(&index) {
+            node.variables.push(("CREWLET_NATS_SERVER", std::path::absolute(node.home.join(BROKER_SCRIPT))?.into()));
+        }
         node.reserved = Some(Box::new((self.ports.clone(), self.network.clone())));
         Ok(node)
     }
@@ -164,6 +176,19 @@ impl Fleet {
     pub fn nodes(&self) -> io::Result<Vec<Node>> {
         (0..self.files.len()).map(|index| self.node(index)).collect()
     }
+}
+
+/// Other brokers dial the address that a node advertises. The file of a node that is no member has no key for it, so a script
+/// gives its broker the address of the relay.
+async fn write_broker_script(home: &Path, public: SocketAddr) -> io::Result<()> {
+    let binary = resolve(&Lookup::system(), &Env::system()).await.map_err(io::Error::other)?.path;
+    let binary = binary.to_string_lossy().replace('\'', r"'\''");
+    let script = format!("#!/bin/sh\nexec '{binary}' --cluster_advertise {public} \"$@\"\n");
+    fs::create_dir_all(home)?;
+    // A file that this process writes may stay open in a forked child, and could then not be executed.
+    let write = ["-c", r#"printf %s "$1" >"$0" && chmod +x "$0""#, BROKER_SCRIPT, &script];
+    let status = tokio::process::Command::new("/bin/sh").args(write).current_dir(home).status().await?;
+    if status.success() { Ok(()) } else { Err(io::Error::other(format!("{BROKER_SCRIPT} was not written: {status}"))) }
 }
 
 fn merge(file: &mut Value, settings: &Value) {

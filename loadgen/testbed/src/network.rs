@@ -70,7 +70,7 @@ impl Network {
         self.listen((Ipv4Addr::LOCALHOST, 0).into(), Relay { from: Some(from.to_owned()), to: to.to_owned(), server })
     }
 
-    /// Starts the relay at which all other brokers reach that of a member. TLS hides who dials.
+    /// Starts the relay at which all other brokers reach that of a node. TLS hides who dials.
     pub(crate) fn relay_member(
         &self,
         name: &str,
@@ -78,13 +78,8 @@ impl Network {
         server: SocketAddr,
         has_tls: bool,
     ) -> io::Result<()> {
-        self.introduce(name, server);
-        self.listen(public, Relay { from: has_tls.then(|| ANY.to_owned()), to: name.to_owned(), server }).map(drop)
-    }
-
-    /// Lets the relays recognise the broker of a node.
-    pub(crate) fn introduce(&self, name: &str, server: SocketAddr) {
         self.shared.brokers.lock().insert(name.to_owned(), server);
+        self.listen(public, Relay { from: has_tls.then(|| ANY.to_owned()), to: name.to_owned(), server }).map(drop)
     }
 
     /// Delays every link, also its open connections.

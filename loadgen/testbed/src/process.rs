@@ -14,9 +14,9 @@ pub fn status(pid: u32) -> Option<Status> {
     Status::from_file(format!("/proc/{pid}/status")).ok()
 }
 
-/// An orphan that has ended stays a zombie if no process reaps orphans.
+/// An orphan that has ended stays a zombie if no process reaps orphans. A zombie's other threads can still hold its files.
 pub fn is_alive(pid: u32) -> bool {
-    stat(pid).is_some_and(|stat| stat.state != 'Z')
+    stat(pid).is_some_and(|stat| stat.state != 'Z' || stat.num_threads > 1)
 }
 
 /// The most resident memory that a process has had.

@@ -23,6 +23,7 @@ async fn write_time(node: &Node) -> Duration {
 async fn non_member_joins_and_each_node_pays_the_round_trip(mut fleet: Fleet) {
     let (network, round_trip) = (fleet.network(), Duration::from_millis(200));
     let added = fleet.add_non_member().await.unwrap();
+    fleet.add_non_member().await.unwrap();
     network.set_round_trip(round_trip / 10);
     let nodes = fleet.start_all().await;
     nodes[added]
@@ -30,8 +31,17 @@ async fn non_member_joins_and_each_node_pays_the_round_trip(mut fleet: Fleet) {
         .await;
     network.set_round_trip(round_trip);
     for (index, node) in nodes.iter().enumerate() {
-        assert!(write_time(node).await >= round_trip * if index == added { 2 } else { 1 }, "{}", node.name);
+        assert!(write_time(node).await >= round_trip * if index >= added { 2 } else { 1 }, "{}", node.name);
     }
+    // Two nodes that are no members find each other through the members.
+    let access = nodes[added].broker_access("system").unwrap();
+    let system = Box::pin(access.connect_options().await.unwrap().connect(access.urls())).await.unwrap();
+    let ping = async || {
+        let sent = nodes[added].env.now();
+        let reply = system.request("$SYS.REQ.SERVER.PING", r#"{"server_name": "n5"}"#.into()).await;
+        reply.map(|_| nodes[added].env.now().since(sent)).map_err(|error| error.to_string())
+    };
+    assert!(nodes[added].eventually(ping).await >= round_trip);
 }
 
 #[tokio::test]

@@ -22,9 +22,16 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
     valid(&report);
     no_anomaly(&report);
     let ops = &report["ops"];
-    assert_eq!((&ops["send"]["ok"], &ops["deliver"]["ok"]), (&json!(50), &json!(50)), "{ops}");
+    // A generator that wakes after the end of the run drops its last messages, and counts them.
+    let sent = 50 - ops["send"]["dropped"].as_u64().unwrap();
+    assert!(ops["send"]["scheduled"] == 50 && sent > 0, "{ops}");
+    assert_eq!((&ops["send"]["ok"], &ops["deliver"]["ok"]), (&json!(sent), &json!(sent)), "{ops}");
     assert_eq!(report["params"]["checks"].as_array().unwrap().len(), 8);
-    assert!(ended.stdout.contains("right: 50 deliveries accepted, 50 worked, 0 wait"), "{}", ended.stdout);
+    assert!(
+        ended.stdout.contains(&format!("right: {sent} deliveries accepted, {sent} worked, 0 wait")),
+        "{}",
+        ended.stdout
+    );
 
     let figures = &report["params"]["figures"];
     assert_eq!(figures["deliver_p50_ns"], ops["deliver"]["latency_ok"]["corrected"]["p50_ns"]);
@@ -36,7 +43,7 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
         assert_eq!(figures["brokers_cpu_percent"], load["brokers_cpu_percent"]);
         let [cpu, start, end] = ["brokers_cpu_percent", "start_ns", "end_ns"].map(|name| load[name].as_f64().unwrap());
         let each = figures["brokers_cpu_ns_per_message"].as_f64().unwrap();
-        assert!((each - cpu / 100.0 * (end - start) / 50.0).abs() < 2.0, "{figures}\n{load}");
+        assert!((each - cpu / 100.0 * (end - start) / sent as f64).abs() < 2.0, "{figures}\n{load}");
     }
 }
 

@@ -123,7 +123,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     // The sender lives as long as the node runs.
     let stopped = async { stopped.await.unwrap_or_default() };
     let env = Env::system();
-    let _clock = crate::support::test_clock::follow(&env);
+    crate::support::test_clock::follow(&env);
     let mut running = Box::pin(run::run_with(env, (settings, additions), seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use engine::backoff::Backoff;
 use engine::broker::{Access, Joining, NodeBroker, NodeSettings, Secret};
 use engine::env::{Env, Instant};
+use engine::store::Bucket;
 use engine::store::memory::Memory;
 use engine::{Coordination, coordination};
 
@@ -105,6 +106,7 @@ impl Fleet<'_> {
         };
         wait_for(api, "the fleet's broker");
         let coordination = self.retry(connect, |error| wait_for(api, &format!("the fleet's broker: {error}"))).await?;
+        crate::support::test_clock::follow(coordination.buckets()[0].1.env());
         Ok(coordination.into())
     }
 

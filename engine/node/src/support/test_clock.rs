@@ -1,27 +1,37 @@
 //! Lets the testbed set the wall clock of a node's process. Tests: `engine/node/tests/node/faults/clocks.rs`.
 
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engine::env::Env;
-use engine::tasks::{self, Task};
+use engine::tasks;
 use jiff::SignedDuration;
+use parking_lot::Mutex;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Follows the offset in the file that `TESTBED_CLOCK_FILE` names, in seconds, until the task is dropped.
-pub(crate) fn follow(env: &Env) -> Option<Task<()>> {
-    let (file, env) = (std::path::PathBuf::from(std::env::var_os("TESTBED_CLOCK_FILE")?), env.clone());
-    tracing::warn!(file = %file.display(), "clock_injected");
-    let read = move |env: &Env| {
-        if let Ok(Ok(seconds)) = engine::input::value(&file).map(|text| text.parse()) {
-            env.set_offset(SignedDuration::from_secs(seconds));
-        }
-    };
-    read(&env);
-    Some(tasks::spawn(async move {
-        loop {
-            env.sleep(POLL_INTERVAL).await;
-            read(&env);
-        }
-    }))
+/// The node and its connection each have a clock. They step together, as with a machine's clock.
+static CLOCKS: Mutex<Vec<Env>> = Mutex::new(Vec::new());
+
+/// Lets a clock follow the offset in the file that `TESTBED_CLOCK_FILE` names, in seconds. Without it, this does nothing.
+pub(crate) fn follow(env: &Env) {
+    let Some(file) = std::env::var_os("TESTBED_CLOCK_FILE").map(PathBuf::from) else { return };
+    let (env, mut clocks) = (env.clone(), CLOCKS.lock());
+    clocks.push(env.clone());
+    set(&clocks, &file);
+    if clocks.len() == 1 {
+        tracing::warn!(file = %file.display(), "clock_injected");
+        tasks::detach(async move {
+            loop {
+                env.sleep(POLL_INTERVAL).await;
+                set(&CLOCKS.lock(), &file);
+            }
+        });
+    }
+}
+
+fn set(clocks: &[Env], file: &Path) {
+    if let Ok(Ok(seconds)) = engine::input::value(file).map(|text| text.parse()) {
+        clocks.iter().for_each(|clock| clock.set_offset(SignedDuration::from_secs(seconds)));
+    }
 }

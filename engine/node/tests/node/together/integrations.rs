@@ -112,7 +112,12 @@ async fn operator_sees_a_failure_without_secrets_and_repairs_it() {
 
     sender.hooks().instead.clear();
     node.succeeds(&["integrations", "connect", "shop"], "").await;
-    until_shop(&node, json!({"phase": "ready", "findings": [], "hook_id": "1"})).await;
+    // The node's own retry may register the hook first. The command then replaces it.
+    let has_the_only_hook = |listed: &Value| {
+        let (shop, ids) = (&listed["integrations"][1], Vec::from_iter(sender.hooks().by_id.keys().map(u64::to_string)));
+        shop["phase"] == "ready" && shop["findings"] == json!([]) && json!([shop["hook_id"]]) == json!(ids)
+    };
+    node.shows("/integrations", has_the_only_hook).await;
     node.until("the fault ends", ROUTED, |health| !is_named(health)).await;
 
     force(&node, &json!({"name": "Acme", "roles": {"ada": {}}}).to_string()).await;

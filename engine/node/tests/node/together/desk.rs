@@ -164,7 +164,10 @@ async fn conversation_is_sealed_and_goes_on_after_a_restore() {
 
 /// Tries the nodes in turn, with the scope `send`, until a reply has this field.
 async fn until(nodes: &[Node], mut next: usize, field: &str, request: impl Fn(&Node) -> RequestBuilder) -> Value {
+    // On a slow machine, the polls of all customers at once would leave no CPU for their turns.
+    static POLLS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(4);
     let attempt = async || {
+        let _place = if field == "outcome" { Some(POLLS.acquire().await) } else { None };
         next += 1;
         let sent = request(&nodes[next % nodes.len()]).bearer_auth(SENDER).timeout(kit::SOON).send().await;
         let reply = sent.map_err(|error| error.to_string())?;

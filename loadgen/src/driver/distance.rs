@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Env;
-use engine::tasks::{self, Task};
+use engine::tasks::Task;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use testbed::Network;
@@ -31,8 +31,9 @@ impl Distance {
         let network = Network::new(&env)?;
         network.set_round_trip(asked);
         let measured = Arc::new(Mutex::new(hdrhistogram::Histogram::new(3).map_err(io::Error::other)?));
-        let (mut probe, samples) = (network.probe().await?, measured.clone());
-        let probing = tasks::spawn(async move {
+        let (probed, samples) = (network.clone(), measured.clone());
+        let mut probe = network.spawn(async move { probed.probe().await }).join().await?;
+        let probing = network.spawn(async move {
             loop {
                 let took = probe.round_trip().await?;
                 samples.lock().record(nanos(took)).map_err(io::Error::other)?;

@@ -92,6 +92,12 @@ impl Network {
         self.shared.round_trips.lock().insert(end.to_owned(), round_trip);
     }
 
+    /// Runs a task on the relays' thread. A probe there does not measure the delays of a busy caller.
+    pub fn spawn<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> tasks::Task<T> {
+        let _entered = self.runtime.enter();
+        tasks::spawn(work)
+    }
+
     /// A connection through a relay like the others.
     pub async fn probe(&self) -> io::Result<Probe> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;

@@ -60,9 +60,9 @@ fn with_own_brokers(members: u8, test: impl AsyncFnOnce(&Brokers)) {
     with_own_settings(Settings::new(members), 1, test);
 }
 
-/// Like [`with_own_brokers`], while no other test runs.
-fn exclusively(members: u8, test: impl AsyncFnOnce(&Brokers)) {
-    with_own_settings(Settings::new(members), CONCURRENT_TESTS, test);
+/// Like [`with_own_brokers`], for a test that writes without a pause. It counts as two tests.
+fn with_busy_brokers(members: u8, test: impl AsyncFnOnce(&Brokers)) {
+    with_own_settings(Settings::new(members), 2, test);
 }
 
 /// Like [`with_own_brokers`], with these broker settings. Takes this many permits.

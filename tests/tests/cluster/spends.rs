@@ -20,7 +20,7 @@ use loadgen::report::Anomalies;
 use parking_lot::Mutex;
 use tests::Brokers;
 
-use crate::{definite, exclusively};
+use crate::{definite, with_busy_brokers};
 
 const PREFIX: &str = "spent";
 const STREAM: &str = "KV_spent_budgets";
@@ -59,7 +59,7 @@ impl Log {
         log
     }
 
-    /// The missing charges in the log, as seat and tokens.
+    /// The missing charges in the log, as seat and tokens. The tests beside this one charge other seats.
     fn missing(&self) -> Vec<(String, u64)> {
         let text = String::from_utf8(self.0.lock().clone()).expect("UTF-8");
         let lines = text.lines().filter(|line| line.contains("coord_kv_budget_spend_uncounted"));
@@ -67,7 +67,8 @@ impl Log {
             let rest = line.split(name).nth(1).unwrap_or_else(|| panic!("{name} is not in {line}"));
             rest.split_whitespace().next().expect("a value").to_owned()
         };
-        lines.map(|line| (field(line, "scope=seat:"), field(line, "tokens=").parse().expect("a number"))).collect()
+        let all = lines.map(|line| (field(line, "scope=seat:"), field(line, "tokens=").parse().expect("a number")));
+        all.filter(|(seat, _)| seat.starts_with(PREFIX)).collect()
     }
 }
 
@@ -77,7 +78,7 @@ fn windows() -> Windows {
 }
 
 fn seat(node: usize) -> String {
-    format!("s{node}")
+    format!("{PREFIX}{node}")
 }
 
 /// The state shared by all chargers.
@@ -132,7 +133,7 @@ impl Spending {
 
 #[test]
 fn a_killed_leader_costs_no_acknowledged_charge_and_counts_none_twice() {
-    exclusively(3, async |brokers| {
+    with_busy_brokers(3, async |brokers| {
         let log = Log::listen();
         let settings = brokers.settings(PREFIX);
         let nodes = join_all(

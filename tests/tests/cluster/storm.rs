@@ -13,7 +13,7 @@ use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use tests::{Brokers, class, eventually, held, resource, terms, watch};
 
-use crate::{claimed, definite, exclusively, renewed};
+use crate::{claimed, definite, renewed, with_busy_brokers};
 
 const PREFIX: &str = "storm";
 const STREAM: &str = "KV_storm_leases";
@@ -66,7 +66,7 @@ async fn contend(brokers: &Brokers, own: &Node, other: &Node, ask: &LeaseRequest
 
 #[test]
 fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
-    exclusively(3, async |brokers| {
+    with_busy_brokers(3, async |brokers| {
         let config = brokers.config(PREFIX, TTL);
         let spec = BucketSpec::of(&LEASES, PREFIX, TTL, config.replicas);
         let mut nodes = Vec::new();
@@ -95,9 +95,12 @@ fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
             let leader = brokers.leader(STREAM).await.index();
             let follower = &brokers.members()[(leader + 1) % 3];
             let mut restarts = 0;
-            // Restarts the follower again after every tenth of the seats, up to three quarters.
+            // Restarts the follower again after every tenth of the seats, up to three quarters. Each winner renews the deadline.
             for won in (SEATS / 10..SEATS * 3 / 4).step_by(SEATS / 10) {
-                eventually(&brokers.env, "the storm is on", async || (winners.lock().len() > won).then_some(())).await;
+                for count in 0..=won {
+                    eventually(&brokers.env, "the storm is on", async || (winners.lock().len() > count).then_some(()))
+                        .await;
+                }
                 follower.restart().await.expect("restarted");
                 restarts += 1;
             }

@@ -99,6 +99,26 @@ fn claimers_sets_the_claims_in_flight_whatever_the_nodes() {
     }
 }
 
+/// A claim needs a second member, so no design can answer before the relays have carried it there and back.
+#[test]
+fn round_trip_delays_the_claims_of_every_design() {
+    let args = "--work claim --seats 12 --nodes 3 --rounds 1 --brokers 3 --round-trip 100ms";
+    let ended = Running::scenario("peers", args).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    let designs = if report["params"]["etcd"].is_string() {
+        &["engine", "kv", "etcd", "etcd_node"][..]
+    } else {
+        &["engine", "kv"]
+    };
+    for design in designs {
+        let op = &report["ops"][format!("claim/{design}")];
+        assert!(op["latency_ok"]["corrected"]["p50_ns"].as_u64() >= Some(100_000_000), "{design}: {op}");
+    }
+}
+
 #[test]
 fn failover_kills_a_leader_and_has_the_time_to_the_next_claim() {
     let ended = Running::scenario("peers", "--work failover --rounds 1 --brokers 1").end();

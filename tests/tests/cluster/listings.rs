@@ -70,10 +70,6 @@ fn a_member_that_speaks_in_the_leaders_name_certifies_no_listing() {
         for round in 0..2 {
             let (spec, stream, beside) = loop {
                 young += 1;
-                if young == 150 {
-                    println!("{round} of 2 rounds: no other member answered as the leader");
-                    return;
-                }
                 let spec = BucketSpec { name: format!("young{young}"), age: None, raise_age: false, replicas: 3 };
                 let stream = format!("KV_{}", spec.name);
                 let all = join_all(brokers.members().iter().map(|member| opened(member, &spec))).await;
@@ -86,6 +82,11 @@ fn a_member_that_speaks_in_the_leaders_name_certifies_no_listing() {
                 .await;
                 if let Some(beside) = brokers.answering_beside_the_leader(&stream).await.pop() {
                     break (spec, stream, beside);
+                }
+                // The test cannot force that state. Any frozen follower has a short index, and answers once it misses a leader.
+                if young >= 150 {
+                    let follower = brokers.replicas(&stream).await.pop().expect("three replicas");
+                    break (spec, stream, follower);
                 }
             };
             let leader = brokers.leader(&stream).await;
@@ -113,6 +114,9 @@ fn a_member_that_speaks_in_the_leaders_name_certifies_no_listing() {
             }
             println!("round {round}, bucket {young}: {whole} whole, {unknown} unknown");
             brokers.start_the_rest().await;
+            let seats = class("seat").filter();
+            let list = async || reader.list(&seats, &ReadConsistency::Leader, reader.deadline()).await;
+            assert_eq!(definite(brokers, list).await.entries.len(), 3, "round {round}, with all members");
         }
     });
 }

@@ -1,4 +1,4 @@
-# A fleet of three members. It needs the secret `crewlet` and your image; see docs/operating/deploy.md.
+# Three members and two client nodes. They need three secrets and your image; see docs/operating/deploy.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -13,6 +13,11 @@ data:
     [stream.cluster]
     name = "crewlet"
     secret_file = "cluster-secret"
+    tls = { certificate = "${CREWLET_NODE_ID}.pem", key = "${CREWLET_NODE_ID}.key", ca = "ca.pem" }
+
+    [stream.cluster.clients]
+    port = 4222
+    credentials_file = "join-credentials"
 
     [stream.cluster.peers]
     crewlet-0 = "crewlet-0.crewlet-peers:6222"
@@ -22,8 +27,14 @@ data:
     [api]
     host = "0.0.0.0"
     auth.tokens = [{ id = "operator", token_file = "api-token" }]
+    tls = { certificate = "${CREWLET_NODE_ID}.pem", key = "${CREWLET_NODE_ID}.key" }
+
+    [backup]
+    path = "/var/lib/crewlet/backups"
+    every_seconds = 21600
+    keep = 7
 ---
-# The names of the pods. The brokers must find each other before any pod can be ready.
+# The names of the members. The brokers must find each other before any pod can be ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -36,8 +47,10 @@ spec:
   ports:
     - name: cluster
       port: 6222
+    - name: clients
+      port: 4222
 ---
-# The API and the webhooks, on the pods that are ready.
+# The API and the webhooks, on the members that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -83,6 +96,13 @@ spec:
       terminationGracePeriodSeconds: 95
       automountServiceAccountToken: false
       enableServiceLinks: false
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: crewlet
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -109,6 +129,8 @@ spec:
                 fieldRef:
                   fieldPath: metadata.name
             # For the commands of `kubectl exec`.
+            - { name: CREWLET_API, value: "https://127.0.0.1:8080" }
+            - { name: CREWLET_API_CA, value: /etc/crewlet/ca.pem }
             - name: CREWLET_API_TOKEN
               valueFrom:
                 secretKeyRef:
@@ -119,19 +141,21 @@ spec:
               containerPort: 8080
             - name: cluster
               containerPort: 6222
+            - name: clients
+              containerPort: 4222
           # /health answers 200 while a node waits for a quorum, so an outage restarts no pod.
           startupProbe:
-            httpGet: { path: /health, port: api }
+            httpGet: { path: /health, port: api, scheme: HTTPS }
             periodSeconds: 2
             failureThreshold: 30
           livenessProbe:
-            httpGet: { path: /health, port: api }
+            httpGet: { path: /health, port: api, scheme: HTTPS }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           # A node that drains listens for 10 s after /ready turns 503.
           readinessProbe:
-            httpGet: { path: /ready, port: api }
+            httpGet: { path: /ready, port: api, scheme: HTTPS }
             periodSeconds: 3
             timeoutSeconds: 3
             failureThreshold: 2
@@ -153,6 +177,10 @@ spec:
             sources:
               - configMap: { name: crewlet }
               - secret: { name: crewlet }
+              - secret: { name: crewlet-tls }
+              - secret:
+                  name: crewlet-join
+                  items: [{ key: join-credentials, path: join-credentials }]
         - name: temporary
           emptyDir: {}
   volumeClaimTemplates:
@@ -162,3 +190,97 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: { storage: 10Gi }
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: crewlet-client
+data:
+  node.toml: |
+    node.roles = ["seats", "workers"]
+
+    [stream.join]
+    members = ["crewlet-0.crewlet-peers:4222", "crewlet-1.crewlet-peers:4222", "crewlet-2.crewlet-peers:4222"]
+    credential_file = "join-credential"
+
+    # For the probes.
+    [api]
+    host = "0.0.0.0"
+---
+# Client nodes have their own label, so the members' services, disruption budget and anti-affinity do not select them.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: crewlet-client
+spec:
+  replicas: 2
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: crewlet-client
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: crewlet-client
+    spec:
+      terminationGracePeriodSeconds: 95
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: crewlet-client
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: crewlet
+          image: crewlet:local
+          args: [run, /etc/crewlet/node.toml, --reload-on-sighup]
+          env:
+            # The node writes its own API token there.
+            - { name: XDG_DATA_HOME, value: /tmp }
+          ports:
+            - name: api
+              containerPort: 8080
+          startupProbe:
+            httpGet: { path: /health, port: api }
+            periodSeconds: 2
+            failureThreshold: 30
+          livenessProbe:
+            httpGet: { path: /health, port: api }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /ready, port: api }
+            periodSeconds: 3
+            timeoutSeconds: 3
+            failureThreshold: 2
+          resources:
+            requests: { cpu: 500m, memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - { name: settings, mountPath: /etc/crewlet, readOnly: true }
+            - { name: temporary, mountPath: /tmp }
+      volumes:
+        - name: settings
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - configMap: { name: crewlet-client }
+              - secret:
+                  name: crewlet-join
+                  items: [{ key: join-credential, path: join-credential }]
+        - name: temporary
+          emptyDir: {}

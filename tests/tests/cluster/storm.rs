@@ -95,12 +95,9 @@ fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
             let leader = brokers.leader(STREAM).await.index();
             let follower = &brokers.members()[(leader + 1) % 3];
             let mut restarts = 0;
-            // Restarts the follower again after every tenth of the seats, up to three quarters. Each winner renews the deadline.
+            // Restarts the follower again after every tenth of the seats, up to three quarters.
             for won in (SEATS / 10..SEATS * 3 / 4).step_by(SEATS / 10) {
-                for count in 0..=won {
-                    eventually(&brokers.env, "the storm is on", async || (winners.lock().len() > count).then_some(()))
-                        .await;
-                }
+                eventually(&brokers.env, "the storm is on", async || (winners.lock().len() > won).then_some(())).await;
                 follower.restart().await.expect("restarted");
                 restarts += 1;
             }

@@ -16,6 +16,12 @@ pub const MEMBER_ALIVE: &str = "alive.member";
 /// The same for the other nodes.
 pub const NODE_ALIVE: &str = "alive.node";
 
+/// The subject on which a member says that it lacks a link, so that its clients may miss messages.
+pub const LINK_MISSING: &str = "links.missing";
+
+/// The subject of the question which node can read the store. Each answer is such a node's id, as JSON.
+pub const READERS: &str = "readers";
+
 /// What one broker knows: its reply to `JSZ`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[non_exhaustive]

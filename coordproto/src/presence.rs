@@ -103,6 +103,8 @@ presence! {
     broker_address: String,
     /// How many turns it completed in the last minute.
     turns_per_minute: u64,
+    /// Whether it is a client node: it runs no broker, and its file names no `brokers`.
+    client: bool,
 }
 
 /// How an MCP server of the company stands on a node.
@@ -207,6 +209,19 @@ pub fn is_program(meta: Option<&Value>) -> bool {
         ["company_version", "key_ids"].iter().all(|key| meta.get(key).is_none())
             && !roles.any(|role| ROLES.contains(&role))
     })
+}
+
+/// The id that a client node makes for one process. No other process ever has it.
+pub fn transient_id(host: &str, random: u64) -> String {
+    let host =
+        String::from_iter(host.chars().take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '-').take(40));
+    format!("client.{host}.{:012x}", random >> 16)
+}
+
+/// Whether an id has the form of a [`transient_id`].
+pub fn is_transient(id: &str) -> bool {
+    let random = id.strip_prefix("client.").and_then(|rest| rest.split_once('.'));
+    random.is_some_and(|(_, digits)| digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 /// A role that no live node has.

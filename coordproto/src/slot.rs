@@ -239,7 +239,7 @@ table! {
     EPOCHS: "The fencing counters, one for every resource ever leased, and placement hints" {
         name: "epochs",
         age: Age::None,
-        because: "a counter that restarts does not fence",
+        because: "a counter that restarts does not fence; only that of a client node's self-made id is deleted",
         removed_by: RemovedBy::Nothing,
         on_unknown: OnUnknown::Closed("the engine never hands out an unacknowledged token, and the claim is not held"),
     }

@@ -55,6 +55,7 @@ pub mod broker;
 pub mod bursts;
 pub mod clocks;
 pub mod coordination;
+mod distance;
 pub mod election;
 pub mod env;
 pub mod hangup;

@@ -89,6 +89,7 @@ const STREAM: Shape = Shape::Fields(&[
         "The replicas of each bucket. By default one on each member, or 3 in an external cluster.",
     ),
     field("cluster", CLUSTER, "The cluster that the embedded brokers of the fleet form."),
+    field("join", JOIN, "Makes the node a client node, which runs no broker."),
     field("auth", NATS_AUTH, "The login for `nats`: one kind, and only if the addresses have no user."),
     field("tls", NATS_TLS, "The certificates for `nats`. With them, the node refuses a server without TLS."),
     field("domain", FREE, "The JetStream domain for `nats`, for example that of the hub behind a leaf node."),
@@ -132,7 +133,7 @@ const CLUSTER: Shape = Shape::Fields(&[
     field(
         "peers",
         Shape::Named(Format::Id, &FREE),
-        "The 3 or 5 members: a node's id, and the address of its broker. Other nodes are clients of the cluster.",
+        "The 3 or 5 members: a node's id, and the address of its broker. Other nodes store no records.",
     )
     .required(),
     field("secret", SECRET, "What all brokers of the cluster know. At least 16 bytes.").secret(),
@@ -140,6 +141,18 @@ const CLUSTER: Shape = Shape::Fields(&[
     field("previous_secret", SECRET, "The secret before a rotation, until every node has the new one.").secret(),
     field("previous_secret_file", FREE, "A file with the previous secret."),
     field("tls", TLS, "The certificates of the brokers. Without them, routes are plain text."),
+    field("clients", CLIENTS, "Lets a member with `tls` listen for client nodes."),
+]);
+
+const CLIENTS: Shape = Shape::Fields(&[
+    field("port", PORT, "Where this member listens for client nodes, with TLS. 4222 by default."),
+    field("credentials_file", FREE, "A file with the join credentials that it admits, one on each line.").required(),
+]);
+
+const JOIN: Shape = Shape::Fields(&[
+    field("members", Shape::List(&FREE), "The members that a client node dials, as `host` or `host:port`.").required(),
+    field("credential", SECRET, "Its join credential. By default `CREWLET_JOIN_CREDENTIAL`.").secret(),
+    field("credential_file", FREE, "A file with the join credential."),
 ]);
 
 const TLS: Shape = Shape::Fields(&[
@@ -187,7 +200,7 @@ const API: Shape = Shape::Fields(&[
 ]);
 
 const API_TLS: Shape = Shape::Fields(&[
-    field("certificate", FREE, "The PEM file of the certificate chain for HTTPS. SIGHUP reads it and its key again.")
+    field("certificate", FREE, "The PEM file of the certificate chain for HTTPS. The node notices a new one.")
         .required(),
     field("key", FREE, "The PEM file of its key.").required(),
 ]);

@@ -147,6 +147,12 @@ impl Access {
             Some(Login::Token(token)) => options = options.token(token.expose().to_owned()),
             Some(Login::Nkey(seed)) => options = options.nkey(seed.expose().to_owned()),
         }
+        if self.is_join() {
+            tasks::blocking(super::trust::check_system_cas).await.map_err(failed("client", Path::new("TLS")))?;
+        }
+        if let Some(trust) = &self.account.trust {
+            options = trust.apply(options);
+        }
         if self.account.tls_first {
             options = options.tls_first();
         }

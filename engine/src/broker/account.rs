@@ -9,6 +9,7 @@ use coordproto::slot::SLOTS;
 
 use super::access::{Access, Auth};
 use super::secret::Secret;
+use super::trust::Trust;
 
 /// The longest domain or prefix, in bytes.
 const NAME_BYTES_MAX: usize = 64;
@@ -27,6 +28,7 @@ pub(super) enum Login {
 pub(super) struct Account {
     pub(super) login: Option<Login>,
     pub(super) tls_first: bool,
+    pub(super) trust: Option<Trust>,
     domain: Option<String>,
     prefix: Option<String>,
     bytes: Option<u64>,
@@ -134,6 +136,11 @@ impl Access {
     pub(crate) fn bucket_bytes(&self, prefix: &str) -> BTreeMap<String, u64> {
         let size = |slot: &str| self.account.slot_bytes.get(slot).copied().or(self.account.bytes);
         SLOTS.iter().filter_map(|slot| Some((format!("{prefix}_{}", slot.name), size(slot.name)?))).collect()
+    }
+
+    /// Whether it comes from [`Access::join`].
+    pub fn is_join(&self) -> bool {
+        matches!(self.account.trust, Some(Trust::Members(_)))
     }
 
     fn has_no_login(&self, kind: &str) -> Result<(), BadArgument> {

@@ -126,6 +126,7 @@ impl Cluster {
                 dialled: reach.dialled(index, &listening),
                 advertised: nowhere.as_ref().map(|port| port.address().to_string()),
                 clients_roam: nowhere.is_none(),
+                clients_at: None,
                 instead: std::collections::BTreeMap::new(),
                 redials: 0,
                 tls: None,

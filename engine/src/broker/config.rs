@@ -1,6 +1,6 @@
 //! The configuration file of a member.
 //!
-//! Clients connect on loopback only. Every user has an account of its own, and a password. The monitoring
+//! Clients connect on loopback, or else with TLS. Every user has an account of its own, and a password. The monitoring
 //! port is closed, because the system account provides the same data. Each server runs in its own directory, so its data
 //! needs no path.
 //!
@@ -13,8 +13,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::SyncInterval;
 use super::secret::Secret;
+use super::{JoinCredential, SyncInterval};
 
 /// The user of the account with the streams.
 pub(super) const USER: &str = "crewlet";
@@ -23,6 +23,14 @@ pub(super) const TRIAL_USER: &str = "trial";
 /// The user of the system account.
 pub(super) const SYSTEM_USER: &str = "system";
 const ROUTE_USER: &str = "route";
+
+/// The file with the [`users`] of a server that listens for clients. It changes apart from the main file.
+pub(super) const USERS_FILE: &str = "users.conf";
+
+/// A server without JetStream forwards the API to the members. It sets that up at its start, and a reload drops it unless the
+/// file has it too.
+const API_IMPORT: &str = r#", imports: [ { service: { account: SYS, subject: "$JS.API.>" }, share: true } ]"#;
+const API_EXPORT: &str = r#", exports: [ { service: "$JS.API.>" } ]"#;
 
 /// The passwords of the accounts, and of the routes.
 pub(super) struct Passwords {
@@ -65,6 +73,8 @@ pub(super) struct RouteConfig<'a> {
     pub(super) advertised: Option<String>,
     /// Whether clients learn the client addresses of the other servers.
     pub(super) clients_roam: bool,
+    /// The address at which clients on other hosts reach this server, with the certificate of its routes.
+    pub(super) clients_at: Option<String>,
     /// How often to dial a server again whose address came from another server.
     pub(super) redials: u32,
     pub(super) tls: Option<&'a RouteTls>,
@@ -96,11 +106,9 @@ impl RouteConfig<'_> {
         };
         let routes: String = (0..self.members.max(self.dialled.len())).map(entry).collect();
         let advertise = self.advertised.as_ref().map(|address| format!("\x20 advertise: \"{address}\"\n"));
-        let hide = if self.clients_roam { "" } else { "\x20 no_advertise: true\n" };
+        let hide = if self.clients_roam || self.clients_at.is_some() { "" } else { "\x20 no_advertise: true\n" };
         let tls = self.tls.map(|RouteTls { certificate, key, ca }| {
-            // The server runs in its own directory. Only an empty path has no absolute form, and no file has it.
-            let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-            let [certificate, key, ca] = [certificate, key, ca].map(|path| quoted(&absolute(path).to_string_lossy()));
+            let [certificate, key, ca] = [certificate, key, ca].map(quoted_path);
             format!(
                 "\x20 tls {{ cert_file: {certificate}, key_file: {key}, ca_file: {ca}, verify: true, timeout: 10 }}\n"
             )
@@ -123,6 +131,21 @@ impl RouteConfig<'_> {
     }
 }
 
+fn quoted_path(path: &PathBuf) -> String {
+    // The server runs in its own directory. Only an empty path has no absolute form, and no file has it.
+    quoted(&std::path::absolute(path).unwrap_or_else(|_| path.clone()).to_string_lossy())
+}
+
+/// The `users` of the account with the streams.
+pub(super) fn users(own: &Secret, credentials: &[JoinCredential]) -> String {
+    // The server refuses a user that is listed twice.
+    let mut logins = BTreeMap::from_iter(credentials.iter().map(JoinCredential::login));
+    logins.insert(USER.to_owned(), own.clone());
+    let user =
+        |(user, password): (String, Secret)| format!("{{ user: \"{user}\", password: \"{}\" }}", password.expose());
+    format!("users: [ {} ]", Vec::from_iter(logins.into_iter().map(user)).join(", "))
+}
+
 /// A string in the syntax of the configuration file.
 fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
@@ -143,7 +166,10 @@ impl Config<'_> {
             String::new()
         };
         let Passwords { user, trial, system, route } = self.passwords;
-        let (user, trial, system) = (user.expose(), trial.expose(), system.expose());
+        let (trial, system) = (trial.expose(), system.expose());
+        let listener = self.routes.as_ref().and_then(|routes| routes.clients_at.as_ref().zip(routes.tls));
+        let users = if listener.is_some() { format!("include \"{USERS_FILE}\"") } else { users(user, &[]) };
+        let (import, export) = if self.jetstream { ("", "") } else { (API_IMPORT, API_EXPORT) };
         // Never rename an account: its name is part of the streams' path on disk. The readiness check has its own account.
         // A server deletes an account's directory after its last stream. A new stream would fail at that moment ("error
         // creating store for stream", 10049).
@@ -153,13 +179,18 @@ impl Config<'_> {
              logtime: false\n\
              {jetstream}\
              accounts {{\n\
-             \x20 CREWLET {{ jetstream: enabled, users: [ {{ user: \"{USER}\", password: \"{user}\" }} ] }}\n\
+             \x20 CREWLET {{ jetstream: enabled, {users}{import} }}\n\
              \x20 TRIAL {{ jetstream: enabled, users: [ {{ user: \"{TRIAL_USER}\", password: \"{trial}\" }} ] }}\n\
-             \x20 SYS {{ users: [ {{ user: \"{SYSTEM_USER}\", password: \"{system}\" }} ] }}\n\
+             \x20 SYS {{ users: [ {{ user: \"{SYSTEM_USER}\", password: \"{system}\" }} ]{export} }}\n\
              }}\n\
              system_account: SYS\n",
             self.name, self.client,
         );
+        if let Some((address, tls)) = listener {
+            let [certificate, key] = [&tls.certificate, &tls.key].map(quoted_path);
+            text.push_str(&format!("client_advertise: \"{address}\"\n"));
+            text.push_str(&format!("tls {{ cert_file: {certificate}, key_file: {key}, timeout: 10 }}\n"));
+        }
         if let Some(routes) = &self.routes {
             // By default a server logs every attempt to reach a lost member, several times a second.
             text.push_str("reconnect_error_reports: 60\n");
@@ -214,6 +245,7 @@ mod tests {
             instead: BTreeMap::new(),
             advertised: None,
             clients_roam: true,
+            clients_at: None,
             redials: 0,
             tls: None,
         };

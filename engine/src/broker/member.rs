@@ -172,7 +172,10 @@ impl Drop for Member {
     }
 }
 
-/// The client URL of a loopback port.
-pub(super) fn url(address: SocketAddr) -> String {
+/// The client URL of a port on this host.
+pub(super) fn url(mut address: SocketAddr) -> String {
+    if address.ip().is_unspecified() {
+        address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
+    }
     format!("nats://{address}")
 }

@@ -10,26 +10,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::answer::BadArgument;
 use jiff::Timestamp;
 use tokio::sync::watch;
 
-use super::RouteCertificates;
 use super::access::Access;
-use super::blocks;
-use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER};
-use super::damage;
+use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER, USERS_FILE, users};
 use super::directory::Directory;
-use super::kept::{client_port, reserve};
+use super::kept::{client_port, keep, reserve};
 use super::member::{self, Member};
 use super::membership::Membership;
 use super::node_settings::{ClusterSettings, route_password};
-use super::owner;
 use super::process::{Slot, Spawner};
 use super::resolve::resolve;
 use super::restart::{self, ServerState, Supervisor, Troubles};
 use super::server_file::{Joining, ServerFile};
 use super::system::System;
-use super::{BrokerError, Lookup, SyncInterval};
+use super::trust::Trust;
+use super::{BrokerError, Lookup, RouteCertificates, SyncInterval, blocks, damage, owner};
 use crate::env::Env;
 use crate::tasks::{self, Task};
 
@@ -120,7 +118,14 @@ impl NodeBroker {
             }
         };
         owner::claim(directory.path(), &owner::of(&name, cluster.as_ref()))?;
-        let client = client_port(directory.path(), port)?;
+        let listener = |port: u16| {
+            let found = cluster.as_ref().and_then(|cluster| cluster.client_listener(&name, port));
+            found.ok_or_else(|| {
+                BadArgument::new("client port", port.to_string(), "a fixed port, on a member with certificates")
+            })
+        };
+        let (listen, clients_at) = joining.client_port.map(listener).transpose()?.unzip();
+        let client = listen.map_or_else(|| client_port(directory.path(), port), |at| reserve(at, "clients", None))?;
         let route = cluster.as_ref().map(|cluster| reserve(cluster.listen, "routes", None)).transpose()?;
 
         let system_error = |attempt| move |source| BrokerError::System { attempt, source };
@@ -133,15 +138,24 @@ impl NodeBroker {
         let mut files = None;
         if let Some(tls) = cluster.as_mut().and_then(|cluster| cluster.tls.as_mut()) {
             let given = tls.clone();
-            super::pem::for_server(tls, &home)?;
+            // With copies, a bad certificate file cannot keep a revoked credential valid.
+            super::pem::for_server(tls, &home, listen.is_some())?;
             files = Some((given, tls.clone()));
         }
         let is_new = !home.join("data").exists();
-        let Joining { previous_secret, brings_data, without_store } = joining;
+        let Joining { previous_secret, brings_data, without_store, join_credentials, .. } = joining;
+        let password = passwords.user.clone();
+        if listen.is_some() {
+            tasks::blocking(super::trust::check_system_cas)
+                .await
+                .map_err(system_error("read the system's CA certificates"))?;
+            keep(&home, &home.join(USERS_FILE), &users(&password, &join_credentials))?;
+        }
         let file = ServerFile {
             home: home.clone(),
             name: name.clone(),
             client: client.address(),
+            clients_at,
             sync,
             passwords,
             previous_secret: previous_secret.filter(|_| cluster.is_some()),
@@ -154,7 +168,11 @@ impl NodeBroker {
         let spawner = Spawner::start(directory.lock().clone()).map_err(system_error("start a thread"))?;
         let (exits, _) = watch::channel(Vec::new());
         let url = member::url(client.address());
-        let through = |user, password| Access::embedded(vec![url.clone()], user, password);
+        let through = |user, password| {
+            let mut access = Access::embedded(vec![url.clone()], user, password);
+            access.account.trust = listen.map(|_| Trust::OwnServer);
+            access
+        };
         let server = Arc::new(Member {
             index: 0,
             user: through(USER, &passwords.user),
@@ -189,7 +207,8 @@ impl NodeBroker {
         let (brings_data, delivered) = watch::channel(brings_data);
         let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));
         let (home, slot) = (server.directory.clone(), server.slot.clone());
-        let certificates = files.map(|files| RouteCertificates { files, home, server: Membership::new(&server), slot });
+        let certificates =
+            files.map(|files| RouteCertificates { files, home, server: Membership::new(&server), slot, password });
         Ok(NodeBroker {
             _restarts: restarts,
             _file: file,

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use coordproto::answer::BadArgument;
-use sha2::{Digest, Sha256};
 
 use super::access::{AccessError, readable};
 use super::config::RouteConfig;
@@ -110,9 +109,16 @@ impl ClusterSettings {
             // The members tell each other this address. Behind NAT, or on another loopback address, they could not see it.
             advertised: own.cloned().or_else(|| self.listen.ip().is_loopback().then(|| self.listen.to_string())),
             clients_roam: false,
+            clients_at: None,
             redials: REDIALS,
             tls: self.tls.as_ref(),
         }
+    }
+
+    /// Where the member `name` listens for clients, and the address that it tells them.
+    pub(super) fn client_listener(&self, name: &str, port: u16) -> Option<(SocketAddr, String)> {
+        let (host, _) = self.peers.get(name).filter(|_| self.tls.is_some() && port != 0)?.rsplit_once(':')?;
+        Some(((self.listen.ip(), port).into(), format!("{host}:{port}")))
     }
 
     /// Checks that the certificate files can be read. The server's own error comes later, and names no file.
@@ -126,10 +132,9 @@ impl ClusterSettings {
     }
 }
 
-/// The password of the routes. A digest has only characters that need no escape in a file or URL.
+/// The password of the routes.
 pub(super) fn route_password(secret: &Secret) -> Secret {
-    let digest = Sha256::digest(format!("crewlet route {}", secret.expose()));
-    Secret::new(digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+    secret.derive("route")
 }
 
 /// The host of `host:port`. An IPv6 address is in brackets.

@@ -51,8 +51,12 @@ pub(super) fn for_client(mut options: ConnectOptions, tls: &Tls) -> Result<Conne
     }))
 }
 
-/// Replaces each file that the server cannot read by a copy in its private directory.
-pub(super) fn for_server(RouteTls { certificate, key, ca }: &mut RouteTls, home: &Path) -> Result<(), BrokerError> {
+/// Replaces each file that the server cannot read, or `all` of them, by a copy in its private directory.
+pub(super) fn for_server(
+    RouteTls { certificate, key, ca }: &mut RouteTls,
+    home: &Path,
+    all: bool,
+) -> Result<(), BrokerError> {
     let files: [(_, _, &mut PathBuf); 3] = [
         ("route certificate", "route-certificate.pem", certificate),
         ("route key", "route-key.pem", key),
@@ -61,7 +65,7 @@ pub(super) fn for_server(RouteTls { certificate, key, ca }: &mut RouteTls, home:
     for (what, name, path) in files {
         let (text, is_plain) = read(what, path)?;
         let copy = home.join(name);
-        if !is_plain {
+        if all || !is_plain {
             keep(home, &copy, &String::from_utf8_lossy(&text))?;
             *path = copy;
         } else if *path != copy && copy.exists() {

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use coordproto::answer::Cause;
 
+use super::config::{USERS_FILE, users};
 use super::kept::keep;
 use super::process::Slot;
-use super::{Membership, RouteTls};
+use super::{JoinCredential, Membership, RouteTls, Secret};
 use crate::input;
 
 /// Cheap to clone.
@@ -23,6 +24,8 @@ pub struct RouteCertificates {
     pub(super) home: PathBuf,
     pub(super) server: Membership,
     pub(super) slot: Arc<Slot>,
+    /// The password of the node's own login.
+    pub(super) password: Secret,
 }
 
 impl RouteCertificates {
@@ -31,10 +34,26 @@ impl RouteCertificates {
     /// # Errors
     /// A file that the server cannot use, or no answer. The server keeps its certificates unless only the answer was lost.
     pub async fn reload(&self) -> io::Result<()> {
+        let mut replaced = Vec::new();
+        let loaded = async {
+            self.copy(&mut replaced)?;
+            self.reload_server().await
+        }
+        .await;
+        // Each later reload and start of the server would fail on the same copies.
+        for (path, text) in replaced.iter().filter(|_| loaded.is_err()) {
+            keep(&self.home, path, text.trim_end()).map_err(io::Error::other)?;
+        }
+        loaded
+    }
+
+    /// Updates the server's copies, and notes what each had before.
+    fn copy(&self, replaced: &mut Vec<(PathBuf, String)>) -> io::Result<()> {
         let [given, read] = [&self.files.0, &self.files.1].map(|tls| [&tls.certificate, &tls.key, &tls.ca]);
         for (given, read) in given.into_iter().zip(read) {
             let (text, is_plain) = input::pem_as_saved(given)?;
             if given != read {
+                replaced.push((read.clone(), std::fs::read_to_string(read)?));
                 keep(&self.home, read, &String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
             } else if !is_plain {
                 return Err(io::Error::other(format!(
@@ -43,6 +62,19 @@ impl RouteCertificates {
                 )));
             }
         }
+        Ok(())
+    }
+
+    /// Admits only these credentials at [`Joining::client_port`](super::Joining::client_port), and disconnects other clients.
+    ///
+    /// # Errors
+    /// The server's file cannot be written, or the server does not answer. Call it again.
+    pub async fn admit(&self, credentials: &[JoinCredential]) -> io::Result<()> {
+        keep(&self.home, &self.home.join(USERS_FILE), &users(&self.password, credentials)).map_err(io::Error::other)?;
+        self.reload_server().await
+    }
+
+    async fn reload_server(&self) -> io::Result<()> {
         self.server.reload().await.map_err(|unknown| match &unknown.cause {
             Cause::Garbage(words) => io::Error::other(format!("the broker replies: {words}")),
             _ => io::Error::other(unknown),

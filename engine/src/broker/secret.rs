@@ -6,6 +6,8 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 
+use sha2::{Digest, Sha256};
+
 /// Text that `Debug` hides. It has no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
@@ -21,6 +23,12 @@ impl Secret {
         let mut bytes = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut bytes)?;
         Ok(Secret(bytes.iter().map(|byte| format!("{byte:02x}")).collect()))
+    }
+
+    /// Another secret for one purpose, which does not reveal this one. Its characters need no escape in a file or URL.
+    pub(super) fn derive(&self, purpose: &str) -> Secret {
+        let digest = Sha256::digest(format!("crewlet {purpose} {}", self.0));
+        Secret(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }
 
     /// Wraps a text.

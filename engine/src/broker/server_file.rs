@@ -17,7 +17,7 @@ use super::kept::keep;
 use super::membership::{BRINGS_DATA, Membership};
 use super::node_settings::{ClusterSettings, route_password};
 use super::secret::Secret;
-use super::{BrokerError, SyncInterval};
+use super::{BrokerError, JoinCredential, SyncInterval};
 use crate::env::Env;
 
 /// How long one password gets to make a route.
@@ -39,6 +39,10 @@ pub struct Joining {
     pub brings_data: bool,
     /// Whether a member only connects to the others, and leaves its records unopened.
     pub without_store: bool,
+    /// The port at which a member with certificates listens for clients on other hosts. It replaces the port on loopback.
+    pub client_port: Option<u16>,
+    /// The credentials that it admits there, until [`RouteCertificates::admit`](super::RouteCertificates::admit).
+    pub join_credentials: Vec<JoinCredential>,
 }
 
 /// What a server's file is made of.
@@ -47,6 +51,7 @@ pub(super) struct ServerFile {
     pub(super) home: PathBuf,
     pub(super) name: String,
     pub(super) client: SocketAddr,
+    pub(super) clients_at: Option<String>,
     pub(super) sync: SyncInterval,
     pub(super) passwords: Passwords,
     pub(super) cluster: Option<ClusterSettings>,
@@ -89,6 +94,7 @@ impl ServerFile {
     fn write(&self, choices: &Choices) -> Result<(), BrokerError> {
         let routes = self.cluster.as_ref().map(|cluster| {
             let mut routes = cluster.routes(&self.name);
+            routes.clients_at.clone_from(&self.clients_at);
             for (index, (peer, address)) in cluster.peers.iter().enumerate() {
                 let previous = self.previous_secret.as_ref().filter(|_| choices.previous.contains(peer));
                 let current = (choices.dials_all && *peer != self.name).then_some(&cluster.secret);

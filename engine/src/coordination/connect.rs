@@ -123,7 +123,7 @@ impl Connect {
         let name = options.node.clone().unwrap_or_else(|| "crewlet".to_owned());
         let link = jetstream::Options { connect_within, ..jetstream::Options::named(name) };
         let base = access.connect_options().await?;
-        let connect = Jetstream::connect_in(access.domain(), env.clone(), access.urls(), base, link);
+        let connect = Jetstream::open(access.is_join(), access.domain(), env.clone(), access.urls(), base, link);
         let jetstream = Box::pin(connect).await?;
         let server = jetstream.server();
         // Any other answer than yes is refused: a version that cannot be read proves nothing.
@@ -132,8 +132,11 @@ impl Connect {
         }
         // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
         let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
-        options.replicas = replicas.unwrap_or(if may_be_cluster { 3 } else { 1 });
-        let store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes(&options.prefix));
+        // The members choose the settings of their buckets, so a client that joins them demands none.
+        let usual = if may_be_cluster && !access.is_join() { 3 } else { 1 };
+        options.replicas = replicas.unwrap_or(usual);
+        let store =
+            Nats::new(jetstream, Storage::File).sized(access.bucket_bytes(&options.prefix)).creating(!access.is_join());
         Box::pin(Coordination::with(env, &store, options, cluster)).await
     }
 }

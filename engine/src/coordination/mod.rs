@@ -454,6 +454,11 @@ impl<S: Store> Coordination<S> {
         self.0.store.connection().is_some_and(Jetstream::is_overloaded)
     }
 
+    /// A time limit for this many requests in a row: `usual`, or more if the measured distance to the brokers needs it.
+    pub fn allow_for_distance(&self, usual: Duration, requests: u32) -> Duration {
+        self.0.store.connection().map_or(usual, |connection| connection.distance().allow(usual, requests))
+    }
+
     /// The clocks of the members that have answered this connection.
     pub fn clocks(&self) -> &Clocks {
         &self.0.clocks

@@ -108,7 +108,7 @@ impl<S: Store> Coordination<S> {
 
     /// Takes the id, or returns the record of an earlier attempt. It waits a moment for one that is under way.
     async fn take_id(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
-        let until = self.env().now() + RESULT_WITHIN;
+        let until = self.env().now() + self.allow_for_distance(RESULT_WITHIN, 8);
         loop {
             match Box::pin(self.ledger().note_charge(id, record)).await? {
                 Some(earlier) if earlier.progress == Progress::Begun && self.env().now() < until => {}

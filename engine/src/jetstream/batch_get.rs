@@ -327,7 +327,7 @@ struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     fn begin(jetstream: &'a Jetstream, call: &Call<'a>, batch: Batch<'a>) -> (Attempt<'a>, Subject) {
         let began = jetstream.env().now();
-        let next = began + HEDGE + jetstream.env().jitter(HEDGE);
+        let next = began + jetstream.distance().allow(HEDGE, 1) + jetstream.env().jitter(HEDGE);
         let (waiting, reply) = jetstream.desk().wait(call.by, Some(next), Room::Batch);
         (Attempt { waiting, began, batch, records: Vec::new(), failed: false }, reply)
     }

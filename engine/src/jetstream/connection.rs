@@ -22,16 +22,18 @@ use super::flow::{Flow, PUBLISHES, REQUESTS};
 use super::lame_duck::{Held, Mover};
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
+use super::roaming;
 use super::traffic::{Tally, Traffic};
 use crate::bursts::Bursts;
 use crate::clocks::Clocks;
+use crate::distance::Distance;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
 /// The longest wait between two attempts at the first connection.
 const RETRY: Duration = Duration::from_millis(250);
 /// When a broker stops, all its clients reconnect. They spread their attempts over this time.
-const SPREAD: Duration = Duration::from_millis(500);
+pub(super) const SPREAD: Duration = Duration::from_millis(500);
 /// The same for a move to another server.
 const MOVE_SPREAD: Duration = Duration::from_millis(10);
 /// How often a silent connection is pinged. Three pings without a reply end it.
@@ -121,6 +123,7 @@ struct Inner {
     _replies: Task<()>,
     _wheel: Task<()>,
     _mover: Task<()>,
+    _roamer: Option<Task<()>>,
 }
 
 impl Jetstream {
@@ -143,6 +146,18 @@ impl Jetstream {
     /// # Errors
     /// As [`Jetstream::connect`].
     pub async fn connect_in(
+        domain: Option<&str>,
+        env: Env,
+        urls: &[String],
+        base: ConnectOptions,
+        options: Options,
+    ) -> Result<Jetstream, ConnectError> {
+        Jetstream::open(false, domain, env, urls, base, options).await
+    }
+
+    /// A connection that `roams` tries the servers in turn, and also leaves one through which no write succeeds.
+    pub(crate) async fn open(
+        roams: bool,
         domain: Option<&str>,
         env: Env,
         urls: &[String],
@@ -172,7 +187,8 @@ impl Jetstream {
                 let (desk, client) = (heard.get().cloned(), client_name.clone());
                 async move { hear(desk.as_deref(), &client, &event) }
             });
-        let client = first_connection(&env, &addresses, base, &options, urls).await?;
+        let (base, refusals) = if roams { (roaming::in_turn(base, &env), addresses.len()) } else { (base, 1) };
+        let client = first_connection(&env, &addresses, base, &options, urls, refusals).await?;
         // Every request and reply contains this id. The system's randomness makes it unique to this connection.
         let own = RandomState::new().hash_one(client.server_info().client_id) >> 16;
         let prefix = format!("_INBOX.{own:012x}.");
@@ -188,11 +204,14 @@ impl Jetstream {
             reason: error.to_string(),
         })?;
         let (reader, wheel) = (desk.clone(), desk.clone());
-        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
+        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain.clone() };
+        let flow = Flow::new(env.clone());
         Ok(Jetstream(Arc::new(Inner {
+            _roamer: roams
+                .then(|| tasks::spawn(roaming::run(env.clone(), client.clone(), plain, flow.stalled.clone()))),
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
-            flow: Flow::new(env.clone()),
+            flow,
             clocks: Clocks::default(),
             env,
             client,
@@ -270,6 +289,10 @@ impl Jetstream {
         &self.0.bursts
     }
 
+    pub(crate) fn distance(&self) -> &Distance {
+        &self.0.flow.distance
+    }
+
     pub(crate) fn clocks(&self) -> &Clocks {
         &self.0.clocks
     }
@@ -302,6 +325,7 @@ impl Jetstream {
 
     /// The time of a try whose late reply is dropped. It grows up to threefold while requests are slow or time out.
     pub(crate) fn try_within(&self, usual: Duration) -> Duration {
+        let usual = self.distance().allow(usual, 1);
         usual + usual * self.0.flow.level() / 2
     }
 
@@ -312,7 +336,10 @@ impl Jetstream {
 
     /// Records a usable reply to a repeatable request that was last sent at `sent`.
     pub(super) fn record_reply(&self, stream: &str, sent: Instant) {
-        self.0.resend_limit.lock().record_reply(stream, self.0.env.now().since(sent));
+        self.0
+            .resend_limit
+            .lock()
+            .record_reply(stream, self.0.env.now().since(sent).saturating_sub(self.distance().write_time()));
     }
 
     /// The highest known sequence of `stream`.
@@ -371,6 +398,7 @@ async fn first_connection(
     base: ConnectOptions,
     options: &Options,
     urls: &[String],
+    mut refusals_left: usize,
 ) -> Result<Client, ConnectError> {
     let (urls, within) = (urls.join(","), options.connect_within);
     let by = env.now() + within;
@@ -378,7 +406,12 @@ async fn first_connection(
     while env.now() < by {
         match env.within(by, Box::pin(base.clone().connect(addresses))).await {
             Ok(Ok(client)) => return Ok(client),
-            Ok(Err(source)) if is_refusal(&source) => return Err(ConnectError::Refused { urls, source }),
+            Ok(Err(source)) if is_refusal(&source) => {
+                if refusals_left <= 1 {
+                    return Err(ConnectError::Refused { urls, source });
+                }
+                (reason, refusals_left) = (source.to_string(), refusals_left - 1);
+            }
             Ok(Err(source)) => reason = source.to_string(),
             Err(_) => break,
         }

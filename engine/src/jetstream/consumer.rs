@@ -75,7 +75,10 @@ impl Jetstream {
     /// As [`Jetstream::create_consumer`]. No consumer is left behind.
     pub async fn pass(&self, stream: &str, filter: &str, values: Values, by: Instant) -> Result<KeyScan, Unknown> {
         loop {
-            match self.open_pass(stream, filter, values, by.min(self.env().now() + OPENING)).await {
+            match self
+                .open_pass(stream, filter, values, by.min(self.env().now() + self.distance().allow(OPENING, 4)))
+                .await
+            {
                 Err(unknown)
                     if matches!(unknown.cause, Cause::Timeout | Cause::Leaderless) && self.env().now() < by => {}
                 opened => return opened,

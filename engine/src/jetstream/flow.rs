@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use coordproto::answer::Cause;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use self::pressure::{Leader, Pressure, STARVED};
 use super::counters::{KINDS, Kind};
+use super::roaming::STALLED_AFTER;
 use super::traffic::{Tally, Traffic};
+use crate::distance::Distance;
 use crate::env::{Env, Instant};
 use crate::priority::Priority;
 
@@ -36,6 +38,9 @@ pub(super) struct Flow {
     env: Env,
     streams: Mutex<HashMap<Box<str>, Arc<Stream>>>,
     pressure: Mutex<Pressure>,
+    pub(super) distance: Distance,
+    /// Signals that all writes to a stream have failed for [`STALLED_AFTER`].
+    pub(super) stalled: Arc<Notify>,
 }
 
 struct Stream {
@@ -105,7 +110,14 @@ impl Lane {
 
 impl Flow {
     pub(super) fn new(env: Env) -> Flow {
-        Flow { env, streams: Mutex::default(), pressure: Mutex::default() }
+        let distance = Distance::default();
+        Flow {
+            env,
+            streams: Mutex::default(),
+            pressure: Pressure::at(distance.clone()).into(),
+            distance,
+            stalled: Arc::default(),
+        }
     }
 
     fn stream(&self, name: &str) -> Arc<Stream> {
@@ -156,7 +168,7 @@ impl Flow {
 
     /// Stretches the wait before a request is repeated, while replies come but are slow.
     pub(super) fn patience(&self, usual: Duration) -> Duration {
-        usual * (1 << self.pressure.lock().patience(self.env.now()))
+        self.distance.allow(usual, 1) * (1 << self.pressure.lock().patience(self.env.now()))
     }
 
     /// How often the limits of [`Priority::Work`] are halved now.
@@ -218,6 +230,7 @@ impl Permit<'_> {
             let now = self.flow.env.now();
             let mut leader = self.stream.leader.lock();
             leader.answered_at = Some(now);
+            leader.failing.take_if(|_| self.kind == Kind::Publish);
             if self.ticket.0 == Priority::Work {
                 leader.reply_to_work(now.since(self.asked), now);
             }
@@ -227,6 +240,17 @@ impl Permit<'_> {
             if self.is_info() {
                 pressure.info(took, now);
             }
+        }
+    }
+
+    /// Notes that the request got no usable reply.
+    pub(super) fn failed(&self, cause: &Cause) {
+        let (now, mut leader) = (self.flow.env.now(), self.stream.leader.lock());
+        // Another member would pass on the same refusal.
+        let is_unreached = matches!(cause, Cause::Timeout | Cause::NoResponders | Cause::Leaderless);
+        if self.kind == Kind::Publish && is_unreached && leader.write_failed(self.granted, now) >= STALLED_AFTER {
+            leader.failing = None;
+            self.flow.stalled.notify_waiters();
         }
     }
 

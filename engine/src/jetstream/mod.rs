@@ -34,6 +34,7 @@ mod refusals;
 mod reply_router;
 mod request;
 mod resend;
+mod roaming;
 mod stream;
 mod traffic;
 // Public only for the benches, which measure it without a broker.

@@ -94,10 +94,13 @@ impl Jetstream {
             payload: value,
             by,
         };
+        let sent = self.env().now();
         let put = self.exchange(call, |message| {
             let reply = puback::parse(&message.payload);
             if let Ok(Reply::Ok(ack)) = &reply {
                 self.learn(ack.stream, |mark| mark.raise(ack.seq));
+                let now = self.env().now();
+                self.distance().record(ack.stream, now.since(sent), now);
             }
             verdict::put(expect, status(message), reply)
         });

@@ -160,12 +160,15 @@ impl Jetstream {
                             if let Some(sent) = last_sent {
                                 self.record_reply(call.stream(), sent);
                             }
-                            return self.told(&call, &message, result).inspect(|_| permit.answered());
+                            return self
+                                .told(&call, &message, result)
+                                .inspect(|_| permit.answered())
+                                .inspect_err(|unknown| permit.failed(&unknown.cause));
                         }
                         Judged::Wait(result) => best = Some(self.told(&call, &message, result)),
                     }
                     if !call.repeats() {
-                        waiting.end_by(self.env().now() + GRACE);
+                        waiting.end_by(self.env().now() + self.distance().allow(GRACE, 1));
                     }
                 }
                 Event::Resend => {
@@ -187,6 +190,7 @@ impl Jetstream {
                     }
                 }
                 Event::Expired => {
+                    permit.failed(&Cause::Timeout);
                     return best.unwrap_or_else(|| {
                         add(&counters.timeouts, 1);
                         permit.timed_out();

@@ -242,7 +242,7 @@ impl<B: Bucket> Attempt<'_, B> {
                 let (revision, now) = (found.map_or(0, |f| f.revision), inner.env.now());
                 let since = self.own_claim.filter(|(seen, _)| *seen == revision).map_or(now, |(_, since)| since);
                 self.own_claim = Some((revision, since));
-                if now.since(since) < OWN_CLAIM_TIMEOUT {
+                if now.since(since) < self.inner.leases.notes().distance.allow(OWN_CLAIM_TIMEOUT, 3) {
                     return Ok(Round::Again(None));
                 }
             }

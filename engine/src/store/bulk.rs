@@ -7,6 +7,7 @@ use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Tail, Version};
 use futures_util::future::join_all;
+use tokio::task::coop::unconstrained;
 
 use super::{Bucket, Expect, Put, Write, back_off};
 use crate::env::Instant;
@@ -92,13 +93,23 @@ fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> b
 /// # Errors
 /// A value too large. Unknown: write all of them again, which restores their order.
 pub async fn fill<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instant) -> Result<(), Error> {
-    let sent = join_all(records.iter().map(|(key, write)| put(bucket, key, write, until))).await;
-    if !sent.into_iter().collect::<Result<Vec<u64>, Error>>()?.is_sorted() {
-        for (key, write) in records {
-            put(bucket, key, write, until).await?;
-        }
+    let mut stored = 0;
+    while stored < records.len() {
+        stored += fill_front(bucket, &records[stored..], until).await?;
     }
     Ok(())
+}
+
+/// One round of [`fill`]: sends all records together, and returns how many at the front were stored in order. That is at least
+/// one, and usually all. Write the others again.
+///
+/// # Errors
+/// As [`fill`].
+pub async fn fill_front<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instant) -> Result<usize, Error> {
+    // Tokio would suspend the writes beyond the task's budget, and resume them in another order.
+    let sent = unconstrained(join_all(records.iter().map(|(key, write)| put(bucket, key, write, until)))).await;
+    let revisions = sent.into_iter().collect::<Result<Vec<u64>, Error>>()?;
+    Ok(revisions.chunk_by(|earlier, later| earlier < later).next().map_or(0, <[u64]>::len))
 }
 
 async fn put<B: Bucket>(bucket: &B, key: &Key, write: &Write, until: Instant) -> Result<u64, Error> {

@@ -113,7 +113,7 @@ pub(super) async fn size_up<B: Bucket>(bucket: &B, filter: &Filter, by: Instant)
     let keys = if filter.as_str() == Filter::every().as_str() {
         records
     } else {
-        let by = env.now() + COUNT_WITHIN.min(by.since(env.now()) / 8);
+        let by = env.now() + bucket.notes().distance.allow(COUNT_WITHIN, 1).min(by.since(env.now()) / 8);
         // Without a count, the index shows the size.
         let Ok(Ok(tail)) = env.within(by, bucket.tail(filter, 0, 1, by)).await else { return };
         tail.entries.len() as u64 + tail.pending

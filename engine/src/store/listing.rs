@@ -143,7 +143,7 @@ pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrie
     while env.now() < by {
         if env.now() >= again {
             writes.push(write());
-            again = env.now() + BARRIER_WITHIN;
+            again = env.now() + bucket.notes().distance.allow(BARRIER_WITHIN, 2);
         }
         match env.within(again.min(by), writes.next()).await {
             Ok(Some((sent, Ok(Put::Stored(revision))))) => {
@@ -200,7 +200,7 @@ async fn scan_with_index<B: Bucket>(
     };
     let copied = async {
         let index = answered(&named).await;
-        bucket.env().sleep(CONSUMER_WITHIN).await;
+        bucket.env().sleep(bucket.notes().distance.allow(CONSUMER_WITHIN, 2)).await;
         if *open.borrow() {
             // The consumer exists, so its scan provides the values.
             std::future::pending::<()>().await;
@@ -517,7 +517,9 @@ async fn copies<B: Bucket>(
         all.extend(entries);
         // The remaining chunks must fit well into the deadline, also on a slow network.
         let is_urgent = took * chunks.len() as u32 > by.since(bucket.env().now()) / 2;
-        at_once = if took > COPY_SLOW && !is_urgent { at_once - 1 } else { at_once + 1 }.clamp(1, COPIES_AT_ONCE);
+        at_once =
+            if took > bucket.notes().distance.allow(COPY_SLOW, 1) && !is_urgent { at_once - 1 } else { at_once + 1 }
+                .clamp(1, COPIES_AT_ONCE);
     }
 }
 

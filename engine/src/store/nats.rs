@@ -19,6 +19,7 @@ use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version, is_whole};
+use coordproto::slot::Slot;
 use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
@@ -32,10 +33,9 @@ use super::{
 use crate::backoff::Backoff;
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
-use crate::election;
 use crate::env::{Env, Instant};
 use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
-use crate::tasks;
+use crate::{election, tasks};
 
 /// How long opening a bucket may take. A new cluster must first elect leaders.
 const OPEN_WITHIN: Duration = Duration::from_secs(30);
@@ -46,6 +46,8 @@ const MAKING_AT_ONCE: usize = 4;
 /// A key that is never written: no name escapes to it.
 const PROBE: &str = "=probe";
 
+const NOT_FOUND: Cause = Cause::Unavailable { code: 404, err_code: 10059 };
+
 /// A store over one connection.
 #[derive(Clone)]
 pub struct Nats {
@@ -55,17 +57,29 @@ pub struct Nats {
     making: Arc<Semaphore>,
     /// The size of each limited bucket in bytes, by its name.
     sizes: Arc<BTreeMap<String, u64>>,
+    creates: bool,
 }
 
 impl Nats {
     /// The store over `jetstream`. New buckets are kept on `storage`.
     pub fn new(jetstream: Jetstream, storage: Storage) -> Nats {
-        Nats { jetstream, storage, making: Arc::new(Semaphore::new(MAKING_AT_ONCE)), sizes: Arc::default() }
+        Nats {
+            jetstream,
+            storage,
+            making: Arc::new(Semaphore::new(MAKING_AT_ONCE)),
+            sizes: Arc::default(),
+            creates: true,
+        }
     }
 
     /// Limits the buckets with these names to these sizes in bytes.
     pub(crate) fn sized(self, sizes: BTreeMap<String, u64>) -> Nats {
         Nats { sizes: Arc::new(sizes), ..self }
+    }
+
+    /// Whether a missing bucket is created. Otherwise its opening waits for another process.
+    pub(crate) fn creating(self, creates: bool) -> Nats {
+        Nats { creates, ..self }
     }
 
     /// The `max_bytes` of a limited bucket.
@@ -124,6 +138,9 @@ impl Nats {
     }
 
     async fn make(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
+        if !self.creates {
+            return Err(Unknown::settled("open", &*spec.name, NOT_FOUND));
+        }
         let late = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
         let turn = self.jetstream.env().within(until, self.making.acquire()).await.map_err(late)?;
         let _turn = turn.expect("the semaphore is never closed");
@@ -188,6 +205,11 @@ impl Store for Nats {
         Some(&self.jetstream)
     }
 
+    async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
+        // A process that creates no bucket has no settings that could differ.
+        if self.creates { super::opening::open_or_create(self, slot, spec).await } else { self.open(spec).await }
+    }
+
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         spec.check()?;
         let (mut config, info) = self.open_or_create_stream(spec).await?;
@@ -201,7 +223,8 @@ impl Store for Nats {
             self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
             (config, _) = self.open_or_create_stream(spec).await?;
         }
-        let notes = Notes::new(self.jetstream.env());
+        let mut notes = Notes::new(self.jetstream.env());
+        notes.distance = self.jetstream.distance().clone();
         notes.counted(info.messages);
         notes.set_ages(info.ages(), info.last_seq);
         Ok(NatsBucket {
@@ -330,7 +353,7 @@ impl NatsBucket {
 
     /// The stream was opened and is now not found: it was deleted, or the reply is stale.
     fn gone(&self, op: &'static str) -> Unknown {
-        self.unknown(op, Cause::Unavailable { code: 404, err_code: 10059 })
+        self.unknown(op, NOT_FOUND)
     }
 
     /// The key of a subject; `None` for a key of another writer's format.

@@ -27,6 +27,7 @@ use super::FullScanPolicy;
 use super::mirror::Mirrors;
 use super::operation::Counters;
 use super::sealing::Sealing;
+use crate::distance::Distance;
 use crate::env::{Env, Instant};
 
 /// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
@@ -45,6 +46,7 @@ pub struct Notes {
     pub(super) drains: FullScanPolicy,
     pub(super) mirrors: Mirrors,
     pub(super) sealing: OnceLock<Sealing>,
+    pub(crate) distance: Distance,
     pub(crate) counters: Box<Counters>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
@@ -83,6 +85,7 @@ impl Notes {
             drains: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
             sealing: OnceLock::new(),
+            distance: Distance::default(),
             counters: Box::default(),
             records: AtomicU64::new(0),
             ages: Mutex::default(),

@@ -97,7 +97,7 @@ impl<B: Bucket> Conditional<'_, B> {
             // The other copies of a followed write are soon sent, so none has to wait for a leader that has ended.
             let is_patient = election::until().is_some_and(|until| env.now() + ELECTION_COPY_WITHIN < until);
             let reply_by = match (follow, is_patient) {
-                (true, _) => by.min(env.now() + COPY_WITHIN),
+                (true, _) => by.min(env.now() + bucket.notes().distance.allow(COPY_WITHIN, 2)),
                 (false, true) => by.min(env.now() + ELECTION_COPY_WITHIN),
                 (false, false) => by,
             };

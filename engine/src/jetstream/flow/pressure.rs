@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
+use crate::distance::Distance;
 use crate::env::Instant;
 
-/// A request that takes longer is slow.
+/// A request that takes longer is slow, unless the distance explains it.
 pub(super) const SLOW: Duration = Duration::from_millis(250);
 
 /// The same where a part of the requests is judged alone. An idle broker may need [`SLOW`] for a large index.
@@ -24,6 +25,9 @@ const OVERLOADED: u32 = 3;
 
 /// How long a judgement lasts without new requests. It spans the usual time between two bursts of renewals.
 pub(super) const REMEMBERED: Duration = Duration::from_secs(20);
+
+/// After a longer time without a write, the next failure begins a new series.
+const SERIES_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// A level that rises after a period with mostly slow requests, and falls after any other.
 #[derive(Default)]
@@ -57,10 +61,20 @@ impl Level {
 #[derive(Default)]
 pub(super) struct Leader {
     pub(super) answered_at: Option<Instant>,
+    /// The beginning and the end so far of a series of failed writes.
+    pub(super) failing: Option<(Instant, Instant)>,
     work: Level,
 }
 
 impl Leader {
+    /// Returns how long all writes have failed.
+    pub(super) fn write_failed(&mut self, sent: Instant, now: Instant) -> Duration {
+        let since =
+            self.failing.filter(|(_, last)| sent.since(*last) < SERIES_GAP_MAX).map_or(sent, |(since, _)| since);
+        self.failing = Some((since, now));
+        now.since(since)
+    }
+
     pub(super) fn reply_to_work(&mut self, took: Duration, now: Instant) {
         self.work.sample(took >= STARVED, now);
     }
@@ -79,12 +93,21 @@ pub(super) struct Pressure {
     answered: Level,
     /// By `STREAM.INFO` alone. A broker serves it only while no other API request waits, so it starves while most requests are fast.
     info: Level,
+    distance: Distance,
 }
 
 impl Pressure {
+    pub(super) fn at(distance: Distance) -> Pressure {
+        Pressure { distance, ..Pressure::default() }
+    }
+
+    fn slow(&self) -> Duration {
+        self.distance.allow(SLOW, 1)
+    }
+
     pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {
-        self.sent.sample(took >= SLOW, now);
-        self.answered.sample(queued + took >= SLOW, now);
+        self.sent.sample(took >= self.slow(), now);
+        self.answered.sample(queued + took >= self.slow(), now);
     }
 
     /// Notes how long a live leader has kept a `STREAM.INFO` waiting.
@@ -94,7 +117,7 @@ impl Pressure {
 
     pub(super) fn timeout(&mut self, took: Duration, now: Instant) {
         // A short deadline says nothing about the brokers.
-        if took >= SLOW {
+        if took >= self.slow() {
             self.sent.sample(true, now);
         }
     }

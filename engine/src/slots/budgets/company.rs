@@ -187,9 +187,10 @@ impl<B: Bucket> Company<B> {
     /// Sends a batch to the process that counts.
     async fn ask(&self, counter: u64, message: &Bytes, until: Instant) -> Result<Replied, Ended> {
         let env = self.bucket.env();
-        let patience = until.min(env.now() + BUSY_FOR);
+        let patience = until.min(env.now() + self.bucket.notes().distance.allow(BUSY_FOR, 4));
         loop {
-            let by = until.min(env.now() + REPLY_WITHIN);
+            let by =
+                until.min(env.now() + BUSY_AFTER + self.bucket.notes().distance.allow(REPLY_WITHIN - BUSY_AFTER, 1));
             let reply = match self.bucket.ask(&counter.to_string(), message.clone(), by).await {
                 Ok(reply) => reply,
                 Err(unknown) => return Err(Ended(unknown.cause == Cause::NoResponders)),

@@ -1,0 +1,82 @@
+//! How a client checks the certificate of a member that listens for clients.
+//!
+//! Uses `rustls`. Tests: `engine/node/tests/node/client_nodes.rs`.
+
+use std::sync::Arc;
+
+use async_nats::ConnectOptions;
+use async_nats::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use async_nats::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use async_nats::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme, crypto};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Trust {
+    /// One of these CAs has signed it for the dialled host.
+    Members(Vec<CertificateDer<'static>>),
+    /// The server is this node's child on loopback, which is trusted as it is without TLS. The node must reach it with an
+    /// expired certificate too, to make it load the next one.
+    OwnServer,
+}
+
+impl Trust {
+    pub(super) fn apply(&self, options: ConnectOptions) -> ConnectOptions {
+        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into());
+        let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
+        let (options, builder) = match self {
+            Trust::Members(cas) => (options, builder.with_root_certificates(super::join::roots(cas))),
+            Trust::OwnServer => (
+                options.ignore_discovered_servers(),
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)),
+            ),
+        };
+        options.tls_client_config(builder.with_no_client_auth()).require_tls(true)
+    }
+}
+
+/// The client library reads the system's CA certificates for each such connection, and fails on any error there.
+pub(super) fn check_system_cas() -> std::io::Result<()> {
+    let advice = |error| format!("{error}. Make the file readable, or name a readable one in SSL_CERT_FILE");
+    rustls_native_certs::load_native_certs()
+        .errors
+        .pop()
+        .map_or(Ok(()), |error| Err(std::io::Error::other(advice(error))))
+}
+
+#[derive(Debug)]
+struct AnyCertificate;
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        let usual = crypto::ring::default_provider().signature_verification_algorithms.supported_schemes();
+        [usual, vec![SignatureScheme::ECDSA_NISTP521_SHA512]].concat()
+    }
+}

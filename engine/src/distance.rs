@@ -1,0 +1,92 @@
+//! Measures how long a write takes without a queue, so that deadlines and thresholds can allow for the network.
+//!
+//! A queue delays some writes, and distance delays all, so the fastest recent write counts. Reads no clock. Tests: in this file.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::env::Instant;
+
+/// Three round trips of 100 ms: from a client to its member, to the leader, and to a follower. More is taken for overload.
+const WRITE_TIME_MAX: Duration = Duration::from_millis(300);
+
+/// A bucket remembers the fastest write of each of its last periods with writes.
+const PERIOD: Duration = Duration::from_secs(1);
+const PERIODS: usize = 6;
+
+/// A bucket without a write for this long may have another leader by now.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+
+/// The distance of one connection to the leaders. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Distance(Arc<Measured>);
+
+#[derive(Debug, Default)]
+struct Measured {
+    buckets: Mutex<HashMap<Box<str>, Periods>>,
+    write_micros: AtomicU64,
+}
+
+/// When each period began, and its fastest write. The newest is first.
+type Periods = VecDeque<(Instant, Duration)>;
+
+impl Distance {
+    /// Records a write that a quorum has stored. A refusal would not show the way to the followers.
+    pub(crate) fn record(&self, bucket: &str, took: Duration, now: Instant) {
+        let mut buckets = self.0.buckets.lock();
+        let periods = match buckets.get_mut(bucket) {
+            Some(periods) => periods,
+            None => buckets.entry(bucket.into()).or_insert_with(|| Periods::with_capacity(PERIODS)),
+        };
+        if let Some((_, fastest)) = periods.front_mut().filter(|(began, _)| now.since(*began) < PERIOD) {
+            *fastest = took.min(*fastest);
+            return;
+        }
+        periods.truncate(PERIODS - 1);
+        periods.push_front((now, took));
+        buckets.retain(|_, periods| now.since(periods[0].0) < FORGOTTEN_AFTER);
+        // Each bucket has its own leader. The median of those in use counts.
+        let in_use = buckets.values().filter(|periods| now.since(periods[0].0) < PERIOD * PERIODS as u32);
+        let times = in_use.filter_map(|periods| periods.iter().map(|(_, fastest)| *fastest).min());
+        let half = times.clone().count() / 2;
+        let median = times.clone().filter(|time| times.clone().filter(|other| other < time).count() <= half).max();
+        self.0.write_micros.store(median.unwrap_or_default().min(WRITE_TIME_MAX).as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// Zero until a write was stored.
+    pub(crate) fn write_time(&self) -> Duration {
+        Duration::from_micros(self.0.write_micros.load(Ordering::Relaxed))
+    }
+
+    /// `usual`, or else the time of this many writes in a row and half as much again.
+    pub(crate) fn allow(&self, usual: Duration, writes: u32) -> Duration {
+        usual.max(self.write_time() * writes * 3 / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_time_follows_the_fastest_writes_of_most_buckets_up_to_its_limit() {
+        let (distance, mut now) = (Distance::default(), crate::env::Env::seeded(1).now());
+        let mut after = |seconds, writes: &[(&str, u64)]| {
+            for _ in 0..seconds {
+                now = now + PERIOD;
+                writes.iter().for_each(|(bucket, ms)| distance.record(bucket, Duration::from_millis(*ms), now));
+            }
+            distance.allow(Duration::from_millis(250), 1).as_millis()
+        };
+        assert_eq!(after(9, &[("a", 900), ("a", 2)]), 250, "a queue");
+        assert_eq!(after(4, &[("a", 900)]), 250, "an overload begins");
+        assert_eq!(after(9, &[("a", 900), ("b", 2), ("c", 2)]), 250, "one slow leader");
+        assert_eq!(after(9, &[("a", 200), ("b", 200), ("c", 2)]), 300);
+        assert_eq!(after(9, &[("a", 900)]), 450);
+        assert_eq!(after(1, &[("a", 2)]), 250);
+    }
+}

@@ -59,8 +59,9 @@ export function configCell({ node, presence }, target) {
  * @param {Fleet} fleet
  */
 export function addressCell({ id }, fleet) {
-  const { api_address: api, broker_address: broker } = inventoryOf(fleet, id) ?? {};
-  return api || broker ? [api && h("div", null, api), broker && h("div", { class: "soft route" }, `broker ${broker}`)] : [unknown()];
+  const { kind, api_address: api, broker_address: broker } = inventoryOf(fleet, id) ?? {};
+  const part = kind && badge("soft", fleet.inventory?.leader === id ? `${kind}, leader` : kind);
+  return api || broker || part ? [api && h("div", null, api), broker && h("div", { class: "soft route" }, `broker ${broker}`), part] : [unknown()];
 }
 
 /**

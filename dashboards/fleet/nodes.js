@@ -56,7 +56,7 @@ export function mount(place, page) {
  */
 function searchText({ id, node }, fleet) {
   const place = inventoryOf(fleet, id), labels = Object.entries(node?.labels ?? {}).map((label) => label.join("="));
-  return [id, place?.api_address, place?.broker_address, node?.version, ...node?.roles ?? [], ...labels].join(" ").toLowerCase();
+  return [id, place?.kind, place?.api_address, place?.broker_address, node?.version, ...node?.roles ?? [], ...labels].join(" ").toLowerCase();
 }
 
 /**

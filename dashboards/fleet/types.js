@@ -77,8 +77,9 @@
  * @typedef {object} Inventory
  * @property {string | null} company
  * @property {string | null} cluster
+ * @property {string | null} [leader]
  * @property {{ age_seconds: number | null } | null} backup The age is null before the first backup.
- * @property {Record<string, { api_address: string | null, broker_address: string | null, turns_per_minute: number | null } | undefined>} nodes
+ * @property {Record<string, { kind?: string | null, api_address: string | null, broker_address: string | null, turns_per_minute: number | null } | undefined>} nodes
  */
 
 /**

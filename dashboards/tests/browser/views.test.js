@@ -37,6 +37,7 @@ test("a healthy fleet is all well, with each node and its seats", async (t) => {
   await shows(page.locator("#name"), "Acme · fleet");
   assert.match(await page.title(), /^. Acme · fleet: /);
   for (const { id, url } of nodes) await shows(page.locator(`tr[data-node=${id}] [data-name=Address]`), `${new URL(url).host}\nbroker 127.0.0.1:`);
+  await shows(page.locator("[data-name=Address]", { hasText: "leader" }), "member, leader");
   await shows(page.locator("tr[data-node=n1] [data-name=Config]"), /^current$/);
   await shows(page.locator("#view-nodes .facts"), /Last backup\s+none/);
   await picture(page, "well");

@@ -6,6 +6,7 @@
 mod api;
 mod cluster;
 mod external;
+mod join;
 mod keys;
 mod logging;
 mod references;
@@ -23,11 +24,12 @@ use coordproto::company::Problem;
 use coordproto::input::{log_filter, trimmed};
 use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
 use coordproto::terminal::line;
-use engine::broker::{Access, NodeSettings, Secret};
+use engine::broker::{Access, JoinCredential, Joining, NodeSettings, Secret};
 use engine::input;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+pub(crate) use self::join::JoinFlags;
 pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
 use crate::cluster::certificates::Files;
@@ -58,7 +60,7 @@ pub struct Settings {
     pub replicas: Option<u8>,
     /// How long the lease of a seat or a node lasts without a renewal.
     pub lease_ttl: Duration,
-    /// The file of the node's own database.
+    /// The file of the node's own database. Empty for a client node whose database ends with its process.
     pub store: PathBuf,
     /// The node's keys.
     pub keyring: Keyring,
@@ -73,8 +75,8 @@ pub struct Settings {
 pub(crate) struct Additions {
     /// The keys of the node file that release 0.1.0 did not have.
     keys: Vec<String>,
-    /// The cluster's secret before a rotation.
-    pub(crate) previous_secret: Option<Secret>,
+    /// The cluster's secret before a rotation, and the clients that a member admits.
+    pub(crate) joining: Joining,
     /// Whether the leases end with the process: `coordination.type = "local"`.
     pub(crate) local_leases: bool,
     /// The TTL with which the node binds the fleet's seats.
@@ -86,12 +88,20 @@ pub(crate) struct Additions {
     pub(crate) backups: Option<backups::Schedule>,
     /// A digest of each section, without what a reload applies.
     pub(crate) fixed: BTreeMap<String, [u8; 32]>,
-    /// The node file and SIGHUP, in a node that reloads.
-    pub(crate) reloads: Option<(Option<PathBuf>, tokio::signal::unix::Signal)>,
+    pub(crate) reloads: Reloads,
     /// Whether the log is JSON.
     pub(crate) json_log: bool,
     /// The settings that have no effect, or another one than they seem to have.
     warnings: Vec<Problem>,
+}
+
+/// What asks a node to reload, and what it reads then.
+#[derive(Default)]
+pub(crate) struct Reloads {
+    pub(crate) signals: Option<tokio::signal::unix::Signal>,
+    pub(crate) socket: Option<tokio::net::UnixListener>,
+    pub(crate) file: Option<PathBuf>,
+    pub(crate) flags: JoinFlags,
 }
 
 impl Additions {
@@ -115,6 +125,10 @@ pub enum Broker {
 }
 
 impl Broker {
+    pub(crate) fn is_of_client_node(&self) -> bool {
+        matches!(self, Broker::External(access) if access.is_join())
+    }
+
     /// The nodes whose brokers keep the fleet's records. Empty: they run elsewhere.
     pub fn members(&self, node: &str) -> Vec<String> {
         match self {
@@ -170,7 +184,7 @@ fn lines(mistakes: &[String]) -> String {
 /// # Errors
 /// All mistakes, each with its key and its place. Never a secret. A key that [`Settings`] has no field for is a mistake here.
 pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    let (settings, additions) = load_with(file, &|name| Ok(environment(name)), &[])?;
+    let (settings, additions) = load_with(file, &JoinFlags::default(), &|name| Ok(environment(name)), &[])?;
     additions.warn();
     let unsupported = |key| format!("{key}: only `crewlet run` supports this key");
     let mistakes: Vec<_> = additions.keys.iter().map(unsupported).collect();
@@ -179,16 +193,34 @@ pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -
 
 /// As [`load`], with every key and the variables of this process. The caller logs the warnings.
 pub(crate) fn load_all(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
-    load_with(file, &input::exact_variable, &[])
+    let loaded = load_to_run(file, &JoinFlags::default())?;
+    if loaded.0.store.as_os_str().is_empty() {
+        return Err(ConfigError::of(file, vec!["this client node keeps no data; use the file of a member".to_owned()]));
+    }
+    Ok(loaded)
 }
 
-/// As [`load_all`], but it accepts bad certificate files, which must not keep a leaked token valid.
-pub(crate) fn load_tokens_and_keys(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
-    load_with(file, &input::exact_variable, &["api.tls.", "stream.cluster.tls.", "stream.tls."])
+/// As [`load_all`], with the flags of `crewlet run`, and also for a node that keeps no data.
+pub(crate) fn load_to_run(file: Option<&Path>, flags: &JoinFlags) -> Result<(Settings, Additions), ConfigError> {
+    load_with(file, flags, &input::exact_variable, &[])
+}
+
+/// As [`load_to_run`], but it accepts bad certificate files, which must not keep a leaked token valid.
+pub(crate) fn load_tokens_and_keys(
+    file: Option<&Path>,
+    flags: &JoinFlags,
+) -> Result<(Settings, Additions), ConfigError> {
+    load_with(
+        file,
+        flags,
+        &input::exact_variable,
+        &["api.tls.", "stream.cluster.clients.", "stream.cluster.tls.", "stream.tls."],
+    )
 }
 
 fn load_with(
     file: Option<&Path>,
+    flags: &JoinFlags,
     variables: Variables<'_>,
     ignored: &[&str],
 ) -> Result<(Settings, Additions), ConfigError> {
@@ -197,12 +229,15 @@ fn load_with(
     // The broker and other child processes have working directories of their own.
     let absolute = file.map(std::path::absolute).transpose().map_err(|error| failed(vec![error.to_string()]))?;
     let base = absolute.as_deref().and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
-    let value = parsed.as_mut().map_or_else(|| Map::new().into(), |parsed| parsed.value.take());
+    let mut value = parsed.as_mut().map_or_else(|| Map::new().into(), |parsed| parsed.value.take());
+    flags.apply(&mut value);
     let is_flawed = parsed.as_ref().is_some_and(|parsed| !parsed.findings(&[]).is_empty());
     let mut resolver = Resolver::new(value, base, variables, is_flawed);
-    resolver
-        .unknown
-        .extend(ignored.iter().flat_map(|tls| ["certificate", "key", "ca"].map(|file| format!("{tls}{file}"))));
+    resolver.unknown.extend(
+        ignored
+            .iter()
+            .flat_map(|tls| ["certificate", "key", "ca", "credentials_file"].map(|file| format!("{tls}{file}"))),
+    );
     let settings = resolver.resolve();
     let Resolver { problems, lacks, mut additions, .. } = resolver;
     let problems = report::sorted([problems, lacks].concat());
@@ -241,6 +276,8 @@ struct Resolver<'a> {
     additions: Additions,
     /// Other values than the cluster's secret that may wrap the fleet's keys.
     earlier_secrets: Vec<Secret>,
+    /// That of a client node.
+    credential: Option<JoinCredential>,
     problems: Vec<Problem>,
     /// The variables and files that this machine lacks.
     lacks: Vec<Problem>,
@@ -257,6 +294,7 @@ impl<'a> Resolver<'a> {
             value,
             additions: Additions::default(),
             earlier_secrets: Vec::new(),
+            credential: None,
             problems: Vec::new(),
             lacks: Vec::new(),
             unknown: BTreeSet::new(),
@@ -284,10 +322,14 @@ impl<'a> Resolver<'a> {
         Some(settings)
     }
 
-    fn settings(&mut self, file: NodeFile) -> Settings {
+    fn settings(&mut self, mut file: NodeFile) -> Settings {
+        if self.is_client() {
+            self.client_defaults(&mut file);
+        }
         let node = self.node_id(file.node.id.as_deref());
         let store = match &file.store.path {
             Some(path) => self.data_path("store.path", path),
+            None if self.is_client() => PathBuf::new(),
             None => self.data("store.path").join("node.db"),
         };
         let broker = self.broker(&file, &node, &store);
@@ -334,7 +376,7 @@ impl<'a> Resolver<'a> {
             (None, Ok(None)) => {}
             (None, Err(error)) => self.refuse(NODE_ID, error.to_string()),
         }
-        "node-0".to_owned()
+        if self.is_client() { join::own_id() } else { "node-0".to_owned() }
     }
 
     fn log_filter(&mut self, level: &str) -> String {
@@ -348,6 +390,7 @@ impl<'a> Resolver<'a> {
         self.only_for_external(stream);
         self.additions.local_leases = file.coordination() == CoordinationKind::Local;
         match stream.kind {
+            _ if self.is_client() => self.join().unwrap_or(Broker::None),
             StreamKind::Memory => Broker::None,
             StreamKind::Nats => self.external(stream),
             StreamKind::Embedded => {
@@ -387,6 +430,11 @@ pub fn data_dir(environment: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf>
 /// As [`data_dir`], with the variables of this process. A node warns of one that is not UTF-8, and skips it too.
 pub(crate) fn own_data_dir() -> Option<PathBuf> {
     data_dir(&|name| input::exact_variable(name).ok().flatten())
+}
+
+/// The name of this machine, on Linux.
+pub(crate) fn host_name() -> Option<String> {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned())
 }
 
 /// The file with the token that a node makes for itself.

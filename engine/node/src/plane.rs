@@ -5,8 +5,9 @@
 pub(crate) mod ask;
 pub(crate) mod duty;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::time::Duration;
 
 use coordproto::clock::Offsets;
 use coordproto::presence::{Presence, is_program};
@@ -23,7 +24,7 @@ use serde_json::Value;
 pub(crate) use engine::coordination::once::SETTLE_WITHIN;
 
 /// How old the names of the nodes may be. The seat host reads them every 5 s, so they cost no request.
-pub(crate) const NAMES_WITHIN: std::time::Duration = std::time::Duration::from_secs(6);
+pub(crate) const NAMES_WITHIN: Duration = Duration::from_secs(6);
 
 /// The coordination store of a node. Cheap to clone.
 #[derive(Clone)]
@@ -81,6 +82,11 @@ impl Plane {
     /// Whether the brokers answer this node, but have been slow for some seconds.
     pub(crate) fn is_overloaded(&self) -> bool {
         on!(self, store => store.is_overloaded())
+    }
+
+    /// A time limit for this many requests in a row. See [`Coordination::allow_for_distance`].
+    pub(crate) fn allow(&self, usual: Duration, requests: u32) -> Duration {
+        on!(self, store => store.allow_for_distance(usual, requests))
     }
 
     /// This node's clock beside those of the members. It sends no request.
@@ -142,6 +148,15 @@ impl Plane {
 
 /// What live nodes say about themselves, by id.
 pub(crate) type Nodes = BTreeMap<String, Presence>;
+
+/// The members as a node knows them. A client node takes the list of the member that started last, whose file is the newest.
+pub(crate) fn members_of<'a>(about: &'a Presence, present: &'a Nodes) -> Option<&'a BTreeSet<String>> {
+    if about.client != Some(true) {
+        return about.brokers.as_ref();
+    }
+    let members = present.iter().filter(|(id, about)| about.brokers.iter().any(|all| all.contains(*id)));
+    members.max_by_key(|(_, about)| about.started_at)?.1.brokers.as_ref()
+}
 
 /// Whether a lease of the class `node` is a node's. Library programs announce themselves in the same class.
 pub(crate) fn is_node(lease: &LeaseView) -> bool {

@@ -5,6 +5,7 @@
 //!
 //! Uses `envelope`. Tests: in this file, and `engine/node/tests/node/sealed.rs`.
 
+mod clients;
 mod envelope;
 pub(crate) mod fleet;
 pub(crate) mod keeper;
@@ -63,6 +64,8 @@ struct State {
     learnt: BTreeMap<String, Material>,
     /// The id of the key in the node's key file.
     own: Option<String>,
+    /// The wrapping keys of the join credentials that this member admits. It opens nothing with them.
+    admitted: Vec<(String, Material)>,
     mode: Mode,
     /// The fleet's record, as this node saw it last.
     record: Option<coordproto::record::keys::FleetKeys>,

@@ -96,6 +96,21 @@ impl Fleet {
         self.relay(index).map(|()| index)
     }
 
+    /// Adds the files of a further member to a fleet of `crewlet init`, and returns its index. It gets the first member's list,
+    /// with itself. The other files do not list it yet.
+    pub async fn add_member(&mut self) -> io::Result<usize> {
+        let (index, port) = (self.files.len(), self.port()?);
+        self.run_init(&["--add", &init::host(index, port)]).await?;
+        self.read_next()?;
+        let mut cluster = self.files[0]["stream"]["cluster"].clone();
+        merge(
+            &mut cluster,
+            &json!({"port": port, "peers": {self.name(index): format!("127.0.0.{}:{port}", index + 1)}}),
+        );
+        self.files[index]["stream"]["cluster"] = cluster;
+        self.relay(index).map(|()| index)
+    }
+
     /// Merges settings into every file. Null removes a key.
     pub fn set(&mut self, settings: &Value) {
         self.files.iter_mut().for_each(|file| merge(file, settings));
@@ -113,7 +128,9 @@ impl Fleet {
     }
 
     fn relay(&mut self, index: usize) -> io::Result<()> {
-        let Some(network) = self.network.clone() else { return Ok(()) };
+        let Some(network) = self.network.clone().filter(|_| self.files[index]["stream"]["join"].is_null()) else {
+            return Ok(());
+        };
         let (name, port) = (self.name(index).to_owned(), self.port()?);
         let cluster = &mut self.files[index]["stream"]["cluster"];
         if cluster.is_null() {
@@ -159,7 +176,7 @@ impl Fleet {
         let (mut node, file) = (Node::new(&self.home(index), ["run".into(), self.write(index)?]), &self.files[index]);
         node.args.extend(self.company.iter().flat_map(|company| ["--company".into(), company.into()]));
         node.store_dir = node.home.join(file["stream"]["store_dir"].as_str().unwrap_or_default());
-        node.ca = (!self.initial.is_empty()).then(|| self.dir.join("operator/ca.pem"));
+        node.ca = self.initial.get(index).is_some_and(Value::is_object).then(|| self.dir.join("operator/ca.pem"));
         node.url = match node.ca {
             Some(_) => format!("https://127.0.0.{}:{}", index + 1, file["api"]["port"]),
             None => format!("http://127.0.0.1:{}", file["api"]["port"]),

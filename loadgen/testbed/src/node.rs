@@ -126,11 +126,15 @@ impl Node {
 
     /// The login of the user `crewlet` or `system` at its own broker.
     pub fn broker_access(&self, user: &str) -> io::Result<Access> {
-        let file = fs::read_to_string(self.store_dir.join("server/nats.conf"))?;
+        let (mut file, mut tls) = (fs::read_to_string(self.store_dir.join("server/nats.conf"))?, Tls::default());
+        if file.contains("users.conf") {
+            file += &fs::read_to_string(self.store_dir.join("server/users.conf"))?;
+            tls.ca.clone_from(&self.ca);
+        }
         let quoted = |after: &str| file.split_once(after)?.1.split('"').nth(1);
         let login = quoted("listen:").zip(quoted(&format!("user: \"{user}\", password:")));
         let (address, password) = login.ok_or(io::ErrorKind::InvalidData)?;
-        Access::external(&format!("nats://{user}:{password}@{address}"), None, Tls::default()).map_err(io::Error::other)
+        Access::external(&format!("nats://{user}:{password}@{address}"), None, tls).map_err(io::Error::other)
     }
 
     /// Asks the leader of a bucket to hand over to this member. Succeeds if it leads already, and all replicas are current.

@@ -193,6 +193,8 @@ pub struct Inventory {
     pub cluster: Option<String>,
     /// The newest complete backup. Null if that is unknown.
     pub backup: Option<BackupAge>,
+    /// The broker that leads the leases. Null without a cluster, or if that is unknown.
+    pub leader: Option<String>,
     /// Each present node, by its id.
     pub nodes: BTreeMap<String, NodeInventory>,
 }
@@ -207,6 +209,8 @@ pub struct BackupAge {
 /// A node's addresses and throughput. Releases before 0.3.0 report none of them.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct NodeInventory {
+    /// Its part in the embedded cluster: `member`, `client`, or `broker` for a broker without records. Otherwise null.
+    pub kind: Option<String>,
     /// The `host:port` of its API.
     pub api_address: Option<String>,
     /// The `host:port` at which other brokers reach its own.

@@ -21,6 +21,7 @@ pub(crate) use crate::client::segment;
 use crate::client::{self, RawReply, is_not_listening, root_cause, why_unreachable};
 use crate::config;
 use crate::http::extract::Warnings;
+use crate::support::outbound;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);
@@ -35,6 +36,9 @@ pub(crate) struct Connection {
     #[arg(long, global = true, env = "CREWLET_API", default_value = DEFAULT_API, value_name = "URL")]
     #[arg(value_parser = super::variables::Text)]
     api: String,
+    /// The addresses of several nodes of one fleet, separated by commas. If --api is the first and is down, the next one answers
+    #[arg(long, global = true, env = "CREWLET_API_NODES", value_name = "URLS", value_parser = super::variables::Text)]
+    api_nodes: Option<String>,
     /// The PEM file of the authority that signed the node's certificate, instead of the system's authorities
     #[arg(long, global = true, env = "CREWLET_API_CA", value_name = "FILE", value_parser = super::variables::path())]
     api_ca: Option<PathBuf>,
@@ -56,11 +60,11 @@ impl Connection {
             Some((name, listener)) => (format!("https://{name}:{}", listener.port()), Some(listener)),
             None => (address, None),
         };
-        Connection { api, listener, ..self.clone() }
+        Connection { api, api_nodes: None, listener, ..self.clone() }
     }
 
     pub(crate) fn to(api: String, api_ca: Option<PathBuf>) -> Connection {
-        Connection { api, api_ca, output: Output::Text, listener: None }
+        Connection { api, api_nodes: None, api_ca, output: Output::Text, listener: None }
     }
 }
 
@@ -114,7 +118,9 @@ impl Request<'_> {
 
 impl Client {
     pub(crate) fn new(connection: &Connection) -> CommandResult<Client> {
-        let api = connection.api.trim().trim_end_matches('/').to_owned();
+        let other =
+            connection.api_nodes.as_deref().and_then(|nodes| super::fallback::instead_of(&connection.api, nodes));
+        let api = other.unwrap_or(&connection.api).trim().trim_end_matches('/').to_owned();
         // `localhost:8080` is a URL too, with the scheme `localhost`.
         if !["http:", "https:"].iter().any(|scheme| api.to_ascii_lowercase().starts_with(scheme)) {
             return Err(usage("--api or CREWLET_API: an address begins with http:// or https://"));
@@ -131,17 +137,18 @@ impl Client {
         if token.is_some_and(|token| HeaderValue::from_str(token).is_err()) {
             return Err(usage("CREWLET_API_TOKEN has characters that no token has"));
         }
-        let mut http = crate::support::outbound::client().timeout(ANSWER_WITHIN);
-        if let Some((name, listener)) = url.domain().zip(connection.listener) {
-            http = http.no_proxy().resolve(name, listener);
+        if connection.api_ca.is_some() && url.scheme() != "https" && !is_local {
+            return Err(usage("--api-ca needs an https:// address in --api"));
         }
-        if let Some(file) = &connection.api_ca {
-            if url.scheme() != "https" && !is_local {
-                return Err(usage("--api-ca needs an https:// address in --api"));
+        let cas = connection.api_ca.as_deref().map(authorities).transpose()?;
+        let http = outbound::build(|| {
+            let mut http = outbound::client().timeout(ANSWER_WITHIN);
+            if let Some((name, listener)) = url.domain().zip(connection.listener) {
+                http = http.no_proxy().resolve(name, listener);
             }
-            http = http.tls_certs_only(authorities(file)?);
-        }
-        let http = http.build().map_err(|error| usage(&root_cause(&error).to_string()))?;
+            cas.iter().fold(http, |http, cas| http.tls_certs_only(cas.clone()))
+        });
+        let http = http.map_err(|error| usage(&root_cause(&error).to_string()))?;
         Ok(Client { node: client::Client::new(&http, &api, token), is_local })
     }
 

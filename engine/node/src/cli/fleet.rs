@@ -10,7 +10,7 @@ use coordproto::wait::Group;
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{or_dash, print, table, time};
-use crate::api::fleet::{FleetReport, Margin, NodeView, ServerState};
+use crate::api::fleet::{FleetReport, Inventory, Margin, NodeView, ServerState};
 use crate::api::seats::UnplaceableView;
 
 /// How many free seats are named, and how many that no node may hold for one reason.
@@ -32,8 +32,8 @@ pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
     Ok(Exit::Done)
 }
 
-fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, .. }: &FleetReport) -> String {
-    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "VERSION"];
+fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, inventory }: &FleetReport) -> String {
+    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "VERSION", "KIND"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
@@ -46,6 +46,7 @@ fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, 
             or_dash(node.started_at.map(time)),
             or_dash(roles),
             or_dash(node.version.as_ref()),
+            or_dash(inventory.as_ref().and_then(|inventory| kind(inventory, &node.id))),
         ]
     });
     let mut text = table(heads, nodes) + &describe_faults(faults);
@@ -151,6 +152,11 @@ fn waits(nodes: &[NodeView]) -> String {
 fn some<'a>(names: impl Iterator<Item = &'a str>, count: usize) -> String {
     let named: Vec<&str> = names.take(WAITING_NAMED_MAX).collect();
     format!("{}{}", named.join(", "), if count > named.len() { " and others" } else { "" })
+}
+
+fn kind(Inventory { leader, nodes, .. }: &Inventory, id: &str) -> Option<String> {
+    let kind = nodes.get(id)?.kind.as_ref()?;
+    Some(if leader.as_deref() == Some(id) { format!("{kind}, leader") } else { kind.clone() })
 }
 
 /// What a node does, or for how many seconds it has been silent.

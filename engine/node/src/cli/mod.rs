@@ -19,6 +19,7 @@ mod document;
 mod events;
 mod exit;
 mod explain;
+mod fallback;
 mod fleet;
 mod guard;
 mod init;
@@ -30,6 +31,7 @@ mod offline;
 mod output;
 mod process_one;
 mod recover;
+mod reload;
 mod retire;
 mod run;
 mod schedules;
@@ -105,12 +107,18 @@ enum Command {
     /// Lists the nodes, and what needs attention in the fleet.
     #[command(after_help = EXIT_CODES)]
     Fleet(fleet::Args),
-    /// Writes the files of a new cluster, adds a node, or renews the certificates.
+    /// Writes the files of a new cluster, adds or removes a node, or renews the certificates.
     #[command(after_help = init::AFTER_HELP)]
     Init(init::Args),
     /// Lists how far each integration's webhook is registered, and disconnects or connects one.
     #[command(after_help = EXIT_CODES)]
     Integrations(integrations::Args),
+    /// Prints a new join credential for client nodes. Add its line to the credentials file of each member.
+    #[command(after_help = EXIT_CODES)]
+    JoinCredential {
+        /// The PEM file of the CA that has signed the members' certificates
+        ca: std::path::PathBuf,
+    },
     /// Lists the leases of a class, bars a holder's renewals, or ends a lease by force.
     #[command(after_help = EXIT_CODES)]
     Leases(leases::Args),
@@ -120,6 +128,9 @@ enum Command {
     /// Makes the last member of a lost cluster the source of a new one.
     #[command(after_help = recover::AFTER_HELP)]
     Recover(recover::Args),
+    /// Makes a node on this machine read its certificates, tokens and keys again, and reports the result.
+    #[command(after_help = reload::AFTER_HELP)]
+    Reload(reload::Args),
     /// Removes a stopped member from the brokers' cluster, once its replacement runs.
     #[command(after_help = EXIT_CODES)]
     Retire(retire::Args),
@@ -234,6 +245,8 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::OkToStop(args) => ended(stop::check(args)).await,
         Command::Init(args) => ended(async { init::run(args) }).await,
         Command::Recover(args) => ended(recover::run(args)).await,
+        Command::JoinCredential { ca } => ended(async { init::join_credential(&ca) }).await,
+        Command::Reload(args) => ended(reload::run(args)).await,
         Command::Retire(args) => ended(retire::run(args)).await,
         Command::Restore(args) => ended(backup::restore(args)).await,
         Command::Schedules(args) => ended(schedules::run(args)).await,

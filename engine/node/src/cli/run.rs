@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use coordproto::node_file::ROLES;
 use engine::broker::BrokerError;
 use engine::env::Env;
+use engine::jetstream::ConnectError;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::signals::Interrupts;
 use super::{USAGE, start_log};
-use crate::config::{self, Api};
+use crate::config::{self, Api, JoinFlags, Reloads};
 use crate::control::document::{Format, Kind, TEXT_BYTES_MAX};
 use crate::control::{ActivateError, BootError, Control, Seed};
 use crate::observe::log;
@@ -28,7 +29,7 @@ const AWAY: u8 = 5;
 
 /// The text below the flags in `--help`.
 pub(crate) const AFTER_HELP: &str = "\
-Without FILE, the node runs alone: with its own broker, its data in the user's data directory, and its API on \
+Without FILE or --join, the node runs alone: with its own broker, its data in the user's data directory, and its API on \
 127.0.0.1:8080.
 
 SIGTERM ends it in order: /ready answers 503 at once, and the API listens for 10 more seconds. SIGINT (Ctrl-C) skips that \
@@ -46,7 +47,8 @@ Exit codes:
 
 Examples:
   crewlet run
-  crewlet run /etc/crewlet/node.toml --company company.yaml";
+  crewlet run /etc/crewlet/node.toml --company company.yaml
+  crewlet run --join 10.0.0.1,10.0.0.2,10.0.0.3 --join-credential-file join-credential";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -64,12 +66,26 @@ pub(crate) struct Args {
     /// Reads certificates, tokens and keys again at SIGHUP, instead of stopping. A node with api.tls always does
     #[arg(long)]
     reload_on_sighup: bool,
+    /// Listens on this Unix socket for `crewlet reload`
+    #[arg(long, value_name = "PATH")]
+    reload_socket: Option<PathBuf>,
+    /// Runs a client node, which dials these members, separated by commas. CREWLET_JOIN_CREDENTIAL has its join credential
+    #[arg(long, env = "CREWLET_JOIN", value_name = "HOST[:PORT]", value_parser = super::variables::Text)]
+    join: Option<String>,
+    /// A file with the join credential
+    #[arg(long, env = "CREWLET_JOIN_CREDENTIAL_FILE", value_name = "FILE")]
+    #[arg(value_parser = super::variables::path().try_map(std::path::absolute))]
+    join_credential_file: Option<PathBuf>,
 }
 
 impl Args {
+    fn join_flags(&self) -> JoinFlags {
+        JoinFlags { members: self.join.clone(), credential_file: self.join_credential_file.clone() }
+    }
+
     /// Follows `logging.format` from the first line on.
     pub(crate) fn choose_log_format(&self) {
-        if let Some(node) = self.file.as_deref().and_then(config::json_log) {
+        if let Some(node) = self.file.as_deref().and_then(|file| config::json_log(file, &self.join_flags())) {
             log::use_json(&node);
         }
     }
@@ -81,16 +97,27 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         log::say(&format!("crewlet run: {error}"));
         ExitCode::from(USAGE)
     };
+    let flags = args.join_flags();
     let seed = match seed(&args) {
         Ok(seed) => seed,
         Err(error) => return usage(&error),
     };
     // Only the fleet's state tells whether the file is needed. A pipe cannot be read again for the lines of a refusal.
     let company = args.company.or(args.import_company).zip(seed.as_ref().map(|seed| seed.text.clone()));
-    let (mut settings, mut additions) = match config::load_all(args.file.as_deref()) {
+    if args.file.is_none()
+        && flags.members.as_ref().is_none_or(String::is_empty)
+        && std::env::var_os("CREWLET_JOIN_CREDENTIAL").is_some()
+    {
+        return usage(&"CREWLET_JOIN_CREDENTIAL is set, but neither CREWLET_JOIN nor --join names the members");
+    }
+    let (mut settings, mut additions) = match config::load_to_run(args.file.as_deref(), &flags) {
         Ok(loaded) => loaded,
         Err(error) => return usage(&error),
     };
+    if settings.store.as_os_str().is_empty() && args.roles.iter().any(|role| role == "data") {
+        return usage(&"--roles: a client node with the role data needs store.path in a node file");
+    }
+    let is_client = settings.broker.is_of_client_node();
     if !args.roles.is_empty() {
         settings.about.roles = args.roles;
     }
@@ -113,7 +140,14 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         }
     };
 
-    additions.reloads = hang_ups.map(|signals| (args.file, signals));
+    let socket = match args.reload_socket.as_deref().map(super::reload::listen).transpose() {
+        Ok(socket) => socket,
+        Err(error) => {
+            log::say(&format!("crewlet run: --reload-socket: {error}"));
+            return REFUSED.into();
+        }
+    };
+    additions.reloads = Reloads { signals: hang_ups, socket, file: args.file, flags };
     let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api, has_tls));
     let started = |control: &Control| {
         let is_new = control.deps().runtime.current().is_none();
@@ -143,6 +177,15 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         Err(error) => {
             let placed = company.and_then(|(file, text)| company_problems(&error, &file, &text));
             log::say(&format!("crewlet run: {}", placed.unwrap_or_else(|| error.to_string())));
+            if is_client
+                && matches!(error, RunError::Coordination(engine::Error::Connect(ConnectError::Refused { .. })))
+            {
+                log::say(
+                    "crewlet run: the join credential does not fit these members. After an authorization violation, their \
+                     credentials_file lacks it. After a certificate error, it is for another fleet, or the certificate is \
+                     expired or does not name the dialled host",
+                );
+            }
             status(&error).into()
         }
     }

@@ -14,10 +14,14 @@ use coordproto::input::trimmed;
 const PREFIX: &str = "CREWLET_";
 
 /// What follows the prefix in the variables that the programs read.
-const KNOWN: [&str; 14] = [
+const KNOWN: [&str; 18] = [
     "API",
     "API_CA",
+    "API_NODES",
     "API_TOKEN",
+    "JOIN",
+    "JOIN_CREDENTIAL",
+    "JOIN_CREDENTIAL_FILE",
     "NATS_CA",
     "NATS_CERTIFICATE",
     "NATS_CREDENTIALS_FILE",
@@ -71,6 +75,9 @@ pub(super) fn slips() -> Vec<String> {
 fn slip(name: &str, set: &[String]) -> Option<String> {
     let capitals = name.to_ascii_uppercase();
     let rest = capitals.strip_prefix(PREFIX)?;
+    if name == capitals && KNOWN.contains(&rest) {
+        return None;
+    }
     let guessed = GUESSES.iter().find(|(guess, _)| *guess == rest).map(|(_, known)| *known);
     let without_file = || KNOWN.into_iter().find(|known| known.strip_suffix("_FILE") == Some(rest));
     let with_file = || KNOWN.into_iter().find(|known| rest.strip_suffix("_FILE") == Some(*known));

@@ -3,6 +3,7 @@
 //! Uses `files`. Tests: in `files`, and `engine/node/tests/node/unattended/certificates.rs`.
 
 mod files;
+mod handshake;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
 
-pub(crate) use self::files::{Files, Inspected};
+pub(crate) use self::files::{CREDENTIALS_FILE, Files, Inspected, read_credentials};
 use crate::observe::faults::Faults;
 use crate::observe::metrics::Sources;
 use crate::observe::metrics::node::CERTIFICATE_EXPIRY;
@@ -30,13 +31,21 @@ pub(crate) struct Certificates(Arc<Mutex<InUse>>);
 #[derive(Default)]
 struct InUse {
     by_setting: BTreeMap<&'static str, Inspected>,
+    /// The doubt about each certificate of the node's start. A node that joins its fleet has shown that the brokers accept it.
+    first_doubts: BTreeMap<&'static str, Option<String>>,
     broker: Option<RouteCertificates>,
 }
 
 impl Certificates {
     /// Notes that these certificates are in use from now on.
     pub(crate) fn loaded(&self, all: Vec<Inspected>) {
-        self.0.lock().by_setting.extend(all.into_iter().map(|one| (one.setting, one)));
+        let mut in_use = self.0.lock();
+        for mut one in all {
+            if *in_use.first_doubts.entry(one.setting).or_insert_with(|| one.doubt.clone()) != one.doubt {
+                one.flaw = one.flaw.or_else(|| one.doubt.clone());
+            }
+            in_use.by_setting.insert(one.setting, one);
+        }
     }
 
     /// Notes that a reload has refused the file of this setting. The next start would read it.
@@ -44,6 +53,14 @@ impl Certificates {
         if let Some(in_use) = self.0.lock().by_setting.get_mut(setting) {
             in_use.flaw = Some(format!("the earlier one stays in use until a restart, because of {why}"));
         }
+    }
+
+    /// Client nodes refuse what the test handshake refuses, so on a member that admits them, a doubt is a flaw.
+    pub(crate) fn judged(&self, mut all: Vec<Inspected>) -> Vec<Inspected> {
+        if self.0.lock().by_setting.contains_key(CREDENTIALS_FILE) {
+            all.iter_mut().for_each(|one| one.flaw = one.flaw.take().or_else(|| one.doubt.clone()));
+        }
+        all
     }
 
     pub(crate) fn set_broker(&self, broker: Option<RouteCertificates>) {
@@ -69,7 +86,7 @@ impl Certificates {
         });
         loop {
             for files in files.clone() {
-                self.loaded(tasks::blocking(move || files.inspect()).await);
+                self.loaded(self.judged(tasks::blocking(move || files.inspect()).await));
             }
             // A client reads its files at each connection. The servers keep theirs until a reload.
             files.retain(|files| matches!(files, Files::External(_)));

@@ -12,7 +12,8 @@ use engine::broker::Membership;
 use engine::env::Env;
 
 use crate::observe::faults::Faults;
-use crate::plane::Plane;
+use crate::plane::{Nodes, Plane};
+use crate::seal::source::JOIN_ID;
 
 /// The time between two surveys while the files and the brokers agree.
 const AT_REST: Duration = Duration::from_secs(30);
@@ -34,6 +35,9 @@ pub(crate) struct Members {
     pub(crate) plane: Plane,
 }
 
+/// The detail of each, by its subject.
+type Differences = BTreeMap<String, String>;
+
 /// Why a member was not retired.
 pub(crate) enum Error {
     /// The cluster needs it. Nothing was changed.
@@ -49,10 +53,11 @@ impl Members {
         loop {
             let mut wait = WHILE_DIFFERENT;
             match Box::pin(self.survey()).await {
-                Ok(mut survey) => {
+                Ok((mut survey, mut differences)) => {
                     let first = first.get_or_insert_with(|| survey.peer_ids());
                     survey.keep_newer_than(first);
-                    let (differences, step) = (survey.differences(), survey.next_step());
+                    differences.extend(survey.differences());
+                    let step = survey.next_step();
                     if differences.is_empty() && step.is_none() {
                         wait = AT_REST;
                     }
@@ -82,7 +87,7 @@ impl Members {
     /// # Errors
     /// The cluster needs the member; or unknown.
     pub(crate) async fn retire(&self, member: &str, by: &str) -> Result<Retired, Error> {
-        let survey = Box::pin(self.full_survey()).await.map_err(Error::Unknown)?;
+        let (survey, _) = Box::pin(self.full_survey()).await.map_err(Error::Unknown)?;
         let (peer, retired) = survey.retire(member).map_err(Error::Needed)?;
         if let Some(peer) = peer {
             self.brokers.remove(&peer).await.map_err(|unknown| Error::Unknown(unknown.into()))?;
@@ -92,20 +97,39 @@ impl Members {
     }
 
     /// A node that is not a member only compares its own file, and so never finds a step.
-    async fn survey(&self) -> Result<Survey, engine::Error> {
+    async fn survey(&self) -> Result<(Survey, Differences), engine::Error> {
         if self.listed.brokers.contains(&self.node) {
             return self.full_survey().await;
         }
-        Ok(Survey::new(self.listed.clone(), BTreeMap::new(), &self.brokers.members().await?, Vec::new()))
+        Ok((
+            Survey::new(self.listed.clone(), BTreeMap::new(), &self.brokers.members().await?, Vec::new()),
+            Differences::new(),
+        ))
     }
 
-    async fn full_survey(&self) -> Result<Survey, engine::Error> {
+    async fn full_survey(&self) -> Result<(Survey, Differences), engine::Error> {
         let (meta, streams) = (self.brokers.members().await?, self.brokers.streams().await?);
         // A node whose list cannot be read counts as absent, which stops every step.
-        let nodes = self.plane.nodes().await?.into_iter();
-        let mut announced: BTreeMap<_, _> = nodes.filter_map(|(node, about)| Some((node, about.listed()?))).collect();
+        let nodes = self.plane.nodes().await?;
+        let credentials = self.uneven_credentials(&nodes);
+        let mut announced: BTreeMap<_, _> =
+            nodes.into_iter().filter_map(|(node, about)| Some((node, about.listed()?))).collect();
         announced.insert(self.node.clone(), self.listed.clone());
-        Ok(Survey::new(self.listed.clone(), announced, &meta, streams))
+        Ok((Survey::new(self.listed.clone(), announced, &meta, streams), credentials))
+    }
+
+    /// The join credentials that this member admits, and another one does not. A revocation may have missed this one.
+    fn uneven_credentials(&self, nodes: &Nodes) -> Differences {
+        let ids = |member: &String| nodes.get(member)?.secret_ids.as_ref();
+        let uneven = |id: &String| {
+            let name = id.strip_prefix(JOIN_ID)?;
+            let other = self.listed.brokers.iter().find(|other| ids(other).is_some_and(|ids| !ids.contains(id)))?;
+            let detail = format!(
+                "this member admits the join credential {name}, and {other} does not: give all members the same credentials_file"
+            );
+            Some((name.to_owned(), detail))
+        };
+        ids(&self.node).into_iter().flatten().filter_map(uneven).collect()
     }
 
     async fn take(&self, step: Step) -> Result<(), engine::Error> {

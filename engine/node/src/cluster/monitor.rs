@@ -8,6 +8,7 @@ mod clocks;
 mod findings;
 mod leaders;
 pub(crate) mod links;
+mod mesh;
 pub(crate) mod nodes;
 mod pulse;
 mod roles;
@@ -15,8 +16,10 @@ mod store;
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use coordproto::cluster::READERS;
 use coordproto::fault::Kind;
 use engine::broker::{
     BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, RouteCertificates, ServerState, System,
@@ -30,6 +33,7 @@ use self::findings::{Round, Suspects};
 use self::pulse::Pulse;
 use crate::local::Local;
 use crate::observe::faults::Faults;
+use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 
@@ -91,8 +95,11 @@ impl Monitor {
         let (env, faults, parts) = (options.env.clone(), options.faults.clone(), watch::Sender::<Parts>::default());
         let known = parts.subscribe();
         let task = tasks::spawn(async move {
-            let (rounds, answers) =
-                (Box::pin(rounds(&options, known.clone())), Box::pin(answer(&options, known.clone())));
+            let can_read = AtomicBool::new(false);
+            let (rounds, answers) = (
+                Box::pin(rounds(&options, known.clone(), &can_read)),
+                Box::pin(answer(&options, known.clone(), &can_read)),
+            );
             tokio::join!(rounds, answers, name_troubles(&options.faults, known));
         });
         Monitor { env, faults, parts, _task: task }
@@ -148,7 +155,8 @@ impl Options {
     }
 }
 
-async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
+async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &AtomicBool) {
+    let mut mesh = mesh::Mesh::default();
     let env = &options.env;
     let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
     let (mut pulse, mut clocks, mut leaders) = (Pulse::default(), clocks::Watch::default(), leaders::Watch::default());
@@ -164,9 +172,17 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
                 None => of_clocks.unknown([Kind::ClockOffset]),
             }
         };
+        let in_mesh = own.as_ref().filter(|_| !options.is_member());
         let fleet = async {
             if let Some(joined) = &joined {
-                store.look(options, joined, &pulse, &mut of_store).await;
+                let has_read = store.look(options, joined, &pulse, &mut of_store).await;
+                can_read.store(has_read && !joined.plane.is_overloaded(), Ordering::Relaxed);
+                if let Some(own) = in_mesh.filter(|_| has_read)
+                    && let Err(unknown) = Box::pin(mesh.look(options, own, &joined.plane, &pulse, &mut of_store)).await
+                {
+                    tracing::debug!(%unknown, "links_unknown");
+                    of_store.unknown([Kind::RouteMissing]);
+                }
             }
         };
         let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
@@ -178,7 +194,7 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
             Box::pin(clocks.save_budgets(env, plane)).await;
         }
         // A broker that is down or cannot write explains why the store does not answer.
-        if round.has(&Kind::BrokerDown) || own.is_some_and(|own| own.troubles.borrow().write_error.is_some()) {
+        if round.has(&Kind::BrokerDown) || own.as_ref().is_some_and(|own| own.troubles.borrow().write_error.is_some()) {
             round.excuse(&Kind::NoQuorum);
         }
         suspects.judge(round, env.now(), &options.faults);
@@ -193,21 +209,26 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>) {
         let hurries = suspects.has_unconfirmed() || options.is_member() && suspects.has_any();
         let wait = if hurries && !plane.is_some_and(Plane::is_overloaded) { SUSPECT_EVERY.min(usual) } else { usual };
         if let Some(plane) = plane {
-            pulse.beat(options, plane, store.is_watcher()).await;
+            pulse.beat(options, plane, store.is_watcher() || in_mesh.is_some()).await;
         }
         pulse.listen(env, env.now() + plane.map_or(wait, |plane| plane.bursts().align(wait)), usual).await;
     }
 }
 
-/// Answers the questions about this member's links.
-async fn answer(options: &Options, mut parts: watch::Receiver<Parts>) {
-    let Ok(parts) = parts.wait_for(|parts| parts.joined.is_some()).await.map(|parts| parts.clone()) else { return };
-    if let Parts { own: Some(own), joined: Some(joined) } = parts
-        && options.is_member()
-        && options.members.len() > 1
-    {
-        links::answer(options, &own.system, joined.plane.broadcast()).await;
-    }
+/// Answers the questions about this node's reads and links.
+async fn answer(options: &Options, mut parts: watch::Receiver<Parts>, can_read: &AtomicBool) {
+    let parts = parts.wait_for(|parts| parts.joined.is_some()).await.map(|parts| parts.clone());
+    let Ok(Parts { own, joined: Some(joined) }) = parts else { return };
+    let broadcast = joined.plane.broadcast();
+    let links = async {
+        if let Some(own) = own.filter(|_| options.is_member() && options.members.len() > 1) {
+            links::answer(options, &own.system, broadcast).await;
+        }
+    };
+    let reader = |_| std::future::ready(can_read.load(Ordering::Relaxed).then(|| json(&options.node)));
+    let reads =
+        Topic(&options.env, broadcast, READERS).serve(reader, |unknown| tracing::debug!(%unknown, "links_unknown"));
+    tokio::join!(links, reads, links::signal_losses(options, broadcast));
 }
 
 /// Names a write error or damage as soon as the broker's supervisor reports it.

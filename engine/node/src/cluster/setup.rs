@@ -2,8 +2,10 @@
 //!
 //! Uses `plan` and `rcgen`. Tests: `engine/node/tests/node/unattended/init.rs`.
 
+mod model;
 mod plan;
 
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -12,16 +14,20 @@ use std::time::{Duration, SystemTime};
 
 use coordproto::backup::hex;
 use coordproto::slot::days;
+use engine::broker::JoinCredential;
 use jiff::Timestamp;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 
+use self::model::Model;
 pub(crate) use self::plan::Host;
 use self::plan::Plan;
 
 /// The subdirectory that stays with the operator.
 const OPERATOR: &str = "operator";
+
+const CREDENTIAL: &str = "join-credential";
 
 const CA_VALID_FOR: Duration = days(20 * 365);
 
@@ -67,36 +73,66 @@ impl Setup {
         self.now + self.valid_for
     }
 
-    pub(crate) fn create(&self, name: String, members: Vec<Host>, api_port: u16) -> Result<(), Error> {
-        let plan = Plan { name, api_port, members, others: Vec::new() };
-        plan.check().map_err(Error::Invalid)?;
+    pub(crate) fn create(
+        &self,
+        name: String,
+        members: Vec<Host>,
+        api_port: u16,
+        client_port: Option<u16>,
+    ) -> Result<(), Error> {
+        let plan = Plan { name, api_port, client_port, members, others: Vec::new() };
+        plan.check().and_then(|()| plan.check_members()).map_err(Error::Invalid)?;
         [&self.dir, &self.operator].into_iter().try_for_each(|dir| empty_directory(dir))?;
         let (key, secret) =
             (KeyPair::generate()?, || random::<32>().map(|bytes| hex(&bytes) + "\n").map_err(at(&self.operator)));
-        let (api, here) = (plan.members[0].address(api_port), self.operator.to_string_lossy().replace('\'', r"'\''"));
-        let env = format!(
-            "export CREWLET_API='https://{api}'\nexport CREWLET_API_CA='{here}/ca.pem'\nexport CREWLET_API_TOKEN=\"$(cat '{here}/token')\"\n"
-        );
         let ca = self.authority()?.self_signed(&key)?.pem();
-        for (name, text) in [
-            ("ca.key", key.serialize_pem()),
-            ("ca.pem", ca),
-            ("cluster-secret", secret()?),
-            ("token", secret()?),
-            ("env", env),
-        ] {
+        for (name, text) in
+            [("ca.key", key.serialize_pem()), ("ca.pem", ca), ("cluster-secret", secret()?), ("token", secret()?)]
+        {
             write_new(&self.operator.join(name), &text)?;
         }
-        plan.members.iter().try_for_each(|host| self.write_host(&plan, host))?;
-        write_new(&self.operator.join("fleet.json"), &json(&plan))
+        if client_port.is_some() {
+            let credential = JoinCredential::generate(&self.operator.join("ca.pem")).map_err(at(&self.operator))?;
+            write_new(&self.operator.join(CREDENTIAL), &format!("{}\n", credential.text().expose()))?;
+        }
+        plan.members.iter().try_for_each(|host| self.write_host(&plan, host, None))?;
+        self.save(&plan, true)
     }
 
     pub(crate) fn add(&self, host: Host) -> Result<(), Error> {
         let mut plan = self.plan()?;
-        plan.others.push(host.clone());
+        let model = Model::read(&self.dir, &plan, &host.id)?;
+        let is_member = model.as_ref().is_some_and(|model| model.lists(&host.id));
+        if is_member { &mut plan.members } else { &mut plan.others }.push(host.clone());
         plan.check().map_err(Error::Invalid)?;
-        self.write_host(&plan, &host)?;
-        self.replace(vec![(self.operator.join("fleet.json"), json(&plan))])
+        self.write_host(&plan, &host, model)?;
+        self.save(&plan, is_member)
+    }
+
+    /// Returns where the node's files are now.
+    pub(crate) fn remove(&self, id: &str) -> Result<PathBuf, Error> {
+        let mut plan = self.plan()?;
+        if plan.hosts().all(|host| host.id != id) {
+            return Err(Error::Invalid(format!("the fleet has no node {id}")));
+        }
+        let is_member = plan.members.iter().any(|host| host.id == id);
+        if Model::read(&self.dir, &plan, id)?.map_or(is_member, |model| model.lists(id)) {
+            return Err(Error::Invalid(format!(
+                "{id} is a member. First replace it in stream.cluster.peers of each node file"
+            )));
+        }
+        let (dir, kept) =
+            (self.dir.join(id), self.operator.join(format!("removed-{id}-{}", self.now.as_millisecond())));
+        if dir.exists() {
+            fs::rename(&dir, &kept).map_err(at(&dir))?;
+        }
+        [&mut plan.members, &mut plan.others].into_iter().for_each(|hosts| hosts.retain(|host| host.id != id));
+        self.save(&plan, is_member).map(|()| kept)
+    }
+
+    fn save(&self, plan: &Plan, has_other_members: bool) -> Result<(), Error> {
+        let env = has_other_members.then(|| (self.operator.join("env"), plan.env_file(&self.operator)));
+        self.replace(env.into_iter().chain([(self.operator.join("fleet.json"), json(plan))]).collect())
     }
 
     /// Each node keeps its key, so one rename changes its pair, and no secret has to travel.
@@ -135,21 +171,23 @@ impl Setup {
         serde_json::from_str(&read(&path)?).map_err(io::Error::from).map_err(at(&path))
     }
 
-    fn write_host(&self, plan: &Plan, host: &Host) -> Result<(), Error> {
-        let (dir, key, unit) = (
-            self.dir.join(&host.id),
-            KeyPair::generate()?,
-            UNIT.replace("/etc/crewlet/node.toml", "/var/lib/crewlet/node.toml"),
-        );
-        let mut files = vec![
+    fn write_host(&self, plan: &Plan, host: &Host, model: Option<Model>) -> Result<(), Error> {
+        let (dir, key) = (self.dir.join(&host.id), KeyPair::generate()?);
+        let mut files = BTreeMap::from([(PathBuf::from("node.toml"), plan.node_file(host))]);
+        for name in ["ca.pem", "cluster-secret", "token"] {
+            files.insert(name.into(), read(&self.operator.join(name))?);
+        }
+        if let Some(model) = model {
+            files.extend(model.files_for(host, &plan.node_file(host))?);
+        } else if plan.client_port.is_some() {
+            files.insert("join-credentials".into(), read(&self.operator.join(CREDENTIAL))?);
+        }
+        let own = [
             ("node.pem", self.issue(host, &key)?),
             ("node.key", key.serialize_pem()),
-            ("node.toml", plan.node_file(host)),
-            ("crewlet.service", unit),
+            ("crewlet.service", UNIT.to_owned()),
         ];
-        for name in ["ca.pem", "cluster-secret", "token"] {
-            files.push((name, read(&self.operator.join(name))?));
-        }
+        files.extend(own.map(|(name, text)| (name.into(), text)));
         empty_directory(&dir)?;
         files.iter().try_for_each(|(name, text)| write_new(&dir.join(name), text))
     }
@@ -227,6 +265,7 @@ fn empty_directory(path: &Path) -> Result<(), Error> {
 
 /// Writes a file that only its owner reads.
 fn write_new(path: &Path, text: &str) -> Result<(), Error> {
+    path.parent().map_or(Ok(()), |dir| DirBuilder::new().recursive(true).mode(0o700).create(dir)).map_err(at(path))?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(at(path))
 }

@@ -29,6 +29,7 @@ impl Resolver<'_> {
             );
             self.warn("stream.cluster.peers", rule);
         }
+        self.clients(cluster.peers.contains_key(node));
         let members = cluster.peers.len();
         if let Some(replicas) = replicas.filter(|replicas| usize::from(*replicas) > members) {
             self.refuse(
@@ -69,7 +70,7 @@ impl Resolver<'_> {
         let earlier = self.earlier_secret("stream.cluster.previous_secret").into_iter().chain([released]);
         self.earlier_secrets = earlier.filter(|earlier| *earlier != clean).map(Secret::new).collect();
         self.earlier_secrets.dedup();
-        self.additions.previous_secret = self.earlier_secrets.first().cloned();
+        self.additions.joining.previous_secret = self.earlier_secrets.first().cloned();
         clean
     }
 }

@@ -8,7 +8,7 @@ use coordproto::company::Template;
 use coordproto::node_file;
 
 use super::{Broker, Resolver};
-use crate::seal::source::{Shape, Source, wrapping_key};
+use crate::seal::source::{Shape, Source, join_key, wrapping_key};
 use crate::seal::{Key, Keyring};
 
 impl Resolver<'_> {
@@ -20,7 +20,7 @@ impl Resolver<'_> {
             shape: if matches!(broker, Broker::External(_)) { Shape::External } else { Shape::Alone },
             secrets: Vec::new(),
             former: former.iter().map(|secret| wrapping_key(secret)).collect(),
-            database: Some(database.to_owned()),
+            database: Some(database.to_owned()).filter(|path| !path.as_os_str().is_empty()),
             keeps_old_format: self.added("secrets.keep_old_format") == Some(true),
         };
         if let Broker::Embedded(settings) = broker
@@ -29,6 +29,9 @@ impl Resolver<'_> {
             let secrets = [&cluster.secret].into_iter().chain(&self.earlier_secrets);
             source.secrets = secrets.map(|secret| wrapping_key(secret.expose())).collect();
             source.shape = Shape::Cluster;
+        }
+        if let Some(credential) = &self.credential {
+            (source.shape, source.secrets) = (Shape::Client, vec![join_key(credential)]);
         }
         // The files beside the database belong to the node's user.
         if self.is_check {
@@ -88,7 +91,7 @@ mod tests {
             let mut resolver = Resolver::new(json!({"stream": {"cluster": cluster}}), ".".into(), &variables, true);
             resolver.resolve();
             assert_eq!(resolver.earlier_secrets.iter().map(Secret::expose).collect::<Vec<_>>(), want);
-            assert_eq!(resolver.additions.previous_secret.unwrap().expose(), want[0]);
+            assert_eq!(resolver.additions.joining.previous_secret.unwrap().expose(), want[0]);
         }
     }
 }

@@ -6,16 +6,18 @@ use coordproto::node_file;
 use engine::input;
 use serde_json::Value;
 
-use super::{Resolver, read};
+use super::{JoinFlags, Resolver, read};
 
 const JSON: &str = "json";
 
 /// The node's id, if its file asks for a log in JSON. Other mistakes do not count here, so that the log can name them as JSON.
-pub(crate) fn json_log(file: &Path) -> Option<String> {
+pub(crate) fn json_log(file: &Path, flags: &JoinFlags) -> Option<String> {
     // A pipe can be read only once. The settings read it, and also name each mistake of the syntax.
     let mut value = file.is_file().then(|| read(file))?.ok()?.value;
     let mut resolver = Resolver::new(Value::Null, PathBuf::new(), &input::exact_variable, true);
     node_file::prepare(&mut value, &mut |written| resolver.expand(written));
+    flags.apply(&mut value);
+    resolver.value.clone_from(&value);
     (value["logging"]["format"] == JSON).then(|| resolver.node_id(value["node"]["id"].as_str()))
 }
 

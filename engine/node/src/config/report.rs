@@ -111,7 +111,7 @@ impl Resolver<'_> {
         }
         // An empty list has a warning of its own.
         let roles = &settings.about.roles;
-        if !roles.is_empty() && !roles.iter().any(|role| role == "data") {
+        if !self.is_client() && !roles.is_empty() && !roles.iter().any(|role| role == "data") {
             let rule = "without data, this node keeps no event log. Give that role to at least one node, or the fleet is degraded";
             self.warn("node.roles", rule);
         }

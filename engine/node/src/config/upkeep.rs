@@ -57,6 +57,8 @@ impl Resolver<'_> {
         for one in Vec::from_iter(self.additions.certificates.iter().flat_map(Files::inspect)) {
             if let Some((_, why)) = one.trouble(Env::system().wall()) {
                 self.warn(one.setting, why);
+            } else if let Some(doubt) = one.doubt {
+                self.warn(one.setting, doubt);
             }
         }
     }

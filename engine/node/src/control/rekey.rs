@@ -59,8 +59,11 @@ impl Control {
         let shared = &self.0;
         let key = shared.deps.keyring.wanted().ok_or(SecretError::NoKeyring)?.to_owned();
         let present = shared.deps.plane.nodes().await?;
-        let nodes: BTreeMap<String, Verdict> =
-            present.iter().filter_map(|(node, about)| Some((node.clone(), lacks(about, &key)?))).collect();
+        let nodes: BTreeMap<String, Verdict> = present
+            .iter()
+            .filter(|(_, about)| !shared.deps.keyring.wraps_for(&about.opens()))
+            .filter_map(|(node, about)| Some((node.clone(), lacks(about, &key)?)))
+            .collect();
         if !nodes.is_empty() {
             return Err(SecretError::KeyMissing { key, nodes });
         }
@@ -182,6 +185,12 @@ impl Shared {
             let key = String::from_utf8_lossy(&question);
             let node = self.options.node.clone();
             let mut rekeyed = Rekeyed { key_id: key.to_string(), ..Rekeyed::default() };
+            if self.deps.keyring.is_of_client_node()
+                && let Err(error) =
+                    on!(&self.deps.plane, store => Box::pin(fleet::refresh(store.keys(), &self.deps.keyring)).await)
+            {
+                rekeyed.left(format!("the keys of {node}"), error);
+            }
             match self.deps.keyring.sealing_with(&key) {
                 Some(_) if self.deps.keyring.has_wrong(&key) => {
                     rekeyed.left(

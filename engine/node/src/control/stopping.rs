@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{Control, Dependencies, Shared};
 use crate::api::node::{MayStop, StopCheck, StopReason};
 use crate::plane::ask::json;
-use crate::plane::{Nodes, Plane, on};
+use crate::plane::{Nodes, Plane, members_of, on};
 use crate::seal::sealed_with;
 use crate::status::margin;
 
@@ -302,7 +302,8 @@ fn data_warning(node: &str, present: &Nodes) -> Option<String> {
 
 /// The certificates that would keep the node from returning: its own, and those of the members.
 fn bad_certificates(node: &str, about: &Presence, present: &Nodes) -> Vec<StopReason> {
-    let needed = present.iter().filter(|(id, _)| *id == node || about.brokers.iter().any(|all| all.contains(*id)));
+    let needed =
+        present.iter().filter(|(id, _)| *id == node || members_of(about, present).is_some_and(|all| all.contains(*id)));
     let faults = needed.flat_map(|(id, about)| about.faults.iter().flatten().map(move |fault| (id, fault)));
     let bad =
         faults.filter(|(_, fault)| fault.kind == Kind::CertificateInvalid && fault.subject.starts_with("stream."));

@@ -88,7 +88,7 @@ async fn verify(parts: &Parts) {
                     () = wake.notified() => {}
                     _ = company.changed() => read = 0,
                     // An announcement may be lost.
-                    () = env.sleep_until(again_at) => {}
+                    _ = unless(parts.faults.lossy.notified(), env.sleep_until(again_at)) => {}
                 },
                 Err(error) => {
                     tracing::warn!(%error, "webhooks_not_verified");

@@ -10,6 +10,7 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::clock::FAR;
 use coordproto::posture::gate::Work;
+use coordproto::presence::is_transient;
 use coordproto::record::chain::MessageId;
 use coordproto::record::mailbox::Mailbox;
 use engine::env::{Env, Instant};
@@ -24,6 +25,9 @@ use crate::runtime::Runtime;
 
 /// The work of the node that deletes.
 const DUTY: Duty = Duty { lease: "worker:maintenance", ttl: Duration::from_secs(45 * 60), kind: Work::OtherDuty };
+/// No later process frees the duty of a client node that was killed.
+const TRANSIENT_TTL: Duration = Duration::from_secs(120);
+
 const TICK: Duration = Duration::from_secs(15 * 60);
 
 /// How often it looks for old dead letters.
@@ -51,7 +55,8 @@ pub(crate) async fn run(parts: &Parts) {
             env.sleep(TICK).await;
         }
     };
-    DUTY.take(parts, ticks).await;
+    let is_transient = on!(&parts.plane, store => is_transient(store.node()));
+    Duty { ttl: if is_transient { TRANSIENT_TTL } else { DUTY.ttl }, ..DUTY }.take(parts, ticks).await;
 }
 
 /// One pass over everything. The next pass repeats what failed.
@@ -65,6 +70,9 @@ pub(crate) async fn tick(parts: &Parts) {
         Ok(0) => {}
         Ok(deleted) => tracing::warn!(deleted, limit = CONVERSATIONS_MAX, "conversations_above_limit"),
         Err(error) => tracing::warn!(%error, "conversations_not_maintained"),
+    }
+    if let Err(error) = on!(plane, store => Box::pin(super::departed::forget(store)).await) {
+        tracing::warn!(%error, "counters_not_maintained");
     }
     if let Err(error) = inboxes(parts).await {
         tracing::warn!(%error, "inboxes_not_maintained");

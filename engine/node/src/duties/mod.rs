@@ -3,6 +3,7 @@
 //! `maintenance.rs` is an example. Uses [`crate::plane::duty`]. Tests: named in each module.
 
 pub(crate) mod backups;
+mod departed;
 pub(crate) mod expiry;
 pub(crate) mod gauges;
 pub(crate) mod ingress;

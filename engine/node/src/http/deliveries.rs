@@ -147,7 +147,7 @@ pub(super) async fn message(
         let Some(key) = may_clash else { return Ok(()) };
         intake::check_own_id(plane, &handle, key, &delivery.id).await
     });
-    let stored = api.0.storing_messages.run(env, || plane.is_overloaded(), stored).await?;
+    let stored = api.0.storing_messages.on(plane).run(env, || plane.is_overloaded(), stored).await?;
     Ok(match stored {
         Ok(()) => {
             let accepted = Accepted { id: delivery.id, warnings: warnings.texts() };
@@ -190,7 +190,7 @@ pub(super) async fn webhook(
         }
         intake::webhook(env, plane, &applied, request).await
     });
-    Ok(match api.0.storing_webhooks.run(env, || plane.is_overloaded(), stored).await? {
+    Ok(match api.0.storing_webhooks.on(plane).run(env, || plane.is_overloaded(), stored).await? {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
         Ok(Received::Challenge(challenge)) => challenge.into_response(),
         // A sender repeats a webhook after this status. It has no token, so it gets no node's name.

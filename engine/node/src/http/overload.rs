@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ApiError;
+use crate::plane::Plane;
 
 /// How many deliveries of one route an overloaded node stores at once. They show it when the overload ends, and a lone sender
 /// on slow brokers is never refused.
@@ -32,6 +33,9 @@ const LATE_AT_ONCE: usize = 4;
 /// A delivery waits this long for the brokers in any case. Only an election justifies a longer wait.
 const USUAL_WAIT: Duration = Duration::from_secs(5);
 
+/// How many requests in a row store a delivery.
+const REQUESTS: u32 = 4;
+
 /// The deliveries that one route is storing.
 #[derive(Default)]
 pub(super) struct Storing(Mutex<State>, Notify);
@@ -41,13 +45,16 @@ struct State {
     /// When each began, the oldest first.
     began: Vec<Instant>,
     was_late: bool,
+    /// How long a delivery may take only because of the distance.
+    transit: Duration,
     overloaded_at: Option<Instant>,
 }
 
 impl State {
     /// Whether a delivery waits in the node. After an overload the limit refuses it instead.
     fn holds_back(&self, now: Instant) -> bool {
-        let is_late = self.was_late || self.began.first().is_some_and(|oldest| now.since(*oldest) >= LATE);
+        let is_late =
+            self.was_late || self.began.first().is_some_and(|oldest| now.since(*oldest) >= LATE.max(self.transit));
         is_late && self.began.len() >= LATE_AT_ONCE && self.limit(now).is_none()
     }
 
@@ -65,6 +72,12 @@ struct Admitted<'a> {
 }
 
 impl Storing {
+    /// Takes note of the distance to the brokers.
+    pub(super) fn on(&self, plane: &Plane) -> &Storing {
+        self.0.lock().transit = plane.allow(Duration::ZERO, REQUESTS);
+        self
+    }
+
     /// Runs `work` if the limit admits it. An overload ends its wait for a leader.
     pub(super) async fn run<T>(
         &self,
@@ -113,9 +126,9 @@ impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let (mut state, now) = (self.storing.0.lock(), self.env.now());
         state.began.extract_if(.., |began| *began == self.at).next();
-        state.was_late = now.since(self.at) >= LATE;
+        state.was_late = now.since(self.at) >= LATE.max(state.transit);
         self.storing.1.notify_waiters();
-        if now.since(self.at) >= SLOW && state.limit(now).is_some() {
+        if now.since(self.at) >= SLOW.max(state.transit) && state.limit(now).is_some() {
             state.overloaded_at = Some(now);
         }
     }

@@ -29,6 +29,7 @@ impl Api {
 
     fn idle(&self) -> Option<Idle> {
         match self.0.ingress {
+            _ if self.faults().alone_cannot_read() => Some(Idle::Disconnected),
             true => None,
             false if self.broker_fault().is_some() => Some(Idle::Disconnected),
             false => (!*self.0.present.borrow()).then_some(Idle::Absent),

@@ -57,10 +57,11 @@ pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard
     let Some(front) = front? else { return Ok(None) };
     // A delivery without its announcement may be later than those answers.
     let is_only = matches!(&*front.letters, [letter] if Some(&letter.row.record.delivery.id) == only.as_ref());
-    let (worked, is_unpaused) = match beside.filter(|_| is_only && shared.env.now().since(asked) < ANSWERED_WITHIN) {
-        Some((Ok(worked), pause)) => (Some(worked), matches!(pause, Ok(Dispatch::Deliver))),
-        // The holder asks again, and waits for a leader.
-        Some((Err(_), _)) | None => (None, false),
-    };
+    let (worked, is_unpaused) =
+        match beside.filter(|_| is_only && shared.env.now().since(asked) < plane.allow(ANSWERED_WITHIN, 2)) {
+            Some((Ok(worked), pause)) => (Some(worked), matches!(pause, Ok(Dispatch::Deliver))),
+            // The holder asks again, and waits for a leader.
+            Some((Err(_), _)) | None => (None, false),
+        };
     Ok(Some(Read { front, is_first: true, worked, is_unpaused, room_under }))
 }

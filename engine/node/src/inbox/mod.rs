@@ -29,11 +29,10 @@ use coordproto::answer::{Cause, Error};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
-use engine::election;
 use engine::env::Env;
-use engine::tasks;
+use engine::{election, tasks};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use self::agent::Agent;
 pub(crate) use self::agent::Agents;
@@ -50,6 +49,7 @@ use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
+use crate::support::race::unless;
 use crate::turn::{Attempt, Ended, Stop};
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
@@ -133,9 +133,15 @@ impl Inboxes {
     /// Wakes the seats whose deliveries were not announced, because a message was lost. It costs the node at most two requests a
     /// minute, and none without seats. It never ends.
     pub async fn run(&self) {
+        self.run_with(&Notify::new()).await;
+    }
+
+    /// As [`Inboxes::run`], and also at each signal that messages may be lost.
+    pub(crate) async fn run_with(&self, lossy: &Notify) {
         let Shared { env, plane, seats, .. } = &*self.0;
         loop {
-            env.sleep(plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0))).await;
+            let usual = plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0));
+            unless(lossy.notified(), env.sleep(usual)).await;
             if plane.is_overloaded() {
                 // The reply names every delivery of the fleet, so it is largest now.
                 env.sleep(ASK_AFTER.1 + env.jitter(ASK_AFTER.1)).await;

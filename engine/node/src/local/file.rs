@@ -64,7 +64,9 @@ fn create(path: &Path) -> io::Result<File> {
 
 /// Opens the database and brings its schema up to date. The caller holds the lock.
 pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
-    create(path)?;
+    if !path.as_os_str().is_empty() {
+        create(path)?;
+    }
     let mut connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     connection.execute_batch(SETTINGS)?;
     Migrations::from_slice(&SCHEMA).to_latest(&mut connection).map_err(migration)?;

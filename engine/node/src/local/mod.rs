@@ -73,7 +73,6 @@ impl Local {
     /// Why the file cannot be used.
     pub async fn open(path: &Path, env: Env) -> Result<Local, LocalError> {
         let path = std::path::absolute(path).map_err(|error| Fault::from(error).at(path))?;
-        let (fault, state) = watch::channel(None);
         let opened = {
             let path = path.clone();
             tasks::blocking(move || {
@@ -82,6 +81,23 @@ impl Local {
             })
         };
         let (connection, lock) = opened.await.map_err(|fault| fault.at(&path))?;
+        Local::start(path, env, connection, Some(lock))
+    }
+
+    /// A database without a name. SQLite keeps it in memory or in a deleted file, so even a killed process leaves nothing.
+    pub(crate) fn temporary(env: Env) -> Result<Local, LocalError> {
+        let path = PathBuf::new();
+        let connection = file::open(&path, Check::Start).map_err(|fault| fault.at(&path))?;
+        Local::start(path, env, connection, None)
+    }
+
+    fn start(
+        path: PathBuf,
+        env: Env,
+        connection: rusqlite::Connection,
+        lock: Option<std::fs::File>,
+    ) -> Result<Local, LocalError> {
+        let (fault, state) = watch::channel(None);
         let (heal_at, connection, arrivals) = (env.now(), Some(connection), watch::Sender::new(()));
         let owner =
             Owner { path: path.clone(), env, connection, fault, arrivals: arrivals.clone(), heal_at, _lock: lock };

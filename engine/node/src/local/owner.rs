@@ -47,7 +47,7 @@ pub(super) struct Owner {
     pub(super) arrivals: watch::Sender<()>,
     pub(super) heal_at: Instant,
     /// Holds the lock.
-    pub(super) _lock: File,
+    pub(super) _lock: Option<File>,
 }
 
 impl Owner {

@@ -32,10 +32,10 @@ const RESERVED: [&str; 3] = ["accept", "last-event-id", "mcp-session-id"];
 
 /// One for all servers, because it loads the root certificates.
 static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
-    let client = outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
+    let client = || outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
     // A call on an idle connection that has died would have an unknown outcome.
-    let client = client.pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN);
-    client.build().map_err(|error| format!("HTTPS does not work on this node: {error}"))
+    let client = || client().pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN);
+    outbound::build(client).map_err(|error| format!("HTTPS does not work on this node: {error}"))
 });
 
 type Headers = HashMap<HeaderName, HeaderValue>;

@@ -2,12 +2,17 @@
 //!
 //! Uses [`coordproto::fault`]. Tests: in this file.
 
+use std::sync::Arc;
+
 use coordproto::fault::{Fault, Kind};
 use engine::env::Env;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// How many faults of one kind a presence names. Every renewal writes them again.
 const SHARED_MAX: usize = 4;
+
+/// The subject of the fault behind [`Faults::alone_cannot_read`].
+pub(crate) const READS: &str = "reads";
 
 /// The faults that a node tells its fleet.
 pub(crate) fn shared(all: &[Fault]) -> Vec<Fault> {
@@ -19,11 +24,13 @@ pub(crate) fn shared(all: &[Fault]) -> Vec<Fault> {
 pub(crate) struct Faults {
     env: Env,
     all: watch::Sender<Vec<Fault>>,
+    /// Signals each second in which messages to this node may have been lost, because a link is missing.
+    pub(crate) lossy: Arc<Notify>,
 }
 
 impl Faults {
     pub(crate) fn new(env: Env) -> Faults {
-        Faults { env, all: watch::Sender::default() }
+        Faults { env, all: watch::Sender::default(), lossy: Arc::default() }
     }
 
     /// Names a fault. One that is already named keeps its beginning, and gets the new detail.
@@ -40,6 +47,11 @@ impl Faults {
     /// Replaces all faults of a kind. Each is a subject and its detail.
     pub(crate) fn set(&self, kind: Kind, faults: impl IntoIterator<Item = (String, String)>) {
         self.replace(&kind, |_| true, faults.into_iter().collect());
+    }
+
+    /// Whether this node cannot read the store, while another one can.
+    pub(crate) fn alone_cannot_read(&self) -> bool {
+        self.all.borrow().iter().any(|fault| fault.kind == Kind::BrokerDown && fault.subject == READS)
     }
 
     pub(crate) fn all(&self) -> Vec<Fault> {

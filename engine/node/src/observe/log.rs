@@ -3,6 +3,7 @@
 //! Lines wait in a bounded queue. What does not fit, or cannot be written, is dropped and counted. Uses [`crate::observe::faults`].
 //! Tests: `engine/node/tests/node/process.rs`.
 
+mod journal;
 mod json;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use tracing::Level;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 use self::json::Json;
@@ -75,7 +77,7 @@ pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
     let given = given.filter(|given| !given.is_empty()).map(|given| coordproto::input::log_filter(&given, default));
     let (name, filter) = given.as_ref().map_or(("logging.level", default), |given| ("RUST_LOG", &*given.filter));
     let filter = parse(filter).map_err(|error| format!("{name}: {error}"))?;
-    let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_writer(|| Event);
+    let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_writer(Event(Level::INFO));
     match JSON.get() {
         Some(json) => log.with_ansi(false).event_format(json.clone()).init(),
         None => log.with_ansi(io::stderr().is_terminal()).init(),
@@ -141,7 +143,7 @@ pub(crate) fn say_as(level: Level, event: &str, text: &str) {
         Some(json) => json.said(level, event, text),
         None => format!("{}\n", terminal::message(text)),
     };
-    push(line.into_bytes(), 2 * WAITING_MAX);
+    push(journal::with_priority(level, line.as_bytes()), 2 * WAITING_MAX);
 }
 
 /// How many lines were dropped.
@@ -202,11 +204,23 @@ impl<'a> FormatFields<'a> for OneLine {
 }
 
 /// Takes one event. The formatter writes it in one call.
-struct Event;
+struct Event(Level);
+
+impl MakeWriter<'_> for Event {
+    type Writer = Event;
+
+    fn make_writer(&self) -> Event {
+        Event(self.0)
+    }
+
+    fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Event {
+        Event(*event.level())
+    }
+}
 
 impl io::Write for Event {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        push(line.to_vec(), WAITING_MAX);
+        push(journal::with_priority(self.0, line), WAITING_MAX);
         Ok(line.len())
     }
 

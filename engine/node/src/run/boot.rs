@@ -43,26 +43,27 @@ pub(super) struct Booted {
 
 pub(super) async fn boot(
     env: &Env,
-    (settings, Additions { previous_secret, local_leases, seat_ttl, backups, .. }): (Settings, Additions),
+    (settings, Additions { joining, local_leases, seat_ttl, backups, .. }): (Settings, Additions),
     api: &Api,
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
     let (by, has_api, faults) = (env.now() + BOOT_WITHIN, settings.api.is_some(), api.faults());
     let announced = presence::located(&settings);
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
+    let is_temporary = broker.is_of_client_node() && store.as_os_str().is_empty();
+    keyring.admit(&joining.join_credentials);
     let brokers = broker.members(&node);
     let members = brokers.iter().cloned().collect();
     let options = monitor::Options { env: env.clone(), node: node.clone(), members, lease_ttl, faults: faults.clone() };
     let monitor = Monitor::start(options);
-    let fleet =
-        Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, previous_secret, by };
+    let fleet = Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, by };
     let (server, plane) = join(&fleet, broker).await?;
     if local_leases {
         forget_leases(&plane).await;
     }
 
     wait_for(api, "its database");
-    let local = Local::open(&store, env.clone()).await?;
+    let local = if is_temporary { Local::temporary(env.clone())? } else { Local::open(&store, env.clone()).await? };
     let (present, runtime) = (api.presence().subscribe(), Runtime::default());
     monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
     let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };

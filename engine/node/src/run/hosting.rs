@@ -3,6 +3,7 @@
 //! Uses [`crate::seats`] and `seat`. Tests: in this file, and `engine/node/tests/node/run/seats.rs`.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coordproto::placement::Node;
@@ -25,7 +26,7 @@ pub(super) struct Hosting {
     watchdog: Watchdog,
     seats: seats::Handle,
     host: Task<()>,
-    _answering: Task<()>,
+    _tasks: [Task<()>; 2],
 }
 
 impl Hosting {
@@ -51,7 +52,7 @@ impl Hosting {
                 labels: about.labels.clone(),
                 ..Node::default()
             },
-            worker: seat::worker(&control, servers, most, activity, status.clone(), waits.clone(), api.sources()),
+            worker: seat::worker(&control, servers, most, activity, status.clone(), api),
             turn_within: Duration::from_secs(about.drain_seconds),
         };
         let held_back = move || held_back(*status.borrow(), *draining.borrow(), *turns.borrow(), most);
@@ -66,7 +67,14 @@ impl Hosting {
             drop(present.wait_for(|present| *present).await);
         };
         let host = on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)));
-        Ok(Hosting { watchdog, seats, host, _answering: answering })
+        let (faults, mut changes, cannot_read) =
+            (api.faults().clone(), api.faults().watch(), seats.cannot_read.clone());
+        let following = tasks::spawn(async move {
+            while changes.changed().await.is_ok() {
+                cannot_read.store(faults.alone_cannot_read(), Ordering::Relaxed);
+            }
+        });
+        Ok(Hosting { watchdog, seats, host, _tasks: [answering, following] })
     }
 
     /// Gives up every seat, after its running turn.

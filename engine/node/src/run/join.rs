@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use engine::backoff::Backoff;
-use engine::broker::{Access, Joining, NodeBroker, NodeSettings, Secret};
+use engine::broker::{Access, Joining, NodeBroker, NodeSettings};
 use engine::env::{Env, Instant};
 use engine::store::Bucket;
 use engine::store::memory::Memory;
@@ -29,7 +29,7 @@ pub(crate) struct Fleet<'a> {
     pub(super) lease_ttl: Duration,
     pub(super) keyring: &'a Keyring,
     pub(super) monitor: &'a Monitor,
-    pub(super) previous_secret: Option<Secret>,
+    pub(super) joining: Joining,
     /// When the node gives up.
     pub(super) by: Instant,
 }
@@ -50,6 +50,7 @@ impl Fleet<'_> {
                 let memory = Memory::new(self.env.clone());
                 return Ok((None, Coordination::open(self.env.clone(), &memory, options).await?.into()));
             }
+            Broker::External(access) if access.is_join() => return Ok((None, self.connect(&access, None, api).await?)),
             Broker::External(access) => {
                 let note = "a client cannot see whether an external NATS has `sync_interval: always`. Without it, \
                     a power failure loses acknowledged writes";
@@ -60,8 +61,8 @@ impl Fleet<'_> {
             Broker::Embedded(settings) => *settings,
         };
         let export = Box::pin(self.pack(&settings, api)).await?;
-        let (in_cluster, mut joining) = (settings.cluster.is_some(), Joining::default());
-        (joining.previous_secret, joining.brings_data) = (self.previous_secret.clone(), export.is_some());
+        let (in_cluster, mut joining) = (settings.cluster.is_some(), self.joining.clone());
+        joining.brings_data = export.is_some();
         let server = self.start(settings, joining, api).await.map_err(grow::name_unfinished)?;
         api.watch_broker(server.state());
         if !server.verifies_store() {
@@ -160,7 +161,7 @@ mod tests {
             lease_ttl: Duration::from_secs(45),
             keyring: &keyring,
             monitor: &monitor,
-            previous_secret: None,
+            joining: Joining::default(),
             by: began + BOOT_WITHIN,
         };
         let away = async || Err::<(), _>(Unknown::settled("open", "leases", Cause::Timeout).into());

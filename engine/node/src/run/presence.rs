@@ -74,8 +74,9 @@ pub(crate) struct About {
 /// A presence with the node's cluster and addresses.
 pub(super) fn located(Settings { node, broker, api, .. }: &Settings) -> Presence {
     let (mut about, mut own) = (Presence::default(), None);
-    let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").ok();
-    let machine = machine.as_deref().map(str::trim);
+    let machine = crate::config::host_name();
+    let machine = machine.as_deref();
+    about.client = broker.is_of_client_node().then_some(true);
     if let Broker::Embedded(settings) = broker
         && let Some(cluster) = &settings.cluster
     {

@@ -1,26 +1,45 @@
-//! SIGHUP: reads the certificates, the tokens and the keys again. A part with a bad file stays as it is.
+//! Reads certificates and join credentials again when their files change, and also the tokens and keys on request. A part with
+//! a bad file stays as it is.
 //!
 //! Uses [`crate::config`] and [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use coordproto::fault::Kind;
-use engine::env::Env;
+use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
+use tokio::io::AsyncWriteExt;
 
-use crate::cluster::certificates::{Files, Inspected};
-use crate::config::{self, Additions, Settings};
+use crate::cluster::certificates::{Files, Inspected, read_credentials};
+use crate::config::{self, Additions, JoinFlags, Reloads, Settings};
 use crate::http::Api;
 use crate::http::tls::Certificate;
+use crate::plane::ask::json;
 use crate::seal::Keyring;
+
+/// How often the files are compared. A change counts when two polls agree, because a certificate and its key arrive one by one.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// When refused files are tried again. A certificate may not be valid yet, or the broker may be restarting.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Files with their digests at the last poll and at the last reload.
+struct Watched {
+    files: Files,
+    seen: [u8; 32],
+    tried: [u8; 32],
+    retry_at: Option<Instant>,
+}
 
 /// What the node started with.
 struct Reload {
     env: Env,
     api: Api,
     file: Option<PathBuf>,
+    flags: JoinFlags,
     identity: (String, PathBuf),
     lists_tokens: bool,
     keyring: Keyring,
@@ -28,48 +47,52 @@ struct Reload {
     fixed: BTreeMap<String, [u8; 32]>,
 }
 
-/// Reloads at each signal, until the task is dropped. `None` for a node that SIGHUP stops.
-pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Option<Task<()>> {
-    let ((file, mut signals), mut certificates) = (additions.reloads.take()?, additions.certificates.clone());
+/// Reloads until the task is dropped.
+pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Task<()> {
+    let (Reloads { mut signals, socket, file, flags }, mut certificates) =
+        (std::mem::take(&mut additions.reloads), additions.certificates.clone());
+    // Only the broker's checks know the node's address. The API may share its file, so it comes last.
     certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
     let reload = Arc::new(Reload {
         env: env.clone(),
         api: api.clone(),
         file,
+        flags,
         identity: (settings.node.clone(), settings.store.clone()),
         lists_tokens: lists_tokens(settings),
         keyring: settings.keyring.clone(),
         of_api: additions.certificate.clone(),
         fixed: additions.fixed.clone(),
     });
-    Some(tasks::spawn(async move {
-        while signals.recv().await.is_some() {
-            // Only the broker's checks know the node's address. The API may share its file, so it comes last.
-            let mut refused = None;
-            for files in &certificates {
-                let loaded = match (files, &refused) {
-                    (Files::Api(chain), Some((path, why))) if chain == path => Err(String::clone(why)),
-                    _ => reload.certificate(files).await,
-                };
-                if let (Files::Routes(tls, _), Err(why)) = (files, &loaded) {
-                    refused = Some((tls.certificate.clone(), why.clone()));
+    let mut watched = Vec::from_iter(certificates.into_iter().map(|files| {
+        let digest = files.digest();
+        Watched { files, seen: digest, tried: digest, retry_at: None }
+    }));
+    tasks::spawn(async move {
+        loop {
+            let caller = tokio::select! {
+                Some(()) = async { signals.as_mut()?.recv().await } => None,
+                Some(Ok((caller, _))) = async { Some(socket.as_ref()?.accept().await) } => Some(caller),
+                () = reload.env.sleep(POLL_INTERVAL), if !watched.is_empty() => {
+                    reload.certificates(&mut watched, false).await;
+                    continue;
                 }
-                match (files, loaded) {
-                    (Files::Api(chain), Ok(())) => {
-                        tracing::info!(certificate = %chain.display(), "api_certificate_reloaded")
-                    }
-                    (Files::Api(_), Err(error)) => tracing::error!(%error, "api_certificate_not_reloaded"),
-                    (_, Ok(())) => tracing::info!("broker_certificate_reloaded"),
-                    (_, Err(error)) => tracing::error!(%error, "broker_certificate_not_reloaded"),
+                else => return,
+            };
+            let (mut refusals, blocking) = (reload.certificates(&mut watched, true).await, reload.clone());
+            match tasks::blocking(move || blocking.tokens_and_keys()).await {
+                Ok(()) => tracing::info!("tokens_and_keys_reloaded"),
+                Err(error) => {
+                    tracing::error!(%error, "tokens_and_keys_not_reloaded");
+                    refusals.push(error);
                 }
             }
-            let reload = reload.clone();
-            match tasks::blocking(move || reload.tokens_and_keys()).await {
-                Ok(()) => tracing::info!("tokens_and_keys_reloaded"),
-                Err(error) => tracing::error!(%error, "tokens_and_keys_not_reloaded"),
+            if let Some(mut caller) = caller {
+                let _unheard =
+                    reload.env.within(reload.env.now() + POLL_INTERVAL, caller.write_all(&json(&refusals))).await;
             }
         }
-    }))
+    })
 }
 
 fn lists_tokens(settings: &Settings) -> bool {
@@ -77,9 +100,45 @@ fn lists_tokens(settings: &Settings) -> bool {
 }
 
 impl Reload {
+    /// Reloads those that have changed, or `all`. Returns the reasons of the refusals.
+    async fn certificates(&self, watched: &mut [Watched], all: bool) -> Vec<String> {
+        let (now, mut refused, mut refusals) = (self.env.now(), None, Vec::new());
+        let read = Vec::from_iter(watched.iter().map(|one| one.files.clone()));
+        let digests = tasks::blocking(move || Vec::from_iter(read.iter().map(Files::digest))).await;
+        let is_settled = watched.iter().map(|one| &one.seen).eq(&digests);
+        // The API's certificate may depend on the verdict about the broker's, so all refused files are tried together.
+        let retries = watched.iter().any(|one| one.seen != one.tried || one.retry_at.is_some_and(|at| at <= now));
+        for (Watched { files, seen, tried, retry_at }, digest) in watched.iter_mut().zip(digests) {
+            *seen = digest;
+            if !(all || is_settled && (digest != *tried || retries && retry_at.is_some())) {
+                continue;
+            }
+            let loaded = match (&*files, &refused) {
+                (Files::Api(chain), Some((path, why))) if chain == path => Err(String::clone(why)),
+                _ => self.certificate(files).await,
+            };
+            if let (Files::Routes(tls, _), Err(why)) = (&*files, &loaded) {
+                refused = Some((tls.certificate.clone(), why.clone()));
+            }
+            match (&*files, &loaded) {
+                (Files::Api(chain), Ok(())) => {
+                    tracing::info!(certificate = %chain.display(), "api_certificate_reloaded")
+                }
+                (Files::Api(_), Err(error)) => tracing::error!(%error, "api_certificate_not_reloaded"),
+                (Files::JoinCredentials(_), Ok(())) => tracing::info!("join_credentials_reloaded"),
+                (Files::JoinCredentials(_), Err(error)) => tracing::error!(%error, "join_credentials_not_reloaded"),
+                (_, Ok(())) => tracing::info!("broker_certificate_reloaded"),
+                (_, Err(error)) => tracing::error!(%error, "broker_certificate_not_reloaded"),
+            }
+            (*tried, *retry_at) = (digest, loaded.is_err().then(|| now + RETRY_INTERVAL));
+            refusals.extend(loaded.err().filter(|why| !refusals.contains(why)));
+        }
+        refusals
+    }
+
     async fn certificate(&self, files: &Files) -> Result<(), String> {
         let read = files.clone();
-        let found = tasks::blocking(move || read.inspect()).await;
+        let found = self.api.certificates().judged(tasks::blocking(move || read.inspect()).await);
         let applied = self.apply(files, &found).await;
         match (&applied, found.first()) {
             (Err(why), Some(own)) => self.api.certificates().refused(own.setting, why),
@@ -96,14 +155,17 @@ impl Reload {
         {
             return Err(why);
         }
+        let broker = || self.api.certificates().broker().ok_or("the broker has not opened its store yet");
         match (files, self.of_api.clone()) {
             (Files::Api(_), Some(pair)) => {
                 tasks::blocking(move || pair.reload()).await.map_err(|error| error.to_string())?
             }
-            (Files::Routes(..), _) => {
-                let broker =
-                    self.api.certificates().broker().ok_or("the broker has not opened its store. Restart the node")?;
-                broker.reload().await.map_err(|error| error.to_string())?;
+            (Files::Routes(..), _) => broker()?.reload().await.map_err(|error| error.to_string())?,
+            (Files::JoinCredentials(path), _) => {
+                let path = path.clone();
+                let credentials = tasks::blocking(move || read_credentials(&path)).await?;
+                self.keyring.admit(&credentials);
+                broker()?.admit(&credentials).await.map_err(|error| error.to_string())?;
             }
             // A client reads its files at its next connection.
             _ => {}
@@ -117,7 +179,7 @@ impl Reload {
             return Err(format!("{}: it is gone, or is a pipe", file.display()));
         }
         let (settings, Additions { fixed, .. }) =
-            config::load_tokens_and_keys(self.file.as_deref()).map_err(|error| error.to_string())?;
+            config::load_tokens_and_keys(self.file.as_deref(), &self.flags).map_err(|error| error.to_string())?;
         // A file that is cut off is often still valid.
         if (settings.node.clone(), settings.store.clone()) != self.identity
             || self.lists_tokens && !lists_tokens(&settings)

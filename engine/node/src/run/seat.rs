@@ -9,11 +9,11 @@ use engine::tasks::{self, Task};
 use tokio::sync::watch;
 
 use crate::control::{Control, Dependencies};
+use crate::http::Api;
 use crate::inbox::{Agents, Inboxes, Skips};
 use crate::mcp::{Rows, Servers, State};
 use crate::observe::activity::Activity;
-use crate::observe::metrics::{Page, Sources, node};
-use crate::observe::waits::Waits;
+use crate::observe::metrics::{Page, node};
 use crate::runtime::Applied;
 use crate::seats::brake::Brakes;
 use crate::seats::{self, Block, End, Seat};
@@ -27,9 +27,9 @@ pub(super) fn worker(
     max_concurrent: usize,
     activity: Activity,
     status: watch::Receiver<seats::Status>,
-    waits: Waits,
-    sources: &Sources,
+    api: &Api,
 ) -> seats::Worker {
+    let (waits, sources, lossy) = (api.waits().clone(), api.sources(), api.faults().lossy.clone());
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
     let skips = Some(Skips::new(&env, &plane, &local));
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
@@ -38,7 +38,7 @@ pub(super) fn worker(
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
     let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
     let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
-    let looking: Task<()> = tasks::spawn(async move { looking.run().await });
+    let looking: Task<()> = tasks::spawn(async move { looking.run_with(&lossy).await });
     Arc::new(move |seat: Seat| {
         // Both end with the last clone of this worker.
         let _kept = (&looking, &shown);

@@ -141,6 +141,9 @@ pub(crate) fn check(
     record: Option<&[u8]>,
     ids: impl IntoIterator<Item = String>,
 ) -> Result<(), String> {
+    if keyring.is_of_client_node() {
+        return Err("a client node cannot give keys to its fleet. Run the restore against a member".to_owned());
+    }
     let record = record.map(decode).transpose().map_err(|cause| format!("the record of keys: {cause}"))?;
     let record = record.unwrap_or_default();
     let lacks = |id: &String| format!("this node lacks the key {id:?}. {}", keyring.remedy(&record, id));
@@ -160,6 +163,7 @@ pub(crate) async fn adopt<S: Store>(keys: &Keys<S>, keyring: &Keyring, record: O
         let mut record = own.cloned().unwrap_or_default();
         record.merge(&other);
         keyring.wrap_learnt(&mut record)?;
+        keyring.wrap_for_clients(&mut record)?;
         Ok(Some(record))
     });
     merged.await?;

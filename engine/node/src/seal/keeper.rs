@@ -81,6 +81,11 @@ impl Keeper {
         let mut retry = Backoff::default();
         loop {
             match Box::pin(self.look()).await {
+                Ok(Next::Later) if self.with.keyring.is_of_client_node() => {
+                    if self.with.env.now() >= by {
+                        return Err(Unknown::settled("unwrap", "keys", Cause::undecodable(SealError::NoKey)).into());
+                    }
+                }
                 Ok(_) => return Ok(()),
                 // The part that needs a damaged record of another family names it.
                 Err(Error::Unknown(error))
@@ -133,6 +138,9 @@ impl Keeper {
         let agreed_since = self.agreed_since.take();
         let (plane, keyring) = (self.with.plane.clone(), self.with.keyring.clone());
         let known = on!(&plane, store => fleet::refresh(store.keys(), &keyring).await)?;
+        if keyring.is_of_client_node() {
+            return Ok(self.follow(&known.unwrap_or_default()).await);
+        }
         let others = self.others().await?;
         if known.is_none()
             && let Some(next) = Box::pin(self.waits_to_begin(&others, agreed_since)).await?
@@ -157,6 +165,17 @@ impl Keeper {
         self.name_faults(&record, keyring.missing(&record, missed), &others);
         let is_own_choice = keyring.preferred().is_none_or(|id| keyring.active() == Some(&id));
         Ok(if is_own_choice && keyring.active().is_some() { Next::AtRest } else { Next::Later })
+    }
+
+    /// A client node only reads the record. While no member is present, it would take their wraps for unused ones.
+    async fn follow(&mut self, record: &FleetKeys) -> Next {
+        if self.seen.as_ref() != Some(record) {
+            self.note(record, false).await;
+        }
+        let keyring = &self.with.keyring;
+        let missed = std::mem::take(&mut keyring.0.state.write().missed);
+        self.name_faults(record, keyring.missing(record, missed), &Others::new());
+        if keyring.active().is_some() { Next::AtRest } else { Next::Later }
     }
 
     async fn others(&self) -> Result<Others, Error> {
@@ -289,6 +308,7 @@ impl Keeper {
 /// Whether another node has the key that this one would bring into use.
 fn shares_key(keyring: &Keyring, node: &Opens) -> bool {
     match keyring.preferred() {
+        _ if keyring.wraps_for(node) => true,
         Some(id) => node.key_ids.contains(&id),
         None => keyring.0.source.secrets.iter().any(|(id, _)| node.secret_ids.contains(id)),
     }
@@ -311,12 +331,13 @@ fn next_record(keyring: &Keyring, known: Option<&FleetKeys>, others: &Others) ->
             // The keyring learns the key from the record that stands, so the key of a lost race is never used.
             let key = generate()?;
             let made = material(secrecy::ExposeSecret::expose_secret(&key.material)).ok_or(SealError::Format)?;
-            wrap(&mut record, (&key.id, &made), &keyring.roots())?;
+            wrap(&mut record, (&key.id, &made), &[keyring.roots(), keyring.0.state.read().admitted.clone()].concat())?;
             record.current = Some(key.id);
         }
         Some(_) | None => {}
     }
     keyring.wrap_learnt(&mut record)?;
+    keyring.wrap_for_clients(&mut record)?;
     keyring.drop_old_wraps(&mut record, others);
     Ok(record)
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use coordproto::record::keyed::Keyed;
 use coordproto::record::keys::FleetKeys;
+use engine::broker::JoinCredential;
 use hmac::{Hmac, KeyInit, Mac};
 use secrecy::ExposeSecret;
 use serde::Deserialize;
@@ -26,6 +27,7 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// How the id of a wrapping key begins.
 const SECRET_ID: &str = "cluster-secret:";
+pub(crate) const JOIN_ID: &str = "cluster-secret:join-";
 
 /// What the nodes of a fleet share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,6 +36,8 @@ pub(crate) enum Shape {
     Alone,
     /// They share the cluster's secret.
     Cluster,
+    /// A client node. It opens what the members wrap for its join credential.
+    Client,
     /// They share only the store, so no key can be kept from a reader of the store.
     #[default]
     External,
@@ -62,6 +66,11 @@ pub(crate) fn wrapping_key(secret: &str) -> (String, Material) {
     };
     let id: String = derive(WRAPPING_KEY_ID)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     (format!("{SECRET_ID}{id}"), derive(WRAPPING_KEY))
+}
+
+/// The wrapping key of a join credential. Its id counts as that of a secret, so its wraps end when no live node names it.
+pub(crate) fn join_key(credential: &JoinCredential) -> (String, Material) {
+    (format!("{JOIN_ID}{}", credential.id()), wrapping_key(credential.text().expose()).1)
 }
 
 /// Whether an id is that of a [`wrapping_key`].

@@ -46,7 +46,7 @@ impl Keyring {
         }
         if copy.is_some() {
             self.choose(&record);
-        } else if !source.keeps_old_format && source.shape != Shape::External {
+        } else if !source.keeps_old_format && matches!(source.shape, Shape::Alone | Shape::Cluster) {
             // A member of a cluster gives this key to its fleet at its start, as a node that has grown does.
             let id = make_key(self)?;
             self.0.state.write().mode = Mode::Seals(id.leak());

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordproto::record::keys::{FleetKeys, Opens, SEALED_FORMAT, StoredKey};
 use coordproto::record::secret::Sealed;
 
-use super::source::{Shape, is_secret};
+use super::source::{JOIN_ID, Shape, is_secret};
 use super::{Keyring, Material, Mode, SealError, envelope};
 
 /// What a key's proof is sealed for.
@@ -171,7 +171,7 @@ impl Keyring {
                 wrap(record, (&other, &material), &active)?;
             }
         }
-        Ok(())
+        self.wrap_for_clients(record)
     }
 
     /// Chooses the key that seals, in a fleet that has this record.
@@ -189,6 +189,7 @@ impl Keyring {
         opens.record_format = Some(SEALED_FORMAT - u32::from(holds_back));
         opens.key_ids = self.key_ids().into_iter().collect();
         opens.secret_ids = self.0.source.secrets.iter().map(|(id, _)| id.clone()).collect();
+        opens.secret_ids.extend(self.0.state.read().admitted.iter().map(|(id, _)| id.clone()));
         opens
     }
 
@@ -197,7 +198,14 @@ impl Keyring {
         if self.material(id).is_some() {
             return "This node has another material under that id. Put the right one into secrets.keys".to_owned();
         }
-        let is_wrapped = record.keys.get(id).is_some_and(|key| key.wraps.keys().any(|wrapper| is_secret(wrapper)));
+        if self.is_of_client_node() {
+            return "A member must have it, and admit this node's join credential. Run `crewlet secrets rekey` there"
+                .to_owned();
+        }
+        let is_wrapped = record
+            .keys
+            .get(id)
+            .is_some_and(|key| key.wraps.keys().any(|wrapper| is_secret(wrapper) && !wrapper.starts_with(JOIN_ID)));
         // A key file that exists must stay: the fleet uses its key too.
         let lacks_file = self.0.source.shape == Shape::Alone && self.0.state.read().own.is_none();
         match (is_wrapped, self.0.source.key_file().filter(|_| lacks_file)) {
@@ -217,6 +225,7 @@ impl Keyring {
         let needed = match (self.0.listed.active(), self.0.source.shape, self.0.source.key_file()) {
             (Some(_), ..) => "the keys in secrets.keys".to_owned(),
             _ if self.active().is_none() => return "This node has no key, and seals nothing.".to_owned(),
+            (None, Shape::Client, _) => "the members' secrets.keys, or else their stream.cluster.secret".to_owned(),
             (None, Shape::Cluster, _) => "stream.cluster.secret as it is now".to_owned(),
             (None, _, file) => format!("the key in {}", file.unwrap_or_default().display()),
         };

@@ -88,13 +88,20 @@ pub struct Handle {
     drain: watch::Sender<bool>,
     /// Whether a late renewal keeps a seat from starting turns.
     is_late: Arc<AtomicBool>,
+    /// Whether the node cannot read the store, while others can. Its renewals would keep seats that it cannot work.
+    pub(crate) cannot_read: Arc<AtomicBool>,
 }
 
 impl Default for Handle {
     /// A host that does not run yet is withdrawn, so that other nodes leave it no share.
     fn default() -> Handle {
         let status = Status { seats: 0, withdrawn: true, posture: Posture::default() };
-        Handle { status: watch::Sender::new(status), drain: watch::Sender::new(false), is_late: Arc::default() }
+        Handle {
+            status: watch::Sender::new(status),
+            drain: watch::Sender::new(false),
+            is_late: Arc::default(),
+            cannot_read: Arc::default(),
+        }
     }
 }
 
@@ -122,6 +129,7 @@ pub struct Host<S: Store> {
     pub(super) fleet: Coordination<S>,
     pub(super) handle: Handle,
     posture: Posture,
+    cannot_read: bool,
     /// The seats that this node holds, by handle.
     pub(super) seats: BTreeMap<String, Held>,
     pub(super) claims: Claims,
@@ -202,6 +210,7 @@ impl<S: Store> Host<S> {
             fleet,
             handle,
             posture: Posture::default(),
+            cannot_read: false,
             seats: BTreeMap::new(),
             claims: Claims::default(),
             releases: Arc::default(),
@@ -266,6 +275,7 @@ impl<S: Store> Host<S> {
                     }
                     if self.tick_at <= env.now() {
                         self.tick_at = env.now() + TICK;
+                        self.follow_reads();
                         self.tick();
                         self.tick_reports();
                         self.tick_placer();
@@ -380,6 +390,17 @@ impl<S: Store> Host<S> {
         self.plan_anew();
     }
 
+    fn follow_reads(&mut self) {
+        if self.cannot_read != self.handle.cannot_read.load(Ordering::Relaxed) {
+            self.cannot_read = !self.cannot_read;
+            self.publish();
+            self.plan_anew();
+        }
+        if self.cannot_read {
+            self.held().for_each(|(seat, _)| seat.end(End::Voluntary));
+        }
+    }
+
     fn drain(&mut self) {
         let within = self.options.turn_within + self.fleet.lease_ttl() / 3;
         self.drain_logged_at = self.deps.env.now();
@@ -426,7 +447,7 @@ impl<S: Store> Host<S> {
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
-        self.is_draining() || !self.admits_work()
+        self.is_draining() || !self.admits_work() || self.cannot_read
     }
 
     fn publish(&mut self) {

@@ -146,7 +146,7 @@ pub async fn pause(env: &Env, plane: &Plane, pause: &SeatPause) -> Result<Paused
         }
         Create::Exists(row) => return Err(PauseError::Already(Box::new(row.record))),
     }
-    let (seat, by) = (pause.handle.clone(), env.now() + CONFIRM_WITHIN);
+    let (seat, by) = (pause.handle.clone(), env.now() + plane.allow(CONFIRM_WITHIN, 8));
     let mut holder = None;
     let confirmed = env.within(by, confirm(env, plane, pause, &mut holder)).await;
     let has_turn = matches!(&confirmed, Ok(Some(Confirmation { has_turn: true, .. })));
@@ -157,12 +157,15 @@ pub async fn pause(env: &Env, plane: &Plane, pause: &SeatPause) -> Result<Paused
 async fn confirm(env: &Env, plane: &Plane, pause: &SeatPause, holder: &mut Option<String>) -> Option<Confirmation> {
     let lease = format!("seat:{}", pause.handle);
     let question = Message::Paused { seat: pause.handle.clone(), turn_stopped: pause.turn_stopped }.encode();
+    let mut within = plane.allow(ANSWER_WITHIN, 1);
     loop {
         // An unknown holder confirms nothing.
         if let Ok(found) = on!(plane, store => store.holder(&lease).await) {
             *holder = found.map(|LeaseView { owner, .. }| node_of(&owner));
             holder.as_ref()?;
-            let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(question.clone().into(), ANSWER_WITHIN);
+            let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(question.clone().into(), within);
+            // The holder may be farther away than the leaders.
+            within = (within * 2).min(CONFIRM_WITHIN / 4);
             if let Ok(mut answers) = asked.await {
                 while let Some(confirmation) = answers.next::<Confirmation>().await {
                     if Some(&confirmation.node) == holder.as_ref() {

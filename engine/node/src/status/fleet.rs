@@ -10,7 +10,9 @@ use coordproto::fault::Kind;
 use coordproto::presence::{self, Presence, missing_roles};
 use coordproto::record::brake::Brake;
 use coordproto::record::status::StatusRecord;
+use coordproto::slot::LEASES;
 use engine::lease::LeaseView;
+use engine::store::Bucket;
 use jiff::Timestamp;
 
 use super::placement::unheld;
@@ -22,7 +24,7 @@ use crate::api::fleet::{
 use crate::cluster::backup::last;
 use crate::cluster::monitor::nodes::silence;
 use crate::observe::faults::Faults;
-use crate::plane::{Nodes, node_of, nodes_of, on};
+use crate::plane::{Nodes, Plane, node_of, nodes_of, on};
 
 /// The fleet now. The `own` faults replace those in this node's presence, which a fault can keep from being written.
 pub(crate) async fn report(
@@ -31,9 +33,10 @@ pub(crate) async fn report(
     with_margin: bool,
 ) -> Result<FleetReport, engine::Error> {
     let backup = async { Ok(Box::pin(last::age(sources.env, sources.plane)).await) };
-    let ((mut report, present), backup) = tokio::try_join!(Box::pin(read(sources)), backup)?;
+    let leader = async { Ok(Box::pin(leader(sources.plane)).await) };
+    let ((mut report, present), backup, leader) = tokio::try_join!(Box::pin(read(sources)), backup, leader)?;
     let company = sources.runtime.current().map(|applied| applied.company.name.clone());
-    report.inventory = Some(Inventory::new(company, &present, backup));
+    report.inventory = Some(Inventory::new(company, leader, &present, backup));
     let faults = own.all();
     // A leader that is cut off answers for up to 20 s more, with leases that seem to have ended.
     if faults.iter().any(|fault| fault.kind == Kind::NoQuorum) {
@@ -44,6 +47,14 @@ pub(crate) async fn report(
         report.margin = Some(Box::pin(margin::read(sources.env, sources.plane, sources.node, &present)).await);
     }
     Ok(report)
+}
+
+/// The leader of the leases, to which the members move the other buckets. `None` is unknown, or no cluster.
+async fn leader(plane: &Plane) -> Option<String> {
+    let Plane::Nats(store) = plane else { return None };
+    let (_, leases) =
+        store.buckets().iter().find(|(slot, bucket)| slot.name == LEASES.name && bucket.replicas() > 1)?;
+    leases.replica_states().await.into_iter().flatten().next().map(|leader| leader.name)
 }
 
 impl BrakedView {
@@ -194,17 +205,27 @@ pub(crate) fn bare(lease: &LeaseView) -> String {
 }
 
 impl Inventory {
-    fn new(company: Option<String>, present: &Nodes, backup: Result<Option<Duration>, Unknown>) -> Inventory {
-        let node = |about: &Presence| NodeInventory {
+    fn new(
+        company: Option<String>,
+        leader: Option<String>,
+        present: &Nodes,
+        backup: Result<Option<Duration>, Unknown>,
+    ) -> Inventory {
+        let node = |id: &str, about: &Presence| NodeInventory {
+            kind: match about.brokers.as_ref().filter(|members| members.len() > 1) {
+                Some(members) => Some(if members.contains(id) { "member" } else { "broker" }.to_owned()),
+                None => (about.client == Some(true)).then(|| "client".to_owned()),
+            },
             api_address: about.api_address.clone(),
             broker_address: about.broker_address.clone(),
             turns_per_minute: about.turns_per_minute,
         };
         Inventory {
             company,
+            leader,
             cluster: present.values().find_map(|about| about.cluster.clone()),
             backup: backup.ok().map(|age| BackupAge { age_seconds: age.map(|age| age.as_secs()) }),
-            nodes: present.iter().map(|(id, about)| (id.clone(), node(about))).collect(),
+            nodes: present.iter().map(|(id, about)| (id.clone(), node(id, about))).collect(),
         }
     }
 }

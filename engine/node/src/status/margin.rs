@@ -12,7 +12,7 @@ use engine::env::Env;
 use super::Sources;
 use crate::api::fleet::Margin;
 use crate::cluster::monitor::links;
-use crate::plane::{Nodes, Plane};
+use crate::plane::{Nodes, Plane, members_of};
 
 /// How often the replicas are read, and the wait in between. Each is behind for a moment after a write.
 const READS: u32 = 4;
@@ -66,7 +66,7 @@ pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Nodes
         is_sound: true,
     };
     let Plane::Nats(store) = plane else { return unreplicated(1) };
-    let Some(members) = present.get(node).and_then(|about| about.brokers.as_ref()) else {
+    let Some(members) = present.get(node).and_then(|about| members_of(about, present)) else {
         return unknown(None, format!("{node} is not in the list of nodes"));
     };
     let listed = (!members.is_empty()).then_some(members.len());

@@ -33,6 +33,14 @@ pub(crate) fn provider_client() -> ClientBuilder {
     with_proxy(client(), setting, url.map(Proxy::http))
 }
 
+/// Builds a client. On a host without CA certificates it trusts no server, and plain HTTP still works.
+pub(crate) fn build(builder: impl Fn() -> ClientBuilder) -> reqwest::Result<reqwest::Client> {
+    builder().build().or_else(|_| {
+        tracing::info!(note = "HTTPS needs them; install the package ca-certificates", "ca_certificates_missing");
+        builder().tls_certs_only([]).build()
+    })
+}
+
 /// Sends a request of a node. A simulation answers it instead.
 pub(crate) async fn send(request: RequestBuilder) -> reqwest::Result<Response> {
     #[cfg(all(test, target_os = "linux"))]

@@ -98,7 +98,7 @@ impl Budget<'_> {
         let charge =
             async move { on!(&plane, store => store.budgets().charge(&seat, tokens, &windows, &caps, now).await) };
         let mut goes_on = GoesOn(Some(Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
-        let mut charge = goes_on.within(self.env, SLOW).await;
+        let mut charge = goes_on.within(self.env, self.plane.allow(SLOW, 6)).await;
         if charge.is_none() {
             self.doubts.note(self.seat, false, self.env.now());
             charge = goes_on.within(self.env, election::OVER_WITHIN).await;
@@ -147,7 +147,7 @@ pub(crate) async fn shows_room(env: &Env, plane: &Plane, company: &Company, seat
         let windows = Windows::at(plane.time(env), &company.time_zone)?;
         on!(plane, store => store.budgets().has_room(seat, &windows, &caps).await)
     };
-    matches!(env.within(env.now() + READ_WITHIN, Box::pin(read)).await, Ok(Ok(true)))
+    matches!(env.within(env.now() + plane.allow(READ_WITHIN, 2), Box::pin(read)).await, Ok(Ok(true)))
 }
 
 /// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.

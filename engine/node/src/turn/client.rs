@@ -78,7 +78,8 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(env: Env, cooling: Cooling) -> Client {
         // A redirect could carry the credential to another host.
-        let http = outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN).build();
+        let http =
+            outbound::build(|| outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN));
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
         Client { env, http, cooling, seen: Mutex::default() }
     }

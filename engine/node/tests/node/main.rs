@@ -4,7 +4,9 @@
 mod access;
 mod backup;
 mod broker_cli;
+mod client_nodes;
 mod conditions;
+mod distance;
 mod documents;
 mod external;
 mod faults;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use engine::env::Env;
 use kit::Wait;
-use kit::{Fleet, Node, ROUTED, TOKEN};
+use kit::{Fleet, Node, ROUTED};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

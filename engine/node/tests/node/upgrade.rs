@@ -10,7 +10,7 @@ use kit::{Fleet, Node, ROUTED, text};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-fn released(version: &str) -> PathBuf {
+pub(crate) fn released(version: &str) -> PathBuf {
     Path::new(&std::env::var_os("TESTBED_RELEASES").expect("run `.ci/long upgrade`")).join(version).join("crewlet")
 }
 

@@ -2,11 +2,13 @@
 //!
 //! Tests: `engine/node/tests/node/unattended.rs` and `conditions.rs`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde_json::{Value, json};
+
 use super::Fleet;
-use crate::node::command;
+use crate::node::{Node, command};
 
 pub(super) fn host(index: usize, port: u16) -> String {
     format!("n{0}=127.0.0.{0}:{port}", index + 1)
@@ -22,6 +24,36 @@ impl Fleet {
         fleet.run_init(&[&hosts, &["--api-port", &api_port][..], flags].concat()).await?;
         fleet.token = fs::read_to_string(dir.join("operator/token"))?.trim().to_owned();
         (0..members).try_for_each(|_| fleet.read_next()).map(|()| fleet)
+    }
+
+    /// Adds a client node with an id and a plain API, and returns its index. It knows only the first member's address, and
+    /// reaches the members without a relay. [`Fleet::init`] needs the flag `--client-port`.
+    pub fn add_client(&mut self) -> io::Result<usize> {
+        let (index, join) =
+            (self.files.len(), json!({"members": [self.client_address()], "credential_file": self.join_credential()}));
+        self.add(&format!("n{}", index + 1), &json!({"join": join}))?;
+        super::merge(&mut self.files[index], &json!({"store": null}));
+        self.initial.push(Value::Null);
+        Ok(index)
+    }
+
+    /// A client node as an autoscaler starts it: with two variables, and without a file, an id or an API.
+    pub fn bare_client(&self, name: &str) -> io::Result<Node> {
+        let (mut node, credential) =
+            (Node::new(&self.dir.join(name), ["run"]), fs::read_to_string(self.join_credential())?);
+        (node.name, node.program) = (name.to_owned(), self.program.clone());
+        node.variables =
+            vec![("CREWLET_JOIN", self.client_address().into()), ("CREWLET_JOIN_CREDENTIAL", credential.into())];
+        Ok(node)
+    }
+
+    /// Where the first member listens for client nodes.
+    pub fn client_address(&self) -> String {
+        format!("127.0.0.1:{}", self.files[0]["stream"]["cluster"]["clients"]["port"])
+    }
+
+    pub fn join_credential(&self) -> PathBuf {
+        self.dir.join("operator/join-credential")
     }
 
     /// Runs `crewlet init` on the fleet's directory.

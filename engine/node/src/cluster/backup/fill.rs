@@ -14,6 +14,7 @@ use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, POSITIONS, Slot};
 use engine::Coordination;
 use engine::slots::buckets::Buckets as Opened;
 use engine::store::{Bucket, Store, Write, bulk};
+use futures_util::future::try_join_all;
 
 use super::hold::{Found, Hold};
 use super::{Buckets, Error, Site, bucket, pages, slot_of};
@@ -72,7 +73,14 @@ async fn begin_in<S: Store>(
     }
     tracing::info!(backup = manifest.checksum, taken_at = %manifest.began_at, "restore_begun");
     hold.lift().await?;
-    for slot in BUCKETS.into_iter().filter(|slot| ![CONFIG.name, EPOCHS.name].contains(&slot.name)) {
+    let until = hold.renew().await?;
+    let purged = BUCKETS
+        .into_iter()
+        .filter(|slot| ![CONFIG.name, EPOCHS.name, OBJECTS.name, POSITIONS.name].contains(&slot.name));
+    let purges = Vec::from_iter(purged.map(|slot| bulk::empty(bucket(buckets, slot), 0, until)));
+    try_join_all(purges).await?;
+    // `objects` has the marker. Nodes watch the pauses, and a watch does not deliver a purge.
+    for slot in [&OBJECTS, &POSITIONS] {
         wipe(&mut hold, slot).await?;
     }
     Ok(fleet::adopt(store.keys(), &site.keyring, manifest.keys.fleet.as_deref().map(str::as_bytes)).await?)
@@ -80,15 +88,17 @@ async fn begin_in<S: Store>(
 
 /// The refusal for a store that has data.
 async fn first_data<B: Bucket>(buckets: &Buckets<B>) -> Result<Option<Error>, Error> {
-    for slot in BUCKETS {
-        let mut next = Some(Cursor::default());
-        while let Some(cursor) = next {
-            let entries;
-            (entries, next) = bulk::page(bucket(buckets, slot), cursor).await?;
-            let mut live = entries.into_iter().filter(|(_, version)| version.value.is_some());
-            if let Some((key, _)) = live.find(|(key, _)| records::is_data(slot, key.as_str())) {
-                return Ok(Some(Error::NotEmpty { bucket: slot.name, key: key.to_string() }));
-            }
+    Ok(try_join_all(BUCKETS.map(|slot| first_data_in(buckets, slot))).await?.into_iter().flatten().next())
+}
+
+async fn first_data_in<B: Bucket>(buckets: &Buckets<B>, slot: &Slot) -> Result<Option<Error>, Error> {
+    let mut next = Some(Cursor::default());
+    while let Some(cursor) = next {
+        let entries;
+        (entries, next) = bulk::page(bucket(buckets, slot), cursor).await?;
+        let mut live = entries.into_iter().filter(|(_, version)| version.value.is_some());
+        if let Some((key, _)) = live.find(|(key, _)| records::is_data(slot, key.as_str())) {
+            return Ok(Some(Error::NotEmpty { bucket: slot.name, key: key.to_string() }));
         }
     }
     Ok(None)
@@ -128,11 +138,6 @@ async fn check_nodes<S: Store>(store: &Coordination<S>) -> Result<(), Error> {
 /// Removes what an earlier attempt has left in a bucket.
 async fn wipe<B: Bucket>(hold: &mut Hold<'_, B>, slot: &Slot) -> Result<(), Error> {
     let bucket = bucket(hold.buckets, slot);
-    // `objects` has the marker. Nodes watch the pauses, and a watch does not deliver a purge.
-    if ![OBJECTS.name, POSITIONS.name].contains(&slot.name) {
-        let until = hold.renew().await?;
-        return Ok(bulk::empty(bucket, 0, until).await?);
-    }
     let mut next = Some(Cursor::default());
     while let Some(cursor) = next {
         let entries;

@@ -141,10 +141,10 @@ impl<'a, B: Bucket> Hold<'a, B> {
     }
 
     /// Writes records in their order.
-    pub(super) async fn put(&mut self, slot: &Slot, records: &[(Key, Write)]) -> Result<(), Error> {
-        for records in records.chunks(TOGETHER) {
+    pub(super) async fn put(&mut self, slot: &Slot, mut records: &[(Key, Write)]) -> Result<(), Error> {
+        while let Some(together) = records.chunks(TOGETHER).next() {
             let until = self.renew().await?;
-            bulk::fill(bucket(self.buckets, slot), records, until).await?;
+            records = &records[bulk::fill_front(bucket(self.buckets, slot), together, until).await?..];
         }
         Ok(())
     }

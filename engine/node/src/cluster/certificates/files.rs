@@ -3,22 +3,23 @@
 //! Uses `rustls` and `x509-parser`. Tests: in this file.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use coordproto::fault::Kind;
-use engine::broker::{RouteTls, Tls};
+use engine::broker::{JoinCredential, RouteTls, Tls};
 use jiff::{SignedDuration, Timestamp};
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, Error, InconsistentKeys, RootCertStore};
+use rustls::{Error, InconsistentKeys};
+use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
+
+use super::handshake::{self, Failure};
 
 /// A certificate expires soon in the last quarter of its life, and for this long at most. ACME clients renew earlier.
 const SOON_MAX: SignedDuration = SignedDuration::from_hours(21 * 24);
+
+pub(crate) const CREDENTIALS_FILE: &str = "stream.cluster.clients.credentials_file";
 
 type Chain = Vec<CertificateDer<'static>>;
 
@@ -30,6 +31,8 @@ pub(crate) enum Files {
     /// Those of the node's broker, and the host at which the others dial a member.
     Routes(RouteTls, Option<String>),
     External(Tls),
+    /// Those that a member admits.
+    JoinCredentials(PathBuf),
 }
 
 /// What a file had when it was read.
@@ -42,6 +45,8 @@ pub(crate) struct Inspected {
     pub(super) valid: Option<(Timestamp, Timestamp)>,
     /// Why it cannot work at any time.
     pub(super) flaw: Option<String>,
+    /// Why it is unknown whether the other brokers accept it.
+    pub(crate) doubt: Option<String>,
 }
 
 impl Inspected {
@@ -56,26 +61,43 @@ impl Inspected {
             }
             _ => return None,
         };
-        Some((kind, format!("the certificate {}: {why}", self.path.display())))
+        let what = if self.setting == CREDENTIALS_FILE { "file" } else { "certificate" };
+        Some((kind, format!("the {what} {}: {why}", self.path.display())))
     }
 }
 
 impl Files {
     /// Whether this machine has all of them.
     pub(crate) fn exist(&self) -> bool {
-        let opens = |path: &PathBuf| std::fs::File::open(path).is_ok_and(|_| path.is_file());
+        self.paths().into_iter().all(|path| std::fs::File::open(path).is_ok_and(|_| path.is_file()))
+    }
+
+    fn paths(&self) -> Vec<&PathBuf> {
         match self {
-            Files::Api(chain) => opens(chain),
-            Files::Routes(RouteTls { certificate, key, ca }, _) => [certificate, key, ca].into_iter().all(opens),
+            Files::Api(path) | Files::JoinCredentials(path) => vec![path],
+            Files::Routes(RouteTls { certificate, key, ca }, _) => vec![certificate, key, ca],
             Files::External(Tls { ca, client }) => {
-                client.iter().flat_map(|pair| [&pair.certificate, &pair.key]).chain(ca).all(opens)
+                client.iter().flat_map(|pair| [&pair.certificate, &pair.key]).chain(ca).collect()
             }
         }
+    }
+
+    /// Changes with their content. A mounted file may keep its time. It blocks.
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        let content = |path| engine::input::pem(path).unwrap_or_else(|error| error.to_string().into_bytes());
+        self.paths().into_iter().map(content).fold(Sha256::new(), Sha256::chain_update).finalize().into()
     }
 
     /// Reads the files. It blocks.
     pub(crate) fn inspect(&self) -> Vec<Inspected> {
         match self {
+            Files::JoinCredentials(path) => vec![Inspected {
+                setting: CREDENTIALS_FILE,
+                path: path.clone(),
+                valid: None,
+                flaw: read_credentials(path).err(),
+                doubt: None,
+            }],
             Files::Api(path) => vec![own("api.tls.certificate", path, None).0],
             Files::Routes(RouteTls { certificate, key, ca }, host) => {
                 let (mut own, chain) = own("stream.cluster.tls.certificate", certificate, Some(key));
@@ -83,7 +105,16 @@ impl Files {
                 // A verifier needs nothing after the first certificate that one of its CAs has signed.
                 let unsigned = chain.iter().take_while(|one| !roots.iter().any(|ca| may_sign(ca, Some(one)))).count();
                 own.valid = chain.iter().take(unsigned + 1).filter_map(validity).min_by_key(|(_, until)| *until);
-                own.flaw = own.flaw.or_else(|| route_flaw(&chain, roots, host.as_deref()));
+                if own.flaw.is_none() && ca.flaw.is_none() {
+                    match handshake::test(&chain, key, &roots, host.as_deref()) {
+                        Ok(()) => {}
+                        Err(Failure::Refused(why)) => own.flaw = Some(why),
+                        Err(Failure::Unverified(why)) => {
+                            own.doubt =
+                                Some(format!("other nodes may refuse it, because a test handshake has failed: {why}"))
+                        }
+                    }
+                }
                 vec![own, ca]
             }
             Files::External(Tls { ca, client }) => {
@@ -94,6 +125,16 @@ impl Files {
     }
 }
 
+/// One on each line, beside empty lines and comments. It blocks.
+pub(crate) fn read_credentials(path: &Path) -> Result<Vec<JoinCredential>, String> {
+    let text = engine::input::text(path, 1 << 20).map_err(|error| error.to_string())?;
+    let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
+    let read = |(number, line): (usize, &str)| {
+        line.parse::<JoinCredential>().map_err(|error| format!("line {number}: {}", error.rule))
+    };
+    (1..).zip(lines).filter(|(_, line)| !line.is_empty()).map(read).collect()
+}
+
 fn read(setting: &'static str, path: &Path) -> (Inspected, Chain) {
     let text = engine::input::pem(path).map_err(|error| error.to_string());
     let chain = text.and_then(|text| match CertificateDer::pem_slice_iter(&text).collect::<Result<Chain, _>>() {
@@ -101,7 +142,7 @@ fn read(setting: &'static str, path: &Path) -> (Inspected, Chain) {
         chain => chain.map_err(|_| "its PEM text is damaged or incomplete".to_owned()),
     });
     (
-        Inspected { setting, path: path.to_owned(), valid: None, flaw: chain.as_ref().err().cloned() },
+        Inspected { setting, path: path.to_owned(), valid: None, flaw: chain.as_ref().err().cloned(), doubt: None },
         chain.unwrap_or_default(),
     )
 }
@@ -124,11 +165,11 @@ fn may_sign(ca: &CertificateDer<'_>, signed: Option<&CertificateDer<'_>>) -> boo
     signed.and_then(parse).zip(parse(ca)).is_none_or(|(signed, ca)| signed.issuer().as_raw() == ca.subject().as_raw())
 }
 
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
     x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
 }
 
-fn validity(der: &CertificateDer<'_>) -> Option<(Timestamp, Timestamp)> {
+pub(super) fn validity(der: &CertificateDer<'_>) -> Option<(Timestamp, Timestamp)> {
     let valid = parse(der)?.validity().clone();
     Some(
         [valid.not_before, valid.not_after]
@@ -150,36 +191,6 @@ fn key_flaw(chain: &Chain, path: &Path) -> Option<String> {
         },
     };
     Some(format!("its key {}: {why}", path.display()))
-}
-
-/// What the other brokers would refuse. They accept more forms than `rustls`, so only certain causes count.
-fn route_flaw(chain: &Chain, cas: Chain, host: Option<&str>) -> Option<String> {
-    let (leaf, rest) = chain.split_first()?;
-    if let Ok(Some(usage)) = parse(leaf)?.extended_key_usage()
-        && !(usage.value.any || usage.value.server_auth && usage.value.client_auth)
-    {
-        return Some(
-            "a broker's certificate must be valid for servers and clients (serverAuth, clientAuth)".to_owned(),
-        );
-    }
-    let (is_listed, mut roots) = (cas.contains(leaf), RootCertStore::empty());
-    roots.add_parsable_certificates(cas);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider).build().ok()?;
-    let at = UnixTime::since_unix_epoch(Duration::from_secs(validity(leaf)?.0.as_second().unsigned_abs()));
-    let name = ServerName::try_from(host.unwrap_or("localhost")).ok()?;
-    let Err(Error::InvalidCertificate(error)) = verifier.verify_server_cert(leaf, rest, &name, &[], at) else {
-        return None;
-    };
-    match error {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature if !is_listed => {
-            Some("no CA of stream.cluster.tls.ca has signed it".to_owned())
-        }
-        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            Some(format!("it does not name {}, where the other brokers dial this one", host?))
-        }
-        _ => None,
-    }
 }
 
 #[cfg(test)]
@@ -226,7 +237,13 @@ mod tests {
         for (until, now, kind) in
             [(8, -1, &invalid), (8, 6, &None), (8, 7, &soon), (8, 9, &invalid), (700, 679, &None), (700, 680, &soon)]
         {
-            let one = Inspected { setting: "", path: PathBuf::new(), valid: Some((day(0), day(until))), flaw: None };
+            let one = Inspected {
+                setting: "",
+                path: PathBuf::new(),
+                valid: Some((day(0), day(until))),
+                flaw: None,
+                doubt: None,
+            };
             assert_eq!(&one.trouble(day(now)).map(|(kind, _)| kind), kind, "{now} of {until}");
         }
     }

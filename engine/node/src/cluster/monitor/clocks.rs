@@ -117,7 +117,7 @@ pub(super) async fn until_confirmed(
     };
     tracing::info!(%written, "clock_awaits_confirmation");
     let mut joining = joining.clone();
-    joining.without_store = true;
+    (joining.without_store, joining.client_port) = (true, None);
     let server = NodeBroker::start_joining(settings.clone(), joining, env.clone()).await?;
     loop {
         env.sleep(ASK_EVERY).await;

@@ -6,19 +6,25 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::cluster::{LINKS, Links, LinksQuestion, Reach};
+use coordproto::cluster::{LINK_MISSING, LINKS, Links, LinksQuestion, Reach};
+use coordproto::fault::Kind;
 use engine::broadcast::Broadcast;
 use engine::broker::System;
 use engine::env::{Env, Instant};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::Options;
 use crate::plane::ask::{Topic, json};
+use crate::support::race::unless;
 
 /// How long the members may take to answer. Each waits 2 s for a silent broker.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// How long an answer with a missing link serves further questions. It is slow, and all nodes ask when a member fails.
 const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// How often a node looks for work whose announcement may be lost.
+const LOSSY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Collects answers until they are complete, or the time is over. A link without an answer is unknown.
 pub(crate) async fn ask(
@@ -73,4 +79,25 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
         Some(json(&reach))
     };
     Topic(env, broadcast, LINKS).serve(answer, failed).await;
+}
+
+/// Signals `Faults::lossy` while this node lacks a link, or a member does. A member's clients cannot see its links.
+pub(super) async fn signal_losses(options: &Options, broadcast: &Broadcast) {
+    let (Options { env, faults, .. }, heard) = (options, Notify::new());
+    let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
+    let listen =
+        Topic(env, broadcast, LINK_MISSING).hear(|message| message.iter().for_each(|_| heard.notify_one()), failed);
+    let signal = async {
+        let mut all = faults.watch();
+        loop {
+            let own =
+                async { drop(all.wait_for(|all| all.iter().any(|fault| fault.kind == Kind::RouteMissing)).await) };
+            if unless(own, heard.notified()).await.is_none() && options.is_member() {
+                broadcast.send(LINK_MISSING, bytes::Bytes::new()).await.unwrap_or_else(failed);
+            }
+            faults.lossy.notify_waiters();
+            env.sleep(LOSSY_INTERVAL).await;
+        }
+    };
+    unless(listen, signal).await;
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coordproto::fault::Kind;
+use coordproto::presence::is_transient;
 use engine::env::Instant;
 use engine::lease::LeaseView;
 use jiff::Timestamp;
@@ -59,7 +60,8 @@ impl Nodes {
             if node != options.node && silence(lease, lease_ttl, clock).is_some() {
                 let detail = format!("{node} has stopped renewing its presence. Check its process and its host");
                 round.found(Kind::NodeSilent, &node, Duration::ZERO, detail);
-                if !options.members.contains(&node) {
+                // A transient id never returns.
+                if !options.members.contains(&node) && !is_transient(&node) {
                     self.silent.insert(node.clone(), env.now());
                 }
             }

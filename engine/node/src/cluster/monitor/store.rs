@@ -8,8 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::api::info::ReplicaState;
+use coordproto::cluster::READERS;
 use coordproto::fault::Kind;
 use coordproto::key::Key;
+use coordproto::presence::is_transient;
 use coordproto::slot::LEASES;
 use engine::Priority;
 use engine::store::{Bucket, Sent, Write};
@@ -21,17 +23,23 @@ use super::nodes::Nodes;
 use super::pulse::Pulse;
 use super::roles::Roles;
 use super::{Joined, Options};
+use crate::observe::faults::READS;
+use crate::plane::ask::Topic;
 use crate::plane::{NAMES_WITHIN, Plane, is_node, node_of, on};
 
 /// How many nodes list the others: those with the first ids. Every further one would repeat them.
 const WATCHERS: usize = 2;
 
+/// How long only this node fails to read before it acts. The answer of another node is up to one round old. Reads
+/// that time out get five times as long, because moving seats would add to an overload.
+const ALONE_FOR: Duration = Duration::from_secs(25);
+
 /// What a node remembers between two rounds.
 #[derive(Default)]
 pub(super) struct Watch {
     was_present: bool,
-    /// Whether the last round's read of the nodes timed out.
-    has_timed_out: bool,
+    /// Whether the last round's read of the nodes failed.
+    has_failed: bool,
     nodes: Nodes,
     roles: Roles,
     is_watcher: bool,
@@ -49,7 +57,8 @@ impl Watch {
         self.is_watcher
     }
 
-    pub(super) async fn look(&mut self, options: &Options, joined: &Joined, pulse: &Pulse, round: &mut Round) {
+    /// Returns whether the node has read the store.
+    pub(super) async fn look(&mut self, options: &Options, joined: &Joined, pulse: &Pulse, round: &mut Round) -> bool {
         let Joined { plane, local, present, runtime } = joined;
         if let Some(fault) = local.fault() {
             round.found(Kind::Database, "", Duration::ZERO, fault.to_string());
@@ -60,7 +69,8 @@ impl Watch {
         if !plane.broadcast().is_connected() {
             round.found(Kind::BrokerDown, "", BRIEFLY, "the node has no connection to a broker, and keeps trying");
             self.roles.unknown();
-            return round.unknown(unknown);
+            round.unknown(unknown);
+            return false;
         }
         let is_present = *present.borrow();
         self.was_present |= is_present;
@@ -68,27 +78,39 @@ impl Watch {
             round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
         }
         // Busy brokers drop these reads first. A write tells them from brokers without a quorum.
-        let write = OptionFuture::from(self.has_timed_out.then(|| Box::pin(write_to_leases(plane))));
+        let write = OptionFuture::from(self.has_failed.then(|| Box::pin(write_to_leases(plane))));
         let (looked, written) = join(self.look_at_fleet(options, plane, pulse, round), write).await;
-        self.has_timed_out = matches!(
-            &looked,
-            Err(engine::Error::Unknown(Unknown { cause: Cause::Timeout, resource, .. })) if &**resource == "node"
-        );
-        let is_overloaded = plane.is_overloaded() || self.has_timed_out && matches!(written, Some(Ok(Sent::Stored(_))));
+        let cause = match &looked {
+            Err(engine::Error::Unknown(Unknown { cause, resource, .. })) if &**resource == "node" => Some(cause),
+            Ok(()) | Err(_) => None,
+        };
+        self.has_failed = cause.is_some();
+        let is_overloaded =
+            plane.is_overloaded() || cause == Some(&Cause::Timeout) && matches!(written, Some(Ok(Sent::Stored(_))));
         if is_overloaded {
             let detail = "the brokers answer slowly, so the node takes less new work. Send less, or give them more CPU";
             round.found(Kind::Overloaded, "", BRIEFLY, detail);
         }
-        if let Err(error) = looked {
+        if let Err(error) = &looked {
             // These requests yield to all others. Without a quorum, the node's presence ends too.
             if !is_overloaded {
                 round.found(Kind::NoQuorum, "", AN_ELECTION, format!("the brokers do not answer: {error}"));
+            }
+            if self.has_failed
+                && matches!(written, Some(Ok(Sent::Stored(_))))
+                && let Some(reader) = Box::pin(other_reader(options, plane)).await
+            {
+                let detail = format!(
+                    "this node cannot read the store, and {reader} can: {error}. It gives up its seats. Restart it"
+                );
+                round.found(Kind::BrokerDown, READS, if is_overloaded { ALONE_FOR * 5 } else { ALONE_FOR }, detail);
             }
             self.roles.unknown();
             round.unknown(unknown);
         }
         let has_integrations = runtime.current().is_some_and(|applied| !applied.company.integrations.is_empty());
         self.roles.raise(has_integrations, &options.faults);
+        matches!(looked, Ok(()))
     }
 
     /// Leaves out the known programs. It reads each of the first presences once, because a program watches no node.
@@ -100,7 +122,9 @@ impl Watch {
     ) -> Result<Vec<&'a str>, engine::Error> {
         self.is_program.retain(|id, _| ids.contains(id.as_str()) && !is_known_node(id));
         let mut nodes = Vec::new();
-        for id in ids {
+        // A client node usually has no metrics, and knows no members, so it watches only if no other node does.
+        let (transient, named): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| is_transient(id));
+        for id in named.into_iter().chain(transient) {
             if nodes.len() < WATCHERS
                 && !is_known_node(id)
                 && !self.is_program.contains_key(id)
@@ -178,6 +202,11 @@ impl Watch {
         }
         Ok(())
     }
+}
+
+/// Another node that has read the store in its last round. `None` is unknown.
+async fn other_reader(options: &Options, plane: &Plane) -> Option<String> {
+    Topic(&options.env, plane.broadcast(), READERS).ask_one(Bytes::new(), super::SUSPECT_EVERY).await
 }
 
 /// Sends one write without an effect to the bucket of the leases.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
 use std::str::FromStr;
 
 use coordproto::node_file;
@@ -52,7 +53,7 @@ impl Host {
         Vec::from_iter(BTreeSet::from_iter(own.into_iter().chain(self.other_names.clone())))
     }
 
-    pub(super) fn address(&self, port: u16) -> String {
+    pub(crate) fn address(&self, port: u16) -> String {
         if self.host.contains(':') { format!("[{}]:{port}", self.host) } else { format!("{}:{port}", self.host) }
     }
 
@@ -72,6 +73,7 @@ impl Host {
 pub(super) struct Plan {
     pub(super) name: String,
     pub(super) api_port: u16,
+    pub(super) client_port: Option<u16>,
     pub(super) members: Vec<Host>,
     pub(super) others: Vec<Host>,
 }
@@ -89,15 +91,21 @@ impl Plan {
                 return Err(format!("the id {} is taken", host.id));
             }
             if let Some(twice) = [self.api_port, host.port]
+                .into_iter()
+                .chain(self.client_port)
                 .map(|port| host.address(port))
-                .iter()
-                .find(|it| !addresses.insert((*it).clone()))
+                .find(|it| !addresses.insert(it.clone()))
             {
                 return Err(format!(
                     "{twice} is used twice. The port after a host is its broker's. On one machine, use the hosts 127.0.0.1, 127.0.0.2 and 127.0.0.3"
                 ));
             }
         }
+        Ok(())
+    }
+
+    /// The rules for a new cluster. While a member is replaced, a plan has one more or less.
+    pub(super) fn check_members(&self) -> Result<(), String> {
         let peers = self.members.iter().map(|host| (host.id.clone(), host.address(host.port))).collect();
         let (listen, secret) = ((Ipv4Addr::UNSPECIFIED, 1).into(), Secret::new("-".repeat(SECRET_BYTES_MIN)));
         ClusterSettings { name: self.name.clone(), listen, peers, secret, tls: None }
@@ -110,6 +118,25 @@ impl Plan {
         format!("[stream.cluster]\nname = {:?}\n", self.name)
     }
 
+    /// The variables for the operator's commands. Only bash and zsh tell a sourced file its own path.
+    pub(super) fn env_file(&self, operator: &Path) -> String {
+        let apis = Vec::from_iter(self.members.iter().map(|host| format!("https://{}", host.address(self.api_port))));
+        let (first, all) = (apis.first().map_or("", String::as_str), apis.join(","));
+        let written_to = operator.to_string_lossy().replace('\'', r"'\''");
+        format!(
+            r#"# After you have moved this directory, source this file in bash or zsh, or from within the directory.
+for crewlet_dir in "${{BASH_SOURCE:-$0}}" '{written_to}/env' ./env; do
+  crewlet_dir=$(CDPATH= cd -- "${{crewlet_dir%env}}." >/dev/null 2>&1 && [ -f fleet.json ] && pwd) && break
+done
+export CREWLET_API='{first}'
+export CREWLET_API_NODES='{all}'
+export CREWLET_API_CA="$crewlet_dir/ca.pem"
+export CREWLET_API_TOKEN="$(cat "$crewlet_dir/token")"
+unset crewlet_dir
+"#
+        )
+    }
+
     /// All values are checked, so none needs an escape.
     pub(super) fn node_file(&self, own: &Host) -> String {
         let peers = String::from_iter(
@@ -118,6 +145,8 @@ impl Plan {
         let (Host { id, port, .. }, name_lines, host, api_port) =
             (own, self.name_lines(), own.listens_on(), self.api_port);
         let is_member = self.members.iter().any(|member| member.id == *id);
+        let clients = |port| format!("clients = {{ port = {port}, credentials_file = \"join-credentials\" }}\n");
+        let clients = self.client_port.filter(|_| is_member).map(clients).unwrap_or_default();
         let backup = if is_member { "\n[backup]\npath = \"backups\"\nevery_seconds = 21600\nkeep = 7\n" } else { "" };
         format!(
             r#"# Paths begin at this file's directory.
@@ -134,7 +163,7 @@ store_dir = "data/broker"
 {name_lines}port = {port}
 secret_file = "cluster-secret"
 tls = {{ certificate = "node.pem", key = "node.key", ca = "ca.pem" }}
-
+{clients}
 [stream.cluster.peers]
 {peers}
 [api]

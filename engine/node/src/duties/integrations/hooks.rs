@@ -162,7 +162,7 @@ impl Hooks {
     async fn send(&self, wanted: &Wanted, method: Method, url: Url, body: Option<&Value>) -> Result<Reply, Finding> {
         let lost = |what: &str| Finding::new(UNREACHABLE, format!("{method}: {what}"));
         // A redirect could carry the credentials and the signing secret to another host.
-        let build = || outbound::client().redirect(Policy::none()).user_agent("crewlet").build();
+        let build = || outbound::build(|| outbound::client().redirect(Policy::none()).user_agent("crewlet"));
         let client = self.client.get_or_try_init(|| tasks::blocking(build)).await;
         let client = client.map_err(|error| lost(&format!("HTTPS does not work on this node: {error}")))?;
         let request = client.request(method.clone(), url).header(ACCEPT, "application/json");

@@ -38,7 +38,10 @@ impl Builds {
         let listed = match &mut *last {
             Some(listed) if env.now() < listed.retry_at => listed,
             Some(listed) => {
-                if !matches!(env.within(env.now() + UPDATE_WITHIN, listed.update(env, plane)).await, Ok(Ok(()))) {
+                if !matches!(
+                    env.within(env.now() + plane.allow(UPDATE_WITHIN, 3), listed.update(env, plane)).await,
+                    Ok(Ok(()))
+                ) {
                     listed.retry_at = env.now() + NAMES_WITHIN;
                 }
                 listed

@@ -85,3 +85,32 @@ async fn process_one_reaps_orphans_and_leaves_the_node_its_exit_statuses() {
     assert_eq!(node.ended().await, Some(0));
     assert!(node.read("log").contains("node_stopped"), "{}", node.read("log"));
 }
+
+#[tokio::test]
+async fn lines_have_priorities_only_in_the_stream_of_the_journal() {
+    use std::os::unix::fs::MetadataExt;
+    for (other_inode, prefix) in [(0, "<4>2"), (1, "2")] {
+        let dir = tempfile::tempdir().unwrap();
+        let fleet = Fleet::in_memory(dir.path());
+        let log = fs::File::create(fleet.write(0).unwrap().with_file_name("log")).unwrap().metadata().unwrap();
+        let node = fleet.start(0, &[("JOURNAL_STREAM", &format!("{}:{}", log.dev(), log.ino() + other_inode))]);
+        node.logged("node_started", 1).await;
+        assert!(
+            node.read("log").lines().find(|line| line.contains("coordination_in_memory")).unwrap().starts_with(prefix)
+        );
+    }
+}
+
+#[tokio::test]
+async fn host_without_ca_certificates_reaches_a_plain_provider_and_a_plain_api() {
+    use kit::provider::{Provider, Reply};
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
+    let variables =
+        [("SSL_CERT_FILE", "/dev/null"), ("SSL_CERT_DIR", kit::text(dir.path())), ("CREWLET_API_TOKEN", kit::TOKEN)];
+    let nodes = [Fleet::in_memory(dir.path()).start(0, &variables)];
+    nodes[0].joined().await;
+    crate::distance::pinned_company(&nodes, &provider).await;
+    crate::distance::works(&nodes[0], "n1").await;
+    assert_eq!(kit::run(crate::CREWLET, &["fleet", "--api", &nodes[0].url], &variables, "").await.0, 0);
+    nodes[0].logged("ca_certificates_missing", 1).await;
+}

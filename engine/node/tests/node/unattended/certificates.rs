@@ -15,9 +15,10 @@ impl Made {
     }
 
     pub(crate) async fn renew(&self, nodes: &[Node], valid_for: &str) {
+        let before = Vec::from_iter(nodes.iter().map(|node| node.read("node.pem")));
         self.init(&["--renew", "--valid-for", valid_for]).await;
         for (nth, node) in (1..).zip(nodes) {
-            assert!(!self.broker_has_its_file(nth).await);
+            assert_ne!(node.read("node.pem"), before[nth - 1]);
             let logged = reload(node).await;
             assert!(!logged.contains("_not_reloaded") && self.broker_has_its_file(nth).await, "{logged}");
         }
@@ -88,4 +89,25 @@ async fn expired_certificates_are_named_forbid_a_stop_and_are_renewed_without_a_
     joined(&nodes).await;
     nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;
     assert!(nodes.iter().any(|node| node.read("log").contains("scheduled_backup_taken")));
+}
+
+#[tokio::test]
+async fn certificate_without_names_is_refused_and_one_that_cannot_be_verified_is_a_fault() {
+    let made = Made::new("1d").await;
+    made.separate_apis();
+    let node = made.start(1);
+    until_fault(&node, "member_unreachable", "").await;
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let own_ca = params.self_signed(&rcgen::KeyPair::from_pem(&node.read("node.key")).unwrap()).unwrap().pem();
+    for (certificate, words, event) in [
+        (include_str!("version-1.pem"), "does not name 127.0.0.1", "broker_certificate_not_reloaded"),
+        (&own_ca, "a test handshake has failed", "broker_certificate_reloaded"),
+    ] {
+        fs::write(made.path("n1/node.pem"), certificate).unwrap();
+        let (_, told) = crewlet(&["check", text(&made.path("n1/node.toml"))]).await;
+        assert!(told.contains(words), "{told}");
+        assert!(reload(&node).await.contains(event));
+        until_fault(&node, "certificate_invalid", words).await;
+    }
 }

@@ -46,3 +46,48 @@ async fn files_are_private_and_valid_and_no_run_loses_one() {
     }
     assert_eq!(crewlet(&["check", text(&made.path("six/c/node.toml"))]).await.1.lines().count(), 1);
 }
+
+#[tokio::test]
+async fn added_node_has_the_edited_settings_and_the_address_of_a_removed_one() {
+    let made = Made::new("1d").await;
+    made.init(&["--add", "w1=127.0.0.4"]).await;
+    for (id, words) in [("n3", "is a member"), ("../n1", "has no node")] {
+        assert!(made.fleet.run_init(&["--remove", id]).await.unwrap_err().to_string().contains(words));
+    }
+    let read = |path: &str| fs::read_to_string(made.path(path)).unwrap();
+    let edited =
+        read("n1/node.toml").replace("\"n3\"", "\"n9\"") + "[[secrets.keys]]\nid = 'k'\nmaterial_file = './k'\n";
+    let key = format!("{}=", "E".repeat(43));
+    for (name, text) in [("node.toml", &*edited), ("k", &key), ("cluster-secret", "a secret after its rotation")] {
+        fs::write(made.path("n1").join(name), text).unwrap();
+    }
+    for args in [
+        ["--remove", "w1"],
+        ["--add", "w2=127.0.0.4"],
+        ["--remove", "n3"],
+        ["--add", "n9=127.0.0.3"],
+        ["--rename", "next"],
+    ] {
+        made.init(&args).await;
+    }
+    for (id, is_member) in [("w2", false), ("n9", true)] {
+        let file = format!("{id}/node.toml");
+        let (exit, told) = crewlet(&["check", text(&made.path(&file))]).await;
+        assert!(exit == 0 && told.lines().count() == 1, "{told}");
+        assert!(read(&file).contains("secrets.keys") && read(&file).contains("[backup]") == is_member);
+        assert_eq!(read(&format!("{id}/cluster-secret")), read("n1/cluster-secret"));
+    }
+}
+
+#[tokio::test]
+async fn moved_variables_reach_the_second_member_while_the_first_is_down() {
+    let made = Made::new("1d").await;
+    let (node, moved) = (made.start(2), made.path("moved"));
+    node.logged("http_listening", 1).await;
+    fs::rename(made.path("operator"), &moved).unwrap();
+    for (flags, answers) in [("", true), ("--api https://127.0.0.1:1", false)] {
+        let script = format!(r#"cd "$1" && . ./env && cd / && exec "$2" fleet {flags}"#);
+        let (_, told) = kit::run("sh", &["-c", &script, "sh", text(&moved), crate::CREWLET], &[], "").await;
+        assert_eq!(told.contains("the node waits for"), answers, "{told}");
+    }
+}

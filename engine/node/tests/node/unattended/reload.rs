@@ -58,3 +58,21 @@ async fn files_of_another_node_reach_no_listener_and_keep_no_token_valid() {
         assert_eq!(node.get("/secrets").await.unwrap().0, 401, "{logged}");
     }
 }
+
+#[tokio::test]
+async fn command_reports_a_refused_file_also_after_a_crash() {
+    let dir = tempfile::tempdir().unwrap();
+    let (fleet, socket) = (Fleet::in_memory(dir.path()), dir.path().join("socket"));
+    for start in 1..=2 {
+        assert_eq!(crewlet(&["reload", text(&socket)]).await.0, 4);
+        let file = fleet.write(0).unwrap();
+        let mut node = Node::start(dir.path(), &[text(&file), "--reload-socket", text(&socket)], 0, None, &[]);
+        node.logged("node_started", start).await;
+        assert_eq!(crewlet(&["reload", text(&socket)]).await.0, 0);
+        fs::write(file, "node: [").unwrap();
+        let (exit, told) = crewlet(&["reload", text(&socket)]).await;
+        assert!(exit == 1 && told.contains("node.yaml"), "{told}");
+        node.signal(Signal::KILL);
+        node.ended().await;
+    }
+}

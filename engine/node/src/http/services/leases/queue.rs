@@ -120,12 +120,12 @@ impl Line {
     }
 
     /// Removes a first node that is silent. Returns when to check again, if another node is still ahead.
-    fn skip_silent(&mut self, now: Instant) -> Option<Instant> {
-        if self.silent_since.take_if(|since| now >= *since + SILENCE).is_some() {
+    fn skip_silent(&mut self, now: Instant, silence: Duration) -> Option<Instant> {
+        if self.silent_since.take_if(|since| now >= *since + silence).is_some() {
             self.others.pop_first();
         }
         self.silent_since = self.first_ahead().map(|_| self.silent_since.unwrap_or(now));
-        self.silent_since.map(|since| since + SILENCE)
+        self.silent_since.map(|since| since + silence)
     }
 }
 
@@ -210,7 +210,7 @@ impl Queue {
         let mut listener = Topic(&env, plane.broadcast(), &subject).listener().await;
         let mut is_announced = false;
         loop {
-            let check = self.line.lock().skip_silent(env.now());
+            let check = self.line.lock().skip_silent(env.now(), plane.allow(SILENCE, 7));
             self.heard.notify_one();
             tokio::select! {
                 biased;

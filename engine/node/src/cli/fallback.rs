@@ -1,0 +1,24 @@
+//! Chooses another node for a command while its usual one is down. It does so before the first request, so none is sent twice.
+//!
+//! Tests: `engine/node/tests/node/unattended/init.rs`.
+
+use std::net::TcpStream;
+use std::time::Duration;
+
+use reqwest::Url;
+
+use super::output::tell;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The first of `nodes` that accepts a connection. A list that does not begin with `api` may be that of another fleet. It blocks.
+pub(super) fn instead_of<'a>(api: &str, nodes: &'a str) -> Option<&'a str> {
+    let mut nodes = nodes.split(',').map(str::trim);
+    nodes.next().filter(|first| *first == api && !listens(first))?;
+    nodes.find(|node| listens(node)).inspect(|node| tell!("crewlet: warning: {api} is down, so this asks {node}"))
+}
+
+fn listens(api: &str) -> bool {
+    let mut addresses = Url::parse(api).into_iter().flat_map(|url| url.socket_addrs(|| None)).flatten();
+    addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
+}

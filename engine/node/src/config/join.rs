@@ -1,0 +1,140 @@
+//! Reads `[stream.join]` of a client node, and `[stream.cluster.clients]` of a member that admits such nodes.
+//!
+//! Uses [`engine::broker::JoinCredential`]. Tests: `engine/node/tests/node/client_nodes.rs`.
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use coordproto::company::Template;
+use coordproto::node_file::NodeFile;
+use coordproto::presence::transient_id;
+use engine::broker::{Access, JoinCredential};
+use engine::env::Env;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Broker, Resolver};
+use crate::cluster::certificates::{CREDENTIALS_FILE, Files, read_credentials};
+use crate::cluster::custody;
+
+/// The variable with the credential of a client node whose file has none.
+const CREDENTIAL: &str = "CREWLET_JOIN_CREDENTIAL";
+
+const CLIENT_PORT: u16 = 4222;
+
+/// What the members decide for a client node.
+const OF_MEMBERS: [&str; 6] =
+    ["stream.type", "stream.cluster", "stream.store_dir", "stream.replicas", "coordination", "secrets"];
+
+/// The flags that replace keys of `stream.join`.
+#[derive(Clone, Default)]
+pub(crate) struct JoinFlags {
+    pub(crate) members: Option<String>,
+    /// An absolute path.
+    pub(crate) credential_file: Option<PathBuf>,
+}
+
+impl JoinFlags {
+    pub(super) fn apply(&self, file: &mut Value) {
+        // The check of the file names a section that is no table.
+        if ![&*file, &file["stream"], &file["stream"]["join"]].iter().all(|part| part.is_object() || part.is_null()) {
+            return;
+        }
+        if let Some(members) = self.members.as_ref().filter(|members| !members.is_empty()) {
+            file["stream"]["join"]["members"] = json!([members]);
+        }
+        if let Some(path) = &self.credential_file {
+            let join = &mut file["stream"]["join"];
+            join["credential_file"] = path.to_string_lossy().into();
+            join.as_object_mut().into_iter().for_each(|join| drop(join.remove("credential")));
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Join {
+    members: Vec<String>,
+    credential: Option<Template>,
+    credential_file: Option<String>,
+}
+
+/// The table of fields allows only a whole number as the port, also in the form 4222.0.
+#[derive(Deserialize)]
+struct Clients {
+    port: Option<f64>,
+    credentials_file: String,
+}
+
+/// The id of a client node that was given none. A reload reads the same one.
+pub(super) fn own_id() -> String {
+    static ID: OnceLock<String> = OnceLock::new();
+    let random = || getrandom::u64().unwrap_or_else(|_| Env::system().random());
+    ID.get_or_init(|| transient_id(&super::host_name().unwrap_or_default(), random())).clone()
+}
+
+impl Resolver<'_> {
+    pub(super) fn is_client(&self) -> bool {
+        self.has("stream.join")
+    }
+
+    fn has(&self, key: &str) -> bool {
+        !key.split('.').fold(&self.value, |table, name| &table[name]).is_null()
+    }
+
+    /// A client node opens no port and keeps no events, unless its file asks for that.
+    pub(super) fn client_defaults(&mut self, file: &mut NodeFile) {
+        if !self.has("api") {
+            file.api.port = 0;
+        }
+        if !self.has("node.roles") {
+            file.node.roles.retain(|role| role != custody::ROLE && (role != "ingress" || file.api.port != 0));
+        } else if file.store.path.is_none() && file.node.roles.iter().any(|role| role == custody::ROLE) {
+            self.refuse("store.path", "missing; a client node with the role data needs a database that lasts");
+        }
+    }
+
+    /// The members that a client node dials.
+    pub(super) fn join(&mut self) -> Option<Broker> {
+        for key in OF_MEMBERS {
+            if self.has(key) {
+                self.refuse(key, "not for a client node; remove it, or else stream.join, --join and CREWLET_JOIN");
+            }
+        }
+        let (Join { members, credential, credential_file }, key) =
+            (self.added("stream.join")?, "stream.join.credential");
+        if credential.is_some() && credential_file.is_some() {
+            self.refuse(format!("{key}_file"), "credential is there too; leave one out");
+        }
+        let variable =
+            || Template::deserialize(Value::from(format!("${{{CREDENTIAL}}}"))).expect("it is one reference");
+        let text = credential.or_else(|| credential_file.is_none().then(variable));
+        let read = self.secret(key, text.as_ref(), credential_file.as_deref()).parse::<JoinCredential>();
+        let credential = read.map_err(|error| self.refuse(key, error.rule)).ok()?;
+        let access = Access::join(&members.join(","), &credential);
+        self.credential = Some(credential);
+        access.map(Broker::External).map_err(|error| self.refuse("stream.join.members", error.rule)).ok()
+    }
+
+    /// Lets a member listen for client nodes.
+    pub(super) fn clients(&mut self, is_member: bool) {
+        let key = "stream.cluster.clients";
+        let Some(Clients { port, credentials_file }) = self.added(key) else { return };
+        if !is_member {
+            return self.warn(key, "no effect, because this node is no member");
+        }
+        if !self.has("stream.cluster.tls") {
+            self.refuse(key, "it needs stream.cluster.tls, because client nodes connect only with TLS");
+        }
+        if self.value["secrets"]["keep_old_format"] == true {
+            self.refuse(key, "not beside secrets.keep_old_format, because client nodes get their keys from the store");
+        }
+        let path = self.base.join(&credentials_file);
+        match read_credentials(&path) {
+            Ok(credentials) => self.additions.joining.join_credentials = credentials,
+            Err(why) if path.exists() => self.unusable(format!("{CREDENTIALS_FILE} = {credentials_file:?}"), why),
+            Err(why) => self.lack(format!("{CREDENTIALS_FILE} = {credentials_file:?}"), why),
+        }
+        self.additions.joining.client_port = Some(port.map_or(CLIENT_PORT, |port| port as u16));
+        self.additions.certificates.push(Files::JoinCredentials(path));
+    }
+}

@@ -1,0 +1,157 @@
+//! Nodes that join with a credential, and run no broker.
+#![cfg(target_os = "linux")]
+
+mod hundred;
+mod procedures;
+
+use std::fs;
+use std::path::Path;
+
+use engine::broker::Access;
+use kit::provider::{Provider, Reply};
+use kit::{Fleet, Node, ROUTED, text};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use testbed::Cut;
+
+use crate::CREWLET;
+use crate::distance::{pinned_company, works};
+
+async fn fleet(dir: &Path, program: &str) -> Fleet {
+    let flags = ["--client-port", &kit::free_port().to_string()];
+    Fleet(testbed::Fleet::init(dir, Some(program.as_ref()), 3, &flags).await.unwrap())
+}
+
+fn bare_client(fleet: &Fleet, name: &str) -> Node {
+    let variables = [("CREWLET_NATS_SERVER", "/none"), ("PROVIDER_KEY", name)];
+    Node::launch(
+        testbed::node::command(fleet.program.as_deref()).unwrap(),
+        fleet.bare_client(name).unwrap(),
+        &variables,
+    )
+}
+
+async fn new_credential(ca: &Path) -> String {
+    let (exit, credential) = kit::run(CREWLET, &["join-credential", text(ca)], &[], "").await;
+    assert_eq!(exit, 0, "{credential}");
+    credential
+}
+
+#[tokio::test]
+async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_of_members() {
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
+    let mut fleet = fleet(dir.path(), CREWLET).await;
+    fleet.add_client().unwrap();
+    fleet.files[..3].iter_mut().for_each(|file| file["coordination"] = json!({"lease_ttl_seconds": 30}));
+    let (mut bare, mut nodes) = (bare_client(&fleet, "bare"), fleet.start_all().await);
+    let shown = nodes[3].shows("/query/fleet", |all| all["nodes"][4]["roles"].is_array()).await;
+    assert_eq!(shown["nodes"][0]["roles"], json!(["seats", "workers"]));
+    let marks = |told: &str| {
+        [" member", " client\n", ", leader", "1 more of 3"].map(|it| told.replace("members", "").matches(it).count())
+    };
+    nodes[3].until_told(&["fleet"], "", |_, told| marks(told) == [3, 2, 1, 1]).await;
+    assert!(!bare.read("log").contains("http_listening"));
+    bare.stop().await;
+    assert_eq!(fs::read_dir(&bare.home).unwrap().count(), 2, "only its two outputs");
+    pinned_company(&nodes, &provider).await;
+    works(&nodes[3], "n4").await;
+
+    let old = fs::read_to_string(fleet.join_credential()).unwrap();
+    let access = Access::join(&fleet.client_address(), &old.parse().unwrap()).unwrap();
+    let program = engine::connect_to(access.clone()).await.unwrap();
+    assert_eq!(program.lease_ttl().as_secs(), 30);
+    let mut greeting = String::new();
+    let plain = std::net::TcpStream::connect(fleet.client_address()).unwrap();
+    std::io::BufRead::read_line(&mut std::io::BufReader::new(plain), &mut greeting).unwrap();
+    assert!(greeting.contains(r#""tls_required":true"#), "{greeting}");
+
+    let (new, foreign) = (
+        new_credential(&dir.path().join("n1/ca.pem")).await,
+        new_credential(&kit::Authority::new(dir.path(), "other").file).await,
+    );
+    for (credential, status, words) in
+        [(&*new, 1, "refused: authorization violation"), (&foreign, 1, "UnknownIssuer"), (&old[..99], 2, "cut off")]
+    {
+        let (exit, told) = kit::run(
+            CREWLET,
+            &["run", "--join", &fleet.client_address()],
+            &[("CREWLET_JOIN_CREDENTIAL", credential)],
+            "",
+        )
+        .await;
+        assert!(exit == status && told.contains(words) && !told.contains(&credential[24..56]), "{exit}: {told}");
+    }
+
+    // A bad certificate file must not keep the old credential valid.
+    fs::write(nodes[0].home.join("node.pem"), "").unwrap();
+    let revoke = |node: &Node| fs::write(node.home.join("join-credentials"), format!("# pool\r\n{new}")).unwrap();
+    nodes[..2].iter().for_each(revoke);
+    nodes[2].until("it was missed", ROUTED, |health| health["faults"].to_string().contains(&old[15..23])).await;
+    revoke(&nodes[2]);
+    for node in &nodes[..3] {
+        node.logged("join_credentials_reloaded", 1).await;
+    }
+    nodes[3].until("it is locked out", ROUTED, |health| health["broker_fault"] == "no connection").await;
+    assert!(!engine::connect_to(access).await.err().unwrap().is_retriable());
+    fs::write(fleet.join_credential(), &new).unwrap();
+    let index = fleet.add_client().unwrap();
+    nodes[3] = fleet.start(index, &[]);
+    nodes[3].joined().await;
+    for (index, node) in nodes[..3].iter().enumerate() {
+        fleet.files[index]["secrets"] = json!({"keys": [{"id": "own", "material": format!("{}=", "E".repeat(43))}]});
+        fleet.write(index).unwrap();
+        node.signal(Signal::HUP);
+    }
+    nodes[0].succeeds(&["secrets", "rekey"], "").await;
+    pinned_company(&nodes, &provider).await;
+    works(&nodes[3], "n5").await;
+    let wraps =
+        |credential: &str| nodes[0].read("data/node.db.keys").matches(&format!("join-{}", &credential[15..23])).count();
+    nodes[0]
+        .wait(ROUTED)
+        .until("only the new credential has wraps", async || (wraps(&old), wraps(&new)) == (0, 2))
+        .await;
+}
+
+#[tokio::test]
+async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
+    let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
+    let mut fleet = fleet(dir.path(), CREWLET).await;
+    let (client, network) = (fleet.add_client().unwrap(), fleet.network());
+    // With TLS, a cut hits only the links that end at a node. This order lets n1 dial no other member.
+    network.cut(&[Cut::closed(&["n3"])]);
+    let mut nodes = vec![fleet.start(0, &[]), fleet.start(1, &[])];
+    let lacks_only_n3 =
+        |health: &Value| health["waiting_for"].as_str().is_some_and(|it| it.contains("n3") && !it.contains("n2"));
+    nodes[0].until("n2 has dialled n1", ROUTED, lacks_only_n3).await;
+    nodes.extend([fleet.start(2, &[]), fleet.start(client, &[])]);
+    nodes[client].joined().await;
+    pinned_company(&nodes, &provider).await;
+    works(&nodes[client], "n4").await;
+    network.cut(&[Cut::silent(&["n1"])]);
+    nodes[client].logged("broker_stalled", 1).await;
+    works(&nodes[client], "n4").await;
+    let log = nodes[client].read("log");
+    assert_eq!(log.matches("seat_claimed").count(), 1, "{log}");
+}
+
+#[tokio::test]
+async fn settings_that_contradict_a_client_node_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = fleet(dir.path(), CREWLET).await;
+    let member = fs::read_to_string(fleet.home(0).join("node.toml")).unwrap();
+    let join = "stream.join = { members = ['127.0.0.1:1'], credential_file = 'join-credentials' }\n";
+    for (file, words) in [
+        (format!("{join}stream.type = 'memory'"), "not for a client node"),
+        (format!("{join}node.roles = ['data']"), "needs a database"),
+        (join.replace("127", "https://127"), "without a scheme"),
+        (join.replace("join-credentials", "token"), "begins with crewlet-join-1"),
+        (member.replace("join-credentials", "token"), "line 1: a join credential"),
+        (member.replacen("tls =", "# tls =", 1), "needs stream.cluster.tls"),
+    ] {
+        let path = fleet.home(0).join("tried.toml");
+        fs::write(&path, file).unwrap();
+        let (exit, told) = kit::run(CREWLET, &["check", text(&path)], &[], "").await;
+        assert!(exit != 0 && told.contains(words), "{words}: {told}");
+    }
+}

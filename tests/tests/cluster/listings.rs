@@ -168,6 +168,8 @@ fn a_member_that_catches_up_hides_no_key() {
             links.cut(&[testbed::Cut::closed(&[away.name()])]);
             overwrite().await;
             let newest = writer.standing(writer.deadline()).await.expect("a definite answer").last_seq;
+            // On loopback, the member can catch up between two looks. Each further round gives it a slower link.
+            links.set_round_trip_of(away.name(), Duration::from_millis(20) * round);
             links.heal_all();
             let (seats, quorum) = (class("seat").filter(), ReadConsistency::Quorum(barrier.clone()));
             eventually(env, "all members have caught up", || async {
@@ -196,6 +198,7 @@ fn a_member_that_catches_up_hides_no_key() {
                 (!behind).then_some(())
             })
             .await;
+            links.set_round_trip_of(away.name(), Duration::ZERO);
         }
         let [hidden, listed, unknown] = [hidden, listed, unknown].map(|count| count.get());
         println!("{hidden} copies without keys in {round} rounds; {listed} listings whole, {unknown} unknown");

@@ -65,8 +65,10 @@ impl FromStr for JoinCredential {
     fn from_str(text: &str) -> Result<JoinCredential, BadArgument> {
         let bad = |rule: &str| BadArgument::new("join credential", "***", rule);
         let damaged = || bad("this join credential is cut off or changed; copy its whole line again");
-        match Vec::from_iter(coordproto::input::trimmed(text).trim().split('.'))[..] {
-            _ if text.trim().lines().count() > 1 => Err(bad("a join credential is one line")),
+        let lines = coordproto::input::trimmed(text).lines().filter_map(|line| line.split('#').next());
+        let mut lines = lines.map(str::trim).filter(|line| !line.is_empty());
+        match Vec::from_iter(lines.next().unwrap_or_default().split('.'))[..] {
+            _ if lines.next().is_some() => Err(bad("a join credential is one line")),
             [PREFIX, id, secret, ref cas @ ..] => {
                 let cas = cas.iter().map(|ca| URL_SAFE_NO_PAD.decode_to_vec(ca).map(Into::into).map_err(|_| damaged()));
                 let read = JoinCredential { secret: Secret::new(secret), cas: cas.collect::<Result<_, _>>()? };
@@ -101,7 +103,13 @@ impl Access {
     /// An invalid address.
     pub fn join(members: &str, credential: &JoinCredential) -> Result<Access, BadArgument> {
         // The text is not quoted, because it may be the credential in the wrong place.
-        let bad = || BadArgument::new("members", "***", "HOST or HOST:PORT, separated by commas, without a scheme");
+        let bad = || {
+            BadArgument::new(
+                "members",
+                "***",
+                "each is HOST or HOST:PORT, without a scheme, with a port up to 65535; commas stand only between them",
+            )
+        };
         if members.contains(['/', '@']) || members.contains(PREFIX) {
             return Err(bad());
         }
@@ -126,7 +134,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let credential = JoinCredential::generate(&kit::Authority::new(dir.path(), "ca").file).unwrap();
         let (text, secret) = (credential.text().expose().to_owned(), credential.secret.expose());
-        assert_eq!(format!("\u{feff}{text} \r\n").parse(), Ok(credential.clone()));
+        assert_eq!(format!("\u{feff}# pool\n{text} # new\r\n").parse(), Ok(credential.clone()));
         for end in 0..text.len() {
             assert!(!text[..end].parse::<JoinCredential>().unwrap_err().to_string().contains(secret));
         }

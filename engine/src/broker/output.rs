@@ -96,6 +96,8 @@ fn parse(line: &str) -> (Level, &str) {
         "INF" | "DBG" => Level::Debug,
         "TRC" => Level::Trace,
         _ if ROUTINE.iter().any(|start| text.trim_start().starts_with(start)) || is_end_of_route(text) => Level::Debug,
+        // A probe of the port for clients.
+        _ if text.contains(" - cid:") && text.ends_with("TLS handshake error: EOF") => Level::Debug,
         "WRN" => Level::Warn,
         _ => Level::Error,
     };

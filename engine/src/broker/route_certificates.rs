@@ -53,7 +53,7 @@ impl RouteCertificates {
         for (given, read) in given.into_iter().zip(read) {
             let (text, is_plain) = input::pem_as_saved(given)?;
             if given != read {
-                replaced.push((read.clone(), std::fs::read_to_string(read)?));
+                replaced.push((read.clone(), String::from_utf8_lossy(&input::pem(read)?).into_owned()));
                 keep(&self.home, read, &String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
             } else if !is_plain {
                 return Err(io::Error::other(format!(

@@ -162,7 +162,8 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let ended = tokio::select! {
         ended = &mut running => ended,
         signal = interrupts.next_stop(reloads) => {
-            let linger = if signal.0 == Signal::TERM { DRAIN_MIN } else { Duration::ZERO };
+            // No load balancer has to notice the end of a client node without an API.
+            let linger = if signal.0 == Signal::TERM && (!is_client || own_token.is_some()) { DRAIN_MIN } else { Duration::ZERO };
             // An error means that the node ends already.
             let _ends = stop.send(linger);
             tokio::select! {
@@ -180,14 +181,21 @@ pub(crate) async fn run(args: Args) -> ExitCode {
             if is_client
                 && matches!(error, RunError::Coordination(engine::Error::Connect(ConnectError::Refused { .. })))
             {
-                log::say(
-                    "crewlet run: the join credential does not fit these members. After an authorization violation, their \
-                     credentials_file lacks it. After a certificate error, it is for another fleet, or the certificate is \
-                     expired or does not name the dialled host",
-                );
+                log::say(&format!("crewlet run: {}", why_not_joined(&error.to_string())));
             }
             status(&error).into()
         }
+    }
+}
+
+/// The libraries give the cause of a refused connection only in words.
+fn why_not_joined(error: &str) -> &'static str {
+    if error.contains("authorization violation") {
+        "the members do not admit this join credential: it is revoked, or not yet in their credentials_file"
+    } else if error.contains("UnknownIssuer") || error.contains("BadSignature") {
+        "no CA in this join credential has signed the members' certificates: it is for another fleet, or was not made from their CA file"
+    } else {
+        "renew the members' certificates if they have expired, and dial a host that they name"
     }
 }
 

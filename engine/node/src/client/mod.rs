@@ -93,6 +93,9 @@ pub(crate) fn why_unreachable(error: &reqwest::Error) -> (String, &'static str) 
     let cause = root_cause(error);
     let start = "Start a node with `crewlet run`, or name one with --api or CREWLET_API.";
     match cause.downcast_ref() {
+        Some(rustls::Error::InvalidCertificate(why @ rustls::CertificateError::ExpiredContext { .. })) => {
+            (format!("its certificate is not accepted: {why}"), "Renew it, as docs/operating/certificates.md says.")
+        }
         Some(rustls::Error::InvalidCertificate(why)) => (
             format!("its certificate is not accepted: {why}"),
             "Name its authority with --api-ca or CREWLET_API_CA, and use a host that the certificate names.",

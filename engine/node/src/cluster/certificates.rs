@@ -51,7 +51,8 @@ impl Certificates {
     /// Notes that a reload has refused the file of this setting. The next start would read it.
     pub(crate) fn refused(&self, setting: &str, why: &str) {
         if let Some(in_use) = self.0.lock().by_setting.get_mut(setting) {
-            in_use.flaw = Some(format!("the earlier one stays in use until a restart, because of {why}"));
+            let why = why.strip_prefix(&in_use.label()).unwrap_or(why);
+            in_use.flaw = Some(format!("{why}. The earlier one stays in use until a restart"));
         }
     }
 

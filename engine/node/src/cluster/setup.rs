@@ -101,7 +101,7 @@ impl Setup {
 
     pub(crate) fn add(&self, host: Host) -> Result<(), Error> {
         let mut plan = self.plan()?;
-        let model = Model::read(&self.dir, &plan, &host.id)?;
+        let model = Model::all(&self.dir, &plan, &host.id)?.into_iter().next();
         let is_member = model.as_ref().is_some_and(|model| model.lists(&host.id));
         if is_member { &mut plan.members } else { &mut plan.others }.push(host.clone());
         plan.check().map_err(Error::Invalid)?;
@@ -116,7 +116,7 @@ impl Setup {
             return Err(Error::Invalid(format!("the fleet has no node {id}")));
         }
         let is_member = plan.members.iter().any(|host| host.id == id);
-        if Model::read(&self.dir, &plan, id)?.map_or(is_member, |model| model.lists(id)) {
+        if Model::all(&self.dir, &plan, id)?.iter().map(|model| model.lists(id)).max().unwrap_or(is_member) {
             return Err(Error::Invalid(format!(
                 "{id} is a member. First replace it in stream.cluster.peers of each node file"
             )));

@@ -105,6 +105,13 @@ impl Resolver<'_> {
         if credential.is_some() && credential_file.is_some() {
             self.refuse(format!("{key}_file"), "credential is there too; leave one out");
         }
+        if credential_file.as_ref().is_some_and(|file| file.contains("crewlet-join-1.")) {
+            self.refuse(
+                format!("{key}_file"),
+                format!("the name of a file; the credential itself belongs in {CREDENTIAL}"),
+            );
+            return None;
+        }
         let variable =
             || Template::deserialize(Value::from(format!("${{{CREDENTIAL}}}"))).expect("it is one reference");
         let text = credential.or_else(|| credential_file.is_none().then(variable));

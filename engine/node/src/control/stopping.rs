@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Control, Dependencies, Shared};
 use crate::api::node::{MayStop, StopCheck, StopReason};
+use crate::cluster::certificates::CREDENTIALS_FILE;
 use crate::plane::ask::json;
 use crate::plane::{Nodes, Plane, members_of, on};
 use crate::seal::sealed_with;
@@ -307,6 +308,8 @@ fn bad_certificates(node: &str, about: &Presence, present: &Nodes) -> Vec<StopRe
     let faults = needed.flat_map(|(id, about)| about.faults.iter().flatten().map(move |fault| (id, fault)));
     let bad =
         faults.filter(|(_, fault)| fault.kind == Kind::CertificateInvalid && fault.subject.starts_with("stream."));
+    // A member keeps its earlier join credentials while it runs.
+    let bad = bad.filter(|(id, fault)| *id == node || fault.subject != CREDENTIALS_FILE);
     bad.map(|(id, fault)| no(format!("{node} could not connect again. On {id}, {}", fault.detail))).collect()
 }
 

@@ -37,10 +37,20 @@ impl Fleet<'_> {
                 let server = self.start(alone.clone(), Joining::default(), api).await?;
                 let plane = self.connect(server.access(), None, api).await?;
                 wait_for(api, "the export of the records that it kept alone");
-                // The node may have run alone again since an earlier export.
-                remove(&export).await.map_err(|error| failed(directory, &error))?;
-                let exported = Box::pin(backup::export(&self.site(plane), &export)).await;
-                exported.map_err(|error| failed(directory, &error))?;
+                let (site, mut retry) = (self.site(plane), Backoff::default());
+                loop {
+                    // The node may have run alone again since an earlier export.
+                    remove(&export).await.map_err(|error| failed(directory, &error))?;
+                    match Box::pin(backup::export(&site, &export)).await {
+                        Ok(_) => break,
+                        Err(error) if !error.is_retriable() || self.env.now() >= self.by => {
+                            return Err(failed(directory, &error));
+                        }
+                        Err(error) => tracing::warn!(%error, "lone_records_export_retried"),
+                    }
+                    retry.wait(self.env).await;
+                }
+                drop(site);
                 server.stop().await?;
             }
             data.set_aside(self.env).await?;

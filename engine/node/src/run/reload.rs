@@ -188,6 +188,11 @@ impl Reload {
         }
         self.keyring.relist(&settings.keyring)?;
         settings.api.into_iter().for_each(|api| self.api.set_tokens(api.tokens));
+        if self.keyring.is_of_client_node() && self.keyring.opens().secret_ids != settings.keyring.opens().secret_ids {
+            return Err(
+                "a client node needs a restart for a new join credential. It has reloaded its tokens".to_owned()
+            );
+        }
         let changed = BTreeSet::from_iter(
             fixed.keys().chain(self.fixed.keys()).filter(|name| fixed.get(*name) != self.fixed.get(*name)),
         );

@@ -70,7 +70,7 @@ async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_o
         new_credential(&kit::Authority::new(dir.path(), "other").file).await,
     );
     for (credential, status, words) in
-        [(&*new, 1, "refused: authorization violation"), (&foreign, 1, "UnknownIssuer"), (&old[..99], 2, "cut off")]
+        [(&*new, 1, "do not admit"), (&foreign, 1, "for another fleet"), (&old[..99], 2, "cut off")]
     {
         let (exit, told) = kit::run(
             CREWLET,
@@ -147,6 +147,7 @@ async fn settings_that_contradict_a_client_node_are_named() {
         (join.replace("127", "https://127"), "without a scheme"),
         (join.replace("join-credentials", "token"), "begins with crewlet-join-1"),
         (member.replace("join-credentials", "token"), "line 1: a join credential"),
+        (join.replace("join-credentials", "crewlet-join-1.id.secret"), "credential_file: the name of a file"),
         (member.replacen("tls =", "# tls =", 1), "needs stream.cluster.tls"),
     ] {
         let path = fleet.home(0).join("tried.toml");

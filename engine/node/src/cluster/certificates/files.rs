@@ -61,8 +61,13 @@ impl Inspected {
             }
             _ => return None,
         };
+        Some((kind, self.label() + &why))
+    }
+
+    /// What its troubles begin with.
+    pub(super) fn label(&self) -> String {
         let what = if self.setting == CREDENTIALS_FILE { "file" } else { "certificate" };
-        Some((kind, format!("the {what} {}: {why}", self.path.display())))
+        format!("the {what} {}: ", self.path.display())
     }
 }
 

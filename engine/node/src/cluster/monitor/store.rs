@@ -67,7 +67,17 @@ impl Watch {
         let mut unknown = vec![Kind::NodeSilent];
         unknown.extend([Kind::MemberUnreachable, Kind::ReplicaBehind].into_iter().filter(|_| is_external));
         if !plane.broadcast().is_connected() {
-            round.found(Kind::BrokerDown, "", BRIEFLY, "the node has no connection to a broker, and keeps trying");
+            let hint = if is_external {
+                ". If it logs an authorization violation, its login or join credential is revoked"
+            } else {
+                ""
+            };
+            round.found(
+                Kind::BrokerDown,
+                "",
+                BRIEFLY,
+                format!("the node has no connection to a broker, and keeps trying{hint}"),
+            );
             self.roles.unknown();
             round.unknown(unknown);
             return false;

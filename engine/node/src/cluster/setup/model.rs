@@ -32,14 +32,17 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// That of the first member other than `except`. `None` if their directories were moved to their hosts.
-    pub(super) fn read(fleet: &Path, plan: &Plan, except: &str) -> Result<Option<Model>, Error> {
-        let mut dirs = plan.members.iter().filter(|host| host.id != except).map(|host| fleet.join(&host.id));
-        let Some(dir) = dirs.find(|dir| dir.join("node.toml").exists()) else { return Ok(None) };
+    /// Those of the members other than `except`, without directories that were moved to their hosts.
+    pub(super) fn all(fleet: &Path, plan: &Plan, except: &str) -> Result<Vec<Model>, Error> {
+        let dirs = plan.members.iter().filter(|host| host.id != except).map(|host| fleet.join(&host.id));
+        dirs.filter(|dir| dir.join("node.toml").exists()).map(Model::read).collect()
+    }
+
+    fn read(dir: PathBuf) -> Result<Model, Error> {
         let path = dir.join("node.toml");
         // The parser's text can quote a secret.
         let invalid = |_| Error::Invalid(format!("{}: it is not valid TOML; `crewlet check` says why", path.display()));
-        Ok(Some(Model { file: toml::from_str(&read(&path)?).map_err(invalid)?, dir }))
+        Ok(Model { file: toml::from_str(&read(&path)?).map_err(invalid)?, dir })
     }
 
     pub(super) fn lists(&self, id: &str) -> bool {
@@ -49,6 +52,16 @@ impl Model {
     /// The files of a new node that follow from the member's. Its `usual` node file stays if it has the same settings.
     pub(super) fn files_for(mut self, host: &Host, usual: &str) -> Result<Vec<(PathBuf, String)>, Error> {
         let usual: Value = toml::from_str(usual).expect("it is valid TOML");
+        if let Some((listed, _)) =
+            self.file["stream"]["cluster"]["peers"][&host.id].as_str().and_then(|at| at.rsplit_once(':'))
+            && !listed.contains("${")
+            && !host.names().contains(&listed.trim_matches(['[', ']']).to_ascii_lowercase())
+        {
+            return Err(Error::Invalid(format!(
+                "stream.cluster.peers has the host {listed} for {}; give that one",
+                host.id
+            )));
+        }
         let lacked = if self.lists(&host.id) { &[][..] } else { &OF_MEMBERS };
         for (section, key) in OWN.iter().chain(lacked) {
             if let Some(Value::Object(table)) = self.file.pointer_mut(section) {

@@ -61,6 +61,10 @@ async fn added_node_has_the_edited_settings_and_the_address_of_a_removed_one() {
     for (name, text) in [("node.toml", &*edited), ("k", &key), ("cluster-secret", "a secret after its rotation")] {
         fs::write(made.path("n1").join(name), text).unwrap();
     }
+    for (args, words) in [(["--remove", "n3"], "is a member"), (["--add", "n9=127.0.0.9"], "has the host 127.0.0.3")] {
+        assert!(made.fleet.run_init(&args).await.unwrap_err().to_string().contains(words));
+    }
+    fs::write(made.path("n2/node.toml"), read("n2/node.toml").replace("\"n3\"", "\"n9\"")).unwrap();
     for args in [
         ["--remove", "w1"],
         ["--add", "w2=127.0.0.4"],
@@ -80,10 +84,13 @@ async fn added_node_has_the_edited_settings_and_the_address_of_a_removed_one() {
 }
 
 #[tokio::test]
-async fn moved_variables_reach_the_second_member_while_the_first_is_down() {
+async fn moved_variables_reach_the_second_member_while_the_first_is_frozen() {
     let made = Made::new("1d").await;
     let (node, moved) = (made.start(2), made.path("moved"));
     node.logged("http_listening", 1).await;
+    let first = made.start(1);
+    first.logged("http_listening", 1).await;
+    first.signal(Signal::STOP);
     fs::rename(made.path("operator"), &moved).unwrap();
     for (flags, answers) in [("", true), ("--api https://127.0.0.1:1", false)] {
         let script = format!(r#"cd "$1" && . ./env && cd / && exec "$2" fleet {flags}"#);

@@ -8,13 +8,14 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use coordproto::api::requests::Storage;
-use coordproto::slot::Retention;
+use coordproto::slot::{Retention, SLOTS};
 
 use super::{Coordination, Error, Options};
 use crate::broker::{self, Access, Cluster, Tls};
 use crate::env::Env;
 use crate::jetstream::{self, Jetstream};
 use crate::store::nats::Nats;
+use crate::store::{BucketSpec, OpenError, Store};
 
 /// The settings of a connection. Await it to connect.
 #[must_use = "await it to connect"]
@@ -137,6 +138,14 @@ impl Connect {
         options.replicas = replicas.unwrap_or(usual);
         let store =
             Nats::new(jetstream, Storage::File).sized(access.bucket_bytes(&options.prefix)).creating(!access.is_join());
+        if access.is_join() {
+            // A pool that asked for all buckets while it waits would keep the members from starting.
+            let last = BucketSpec::of(SLOTS[SLOTS.len() - 1], &options.prefix, options.lease_ttl, 1);
+            // The opening of all buckets reports any other error.
+            if let Err(OpenError::Unknown(unknown)) = Box::pin(store.open(&last)).await {
+                return Err(unknown.into());
+            }
+        }
         Box::pin(Coordination::with(env, &store, options, cluster)).await
     }
 }

@@ -106,7 +106,8 @@ impl Nats {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
-        let (mut retry, mut refused) = (Backoff::new(Duration::from_millis(10), Duration::from_millis(320)), None);
+        let longest = Duration::from_millis(if self.creates { 320 } else { 3000 });
+        let (mut retry, mut refused) = (Backoff::new(longest / 32, longest), None);
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {

@@ -32,6 +32,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// They get one more second for each of these bytes of JSON.
 const BYTES_PER_SECOND: usize = 256 << 10;
 
+/// And one more for each of these nodes, up to ten. All build at once, and many may share a host.
+const NODES_PER_SECOND: usize = 20;
+
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
 
@@ -104,6 +107,7 @@ impl Control {
             Err(error) => return Err(ActivateError::NotFound(error.to_string())),
         };
         missing.remove(&node);
+        let within = within + Duration::from_secs((missing.len() / NODES_PER_SECOND).min(10) as u64);
         let now = env.wall();
         let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
         let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };

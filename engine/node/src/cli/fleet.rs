@@ -33,7 +33,7 @@ pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
 }
 
 fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, inventory }: &FleetReport) -> String {
-    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "VERSION", "KIND"];
+    let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "KIND", "VERSION"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
@@ -45,8 +45,8 @@ fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, 
             or_dash(node.turns),
             or_dash(node.started_at.map(time)),
             or_dash(roles),
-            or_dash(node.version.as_ref()),
             or_dash(inventory.as_ref().and_then(|inventory| kind(inventory, &node.id))),
+            or_dash(node.version.as_ref()),
         ]
     });
     let mut text = table(heads, nodes) + &describe_faults(faults);

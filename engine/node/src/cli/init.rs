@@ -122,7 +122,8 @@ fn act(
 
 /// `crewlet join-credential`.
 pub(crate) fn join_credential(ca: &Path) -> CommandResult<Exit> {
-    let credential = JoinCredential::generate(ca).map_err(|error| usage(&format!("{}: {error}", ca.display())))?;
+    let credential =
+        JoinCredential::generate(ca).map_err(|error| usage(&format!("{}: {error}", cell(&ca.to_string_lossy()))))?;
     output::write(&format!("{}\n", credential.text().expose()));
     Ok(Exit::Done)
 }

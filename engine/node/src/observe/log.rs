@@ -9,7 +9,7 @@ mod json;
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, IsTerminal};
-use std::sync::{OnceLock, mpsc};
+use std::sync::{LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 
 use coordproto::fault::Kind;
@@ -42,6 +42,13 @@ const FULL_WAIT: Duration = Duration::from_millis(10);
 
 /// The least time between two updates of the fault.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
+
+/// Whether journald reads the log.
+/// A child inherits the variable with another standard error, so systemd names the stream's device and inode.
+static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+    let own = rustix::fs::fstat(io::stderr()).map(|stream| format!("{}:{}", stream.st_dev, stream.st_ino));
+    own.is_ok_and(|own| std::env::var_os("JOURNAL_STREAM").is_some_and(|named| named == *own))
+});
 
 /// Set if the log is JSON.
 static JSON: OnceLock<Json> = OnceLock::new();

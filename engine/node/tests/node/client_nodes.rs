@@ -47,7 +47,7 @@ async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_o
     let shown = nodes[3].shows("/query/fleet", |all| all["nodes"][4]["roles"].is_array()).await;
     assert_eq!(shown["nodes"][0]["roles"], json!(["seats", "workers"]));
     let marks = |told: &str| {
-        [" member", " client\n", ", leader", "1 more of 3"].map(|it| told.replace("members", "").matches(it).count())
+        [" member", "  client ", ", leader", "1 more of 3"].map(|it| told.replace("members", "").matches(it).count())
     };
     nodes[3].until_told(&["fleet"], "", |_, told| marks(told) == [3, 2, 1, 1]).await;
     assert!(!bare.read("log").contains("http_listening"));

@@ -3,6 +3,7 @@
 //! A queue delays some writes, and distance delays all, so the fastest recent write counts. Reads no clock. Tests: in this file.
 
 use std::collections::{HashMap, VecDeque};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -27,7 +28,8 @@ pub(crate) struct Distance(Arc<Measured>);
 
 #[derive(Debug, Default)]
 struct Measured {
-    buckets: Mutex<HashMap<Box<str>, Periods>>,
+    /// The lock would take `UnwindSafe` from the released `Notes`. No change can panic halfway.
+    buckets: AssertUnwindSafe<Mutex<HashMap<Box<str>, Periods>>>,
     write_micros: AtomicU64,
 }
 

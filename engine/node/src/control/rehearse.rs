@@ -32,8 +32,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// They get one more second for each of these bytes of JSON.
 const BYTES_PER_SECOND: usize = 256 << 10;
 
-/// And one more for each of these nodes, up to ten. All build at once, and many may share a host.
-const NODES_PER_SECOND: usize = 20;
+/// Each answer starts that time again, for at most this much in all. All nodes build at once, and many may share a host.
+const EXTENSION_MAX: Duration = Duration::from_secs(10);
+
+/// The requests in a row of the question, a listing of the secrets, and the answer.
+const REQUESTS: u32 = 6;
 
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
@@ -106,8 +109,8 @@ impl Control {
             Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
             Err(error) => return Err(ActivateError::NotFound(error.to_string())),
         };
-        missing.remove(&node);
-        let within = within + Duration::from_secs((missing.len() / NODES_PER_SECOND).min(10) as u64);
+        missing.insert(node.clone());
+        let within = shared.deps.plane.allow(within, REQUESTS);
         let now = env.wall();
         let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
         let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
@@ -115,14 +118,20 @@ impl Control {
         let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
         // This node has read the document already. A second read would double the memory of an apply.
         let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
-        let own = env.within(answers.by, Box::pin(own)).await.unwrap_or_else(|_| too_slow());
-        let mut nodes = BTreeMap::from([(shared.options.node.clone(), own)]);
-        while !missing.is_empty()
-            && let Some(Answer { node, verdict }) = answers.next().await
-        {
+        let (mut own, own_id, latest) = (Box::pin(own), &shared.options.node, answers.by + EXTENSION_MAX);
+        let mut nodes = BTreeMap::new();
+        while !missing.is_empty() {
+            let answer = tokio::select! {
+                biased;
+                verdict = &mut own, if missing.contains(own_id) => Some(Answer { node: own_id.clone(), verdict }),
+                answer = answers.next() => answer,
+            };
+            let Some(Answer { node, verdict }) = answer else { break };
+            answers.by = latest.min(env.now() + within);
             missing.remove(&node);
             nodes.insert(node, verdict);
         }
+        nodes.extend(missing.take(own_id).map(|node| (node, too_slow())));
         let silent = format!("no answer within {} s", within.as_secs());
         nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
         Ok(Rehearsal { nodes })
@@ -148,7 +157,7 @@ impl Shared {
             Ok(content) => content,
             Err(error) => return Verdict::Faults(vec![error.to_string()]),
         };
-        let by = self.deps.env.now() + answer_within(&content);
+        let by = self.deps.env.now() + answer_within(&content) + EXTENSION_MAX;
         let verdict = async { self.judge(self.build(&Candidate { was, content }, &mut Vec::new()).await).await };
         self.deps.env.within(by, Box::pin(verdict)).await.unwrap_or_else(|_| too_slow())
     }

@@ -52,6 +52,19 @@ async fn node_that_does_not_answer_a_rehearsal_is_unknown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rehearsal_waits_while_answers_come_up_to_its_limit() {
+    let (fleet, mut nodes) = (Fleet::new(), Vec::new());
+    for number in 1..=9 {
+        let node = nodes.push_mut(fleet.node(&format!("n{number}")).await);
+        node.control.polled().await;
+        *node.build.does.lock() = Does::Takes(Duration::from_millis(1400) * number);
+    }
+    let rehearsal = nodes[4].control.rehearse(&company("one")).await.unwrap();
+    let late = rehearsal.nodes.iter().filter(|(_, verdict)| !verdict.builds());
+    assert_eq!(Vec::from_iter(late.map(|(node, _)| node)), ["n9"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_program_refuses_a_rehearsal_and_no_apply() {
     let fleet = Fleet::new();
     let node = fleet.node_with("n1", |options| options.starts_servers = true, Keyring::default()).await;

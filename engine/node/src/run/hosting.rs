@@ -52,10 +52,12 @@ impl Hosting {
                 labels: about.labels.clone(),
                 ..Node::default()
             },
-            worker: seat::worker(&control, servers, most, activity, status.clone(), api),
+            worker: seat::worker(&control, servers, most, activity, &seats, api),
             turn_within: Duration::from_secs(about.drain_seconds),
         };
-        let held_back = move || held_back(*status.borrow(), *draining.borrow(), *turns.borrow(), most);
+        let faults = api.faults().clone();
+        let held_back =
+            move || held_back(*status.borrow(), *draining.borrow(), faults.alone_cannot_read(), *turns.borrow(), most);
         let answering = tasks::spawn(holder::answer(waits.clone(), plane.broadcast().clone(), node.clone(), held_back));
         let watchdog = Watchdog::start(beat.clone(), on!(plane, store => store.lease_ttl()))?;
         let deps = seats::Dependencies { env: env.clone(), runtime: runtime.clone(), posture: control.watch(), beat };
@@ -86,11 +88,19 @@ impl Hosting {
 }
 
 /// Why a node starts no turn now.
-fn held_back(host: seats::Status, drains: bool, turns: usize, max_concurrent: usize) -> Option<String> {
+fn held_back(
+    host: seats::Status,
+    drains: bool,
+    cannot_read: bool,
+    turns: usize,
+    max_concurrent: usize,
+) -> Option<String> {
     if !host.posture.admits_work() {
         Some(format!("it cannot apply the company, and has the posture {}", host.posture.name()))
     } else if drains {
         Some("it stops".to_owned())
+    } else if cannot_read {
+        Some("it cannot read the store".to_owned())
     } else if host.withdrawn {
         Some("it has just started, and waits until the leases of its earlier process end".to_owned())
     } else {
@@ -103,9 +113,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn restarted_node_does_not_say_that_it_stops() {
+    fn withdrawn_node_names_its_cause() {
         let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
-        assert_eq!(held_back(host, true, 0, 4).as_deref(), Some("it stops"));
-        assert!(held_back(host, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
+        assert_eq!(held_back(host, true, false, 0, 4).as_deref(), Some("it stops"));
+        assert_eq!(held_back(host, false, true, 0, 4).as_deref(), Some("it cannot read the store"));
+        assert!(held_back(host, false, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
     }
 }

@@ -3,10 +3,10 @@
 //! Uses [`crate::seats::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/node/run/seats.rs`.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use coordproto::record::change::Kind;
 use engine::tasks::{self, Task};
-use tokio::sync::watch;
 
 use crate::control::{Control, Dependencies};
 use crate::http::Api;
@@ -26,14 +26,14 @@ pub(super) fn worker(
     servers: Servers,
     max_concurrent: usize,
     activity: Activity,
-    status: watch::Receiver<seats::Status>,
+    host: &seats::Handle,
     api: &Api,
 ) -> seats::Worker {
     let (waits, sources, lossy) = (api.waits().clone(), api.sources(), api.faults().lossy.clone());
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
     let skips = Some(Skips::new(&env, &plane, &local));
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
-    let changes = control.changes().clone();
+    let (changes, status, cannot_read) = (control.changes().clone(), host.status(), host.cannot_read.clone());
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
     let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
@@ -43,7 +43,7 @@ pub(super) fn worker(
         // Both end with the last clone of this worker.
         let _kept = (&looking, &shown);
         let (inboxes, agents, servers, runtime) = (inboxes.clone(), agents.clone(), servers.clone(), runtime.clone());
-        let (changes, status) = (changes.clone(), status.clone());
+        let (changes, status, cannot_read) = (changes.clone(), status.clone(), cannot_read.clone());
         Box::pin(async move {
             let (handle, Agents { brakes, activity, .. }) = (seat.handle(), &agents);
             changes.note(Kind::SeatsTaken, [handle], "");
@@ -65,7 +65,7 @@ pub(super) fn worker(
             };
             unless(overdue, work).await;
             let has_role = runtime.current().is_some_and(|applied| applied.company.roles.contains_key(handle));
-            let why = why_given_up(&seat.state(), *status.borrow(), has_role);
+            let why = why_given_up(&seat.state(), *status.borrow(), has_role, cannot_read.load(Ordering::Relaxed));
             changes.note(Kind::SeatsGivenUp, [handle], why);
         })
     })
@@ -112,11 +112,12 @@ async fn start(
 }
 
 /// Why a node gave a seat up, in the words of the list of changes.
-fn why_given_up(state: &seats::State, host: seats::Status, has_role: bool) -> &'static str {
+fn why_given_up(state: &seats::State, host: seats::Status, has_role: bool, cannot_read: bool) -> &'static str {
     match state.end {
         None => "its work ended by itself",
         Some(_) if !has_role => "the company does not have it any more",
         Some(_) if !host.posture.admits_work() => "the node cannot apply the company",
+        Some(_) if cannot_read => "the node cannot read the store",
         Some(_) if host.withdrawn => "the node stops",
         Some(End::Fenced) if state.blocks.contains(&Block::Paused) => "its turn was stopped for a pause",
         Some(End::Fenced) => "its lease was lost",
@@ -148,7 +149,9 @@ mod tests {
             (ended(End::Fenced, false), serves, true, "its lease was lost"),
             (seats::State::default(), serves, true, "its work ended by itself"),
         ] {
-            assert_eq!(why_given_up(&state, host, has_role), why);
+            assert_eq!(why_given_up(&state, host, has_role, false), why);
         }
+        let why = why_given_up(&ended(End::Voluntary, false), host(true, Posture::Serve), true, true);
+        assert_eq!(why, "the node cannot read the store");
     }
 }

@@ -93,4 +93,5 @@ async fn non_member_works_after_a_reload_and_gives_up_its_seats_while_it_alone_c
         assert_eq!(node.ready().await.0, status);
         nodes[0].shows("/query/fleet", |all| all["nodes"][index]["seats"] == seats).await;
     }
+    nodes[0].shows("/query/changes?since=1d", |all| all.to_string().contains("the node cannot read the store")).await;
 }

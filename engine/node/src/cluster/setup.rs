@@ -179,7 +179,7 @@ impl Setup {
         }
         if let Some(model) = model {
             files.extend(model.files_for(host, &plan.node_file(host))?);
-        } else if plan.client_port.is_some() {
+        } else if plan.client_port.is_some() && plan.is_member(&host.id) {
             files.insert("join-credentials".into(), read(&self.operator.join(CREDENTIAL))?);
         }
         let own = [

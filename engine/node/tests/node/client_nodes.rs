@@ -17,7 +17,7 @@ use testbed::Cut;
 use crate::CREWLET;
 use crate::distance::{pinned_company, works};
 
-async fn fleet(dir: &Path, program: &str) -> Fleet {
+pub(crate) async fn fleet(dir: &Path, program: &str) -> Fleet {
     let flags = ["--client-port", &kit::free_port().to_string()];
     Fleet(testbed::Fleet::init(dir, Some(program.as_ref()), 3, &flags).await.unwrap())
 }
@@ -133,6 +133,17 @@ async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
     works(&nodes[client], "n4").await;
     let log = nodes[client].read("log");
     assert_eq!(log.matches("seat_claimed").count(), 1, "{log}");
+}
+
+#[tokio::test]
+async fn added_non_member_gets_no_join_credential_also_after_the_members_have_moved() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = fleet(dir.path(), CREWLET).await;
+    for member in 0..3 {
+        fs::remove_dir_all(fleet.home(member)).unwrap();
+        let added = fleet.add_non_member().await.unwrap();
+        assert!(!fleet.home(added).join("join-credentials").exists());
+    }
 }
 
 #[tokio::test]

@@ -79,6 +79,10 @@ pub(super) struct Plan {
 }
 
 impl Plan {
+    pub(super) fn is_member(&self, id: &str) -> bool {
+        self.members.iter().any(|member| member.id == id)
+    }
+
     pub(super) fn hosts(&self) -> impl Iterator<Item = &Host> {
         self.members.iter().chain(&self.others)
     }
@@ -144,7 +148,7 @@ unset crewlet_dir
         );
         let (Host { id, port, .. }, name_lines, host, api_port) =
             (own, self.name_lines(), own.listens_on(), self.api_port);
-        let is_member = self.members.iter().any(|member| member.id == *id);
+        let is_member = self.is_member(id);
         let clients = |port| format!("clients = {{ port = {port}, credentials_file = \"join-credentials\" }}\n");
         let clients = self.client_port.filter(|_| is_member).map(clients).unwrap_or_default();
         let backup = if is_member { "\n[backup]\npath = \"backups\"\nevery_seconds = 21600\nkeep = 7\n" } else { "" };

@@ -11,11 +11,13 @@ use std::time::Duration;
 
 use coordproto::clock::Offsets;
 use coordproto::presence::{Presence, is_program};
+use coordproto::slot::Slot;
 use engine::broadcast::Broadcast;
 use engine::bursts::Bursts;
 use engine::env::Env;
 use engine::lease::LeaseView;
 use engine::slots::buckets::Buckets;
+use engine::store::Store;
 use engine::store::memory::Memory;
 use engine::{Coordination, Error, Unknown, election};
 use jiff::Timestamp;
@@ -148,6 +150,10 @@ impl Plane {
 
 /// What live nodes say about themselves, by id.
 pub(crate) type Nodes = BTreeMap<String, Presence>;
+
+pub(crate) fn bucket_of<'a, S: Store>(store: &'a Coordination<Buckets<S>>, slot: &Slot) -> &'a S::Bucket {
+    &store.buckets().iter().find(|(open, _)| open.name == slot.name).expect("all slots are open").1
+}
 
 /// The members as a node knows them. A client node takes the list of the member that started last, whose file is the newest.
 pub(crate) fn members_of<'a>(about: &'a Presence, present: &'a Nodes) -> Option<&'a BTreeSet<String>> {

@@ -11,11 +11,13 @@ use engine::slots::buckets::Buckets;
 use engine::store::replace::purge_revision;
 use engine::store::{Bucket, ReadConsistency, Store};
 
+use crate::plane::bucket_of;
+
 /// A younger counter may belong to a node that announces itself just now.
 const KEPT: jiff::SignedDuration = jiff::SignedDuration::from_mins(10);
 
 pub(super) async fn forget<S: Store>(fleet: &Coordination<Buckets<S>>) -> Result<(), engine::Error> {
-    let (_, epochs) = fleet.buckets().iter().find(|(slot, _)| slot.name == EPOCHS.name).expect("all slots are open");
+    let epochs = bucket_of(fleet, &EPOCHS);
     let counters = epochs.list(&Class::node().filter(), &ReadConsistency::Leader, epochs.deadline()).await?;
     let live = fleet.names("node").await?;
     for (key, version) in counters.entries {
@@ -58,7 +60,7 @@ mod tests {
                 .push(announce(nodes.push_mut(Coordination::open(env.clone(), &memory, options).await.unwrap())).await);
         }
         leases.truncate(1);
-        let (_, epochs) = nodes[0].buckets().iter().find(|(slot, _)| slot.name == EPOCHS.name).unwrap();
+        let epochs = bucket_of(&nodes[0], &EPOCHS);
         for left in [3, 2] {
             env.sleep(KEPT.unsigned_abs() * 2 / 3).await;
             forget(&nodes[0]).await.unwrap();

@@ -24,7 +24,7 @@ use crate::api::fleet::{
 use crate::cluster::backup::last;
 use crate::cluster::monitor::nodes::silence;
 use crate::observe::faults::Faults;
-use crate::plane::{Nodes, Plane, node_of, nodes_of, on};
+use crate::plane::{Nodes, Plane, bucket_of, node_of, nodes_of, on};
 
 /// The fleet now. The `own` faults replace those in this node's presence, which a fault can keep from being written.
 pub(crate) async fn report(
@@ -52,8 +52,7 @@ pub(crate) async fn report(
 /// The leader of the leases, to which the members move the other buckets. `None` is unknown, or no cluster.
 async fn leader(plane: &Plane) -> Option<String> {
     let Plane::Nats(store) = plane else { return None };
-    let (_, leases) =
-        store.buckets().iter().find(|(slot, bucket)| slot.name == LEASES.name && bucket.replicas() > 1)?;
+    let leases = Some(bucket_of(store, &LEASES)).filter(|leases| leases.replicas() > 1)?;
     leases.replica_states().await.into_iter().flatten().next().map(|leader| leader.name)
 }
 

@@ -25,7 +25,7 @@ use super::roles::Roles;
 use super::{Joined, Options};
 use crate::observe::faults::READS;
 use crate::plane::ask::Topic;
-use crate::plane::{NAMES_WITHIN, Plane, is_node, node_of, on};
+use crate::plane::{NAMES_WITHIN, Plane, bucket_of, is_node, node_of, on};
 
 /// How many nodes list the others: those with the first ids. Every further one would repeat them.
 const WATCHERS: usize = 2;
@@ -222,7 +222,7 @@ async fn other_reader(options: &Options, plane: &Plane) -> Option<String> {
 /// Sends one write without an effect to the bucket of the leases.
 async fn write_to_leases(plane: &Plane) -> Result<Sent, coordproto::answer::Error> {
     on!(plane, store => {
-        let (_, leases) = store.buckets().iter().find(|(slot, _)| slot.name == LEASES.name).expect("all slots are open");
+        let leases = bucket_of(store, &LEASES);
         Priority::Renewal.run(leases.send(&Key::barrier(), Write::Value(Bytes::new()), None, leases.deadline())).await
     })
 }

@@ -26,12 +26,15 @@ impl Fleet {
         (0..members).try_for_each(|_| fleet.read_next()).map(|()| fleet)
     }
 
-    /// Adds a client node with an id and a plain API, and returns its index. It knows only the first member's address, and
-    /// reaches the members without a relay. [`Fleet::init`] needs the flag `--client-port`.
+    /// Adds a client node with an id and a plain API, and returns its index. It knows only the first member's address. A
+    /// network delays that link, and not those to addresses that it learns. [`Fleet::init`] needs the flag `--client-port`.
     pub fn add_client(&mut self) -> io::Result<usize> {
-        let (index, join) =
-            (self.files.len(), json!({"members": [self.client_address()], "credential_file": self.join_credential()}));
-        self.add(&format!("n{}", index + 1), &json!({"join": join}))?;
+        let (index, mut member) = (self.files.len(), self.client_address().parse().map_err(io::Error::other)?);
+        let name = format!("n{}", index + 1);
+        if let Some(network) = &self.network {
+            member = network.relay(&name, self.name(0), member)?;
+        }
+        self.add(&name, &json!({"join": {"members": [member], "credential_file": self.join_credential()}}))?;
         super::merge(&mut self.files[index], &json!({"store": null}));
         self.initial.push(Value::Null);
         Ok(index)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use super::*;
-use crate::distance::{count_outcomes, store_outcomes};
+use crate::distance::{activate, answers, count_outcomes, store_outcomes};
 
 struct Operator {
     /// By the index of the file.
@@ -64,13 +64,15 @@ impl Operator {
         join_all(self.nodes.values().map(Node::joined)).await;
     }
 
-    /// Restarts the nodes one by one. Each has a seat that only it may hold, which is no reason to wait.
+    /// Restarts the nodes one by one. Meanwhile the seats may move, and each answers after each restart.
     async fn restart(&mut self, all: impl IntoIterator<Item = usize>) {
-        self.nodes[&0].succeeds(&["config", "apply", "-", "--allow-removal"], "name: Acme").await;
+        let seats = Vec::from_iter(self.nodes.values().map(|node| node.name.clone()));
+        activate(&self.nodes[&0], Value::from_iter(seats.iter().map(|seat| (seat, json!({})))), &self.provider).await;
         for index in all {
             self.nodes[&0].succeeds(&["ok-to-stop", self.fleet.name(index)], "").await;
             self.nodes.remove(&index).unwrap().stop().await;
             self.start([index]).await;
+            join_all(seats.iter().map(|seat| answers(&self.nodes[&index], seat))).await;
         }
     }
 

@@ -74,6 +74,9 @@ impl Operator {
             self.start([index]).await;
             join_all(seats.iter().map(|seat| answers(&self.nodes[&index], seat))).await;
         }
+        for log in self.nodes.values().map(|node| node.read("log")) {
+            assert!(!log.contains("seat_lease_lost") && !log.contains("presence_lost"), "{log}");
+        }
     }
 
     /// Kills all nodes, and deletes the data of these.
@@ -118,7 +121,7 @@ async fn upgrade_renewal_and_rotations_leave_every_node_at_work() {
         operator.set_cluster(
             &json!({"secret": "the second secret of the fleet", "secret_file": null, "previous_secret": previous}),
         );
-        operator.restart(0..5).await;
+        operator.restart([3, 4, 0, 1, 2]).await;
     }
     operator.all_work_after("the rotation of the secret").await;
 

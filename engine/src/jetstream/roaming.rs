@@ -1,12 +1,12 @@
 //! Moves a client between the members of an embedded cluster. A member that is cut off from the others still answers pings.
 //!
-//! Uses `async_nats`. Tests: `engine/node/tests/node/client_nodes.rs`.
+//! Uses `async_nats`. Tests: in this file, and `engine/node/tests/node/client_nodes.rs`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use async_nats::{Client, ConnectOptions, ReconnectToServer, Server};
+use async_nats::{Client, ConnectOptions, ReconnectToServer, Server, ServerInfo};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::connection::SPREAD;
@@ -23,13 +23,34 @@ const MEMBERS_MIN: usize = 3;
 
 /// Dials the members in turn, from a random one. The library would prefer the one that it has just left.
 pub(super) fn in_turn(options: ConnectOptions, env: &Env) -> ConnectOptions {
-    let (env, next) = (env.clone(), AtomicUsize::new(env.random() as usize));
-    options.reconnect_to_server_callback(move |pool, _| {
-        let rounds = pool.iter().map(|server| server.failed_attempts).min().unwrap_or_default();
-        let delay = Some(env.jitter(SPREAD * rounds.clamp(1, SLOWDOWN_MAX) as u32));
-        let index = next.fetch_add(1, Ordering::Relaxed).checked_rem(pool.len());
-        std::future::ready(index.map(|index| ReconnectToServer { addr: pool[index].addr.clone(), delay }))
+    let (env, dials) = (env.clone(), Mutex::new(Dials { next: env.random() as usize, ..Dials::default() }));
+    options.reconnect_to_server_callback(move |pool, greeting| {
+        let dial = |(index, wait): (usize, Duration)| ReconnectToServer {
+            addr: pool[index].addr.clone(),
+            delay: Some(env.jitter(wait)),
+        };
+        std::future::ready(dials.lock().choose(pool.len(), greeting).map(dial))
     })
+}
+
+/// Counts the dials since the last connection. The library's own counts leave out a name that does not resolve.
+#[derive(Default)]
+struct Dials {
+    next: usize,
+    failed: usize,
+    /// The ids of the server and the client in the last connection.
+    connection: (String, u64),
+}
+
+impl Dials {
+    /// Which of the addresses to dial, and the longest wait before that.
+    fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<(usize, Duration)> {
+        let connection = (last.server_id, last.client_id);
+        self.failed = if connection == self.connection { self.failed + 1 } else { 0 };
+        (self.next, self.connection) = (self.next.wrapping_add(1), connection);
+        let rounds = self.failed.checked_div(addresses)?.clamp(1, SLOWDOWN_MAX);
+        Some((self.next % addresses, SPREAD * rounds as u32))
+    }
 }
 
 /// Runs beside a connection. `options` are its credentials and TLS settings, without its callbacks.
@@ -40,14 +61,16 @@ pub(super) async fn run(env: Env, client: Client, options: ConnectOptions, stall
 /// The library learns addresses only from a greeting, and a member that has just started names no others yet.
 async fn learn_members(env: &Env, client: &Client, options: ConnectOptions) {
     let addresses = |pool: Vec<Server>| Vec::from_iter(pool.into_iter().map(|server| server.addr));
-    let mut retry = Backoff::default();
+    // Several known addresses may lead to one member, so the greeting counts too.
+    let (mut retry, mut named) = (Backoff::default(), client.server_info().connect_urls.len());
     while let Ok(known) = client.server_pool().await
-        && known.len() < MEMBERS_MIN
+        && known.len().min(named) < MEMBERS_MIN
     {
         retry.wait(env).await;
         if let Ok(second) = Box::pin(options.clone().connect(addresses(known))).await
             && let Ok(pool) = second.server_pool().await
         {
+            named = second.server_info().connect_urls.len();
             // The next round sees whether it worked.
             let _set = client.set_server_pool(addresses(pool)).await;
         }
@@ -63,5 +86,19 @@ async fn leave_stalled(env: &Env, client: &Client, stalled: &Notify) {
             return;
         }
         env.sleep(STALLED_AFTER).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dials_go_round_and_slow_down_until_a_connection_succeeds() {
+        let mut dials = Dials::default();
+        let mut after = |client_id| dials.choose(2, ServerInfo { client_id, ..ServerInfo::default() }).unwrap();
+        let expected = [(1, 1), (0, 1), (1, 1), (0, 1), (1, 2), (0, 2), (1, 3), (0, 1)];
+        assert_eq!([7, 7, 7, 7, 7, 7, 7, 8].map(&mut after), expected.map(|(index, factor)| (index, SPREAD * factor)));
+        assert_eq!([8; 99].map(after)[98].1, SPREAD * 8);
     }
 }

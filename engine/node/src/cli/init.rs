@@ -12,6 +12,7 @@ use super::client::{CommandResult, usage};
 use super::exit::Exit;
 use super::output::{self, cell, tell, time};
 use super::values::{count, duration};
+use crate::cluster::certificates::has_only_leaves;
 use crate::cluster::setup::{Error, Host, Setup};
 
 /// The text below the flags in `--help`.
@@ -122,8 +123,12 @@ fn act(
 
 /// `crewlet join-credential`.
 pub(crate) fn join_credential(ca: &Path) -> CommandResult<Exit> {
-    let credential =
-        JoinCredential::generate(ca).map_err(|error| usage(&format!("{}: {error}", cell(&ca.to_string_lossy()))))?;
+    let refuse = |why: &str| usage(&format!("{}: {why}", cell(&ca.to_string_lossy())));
+    let credential = JoinCredential::generate(ca).map_err(|error| refuse(&error.to_string()))?;
+    // A pipe cannot be read again.
+    if ca.is_file() && has_only_leaves(ca) {
+        return Err(refuse("it has no CA; give the file of stream.cluster.tls.ca, such as operator/ca.pem"));
+    }
     output::write(&format!("{}\n", credential.text().expose()));
     Ok(Exit::Done)
 }

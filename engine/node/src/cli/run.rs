@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::PossibleValuesParser;
 use coordproto::node_file::ROLES;
 use engine::broker::BrokerError;
 use engine::env::Env;
@@ -74,13 +74,15 @@ pub(crate) struct Args {
     join: Option<String>,
     /// A file with the join credential
     #[arg(long, env = "CREWLET_JOIN_CREDENTIAL_FILE", value_name = "FILE")]
-    #[arg(value_parser = super::variables::path().try_map(std::path::absolute))]
-    join_credential_file: Option<PathBuf>,
+    #[arg(value_parser = super::variables::Text)]
+    join_credential_file: Option<String>,
 }
 
 impl Args {
     fn join_flags(&self) -> JoinFlags {
-        JoinFlags { members: self.join.clone(), credential_file: self.join_credential_file.clone() }
+        let file = self.join_credential_file.as_ref().filter(|file| !file.is_empty());
+        let credential_file = file.map(|file| std::path::absolute(file).unwrap_or_else(|_| file.into()));
+        JoinFlags { members: self.join.clone(), credential_file }
     }
 
     /// Follows `logging.format` from the first line on.
@@ -104,10 +106,12 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     };
     // Only the fleet's state tells whether the file is needed. A pipe cannot be read again for the lines of a refusal.
     let company = args.company.or(args.import_company).zip(seed.as_ref().map(|seed| seed.text.clone()));
-    if args.file.is_none()
-        && flags.members.as_ref().is_none_or(String::is_empty)
-        && std::env::var_os("CREWLET_JOIN_CREDENTIAL").is_some()
-    {
+    let joins = flags.members.as_ref().is_some_and(|members| !members.is_empty());
+    let has_variable = std::env::var_os("CREWLET_JOIN_CREDENTIAL").is_some();
+    if args.file.is_none() && joins && !has_variable && flags.credential_file.is_none() {
+        return usage(&"a client node needs a join credential: set CREWLET_JOIN_CREDENTIAL or --join-credential-file");
+    }
+    if args.file.is_none() && !joins && has_variable {
         return usage(&"CREWLET_JOIN_CREDENTIAL is set, but neither CREWLET_JOIN nor --join names the members");
     }
     let (mut settings, mut additions) = match config::load_to_run(args.file.as_deref(), &flags) {

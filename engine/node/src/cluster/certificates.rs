@@ -15,7 +15,7 @@ use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
 
-pub(crate) use self::files::{CREDENTIALS_FILE, Files, Inspected, read_credentials};
+pub(crate) use self::files::{CREDENTIALS_FILE, Files, Inspected, has_only_leaves, read_credentials};
 use crate::observe::faults::Faults;
 use crate::observe::metrics::Sources;
 use crate::observe::metrics::node::CERTIFICATE_EXPIRY;
@@ -102,11 +102,16 @@ impl Certificates {
         let troubles = Vec::from_iter(
             self.0.lock().by_setting.values().filter_map(|one| Some((one.setting, one.trouble(env.wall())?))),
         );
-        let advice = "Replace it as docs/operating/certificates.md says";
+        let advice = |setting: &str| match setting {
+            CREDENTIALS_FILE => "A restart would fail. Correct the file as docs/operating/client-nodes.md says",
+            _ => "Replace it as docs/operating/certificates.md says",
+        };
         for kind in [Kind::CertificateExpiring, Kind::CertificateInvalid] {
             let own = troubles.iter().filter(|(_, (of, _))| *of == kind);
-            faults
-                .set(kind.clone(), own.map(|(setting, (_, why))| ((*setting).to_owned(), format!("{why}. {advice}"))));
+            faults.set(
+                kind.clone(),
+                own.map(|(setting, (_, why))| ((*setting).to_owned(), format!("{why}. {}", advice(setting)))),
+            );
         }
     }
 }

@@ -116,7 +116,8 @@ impl Resolver<'_> {
             || Template::deserialize(Value::from(format!("${{{CREDENTIAL}}}"))).expect("it is one reference");
         let text = credential.or_else(|| credential_file.is_none().then(variable));
         let read = self.secret(key, text.as_ref(), credential_file.as_deref()).parse::<JoinCredential>();
-        let credential = read.map_err(|error| self.refuse(key, error.rule)).ok()?;
+        let source = credential_file.map_or_else(|| key.to_owned(), |file| format!("{key}_file = {file:?}"));
+        let credential = read.map_err(|error| self.refuse(source, error.rule)).ok()?;
         let access = Access::join(&members.join(","), &credential);
         self.credential = Some(credential);
         access.map(Broker::External).map_err(|error| self.refuse("stream.join.members", error.rule)).ok()

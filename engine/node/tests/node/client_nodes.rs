@@ -23,7 +23,7 @@ pub(crate) async fn fleet(dir: &Path, program: &str) -> Fleet {
 }
 
 fn bare_client(fleet: &Fleet, name: &str) -> Node {
-    let variables = [("CREWLET_NATS_SERVER", "/none"), ("PROVIDER_KEY", name)];
+    let variables = [("CREWLET_NATS_SERVER", "/none"), ("CREWLET_JOIN_CREDENTIAL_FILE", ""), ("PROVIDER_KEY", name)];
     Node::launch(
         testbed::node::command(fleet.program.as_deref()).unwrap(),
         fleet.bare_client(name).unwrap(),
@@ -150,13 +150,20 @@ async fn added_non_member_gets_no_join_credential_also_after_the_members_have_mo
 async fn settings_that_contradict_a_client_node_are_named() {
     let dir = tempfile::tempdir().unwrap();
     let fleet = fleet(dir.path(), CREWLET).await;
+    let leaf = fleet.home(0).join("node.pem");
+    for (args, words) in
+        [(["join-credential", text(&leaf)], "has no CA"), (["run", "--join=127.0.0.1:1"], "--join-credential-file")]
+    {
+        let (exit, told) = kit::run(CREWLET, &args, &[], "").await;
+        assert!(exit == 2 && told.contains(words), "{exit}: {told}");
+    }
     let member = fs::read_to_string(fleet.home(0).join("node.toml")).unwrap();
     let join = "stream.join = { members = ['127.0.0.1:1'], credential_file = 'join-credentials' }\n";
     for (file, words) in [
         (format!("{join}stream.type = 'memory'"), "not for a client node"),
         (format!("{join}node.roles = ['data']"), "needs a database"),
         (join.replace("127", "https://127"), "without a scheme"),
-        (join.replace("join-credentials", "token"), "begins with crewlet-join-1"),
+        (join.replace("join-credentials", "token"), "\"token\": a join credential begins with crewlet-join-1"),
         (member.replace("join-credentials", "token"), "line 1: a join credential"),
         (join.replace("join-credentials", "crewlet-join-1.id.secret"), "credential_file: the name of a file"),
         (member.replacen("tls =", "# tls =", 1), "needs stream.cluster.tls"),

@@ -166,6 +166,12 @@ fn authorities(setting: &'static str, path: &Path, signed: Option<&CertificateDe
     (file, all)
 }
 
+/// Whether each certificate of a file is no CA, and is signed by another. It blocks.
+pub(crate) fn has_only_leaves(path: &Path) -> bool {
+    let is_leaf = |one: X509Certificate<'_>| !one.is_ca() && one.issuer().as_raw() != one.subject().as_raw();
+    read("", path).1.iter().all(|one| parse(one).is_some_and(is_leaf))
+}
+
 fn may_sign(ca: &CertificateDer<'_>, signed: Option<&CertificateDer<'_>>) -> bool {
     signed.and_then(parse).zip(parse(ca)).is_none_or(|(signed, ca)| signed.issuer().as_raw() == ca.subject().as_raw())
 }

@@ -94,6 +94,9 @@ impl Plan {
             if !ids.insert(host.id.to_ascii_lowercase()) {
                 return Err(format!("the id {} is taken", host.id));
             }
+            if let Some(port) = self.client_port.filter(|port| [self.api_port, host.port].contains(port)) {
+                return Err(format!("--client-port {port} is also the port of the API or of {}'s broker", host.id));
+            }
             if let Some(twice) = [self.api_port, host.port]
                 .into_iter()
                 .chain(self.client_port)

@@ -34,6 +34,7 @@ async fn files_are_private_and_valid_and_no_run_loses_one() {
         ("new", "--renew", 1, "fleet.json"),
         ("new", "a=h1 b=h2", 2, "three or five"),
         ("new", "a=h1 b=h1:7000 c=h3", 2, "h1:8080 is used twice"),
+        ("new", "a=h1 b=h2 c=h3 --client-port 6222", 2, "--client-port 6222 is also"),
         ("new", "a=h1 b=h2 operator=h3", 2, "is taken"),
         ("new", "a=h1 b=h2 ../c=h3", 2, "a letter or digit"),
         ("new", "a=h1 b=h2 c=0.0.0.0", 2, "not the name"),

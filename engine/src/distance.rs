@@ -1,6 +1,7 @@
 //! Measures how long a write takes without a queue, so that deadlines and thresholds can allow for the network.
 //!
-//! A queue delays some writes, and distance delays all, so the fastest recent write counts. Reads no clock. Tests: in this file.
+//! Deadlines follow the fastest recent writes. A standing queue delays those too, so thresholds of overload also remember
+//! much older ones. Reads no clock. Tests: in this file.
 
 use std::collections::{HashMap, VecDeque};
 use std::panic::AssertUnwindSafe;
@@ -22,6 +23,12 @@ const PERIODS: usize = 6;
 /// A bucket without a write for this long may have another leader by now.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
+/// The fastest write of all buckets is remembered for one to two such periods.
+const FLOOR_PERIOD: Duration = Duration::from_secs(600);
+
+/// A write takes one to three round trips, so a move of the leaders explains at most this factor.
+const FLOOR_FACTOR: u32 = 3;
+
 /// The distance of one connection to the leaders. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Distance(Arc<Measured>);
@@ -29,50 +36,90 @@ pub(crate) struct Distance(Arc<Measured>);
 #[derive(Debug, Default)]
 struct Measured {
     /// The lock would take `UnwindSafe` from the released `Notes`. No change can panic halfway.
-    buckets: AssertUnwindSafe<Mutex<HashMap<Box<str>, Periods>>>,
+    writes: AssertUnwindSafe<Mutex<Writes>>,
     write_micros: AtomicU64,
+    transit_micros: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct Writes {
+    buckets: HashMap<Box<str>, Periods>,
+    floor: Periods,
 }
 
 /// When each period began, and its fastest write. The newest is first.
 type Periods = VecDeque<(Instant, Duration)>;
 
+/// Adds a write, and returns whether it begins a period.
+fn add(periods: &mut Periods, (length, kept): (Duration, usize), took: Duration, now: Instant) -> bool {
+    if let Some((_, fastest)) = periods.front_mut().filter(|(began, _)| now.since(*began) < length) {
+        *fastest = took.min(*fastest);
+        return false;
+    }
+    periods.truncate(kept - 1);
+    periods.push_front((now, took));
+    true
+}
+
+fn fastest(periods: &Periods) -> Option<Duration> {
+    periods.iter().map(|(_, fastest)| *fastest).min()
+}
+
 impl Distance {
     /// Records a write that a quorum has stored. A refusal would not show the way to the followers.
     pub(crate) fn record(&self, bucket: &str, took: Duration, now: Instant) {
-        let mut buckets = self.0.buckets.lock();
+        let Writes { buckets, floor } = &mut *self.0.writes.lock();
+        add(floor, (FLOOR_PERIOD, 2), took, now);
         let periods = match buckets.get_mut(bucket) {
             Some(periods) => periods,
             None => buckets.entry(bucket.into()).or_insert_with(|| Periods::with_capacity(PERIODS)),
         };
-        if let Some((_, fastest)) = periods.front_mut().filter(|(began, _)| now.since(*began) < PERIOD) {
-            *fastest = took.min(*fastest);
+        if !add(periods, (PERIOD, PERIODS), took, now) {
             return;
         }
-        periods.truncate(PERIODS - 1);
-        periods.push_front((now, took));
         buckets.retain(|_, periods| now.since(periods[0].0) < FORGOTTEN_AFTER);
         // Each bucket has its own leader. The median of those in use counts.
         let in_use = buckets.values().filter(|periods| now.since(periods[0].0) < PERIOD * PERIODS as u32);
-        let times = in_use.filter_map(|periods| periods.iter().map(|(_, fastest)| *fastest).min());
+        let times = in_use.filter_map(fastest);
         let half = times.clone().count() / 2;
         let median = times.clone().filter(|time| times.clone().filter(|other| other < time).count() <= half).max();
-        self.0.write_micros.store(median.unwrap_or_default().min(WRITE_TIME_MAX).as_micros() as u64, Ordering::Relaxed);
+        let write = median.unwrap_or_default().min(WRITE_TIME_MAX);
+        let transit = write.min(fastest(floor).unwrap_or_default() * FLOOR_FACTOR);
+        self.0.write_micros.store(write.as_micros() as u64, Ordering::Relaxed);
+        self.0.transit_micros.store(transit.as_micros() as u64, Ordering::Relaxed);
     }
 
-    /// Zero until a write was stored.
-    pub(crate) fn write_time(&self) -> Duration {
-        Duration::from_micros(self.0.write_micros.load(Ordering::Relaxed))
+    /// The part of a write's time that the network explains. Zero until a write was stored.
+    pub(crate) fn transit(&self) -> Duration {
+        Duration::from_micros(self.0.transit_micros.load(Ordering::Relaxed))
     }
 
-    /// `usual`, or else the time of this many writes in a row and half as much again.
+    /// A deadline: `usual`, or else the time of this many writes in a row and half as much again.
     pub(crate) fn allow(&self, usual: Duration, writes: u32) -> Duration {
-        usual.max(self.write_time() * writes * 3 / 2)
+        usual.max(Duration::from_micros(self.0.write_micros.load(Ordering::Relaxed)) * writes * 3 / 2)
+    }
+
+    /// As [`Distance::allow`], for a threshold of overload. The overload itself does not raise it.
+    pub(crate) fn slow_after(&self, usual: Duration, writes: u32) -> Duration {
+        usual.max(self.transit() * writes * 3 / 2)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn threshold_of_overload_follows_a_moved_leader_and_no_standing_queue() {
+        // The time of the first write, of all later ones, for how many seconds, and the threshold for four writes.
+        for (first, later, seconds, expected) in [(2, 900, 1100, 250), (100, 300, 9, 1800), (2, 200, 1201, 1200)] {
+            let (distance, start) = (Distance::default(), crate::env::Env::seeded(1).now());
+            distance.record("a", Duration::from_millis(first), start);
+            (1..=seconds)
+                .for_each(|second| distance.record("a", Duration::from_millis(later), start + PERIOD * second));
+            assert_eq!(distance.slow_after(Duration::from_millis(250), 4).as_millis(), expected, "{first} {later}");
+        }
+    }
 
     #[test]
     fn write_time_follows_the_fastest_writes_of_most_buckets_up_to_its_limit() {

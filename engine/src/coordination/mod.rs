@@ -459,6 +459,14 @@ impl<S: Store> Coordination<S> {
         self.0.store.connection().map_or(usual, |connection| connection.distance().allow(usual, requests))
     }
 
+    /// How long this many requests in a row may take because of the distance alone. A queue at the brokers does not raise it.
+    pub fn transit_time(&self, requests: u32) -> Duration {
+        self.0
+            .store
+            .connection()
+            .map_or(Duration::ZERO, |connection| connection.distance().slow_after(Duration::ZERO, requests))
+    }
+
     /// The clocks of the members that have answered this connection.
     pub fn clocks(&self) -> &Clocks {
         &self.0.clocks

@@ -339,7 +339,7 @@ impl Jetstream {
         self.0
             .resend_limit
             .lock()
-            .record_reply(stream, self.0.env.now().since(sent).saturating_sub(self.distance().write_time()));
+            .record_reply(stream, self.0.env.now().since(sent).saturating_sub(self.distance().transit()));
     }
 
     /// The highest known sequence of `stream`.

@@ -517,9 +517,12 @@ async fn copies<B: Bucket>(
         all.extend(entries);
         // The remaining chunks must fit well into the deadline, also on a slow network.
         let is_urgent = took * chunks.len() as u32 > by.since(bucket.env().now()) / 2;
-        at_once =
-            if took > bucket.notes().distance.allow(COPY_SLOW, 1) && !is_urgent { at_once - 1 } else { at_once + 1 }
-                .clamp(1, COPIES_AT_ONCE);
+        at_once = if took > bucket.notes().distance.slow_after(COPY_SLOW, 1) && !is_urgent {
+            at_once - 1
+        } else {
+            at_once + 1
+        }
+        .clamp(1, COPIES_AT_ONCE);
     }
 }
 

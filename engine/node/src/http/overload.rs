@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ApiError;
-use crate::plane::Plane;
+use crate::plane::{Plane, on};
 
 /// How many deliveries of one route an overloaded node stores at once. They show it when the overload ends, and a lone sender
 /// on slow brokers is never refused.
@@ -74,7 +74,7 @@ struct Admitted<'a> {
 impl Storing {
     /// Takes note of the distance to the brokers.
     pub(super) fn on(&self, plane: &Plane) -> &Storing {
-        self.0.lock().transit = plane.allow(Duration::ZERO, REQUESTS);
+        self.0.lock().transit = on!(plane, store => store.transit_time(REQUESTS));
         self
     }
 

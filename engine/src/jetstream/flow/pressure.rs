@@ -102,7 +102,7 @@ impl Pressure {
     }
 
     fn slow(&self) -> Duration {
-        self.distance.allow(SLOW, 1)
+        self.distance.slow_after(SLOW, 1)
     }
 
     pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {

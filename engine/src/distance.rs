@@ -16,12 +16,9 @@ use crate::env::Instant;
 /// Three round trips of 100 ms: from a client to its member, to the leader, and to a follower. More is taken for overload.
 const WRITE_TIME_MAX: Duration = Duration::from_millis(300);
 
-/// A bucket remembers the fastest write of each of its last periods with writes.
+/// A bucket remembers the fastest write of each of the last periods.
 const PERIOD: Duration = Duration::from_secs(1);
 const PERIODS: usize = 6;
-
-/// A bucket without a write for this long may have another leader by now.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// The fastest write of all buckets is remembered for one to two such periods.
 const FLOOR_PERIOD: Duration = Duration::from_secs(600);
@@ -77,10 +74,11 @@ impl Distance {
         if !add(periods, (PERIOD, PERIODS), took, now) {
             return;
         }
-        buckets.retain(|_, periods| now.since(periods[0].0) < FORGOTTEN_AFTER);
+        for periods in buckets.values_mut() {
+            periods.retain(|(began, _)| now.since(*began) < PERIOD * PERIODS as u32);
+        }
         // Each bucket has its own leader. The median of those in use counts.
-        let in_use = buckets.values().filter(|periods| now.since(periods[0].0) < PERIOD * PERIODS as u32);
-        let times = in_use.filter_map(fastest);
+        let times = buckets.values().filter_map(fastest);
         let half = times.clone().count() / 2;
         let median = times.clone().filter(|time| times.clone().filter(|other| other < time).count() <= half).max();
         let write = median.unwrap_or_default().min(WRITE_TIME_MAX);
@@ -137,5 +135,7 @@ mod tests {
         assert_eq!(after(9, &[("a", 200), ("b", 200), ("c", 2)]), 300);
         assert_eq!(after(9, &[("a", 900)]), 450);
         assert_eq!(after(1, &[("a", 2)]), 250);
+        after(9, &[]);
+        assert_eq!(after(1, &[("a", 200)]), 300, "a bucket with rare writes");
     }
 }

@@ -74,9 +74,10 @@ impl Distance {
         if !add(periods, (PERIOD, PERIODS), took, now) {
             return;
         }
-        for periods in buckets.values_mut() {
+        buckets.retain(|_, periods| {
             periods.retain(|(began, _)| now.since(*began) < PERIOD * PERIODS as u32);
-        }
+            !periods.is_empty()
+        });
         // Each bucket has its own leader. The median of those in use counts.
         let times = buckets.values().filter_map(fastest);
         let half = times.clone().count() / 2;

@@ -28,7 +28,7 @@ impl Row {
     /// How long both sides run this row together. A large listing is slow, and needs longer for enough slices.
     pub(super) fn length(&self) -> Duration {
         Duration::from_millis(match self.operation {
-            // The brokers batch each burst differently. Fewer slices vary by as much as the row's limit.
+            // A shorter run varies by as much as the row's limit.
             "renew-all" => 12_000,
             _ if self.seats > 100 => 4_000,
             _ => 1_400,

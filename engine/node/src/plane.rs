@@ -71,6 +71,15 @@ macro_rules! on {
 pub(crate) use on;
 
 impl Plane {
+    /// When the bucket `objects` was created. It tells this store from every other one, also from a restored copy.
+    pub(crate) async fn created(&self) -> Result<Option<jiff::Timestamp>, engine::Unknown> {
+        use engine::store::Bucket;
+        on!(self, store => {
+            let objects = bucket_of(store, &coordproto::slot::OBJECTS);
+            objects.standing(objects.deadline()).await.map(|_| objects.notes().created())
+        })
+    }
+
     /// Messages to every node that listens now.
     pub fn broadcast(&self) -> &Broadcast {
         on!(self, store => store.broadcast())

@@ -11,6 +11,7 @@ pub mod create;
 pub mod faulty;
 pub mod follow;
 mod full_scan;
+mod lineage;
 pub mod listing;
 pub mod memory;
 mod mirror;

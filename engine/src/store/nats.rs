@@ -321,6 +321,8 @@ impl NatsBucket {
                 Err(unknown) if self.asks_again(&unknown, by).await => {}
                 Ok(Some(info)) => {
                     self.notes.counted(info.messages);
+                    let leader = if let api::Leadership::Led(leader) = &info.leadership { &**leader } else { "" };
+                    self.notes.lineage.lock().described(info.created, leader, info.last_seq);
                     self.notes.set_ages(info.ages(), info.last_seq);
                     return Ok(Some(info));
                 }
@@ -435,11 +437,12 @@ impl Bucket for NatsBucket {
             None => (None, None),
         };
         let write = jetstream::Write { expect, attempt, tombstone, ttl_s: None };
-        let known = self.jetstream.mark(&self.stream).seq();
+        let known = self.jetstream.mark(&self.stream);
         Ok(match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await? {
             api::Put::Stored { revision, duplicate } => {
-                if revision <= known && !duplicate {
-                    self.jetstream.went_back(&self.stream, known, revision);
+                if revision <= known.seq() && !duplicate {
+                    self.jetstream.went_back(&self.stream, known.seq(), revision);
+                    self.notes.lineage.lock().went_back(known);
                 }
                 Sent::Stored(revision)
             }

@@ -24,6 +24,7 @@ use coordproto::listing::StreamState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
+use super::lineage::Lineage;
 use super::mirror::Mirrors;
 use super::operation::Counters;
 use super::sealing::Sealing;
@@ -45,6 +46,7 @@ const WRITER_BITS: u32 = 40;
 pub struct Notes {
     pub(super) drains: FullScanPolicy,
     pub(super) mirrors: Mirrors,
+    pub(super) lineage: Box<Mutex<Lineage>>,
     pub(super) sealing: OnceLock<Sealing>,
     pub(crate) distance: Distance,
     pub(crate) counters: Box<Counters>,
@@ -84,6 +86,7 @@ impl Notes {
         Notes {
             drains: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
+            lineage: Box::default(),
             sealing: OnceLock::new(),
             distance: Distance::default(),
             counters: Box::default(),
@@ -109,6 +112,17 @@ impl Notes {
     /// How often the store has gone back to an older copy.
     pub fn restarts(&self) -> u64 {
         self.restarts.load(Ordering::Acquire)
+    }
+
+    /// When the bucket was created, as of the last [`standing`](super::Bucket::standing). `None` in memory.
+    pub fn created(&self) -> Option<jiff::Timestamp> {
+        self.lineage.lock().created
+    }
+
+    /// Whether a write has shown that acknowledged records are gone. A later [`standing`](super::Bucket::standing) ends that,
+    /// if it finds a new bucket, or another leader with the earlier sequence.
+    pub fn has_lost_records(&self) -> bool {
+        self.lineage.lock().loss.is_some()
     }
 
     /// Records how many records the bucket has.

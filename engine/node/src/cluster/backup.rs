@@ -9,6 +9,7 @@ mod fill;
 pub(crate) mod gate;
 mod hold;
 pub(crate) mod last;
+pub(crate) mod leases;
 mod pages;
 pub(crate) mod transfer;
 

@@ -24,10 +24,16 @@ struct Backup {
 impl Resolver<'_> {
     pub(super) fn upkeep(&mut self, settings: &Settings) {
         self.additions.backups = self.added("backup").map(|Backup { path, every_seconds, keep }| Schedule {
+            misplaced: path.contains("://").then(|| {
+                "it looks like a URL, but backups go to a local directory of that name. Name a directory, and copy them from there".to_owned()
+            }),
             path: self.base.join(path),
             every: Duration::from_secs(every_seconds.map_or(86_400, |seconds| seconds as u64)),
             keep: keep.map_or(7, |keep| keep as usize),
         });
+        if let Some(why) = self.additions.backups.as_ref().and_then(|schedule| schedule.misplaced.clone()) {
+            self.warn("backup.path", why);
+        }
         self.certificates(settings);
 
         let mut fixed = self.value.clone();

@@ -11,6 +11,7 @@ use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::Kind;
 use coordproto::posture::gate::Work;
 use engine::tasks::blocking;
+use jiff::Timestamp;
 
 use super::{Duty, Parts};
 use crate::cluster::backup::{self, Error, Site, last, transfer};
@@ -27,9 +28,11 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 const NAME: &str = "scheduled-%Y%m%dT%H%M%SZ";
 const PARTIAL: &str = ".partial";
 
-/// The ends of two more names: of a backup that needs a missing key, and of one from before the store was emptied.
+/// The end of the name of a backup that needs a missing key.
 const LACKS_KEY: &str = ".lacks-key";
-const KEPT: &str = ".kept";
+
+/// The file in a backup that names its store. Retention deletes no backup of another store.
+const ORIGIN: &str = "origin";
 
 /// What a backup leaves free on its disk, which the broker may share.
 const SPARED_BYTES: u64 = 256 << 20;
@@ -40,6 +43,8 @@ pub(crate) struct Schedule {
     pub(crate) path: PathBuf,
     pub(crate) every: Duration,
     pub(crate) keep: usize,
+    /// What is wrong with a `path` that was written as a URL.
+    pub(crate) misplaced: Option<String>,
 }
 
 /// Takes a backup when one is due and this node has the duty.
@@ -47,16 +52,16 @@ pub(crate) async fn run(parts: &Parts) {
     let Parts { env, faults, backups: Some((site, schedule)), .. } = parts else { return };
     let (every, is_failing) = (schedule.every, AtomicBool::new(false));
     let _shown = parts.sources.add(move |page| page.set(&BACKUP_INTERVAL, &[], every.as_secs_f64()));
+    let misplaced = schedule.misplaced.clone().map(|why| ("backup.path".to_owned(), why));
+    faults.set(Kind::BackupFailing, misplaced.clone());
     let attempt = || async {
         let failure = Box::pin(take(site, schedule)).await.err();
         if let Some(error) = &failure {
             tracing::warn!(%error, "scheduled_backup_failed");
         }
         is_failing.store(failure.is_some(), Ordering::Relaxed);
-        faults.set(
-            Kind::BackupFailing,
-            failure.map(|error| (String::new(), format!("a scheduled backup failed: {error}"))),
-        );
+        let failure = failure.map(|error| (String::new(), format!("a scheduled backup failed: {error}")));
+        faults.set(Kind::BackupFailing, failure.into_iter().chain(misplaced.clone()));
     };
     let work = || async {
         if !is_failing.load(Ordering::Relaxed) && until_due(site, every).await {
@@ -92,56 +97,58 @@ async fn until_due(Site { env, plane, .. }: &Site, every: Duration) -> bool {
 }
 
 async fn take(site: &Site, schedule: &Schedule) -> Result<(), Error> {
-    let name = site.env.wall().strftime(NAME).to_string();
-    let (partial, schedule) = (schedule.path.join(name.clone() + PARTIAL), schedule.clone());
-    let is_first = match last::age(&site.env, &site.plane).await {
-        Ok(age) => age.is_none(),
-        Err(Unknown { cause: Cause::Garbage(_) | Cause::Undecodable(_), .. }) => true,
-        Err(unknown) => return Err(unknown.into()),
-    };
+    let origin = site.plane.created().await?.unwrap_or_default().as_nanosecond().to_string();
+    let (began, schedule, unfinished) = (site.env.wall(), schedule.clone(), format!(".{origin}{PARTIAL}"));
+    let partial = schedule.path.join(format!("{}{unfinished}", began.strftime(NAME)));
     let exported = Box::pin(transfer::take_sparing(site, &partial, SPARED_BYTES)).await;
-    let manifest = blocking(move || {
-        let kept = exported.and_then(|_| keep(&schedule, &name, is_first));
+    let kept = blocking(move || {
+        let kept = exported.and_then(|_| keep(&schedule, &partial, began, &origin));
         // A failed attempt must not fill the disk, which the broker may share.
-        let cleaned = remove(&schedule.path, PARTIAL, "", 0).map_err(Error::io(&schedule.path));
-        kept.and_then(|manifest| cleaned.map(|()| manifest))
+        let cleaned = named(&schedule.path, &unfinished).and_then(|all| all.iter().try_for_each(fs::remove_dir_all));
+        kept.and_then(|kept| cleaned.map(|()| kept).map_err(Error::io(&schedule.path)))
     });
-    let manifest = manifest.await?;
+    let (manifest, path) = kept.await?;
     last::record(&site.env, &site.plane, &manifest).await?;
-    tracing::info!(path = %partial.with_extension("").display(), "scheduled_backup_taken");
+    tracing::info!(path = %path.display(), "scheduled_backup_taken");
     Ok(())
 }
 
-/// Verifies a new backup and gives it its name. Only then do old ones leave.
-fn keep(Schedule { path, keep, .. }: &Schedule, name: &str, is_first: bool) -> Result<backup::Manifest, Error> {
-    let partial = path.join(format!("{name}{PARTIAL}"));
-    let manifest = backup::verify(&partial)?;
-    // A store that knows of no backup may have lost its data, so its backups must not displace all earlier ones.
-    if is_first && let Some(newest) = names(path, "").map_err(Error::io(path))?.pop() {
-        fs::rename(path.join(&newest), path.join(newest + KEPT)).map_err(Error::io(path))?;
-    }
+/// Verifies a new backup and gives it its name. Only then do old ones of the same store leave.
+fn keep(
+    schedule: &Schedule,
+    partial: &Path,
+    mut time: Timestamp,
+    origin: &str,
+) -> Result<(backup::Manifest, PathBuf), Error> {
+    let manifest = backup::verify(partial)?;
     let end = if manifest.keys.lacked.is_some() { LACKS_KEY } else { "" };
-    let name = format!("{name}{end}");
-    let named = fs::rename(&partial, path.join(&name)).and_then(|()| fs::File::open(path)?.sync_all());
-    named.and_then(|()| remove(path, end, &name, keep - 1)).map_err(Error::io(path))?;
-    Ok(manifest)
-}
-
-/// Deletes the backups whose names have this end, except `spared` and the newest `kept` others.
-fn remove(directory: &Path, end: &str, spared: &str, kept: usize) -> io::Result<()> {
-    let others = names(directory, end)?.into_iter().rev().filter(|name| name != spared);
-    others.skip(kept).try_for_each(|name| fs::remove_dir_all(directory.join(name)))
+    let mut rotate = || {
+        let mut own = named(&schedule.path, end)?;
+        own.retain(|backup| fs::read_to_string(backup.join(ORIGIN)).is_ok_and(|its| its == origin));
+        fs::write(partial.join(ORIGIN), origin)?;
+        let path = loop {
+            let path = schedule.path.join(format!("{}{end}", time.strftime(NAME)));
+            match fs::rename(partial, &path) {
+                // Another fleet has begun a backup in the same second.
+                Err(_) if path.exists() => time += Duration::from_secs(1),
+                renamed => break renamed.map(|()| path)?,
+            }
+        };
+        fs::File::open(&schedule.path)?.sync_all()?;
+        own.iter().rev().skip(schedule.keep - 1).try_for_each(fs::remove_dir_all).map(|()| path)
+    };
+    Ok((manifest, rotate().map_err(Error::io(&schedule.path))?))
 }
 
 /// The backups whose names have this end, the oldest first.
-fn names(directory: &Path, end: &str) -> io::Result<Vec<String>> {
+fn named(directory: &Path, end: &str) -> io::Result<Vec<PathBuf>> {
     let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<io::Result<Vec<String>>>()?;
     let shape = |name: &str| name.replace(|letter: char| letter.is_ascii_digit(), "0");
-    let own = shape(&format!("{}{end}", jiff::Timestamp::UNIX_EPOCH.strftime(NAME)));
-    names.retain(|name| shape(name) == own);
+    let own = shape(&format!("{}{end}", Timestamp::UNIX_EPOCH.strftime(NAME)));
+    names.retain(|name| shape(name) == own && name.ends_with(end));
     names.sort_unstable();
-    Ok(names)
+    Ok(names.iter().map(|name| directory.join(name)).collect())
 }
 
 #[cfg(test)]
@@ -153,29 +160,31 @@ mod tests {
         let fleet = crate::testing::fleet(1);
         let site =
             Site { env: fleet.env.clone(), plane: fleet.plane("n1").await, local: None, keyring: Default::default() };
-        let schedule = Schedule { path: fleet.dir.path().join("backups"), every: Duration::ZERO, keep: 1 };
+        let schedule =
+            Schedule { path: fleet.dir.path().join("backups"), every: Duration::ZERO, keep: 1, misplaced: None };
         let names = || {
             std::collections::BTreeSet::from_iter(
                 fs::read_dir(&schedule.path).unwrap().map(|entry| entry.unwrap().file_name()),
             )
         };
-        let damaged = "scheduled-19990101T000000Z";
-        for name in [
-            "scheduled-29980101T000000Z",
-            "scheduled-29990101T000000Z",
-            "scheduled-by-hand",
-            &format!("{damaged}{PARTIAL}"),
-        ] {
+        let damaged = format!("scheduled-19990101T000000Z.0{PARTIAL}");
+        for name in ["scheduled-29980101T000000Z", "scheduled-29990101T000000Z", "scheduled-by-hand", &damaged] {
             backup::export(&site, &schedule.path.join(name)).await.unwrap();
         }
-        fs::write(schedule.path.join(format!("{damaged}{PARTIAL}/config.records")), "x").unwrap();
+        for (name, origin) in
+            [("scheduled-29980101T000000Z", "0"), ("scheduled-29990101T000000Z", "another"), ("scheduled-by-hand", "0")]
+        {
+            fs::write(schedule.path.join(name).join(ORIGIN), origin).unwrap();
+        }
+        fs::write(schedule.path.join(format!("{damaged}/config.records")), "x").unwrap();
         let before = names();
-        assert!(matches!(keep(&schedule, damaged, false), Err(Error::Damaged { .. })) && names() == before);
+        let refused = keep(&schedule, &schedule.path.join(damaged), Timestamp::UNIX_EPOCH, "0");
+        assert!(matches!(refused, Err(Error::Damaged { .. })) && names() == before);
 
         take(&site, &schedule).await.unwrap();
         let left = Vec::from_iter(names());
         assert!(
-            !before.contains(&left[0]) && left[1..] == ["scheduled-29990101T000000Z.kept", "scheduled-by-hand"],
+            !before.contains(&left[0]) && left[1..] == ["scheduled-29990101T000000Z", "scheduled-by-hand"],
             "{left:?}"
         );
         backup::verify(&schedule.path.join(&left[0])).unwrap();

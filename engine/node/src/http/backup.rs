@@ -79,7 +79,7 @@ pub(super) async fn page(
     Path(part): Path<String>,
     Query(cursor): Query<Cursor>,
 ) -> Result<Vec<u8>, ApiError> {
-    let (page, frames) = api.site()?.page(&part, cursor).await?;
+    let (page, frames) = api.site()?.try_page(&part, cursor).await?;
     let line = serde_json::to_vec(&page).expect("it has a JSON form");
     Ok([&line[..], b"\n", &frames[..]].concat())
 }

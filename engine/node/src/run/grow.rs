@@ -12,7 +12,7 @@ use std::{fs, io};
 use engine::backoff::Backoff;
 use engine::broker::{BrokerError, Joining, LoneData, Membership, NodeBroker, NodeSettings};
 use engine::tasks;
-use futures_util::future::{join, join_all};
+use futures_util::future::{TryFutureExt, join, join_all};
 
 use super::join::Fleet;
 use super::{RunError, wait_for};
@@ -41,8 +41,9 @@ impl Fleet<'_> {
                 loop {
                     // The node may have run alone again since an earlier export.
                     remove(&export).await.map_err(|error| failed(directory, &error))?;
-                    match Box::pin(backup::export(&site, &export)).await {
-                        Ok(_) => break,
+                    let exported = backup::export(&site, &export).and_then(|_| backup::leases::export(&site, &export));
+                    match Box::pin(exported).await {
+                        Ok(()) => break,
                         Err(error) if !error.is_retriable() || self.env.now() >= self.by => {
                             return Err(failed(directory, &error));
                         }
@@ -133,7 +134,9 @@ impl Fleet<'_> {
         let (directory, site, mut retry) = (server.directory(), self.site(plane), Backoff::default());
         let aside = directory.join(LoneData::ASIDE);
         wait_for(api, "the import of the records that it kept alone");
-        while let Err(error) = Box::pin(backup::import(&site, export)).await {
+        while let Err(error) =
+            Box::pin(backup::leases::import(&site, export).and_then(|()| backup::import(&site, export))).await
+        {
             if !error.is_retriable() || self.env.now() >= self.by {
                 let (aside, export) = (aside.display(), export.display());
                 let mut why =

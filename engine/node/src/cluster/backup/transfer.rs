@@ -4,17 +4,22 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::backup::{Cursor, FORMAT, Keys, Manifest, Page, Restored, frame, parts};
 use coordproto::record::charge;
 use coordproto::slot::LEDGER;
+use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::tasks::blocking;
 use jiff::Timestamp;
 
 use super::files::{self, Reader, Writer};
 use super::{Error, Site};
+
+/// Longer than an election.
+const PAGE_RETRIED_FOR: Duration = Duration::from_secs(60);
 
 /// The steps of a backup and of a restore. Each may be repeated after an unknown result.
 pub(crate) trait Steps {
@@ -37,11 +42,24 @@ pub(crate) trait Steps {
     async fn finish(&self, run: u64) -> Result<Restored, Self::Error>;
 }
 
+impl Site {
+    /// One attempt at [`Steps::page`], for a client that repeats it.
+    pub(crate) async fn try_page(&self, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
+        Box::pin(super::pages::page(self, part, cursor)).await
+    }
+}
+
 impl Steps for Site {
     type Error = Error;
 
     async fn page(&self, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
-        Box::pin(super::pages::page(self, part, cursor)).await
+        let (by, mut retry) = (self.env.now() + PAGE_RETRIED_FOR, Backoff::default());
+        loop {
+            match self.try_page(part, cursor.clone()).await {
+                Err(error) if error.is_retriable() && self.env.now() < by => retry.wait(&self.env).await,
+                page => return page,
+            }
+        }
     }
 
     async fn keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
@@ -212,6 +230,18 @@ mod tests {
         async fn finish(&self, run: u64) -> Result<Restored, Error> {
             self.0.finish(run).await
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn page_without_an_answer_is_read_again() {
+        use engine::store::faulty::Fault;
+        let fleet = testing::fleet(1);
+        let site =
+            Site { env: fleet.env.clone(), plane: fleet.plane("n1").await, local: None, keyring: Default::default() };
+        let (env, healed) = (fleet.env.clone(), fleet.env.now() + PAGE_RETRIED_FOR / 2);
+        fleet.store.choose(move |_| if env.now() < healed { Fault::DropRequest } else { Fault::None });
+        assert!(site.try_page(LEDGER.name, Cursor::default()).await.unwrap_err().is_retriable());
+        site.page(LEDGER.name, Cursor::default()).await.unwrap();
     }
 
     #[tokio::test]

@@ -22,12 +22,23 @@ async fn next_token(node: &Node) -> u64 {
     lease.await.token()
 }
 
+/// The status of an acquire over HTTP, for ten minutes.
+async fn acquire(node: &Node, holder: &str) -> u16 {
+    let terms = json!({"ttl_ms": 600_000, "secret": format!("the secret of the client {holder}")});
+    node.eventually(async || {
+        let request = node.http.post(format!("{}/leases/report/acquire", node.url)).bearer_auth(&node.token);
+        let status = request.json(&terms).send().await.map_err(|error| error.to_string())?.status().as_u16();
+        if status == 503 { Err("unknown".to_owned()) } else { Ok(status) }
+    })
+    .await
+}
+
 async fn budgets(node: &Node) -> Value {
     node.reply("/budgets").await
 }
 
 impl Lone {
-    /// n1 gets a secret, a finished turn with its spend, a pause, a waiting message and a fencing token.
+    /// n1 gets a secret, a finished turn with its spend, a pause, a waiting message, a held lease and a fencing token.
     async fn new(dir: &Path) -> Lone {
         let mut fleet = Fleet::new(dir, 3);
         let cluster = fleet.files[0]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
@@ -47,6 +58,7 @@ impl Lone {
         node.succeeds(&["seats", "send", "ada", "waits for the cluster"], "").await;
         let (budgets, token) = (budgets(&node).await, next_token(&node).await);
         assert_ne!(budgets, unspent);
+        assert_eq!(acquire(&node, "first").await, 200);
         stop(&mut node, Signal::INT).await;
         fleet.files[0]["stream"]["cluster"] = cluster;
         Lone { fleet, provider, budgets, token }
@@ -56,6 +68,7 @@ impl Lone {
     async fn is_all_in(&self, node: &Node) {
         assert_eq!(budgets(node).await, self.budgets);
         assert!(next_token(node).await > self.token);
+        assert_eq!([acquire(node, "second").await, acquire(node, "first").await], [409, 200]);
         assert!(node.succeeds(&["explain", "seat", "ada"], "").await.contains("we grow"));
         assert_eq!(self.provider.requests().len(), 1);
         let revealed = node.get("/secrets?reveal=true").await.unwrap().1;

@@ -1,0 +1,81 @@
+//! Carries the leases of living clients from a lone node into its new cluster. A backup has no leases.
+//!
+//! Uses [`engine::store::bulk`]. Tests: `engine/node/tests/node/members/growth.rs`.
+
+use std::path::Path;
+use std::{fs, io};
+
+use coordproto::backup::Cursor;
+use coordproto::key::Key;
+use coordproto::record::lease::LeaseRecord;
+use coordproto::slot::{DUTIES, LEASES};
+use engine::store::{Bucket, Expect, Write, bulk};
+use engine::tasks::blocking;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::{Buckets, Error, Site, bucket};
+use crate::plane::on;
+
+/// The file beside the export.
+const FILE: &str = "leases.json";
+
+#[derive(Serialize, Deserialize)]
+struct Carried {
+    is_duty: bool,
+    key: String,
+    written: Timestamp,
+    record: LeaseRecord,
+}
+
+/// Adds the held leases to an export. Call it while no client reaches the store.
+pub(crate) async fn export(site: &Site, dir: &Path) -> Result<(), Error> {
+    let held = on!(&site.plane, store => Box::pin(read(store.buckets())).await)?;
+    let (path, dir) = (dir.join(FILE), dir.to_owned());
+    let write = move || {
+        fs::write(dir.join(FILE), serde_json::to_vec(&held)?)?;
+        [dir.join(FILE), dir].iter().try_for_each(|path| fs::File::open(path)?.sync_all())
+    };
+    blocking(write).await.map_err(Error::io(&path))
+}
+
+async fn read<B: Bucket>(buckets: &Buckets<B>) -> Result<Vec<Carried>, Error> {
+    let mut held = Vec::new();
+    for (slot, is_duty) in [(&LEASES, false), (&DUTIES, true)] {
+        let mut next = Some(Cursor::default());
+        while let Some(cursor) = next {
+            let entries;
+            (entries, next) = bulk::page(bucket(buckets, slot), cursor).await?;
+            held.extend(entries.into_iter().filter_map(|(key, version)| {
+                // No holder has written a record that does not decode.
+                let Ok(record) = LeaseRecord::decode(&version.value?) else { return None };
+                record.owner.is_some().then(|| Carried {
+                    is_duty,
+                    key: key.to_string(),
+                    written: version.written,
+                    record,
+                })
+            }));
+        }
+    }
+    Ok(held)
+}
+
+/// Stores the leases that have not expired. Each then lasts a whole TTL, as after a renewal. It can be repeated.
+pub(crate) async fn import(site: &Site, dir: &Path) -> Result<(), Error> {
+    let path = dir.join(FILE);
+    let held: Vec<Carried> = match fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
+        // Release 0.3.0 has made the export.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        read => read.map_err(Error::io(&path))?,
+    };
+    for Carried { is_duty, key, written, record } in held {
+        if site.env.wall().duration_since(written).as_millis() <= record.ttl_ms.into() {
+            let key = Key::parse(&key).map_err(|_| Error::Invalid(format!("{FILE} has the key {key:?}")))?;
+            let (slot, value) = (if is_duty { &DUTIES } else { &LEASES }, Write::Value(record.encode()));
+            // A conflict is with an earlier attempt.
+            let _stored = on!(&site.plane, store => Box::pin(bucket(store.buckets(), slot).put(&key, value, Expect::At(0))).await)?;
+        }
+    }
+    Ok(())
+}

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::api::info::ReplicaState;
@@ -64,12 +65,51 @@ pub struct Stream {
 #[derive(Clone, Debug, Deserialize)]
 struct State {
     last_seq: u64,
+    #[serde(flatten)]
+    contents: Contents,
 }
+
+/// What one replica holds.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Contents {
+    /// The number of its records.
+    pub messages: u64,
+    /// Their size in its files.
+    pub bytes: u64,
+    /// The sequence of the oldest one.
+    pub first_seq: u64,
+    /// When the oldest one was written.
+    pub first_ts: Timestamp,
+    /// When the highest sequence was written.
+    pub last_ts: Timestamp,
+}
+
+/// Each replica expires records by itself, at most this much earlier than another.
+const EXPIRY_SKEW: SignedDuration = SignedDuration::from_secs(10);
 
 impl Stream {
     /// The highest sequence that this replica has stored.
     pub fn last_seq(&self) -> u64 {
         self.state.last_seq
+    }
+
+    /// What this replica holds.
+    pub fn contents(&self) -> &Contents {
+        &self.state.contents
+    }
+
+    /// Whether it has fewer records than another replica, by more than writes and expiry between the two readings explain.
+    ///
+    /// A purge or an expiry under way can also cause that, but only for a moment.
+    pub fn lacks_records_of(&self, other: &Stream) -> bool {
+        let (own, its) = (self.contents(), other.contents());
+        let expires_alike = own.first_ts.duration_since(its.first_ts).abs() <= EXPIRY_SKEW;
+        let expired = if expires_alike { own.first_seq.saturating_sub(its.first_seq) } else { 0 };
+        // A replica that is behind may lack any number of purges.
+        let written = other.last_seq().checked_sub(self.last_seq());
+        written.is_some_and(|written| its.messages.saturating_sub(own.messages) > written.saturating_add(expired))
     }
 }
 
@@ -79,6 +119,8 @@ impl Stream {
 pub struct Group {
     /// The leader, if this broker knows one.
     pub leader: Option<String>,
+    /// The name of a stream's group. A stream that is created again has another.
+    pub raft_group: Option<String>,
     /// The other brokers. Only the leader knows their state.
     #[serde(default)]
     pub replicas: Vec<ReplicaState>,

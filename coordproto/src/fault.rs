@@ -79,6 +79,12 @@ pub enum Kind {
     BackupFailing = 22,
     /// The node has reconnected to an external NATS server that is too old.
     BrokerVersion = 23,
+    /// A member's disk or links are much slower than those of the others.
+    MemberSlow = 24,
+    /// A member's replica has other records than those of a majority.
+    ReplicaDiffers = 25,
+    /// A bucket of an embedded cluster has lost acknowledged records.
+    RecordsLost = 26,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -111,6 +117,9 @@ impl Kind {
         Kind::CertificateExpiring,
         Kind::CertificateInvalid,
         Kind::BackupFailing,
+        Kind::MemberSlow,
+        Kind::ReplicaDiffers,
+        Kind::RecordsLost,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -139,6 +148,9 @@ impl Kind {
             Kind::CertificateExpiring => "certificate_expiring",
             Kind::CertificateInvalid => "certificate_invalid",
             Kind::BackupFailing => "backup_failing",
+            Kind::MemberSlow => "member_slow",
+            Kind::ReplicaDiffers => "replica_differs",
+            Kind::RecordsLost => "records_lost",
             Kind::Other => "other",
         }
     }

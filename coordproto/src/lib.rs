@@ -45,6 +45,7 @@ pub mod company;
 pub mod events;
 pub mod expected;
 pub mod fault;
+pub mod fitness;
 pub mod input;
 pub mod key;
 pub mod lease;

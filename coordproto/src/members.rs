@@ -85,6 +85,36 @@ pub struct Stream {
     cluster: Group,
 }
 
+impl Stream {
+    /// The member that leads it.
+    pub fn leader(&self) -> &str {
+        &self.cluster.leader
+    }
+
+    /// Whether this member runs, and has its records.
+    pub fn is_current_on(&self, member: &str) -> bool {
+        self.cluster.peers().iter().any(|peer| peer.name == member && peer.is_current)
+    }
+
+    /// Whether a majority without this member has its records, and no other member is being filled.
+    pub fn can_refill(&self, member: &str) -> bool {
+        let peers = self.cluster.peers();
+        let running = || peers.iter().filter(|peer| peer.runs && peer.id != peer_id(member));
+        running().count() > peers.len() / 2 && running().all(|peer| peer.is_current)
+    }
+}
+
+/// The reply to `POST /members/{member}/lead`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LeadersMoved {
+    /// How many buckets the member leads now.
+    pub buckets: usize,
+    /// How many of them had another leader.
+    pub moved: usize,
+}
+
 /// The reply to `POST /members/{member}/retire`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -21,8 +21,7 @@ export const OTHER_FAULT = {
 export const FAULTS = {
   store_damaged: {
     level: "bad", title: (nodes) => `${subject("node", nodes, "has", "have")} a damaged store`,
-    advice: "Check the disk. Stop the node, move “server” out of its stream.store_dir, and start it: the other members refill it. " +
-      "Repair one member at a time. A single node needs its backup.",
+    advice: "Check the disk. A member refills itself once the others have a sound majority. A single node needs its backup.",
     commands: [crewlet("fleet"), crewlet("restore", "DIR")],
   },
   disk: {
@@ -61,6 +60,19 @@ export const FAULTS = {
   write_refused: {
     level: "bad", title: (_, buckets) => `${subject("bucket", buckets, "refuses", "refuse")} writes`,
     advice: "Raise the size of the bucket or of the account in the external NATS, or check its disk.",
+  },
+  member_slow: {
+    level: "warn", title: (_, members) => `${subject("member", members, "is", "are")} slow`,
+    advice: "Check its disk or its network. Another member leads meanwhile.",
+  },
+  replica_differs: {
+    level: "bad", title: (nodes) => `${subject("member", nodes, "has", "have")} other records than the majority`,
+    advice: "A member with fewer records refills itself. Copy the files of one that has more: the others may have lost records.",
+  },
+  records_lost: {
+    level: "bad", title: () => "The cluster has lost records",
+    advice: "Let a sound member lead, or accept the loss as the detail says.",
+    commands: [crewlet("lead", "MEMBER")],
   },
   broker_version: {
     level: "bad", title: () => "A server of the external NATS is too old",

@@ -122,7 +122,7 @@ spec:
       containers:
         - name: crewlet
           image: crewlet:local
-          args: [run, /etc/crewlet/node.toml, --reload-on-sighup]
+          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup]
           env:
             - name: CREWLET_NODE_ID
               valueFrom:
@@ -242,7 +242,7 @@ spec:
       containers:
         - name: crewlet
           image: crewlet:local
-          args: [run, /etc/crewlet/node.toml, --reload-on-sighup]
+          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup]
           env:
             # The node writes its own API token there.
             - { name: XDG_DATA_HOME, value: /tmp }

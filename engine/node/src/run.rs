@@ -14,6 +14,7 @@ mod pulse;
 mod reload;
 mod running;
 mod seat;
+pub(crate) mod supervised;
 
 use std::future::Future;
 use std::io;
@@ -225,7 +226,7 @@ fn extend_timeout(time: Duration) -> NotifyState<'static> {
 
 /// Tells the service manager, if there is one.
 fn tell(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
+    if let Err(error) = supervised::tell(state).unwrap_or_else(|| sd_notify::notify(state)) {
         tracing::debug!(%error, "service_manager_unreachable");
     }
 }

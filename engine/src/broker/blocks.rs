@@ -16,6 +16,8 @@ use super::wheel;
 pub(super) const STREAMS: &str = "data/jetstream/CREWLET/streams";
 /// The Raft logs of a member.
 pub(super) const LOGS: &str = "data/jetstream/SYS/_js_";
+/// What the names of the fleet's streams begin with. Another client may delete its own streams, or keep them in memory.
+pub(super) const OWN_STREAMS: &str = "KV_crewlet_";
 
 /// A record begins with its length (4 bytes), its sequence (8), its time (8) and the length of its subject (2).
 const HEAD: usize = 22;
@@ -40,6 +42,17 @@ pub(super) struct Block {
     /// Whether the server appends to it.
     pub(super) is_last: bool,
     index: u32,
+}
+
+/// A record with the right checksum.
+pub(super) struct Record<'a> {
+    pub(super) seq: u64,
+    pub(super) is_tombstone: bool,
+    has_flags: bool,
+    /// In nanoseconds since 1970.
+    pub(super) time: u64,
+    pub(super) subject: &'a [u8],
+    pub(super) body: &'a [u8],
 }
 
 /// What a block contains.
@@ -102,7 +115,7 @@ pub(super) fn list(home: &Path) -> io::Result<Vec<Block>> {
     Ok(blocks)
 }
 
-fn names(directory: &Path) -> io::Result<Vec<String>> {
+pub(super) fn names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = if_present(fs::read_dir(directory))?.into_iter().flatten();
     let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<io::Result<Vec<_>>>()?;
@@ -121,8 +134,13 @@ pub(super) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 impl Block {
     /// Verifies every record. A block that a running server has deleted meanwhile is empty.
     pub(super) fn read(&self, home: &Path) -> io::Result<Content> {
+        self.read_each(home, |_| {})
+    }
+
+    /// As [`Block::read`], and shows each sound record.
+    pub(super) fn read_each(&self, home: &Path, each: impl FnMut(&Record<'_>)) -> io::Result<Content> {
         let bytes = if_present(fs::read(home.join(&self.path)))?.unwrap_or_default();
-        let content = verify(&bytes, &hasher(&format!("{}-{}", self.stream, self.index)));
+        let content = verify(&bytes, &hasher(&format!("{}-{}", self.stream, self.index)), each);
         Ok(if content.flaw.is_some() && bytes.starts_with(b"cmp") { Content::default() } else { content })
     }
 
@@ -139,9 +157,14 @@ impl Block {
 
 /// Whether a stream's `meta.inf` has the checksum in `meta.sum`. The server ignores the stream otherwise.
 pub(super) fn has_sound_settings(home: &Path, stream: &str) -> io::Result<bool> {
-    let read = |name: &str| if_present(fs::read(home.join(STREAMS).join(stream).join(name)));
-    let (Some(settings), Some(sum)) = (read("meta.inf")?, read("meta.sum")?) else { return Ok(false) };
-    Ok(settings_sum(stream, &settings).as_bytes() == sum)
+    Ok(sound_settings(&home.join(STREAMS), stream)?.is_some())
+}
+
+/// The `meta.inf` of a stream or a log in this directory, if it has that checksum.
+pub(super) fn sound_settings(parent: &Path, stream: &str) -> io::Result<Option<Vec<u8>>> {
+    let read = |name: &str| if_present(fs::read(parent.join(stream).join(name)));
+    let (Some(settings), Some(sum)) = (read("meta.inf")?, read("meta.sum")?) else { return Ok(None) };
+    Ok((settings_sum(stream, &settings).as_bytes() == sum).then_some(settings))
 }
 
 /// The content of a stream's `meta.sum`.
@@ -149,24 +172,24 @@ pub(super) fn settings_sum(stream: &str, settings: &[u8]) -> String {
     format!("{:016x}", hasher(stream).hash64(settings).swap_bytes())
 }
 
-fn hasher(name: &str) -> HighwayHasher {
+pub(super) fn hasher(name: &str) -> HighwayHasher {
     let digest = Sha256::digest(name);
     HighwayHasher::new(Key(std::array::from_fn(|word| number(&digest[word * 8..][..8]))))
 }
 
 /// A little-endian number of up to 8 bytes.
-fn number(bytes: &[u8]) -> u64 {
+pub(super) fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
+fn verify(bytes: &[u8], hasher: &HighwayHasher, mut each: impl FnMut(&Record<'_>)) -> Content {
     let (mut at, mut last_seq, mut has_records, mut newest) = (0, 0, false, None);
     let told = |last_seq: u64, has_records: bool| (has_records || last_seq == 0).then_some(last_seq);
     while at < bytes.len() {
         let rest = &bytes[at..];
         let length = rest.get(..4).map_or(usize::MAX, |length| (number(length) & !u64::from(HAS_HEADERS)) as usize);
         let record = rest.get(..length);
-        let Some(seq) = record.and_then(|record| sequence(record, hasher.clone())) else {
+        let Some(record) = record.and_then(|record| decode(record, hasher.clone())) else {
             // After a power failure, some file systems show zeros in place of the sectors that were not written.
             let written = at + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let has_zeros =
@@ -179,15 +202,15 @@ fn verify(bytes: &[u8], hasher: &HighwayHasher) -> Content {
             };
             return Content { last_seq: told(last_seq, has_records), newest, flaw: Some(flaw) };
         };
-        (at, last_seq) = (at + length, last_seq.max(seq & !FLAGS));
-        has_records |= seq & IS_TOMBSTONE == 0;
-        newest = newest.max((seq & FLAGS == 0).then(|| number(&rest[12..20])));
+        (at, last_seq) = (at + length, last_seq.max(record.seq));
+        has_records |= !record.is_tombstone;
+        newest = newest.max((!record.has_flags).then_some(record.time));
+        each(&record);
     }
     Content { last_seq: told(last_seq, has_records), newest, flaw: None }
 }
 
-/// The sequence and the flags of a record with the right checksum.
-fn sequence(record: &[u8], mut hasher: HighwayHasher) -> Option<u64> {
+fn decode(record: &[u8], mut hasher: HighwayHasher) -> Option<Record<'_>> {
     let (head, rest) = record.split_at_checked(HEAD)?;
     let (rest, sum) = rest.split_at_checked(rest.len().checked_sub(SUM)?)?;
     let (subject, rest) = rest.split_at_checked(number(&head[20..]) as usize)?;
@@ -195,7 +218,9 @@ fn sequence(record: &[u8], mut hasher: HighwayHasher) -> Option<u64> {
     for part in [&head[4..20], subject, body] {
         hasher.append(part);
     }
-    (hasher.finalize64() == number(sum)).then(|| number(&head[4..12]))
+    let (marked, time) = (number(&head[4..12]), number(&head[12..20]));
+    let (seq, is_tombstone, has_flags) = (marked & !FLAGS, marked & IS_TOMBSTONE != 0, marked & FLAGS != 0);
+    (hasher.finalize64() == number(sum)).then_some(Record { seq, is_tombstone, has_flags, time, subject, body })
 }
 
 #[cfg(test)]
@@ -208,9 +233,9 @@ mod tests {
 
     #[test]
     fn verify_tells_a_crash_from_damage() {
-        let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2")).flaw;
+        let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2"), |_| {}).flaw;
         let many = TOMBSTONE.repeat(20);
-        assert_eq!(verify(&many, &hasher("U-2")), Content { last_seq: None, newest: None, flaw: None });
+        assert_eq!(verify(&many, &hasher("U-2"), |_| {}), Content { last_seq: None, newest: None, flaw: None });
         assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
         assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));
         assert_eq!(flaw(&[&many[..512], &[0; 88]].concat()), Some(Flaw::Interrupted(510)));

@@ -108,7 +108,7 @@ impl Cluster {
         let urls: Vec<String> = clients.iter().map(|port| member::url(port.address())).collect();
 
         let (exit_sender, exits) = watch::channel(Vec::new());
-        let spawner = Spawner::start(directory.lock().clone()).map_err(system_error("start a thread"))?;
+        let spawner = Spawner::start(directory.lock().clone(), false).map_err(system_error("start a thread"))?;
         let spawner = Arc::new(spawner);
         let mut members = Vec::with_capacity(clients.len());
         let mut routes = routes.into_iter();

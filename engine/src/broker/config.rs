@@ -32,6 +32,9 @@ pub(super) const USERS_FILE: &str = "users.conf";
 const API_IMPORT: &str = r#", imports: [ { service: { account: SYS, subject: "$JS.API.>" }, share: true } ]"#;
 const API_EXPORT: &str = r#", exports: [ { service: "$JS.API.>" } ]"#;
 
+/// A node's member closes a silent route after 25 s. Until then it sends a share of the reads there, which must be repeated.
+const ROUTE_PINGS: &str = "  ping_interval: \"5s\"\n  ping_max: 4\n";
+
 /// The passwords of the accounts, and of the routes.
 pub(super) struct Passwords {
     pub(super) user: Secret,
@@ -93,7 +96,7 @@ pub struct RouteTls {
 }
 
 impl RouteConfig<'_> {
-    fn render(&self, password: &str) -> String {
+    fn render(&self, password: &str, is_member: bool) -> String {
         // The length of this list is the size of the meta group, so it has an entry for each member. An unused entry is the
         // server's own address, which it ignores. The unused paths keep the entries distinct: the server logs a duplicate
         // with its password.
@@ -120,6 +123,7 @@ impl RouteConfig<'_> {
              \x20 authorization {{ user: \"{ROUTE_USER}\", password: \"{password}\" }}\n\
              {}{hide}{}\
              \x20 connect_retries: {}\n\
+             {}\
              \x20 routes: [\n{routes}\x20 ]\n\
              }}\n",
             self.cluster,
@@ -127,6 +131,7 @@ impl RouteConfig<'_> {
             advertise.unwrap_or_default(),
             tls.unwrap_or_default(),
             self.redials,
+            if is_member && self.redials > 0 { ROUTE_PINGS } else { "" },
         )
     }
 }
@@ -194,7 +199,7 @@ impl Config<'_> {
         if let Some(routes) = &self.routes {
             // By default a server logs every attempt to reach a lost member, several times a second.
             text.push_str("reconnect_error_reports: 60\n");
-            text.push_str(&routes.render(route.expose()));
+            text.push_str(&routes.render(route.expose(), self.jetstream));
         }
         text
     }

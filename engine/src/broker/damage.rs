@@ -1,18 +1,20 @@
-//! Keeps a server from starting on a damaged store, until an operator accepts the loss.
+//! Keeps a server from starting on a damaged store, until the store is set aside or an operator accepts the loss.
 //!
 //! Checksums show changed and cut records. Two small files beside the data show records that are gone without a trace. Decision
-//! 39 has the reasons. Uses `blocks`. Tests: `engine/node/tests/node/faults/damage.rs`.
+//! 39 has the reasons. Uses `blocks` and `replica`. Tests: `engine/node/tests/node/faults/damage.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{self, Block, Flaw, LOGS, STREAMS, if_present};
-use super::kept::keep;
+use super::kept::{keep, sync};
+use super::replica::Proof;
 use super::{BrokerError, directory};
 use crate::env::Env;
 
@@ -22,13 +24,28 @@ const NOTES: &str = "intact";
 const SIZES: &str = "stopped";
 /// The file with which an operator accepts the loss.
 const ACCEPT: &str = "accept-damage";
+/// The file that asks the next start to move damaged data aside, and where it moves.
+const REFILL: &str = "refill";
+const ASIDE: &str = "damaged";
 
-/// How often to look for that file, and how often to verify the store again without it.
+/// How often to look for those files, and how often to verify the store again without them.
 const ACCEPT_EVERY: Duration = Duration::from_millis(500);
 const VERIFY_EVERY: Duration = Duration::from_secs(60);
 
 /// What is wrong with each file, by its path below the server's directory.
 pub(super) type Findings = BTreeMap<PathBuf, String>;
+
+/// Some sequences that a replica has stored, each with its record's time, the oldest first.
+pub(super) type Landmarks = Vec<(u64, Timestamp)>;
+
+/// What the node can verify.
+#[derive(Clone, Copy)]
+pub(super) struct Checks {
+    /// Otherwise only the sizes of the files count.
+    pub(super) knows_format: bool,
+    /// Whether the server syncs every write.
+    pub(super) is_synced: bool,
+}
 
 /// The damaged files of a server's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,12 +61,27 @@ impl Damage {
     /// What an operator can do.
     pub fn advice(&self) -> String {
         let (home, accept) = (self.home.display(), self.home.join(ACCEPT));
-        let then = if self.is_member { "the other members then refill it" } else { "then restore a backup" };
+        let repair = if self.is_member {
+            format!(
+                "A node moves the files to {home}/{ASIDE} and refills its store, once the other members have a sound \
+                 majority. Without one, start them, or restore a backup"
+            )
+        } else {
+            format!("Stop the node, move {home} away, and start the node; then restore a backup")
+        };
         format!(
-            "The broker does not start. Stop the node, move {home} away, and start the node; {then}. To go on without the \
-             lost records, create the file {}",
+            "The broker does not start. {repair}. To go on without the lost records, create the file {}",
             accept.display()
         )
+    }
+
+    /// Lets the next start move the data to `damaged/`, in place of any earlier such data. Call it only while a majority of
+    /// the members has all records. It blocks.
+    ///
+    /// # Errors
+    /// A directory that cannot be written.
+    pub fn set_aside(&self) -> Result<(), BrokerError> {
+        keep(&self.home, &self.home.join(REFILL), "")
     }
 
     /// Waits until another start is worth trying: an operator has accepted the loss, or may have repaired the files.
@@ -57,7 +89,7 @@ impl Damage {
         let by = env.now() + VERIFY_EVERY;
         loop {
             env.sleep(ACCEPT_EVERY).await;
-            if env.now() >= by || self.home.join(ACCEPT).exists() {
+            if env.now() >= by || [ACCEPT, REFILL].iter().any(|name| self.home.join(name).exists()) {
                 return;
             }
         }
@@ -77,8 +109,10 @@ impl fmt::Display for Damage {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Notes {
-    /// A sequence that each bucket of the fleet has reached. Only a server outside a cluster has these: a member refills its streams.
+    /// A sequence that each bucket of the fleet has reached. Only a server outside a cluster has these.
     pub(super) reached: BTreeMap<String, u64>,
+    /// Those of a member, by Raft group.
+    pub(super) landmarks: BTreeMap<String, Landmarks>,
     /// Whether a write failed, which can leave a part of a record behind.
     pub(super) write_failed: bool,
     /// Damage that showed while the server ran. The server may have removed its traces since.
@@ -124,14 +158,17 @@ fn sizes(blocks: &[Block]) -> BTreeMap<&Path, u64> {
 }
 
 /// Verifies the store of a server that does not run. Blocks for as long as it takes to read all of it.
-///
-/// Unless the node `knows_format`, only the sizes of the files count.
-pub(super) fn check(home: &Path, knows_format: bool) -> Result<(), BrokerError> {
+pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), BrokerError> {
+    if home.join(REFILL).exists() {
+        move_aside(home).map_err(directory::failed("move aside the store in", home))?;
+        sync(home)?;
+    }
+    let knows_format = checks.knows_format;
     let (notes, stopped) = (Notes::read(home)?, read(home, SIZES)?);
     let blocks = blocks::list(home).map_err(directory::failed("read the store in", home))?;
     let is_member = home.join(LOGS).exists();
-    let found = if knows_format { verify(home, &blocks, &notes, is_member) } else { Ok(Findings::new()) };
-    let mut found = found.map_err(directory::failed("read the store in", home))?;
+    let found = if knows_format { verify(home, &blocks, &notes, (checks, now)) } else { Ok(Default::default()) };
+    let (mut found, indexes) = found.map_err(directory::failed("read the store in", home))?;
     // A member without any data is refilled. For a single server, the notes show the loss.
     let has_data = home.join("data").exists();
     if has_data {
@@ -164,7 +201,19 @@ pub(super) fn check(home: &Path, knows_format: bool) -> Result<(), BrokerError> 
     if !found.is_empty() || !has_data {
         remove(Path::new(NOTES))?;
     }
+    indexes.iter().try_for_each(|index| remove(index))?;
     [SIZES, ACCEPT].into_iter().try_for_each(|name| remove(Path::new(name)))
+}
+
+/// The request goes first, so that no crash leaves it for a later store.
+fn move_aside(home: &Path) -> io::Result<()> {
+    fs::remove_file(home.join(REFILL))?;
+    if home.join("data").exists() {
+        if_present(fs::remove_dir_all(home.join(ASIDE)))?;
+        fs::rename(home.join("data"), home.join(ASIDE))?;
+        tracing::warn!(kept = %home.join(ASIDE).display(), "broker_store_set_aside");
+    }
+    Ok(())
 }
 
 /// The files that keep the server from rebuilding what is left of a damaged one.
@@ -172,21 +221,35 @@ fn stale_files(damaged: &Path, blocks: &[Block]) -> Vec<PathBuf> {
     if damaged.ends_with("meta.inf") {
         return vec![damaged.to_owned(), damaged.with_extension("sum")];
     }
+    if damaged.parent().is_some_and(|parent| parent.ends_with("snapshots")) {
+        return vec![damaged.to_owned()];
+    }
     // The server verifies only the last block against its index. For that one, the index keeps the sequence from going back.
     let is_earlier = blocks.iter().any(|block| block.path == damaged && !block.is_last);
     is_earlier.then(|| damaged.with_file_name("index.db")).into_iter().collect()
 }
 
-fn verify(home: &Path, blocks: &[Block], notes: &Notes, is_member: bool) -> io::Result<Findings> {
-    let mut found = Findings::new();
+/// Returns the damage, and the indexes that the server must rebuild.
+fn verify(
+    home: &Path,
+    blocks: &[Block],
+    notes: &Notes,
+    (checks, now): (Checks, Timestamp),
+) -> io::Result<(Findings, Vec<PathBuf>)> {
+    let (mut found, is_member) = (Findings::new(), home.join(LOGS).exists());
+    // The server may have expired records by a later time than the present one.
+    let written = blocks.iter().filter_map(|block| Timestamp::try_from(block.modified).ok());
+    let now = written.fold(now, Timestamp::max);
+    let mut proof = if is_member { Proof::begin(home, &notes.landmarks, now)? } else { Proof::default() };
+    let (logs, streams): (Vec<_>, Vec<_>) = blocks.iter().partition(|block| block.path.starts_with(LOGS));
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
-    for block in blocks {
-        let content = block.read(home)?;
+    for block in logs.into_iter().chain(streams) {
+        let content = block.read_each(home, proof.reader(block))?;
         // The last block that is not empty decides. One that cannot tell shows no loss.
         if content.last_seq != Some(0) {
             reached.insert(&block.stream, content.last_seq.unwrap_or(u64::MAX));
         }
-        // A member syncs its Raft log only, and repairs every block of a stream from it.
+        // A member syncs a stream's blocks only before a snapshot. The proof shows whether its log has the rest.
         let was_written = block.is_last || is_member;
         let what = match content.flaw {
             None => continue,
@@ -207,7 +270,9 @@ fn verify(home: &Path, blocks: &[Block], notes: &Notes, is_member: bool) -> io::
             found.entry(last.map_or(directory, |block| block.path.clone())).or_insert_with(|| went_back(*noted, left));
         }
     }
-    Ok(found)
+    let (lost, indexes) = proof.finish(checks.is_synced);
+    found.extend(lost);
+    Ok((found, indexes))
 }
 
 pub(super) fn describe(flaw: &Flaw) -> String {

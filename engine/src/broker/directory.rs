@@ -12,11 +12,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::{BrokerError, kept};
 use crate::env::Env;
 
 /// How long to wait for the lock. The members of a killed parent hold it until they have ended.
 const LOCK_WITHIN: Duration = Duration::from_secs(1);
+/// How long such a member may take to hand its buckets over. Then it is killed.
+const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
 
 /// The prefix of temporary directories.
@@ -104,14 +108,28 @@ async fn lock(dir: &Path, env: &Env) -> Result<Arc<File>, BrokerError> {
     let mut options = File::options();
     let mut file =
         options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed("open", &path))?;
-    let until = env.now() + LOCK_WITHIN;
+    let (began, mut until) = (env.now(), env.now() + LOCK_WITHIN);
+    // A process loses its working directory before the kernel frees its locks.
+    let mut may_be_exiting = true;
     loop {
         match file.try_lock() {
             Ok(()) => break,
             Err(TryLockError::WouldBlock) if env.now() < until => env.sleep(LOCK_RETRY).await,
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
-                file.read_to_string(&mut holder).map_err(failed("read", &path))?;
+                file.rewind().and_then(|()| file.read_to_string(&mut holder)).map_err(failed("read", &path))?;
+                let waited = env.now().since(began);
+                if let Some(server) = orphan(dir, holder.trim()).filter(|_| waited < HAND_OVER_WITHIN * 2) {
+                    if waited >= HAND_OVER_WITHIN {
+                        // It may have ended meanwhile.
+                        let _gone = kill_process(server, Signal::KILL);
+                    }
+                    until = env.now() + LOCK_WITHIN;
+                    continue;
+                } else if std::mem::take(&mut may_be_exiting) && !is_running(holder.trim()) {
+                    until = env.now() + LOCK_WITHIN;
+                    continue;
+                }
                 return Err(BrokerError::InUse { path: dir.to_owned(), holder: holder.trim().to_owned() });
             }
             Err(TryLockError::Error(error)) => return Err(failed("lock", &path)(error)),
@@ -123,6 +141,25 @@ async fn lock(dir: &Path, env: &Env) -> Result<Arc<File>, BrokerError> {
         .and_then(|()| writeln!(file, "{}", std::process::id()))
         .map_err(failed("write", &path))?;
     Ok(Arc::new(file))
+}
+
+fn is_running(pid: &str) -> bool {
+    fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|arguments| !arguments.is_empty())
+}
+
+/// The server that a dead node has left in this directory. The holder's id means nothing in another namespace.
+fn orphan(dir: &Path, holder: &str) -> Option<Pid> {
+    let (home, namespace) = (dir.join("server").canonicalize().ok()?, fs::read_link("/proc/self/ns/pid").ok()?);
+    let is_server = |process: &PathBuf| {
+        let links = |name: &str, to: &Path| fs::read_link(process.join(name)).is_ok_and(|target| target == to);
+        let arguments = || fs::read(process.join("cmdline")).unwrap_or_default();
+        let is_started_so = |arguments: Vec<u8>| {
+            arguments.ends_with(b"/server/nats.conf\0") && arguments.rsplit(|byte| *byte == 0).nth(2) == Some(b"-c")
+        };
+        links("cwd", &home) && links("ns/pid", &namespace) && is_started_so(arguments())
+    };
+    let server = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(is_server)?;
+    Pid::from_raw(server.file_name()?.to_str()?.parse().ok()?).filter(|_| !is_running(holder))
 }
 
 /// Adds the attempted action and the path to an I/O error.

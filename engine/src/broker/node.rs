@@ -27,7 +27,7 @@ use super::restart::{self, ServerState, Supervisor, Troubles};
 use super::server_file::{Joining, ServerFile};
 use super::system::System;
 use super::trust::Trust;
-use super::{BrokerError, Lookup, RouteCertificates, SyncInterval, blocks, damage, owner};
+use super::{BrokerError, DiskProbe, Lookup, RouteCertificates, SyncInterval, blocks, damage, owner};
 use crate::env::Env;
 use crate::tasks::{self, Task};
 
@@ -165,7 +165,8 @@ impl NodeBroker {
         let (config, jetstream, passwords) = (file.path(), file.has_jetstream(), &file.passwords);
         let choices = file.create(brings_data)?;
 
-        let spawner = Spawner::start(directory.lock().clone()).map_err(system_error("start a thread"))?;
+        let hands_over = jetstream && file.cluster.is_some();
+        let spawner = Spawner::start(directory.lock().clone(), hands_over).map_err(system_error("start a thread"))?;
         let (exits, _) = watch::channel(Vec::new());
         let url = member::url(client.address());
         let through = |user, password| {
@@ -190,7 +191,8 @@ impl NodeBroker {
             env: env.clone(),
         });
         let (sender, state) = watch::channel(ServerState::Running);
-        restart::start(&server, knows_format).await?;
+        let checks = damage::Checks { knows_format, is_synced: sync == SyncInterval::Always };
+        restart::start(&server, checks).await?;
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
         tracing::info!(server = server.name(), took_ms, jetstream, directory = %path, "broker_server_ready");
@@ -198,7 +200,7 @@ impl NodeBroker {
         let supervisor = Supervisor {
             server: server.clone(),
             system: system.clone(),
-            knows_format,
+            checks,
             exits,
             state: sender,
             troubles: reports,
@@ -261,6 +263,11 @@ impl NodeBroker {
     /// The server's system account.
     pub fn system(&self) -> System {
         self.system.clone()
+    }
+
+    /// Measures the disk of a member.
+    pub fn disk_probe(&self) -> DiskProbe {
+        DiskProbe::new(&self.server)
     }
 
     /// The process id of the server. `None` if it does not run.

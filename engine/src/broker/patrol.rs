@@ -7,8 +7,10 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::blocks::{self, Flaw, LOGS, STREAMS};
-use super::damage::{Findings, Notes, describe, went_back};
+use coordproto::cluster::Stream;
+
+use super::blocks::{self, Flaw, LOGS, OWN_STREAMS, STREAMS};
+use super::damage::{Findings, Landmarks, Notes, describe, went_back};
 use super::member::Member;
 use super::system::System;
 use crate::tasks;
@@ -21,16 +23,28 @@ const ROUND_BYTES: u64 = 4 << 20;
 /// The wait before a flaw is read again. The server may have been writing.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 
-/// What the names of the fleet's streams begin with. Another client may delete its own streams, or keep them in memory.
-const OWN_STREAMS: &str = "KV_crewlet_";
+/// Into how many parts the landmarks divide the time of a stream's records.
+const LANDMARKS: i32 = 16;
 
 /// Runs until it finds damage.
 pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes) -> Findings {
     let (env, home) = (&server.env, &server.directory);
-    let mut next = 0;
+    let (mut next, mut short) = (0, Findings::new());
     env.sleep(FIRST_ROUND).await;
     loop {
-        let mut found = note_sequences(home, system, notes).await;
+        let (mut found, was_short) = (Findings::new(), std::mem::take(&mut short));
+        if home.join(STREAMS).exists()
+            && let Ok(view) = system.view().await
+        {
+            let own = Vec::from_iter(view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS)).cloned());
+            found = note_sequences(home, &own, notes).await;
+            // A member writes its blocks a moment after it has counted the records.
+            env.sleep(CONFIRM_AFTER).await;
+            let home = home.clone();
+            // The scrub reports a store that cannot be read.
+            short = tasks::blocking(move || too_short(&home, &own)).await.unwrap_or_default();
+            found.extend(was_short.into_iter().filter(|(path, _)| short.contains_key(path)));
+        }
         let scrub_from = async |first: usize| {
             let home = home.clone();
             let scrubbed = tasks::blocking(move || scrub(&home, first)).await;
@@ -46,17 +60,22 @@ pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes) -> 
             return found;
         }
         next = after;
-        env.sleep(ROUND_EVERY).await;
+        env.sleep(ROUND_EVERY - CONFIRM_AFTER).await;
     }
 }
 
-/// Notes how far the streams of a single server are. Returns those that went back.
-async fn note_sequences(home: &Path, system: &System, notes: &mut Notes) -> Findings {
+/// Notes how far the streams are. Returns those of a single server that went back.
+async fn note_sequences(home: &Path, streams: &[Stream], notes: &mut Notes) -> Findings {
     let mut fresh = Notes::default();
-    if home.join(STREAMS).exists() && !home.join(LOGS).exists() {
-        let Ok(view) = system.view().await else { return Findings::new() };
-        let own = view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS));
-        fresh.reached = own.map(|stream| (stream.name.clone(), stream.last_seq())).collect();
+    if home.join(LOGS).exists() {
+        // A server that starts does not show all its streams yet.
+        fresh.landmarks.clone_from(&notes.landmarks);
+        fresh.landmarks.retain(|group, _| home.join(LOGS).join(group).exists());
+        for (group, stream) in streams.iter().filter_map(|stream| Some((stream.group.raft_group.clone()?, stream))) {
+            add_landmark(fresh.landmarks.entry(group).or_default(), stream);
+        }
+    } else {
+        fresh.reached = streams.iter().map(|stream| (stream.name.clone(), stream.last_seq())).collect();
     }
     let lost = |(stream, left): (&String, &u64)| {
         let noted = notes.reached.get(stream).filter(|noted| *noted > left)?;
@@ -69,6 +88,29 @@ async fn note_sequences(home: &Path, system: &System, notes: &mut Notes) -> Find
         tasks::blocking(move || fresh.write(&home)).await;
     }
     found
+}
+
+fn add_landmark(landmarks: &mut Landmarks, stream: &Stream) {
+    let (contents, last) = (stream.contents(), stream.last_seq());
+    landmarks.retain(|(seq, _)| (contents.first_seq..last).contains(seq));
+    let spacing = contents.last_ts.duration_since(contents.first_ts) / LANDMARKS;
+    landmarks.dedup_by(|later, earlier| later.1.duration_since(earlier.1) < spacing);
+    // An empty replica that catches up has the time of a skipped record.
+    landmarks.push((last, if contents.messages > 0 { contents.last_ts } else { jiff::Timestamp::UNIX_EPOCH }));
+}
+
+/// The replicas whose blocks cannot hold the records that the server counts.
+fn too_short(home: &Path, streams: &[Stream]) -> io::Result<Findings> {
+    let (all, mut found) = (blocks::list(home)?, Findings::new());
+    for stream in streams.iter().filter(|stream| stream.group.raft_group.is_some()) {
+        let size: u64 = all.iter().filter(|block| block.stream == stream.name).map(|block| block.size).sum();
+        let bytes = stream.contents().bytes;
+        if size < bytes && super::replica::is_plain(home, &stream.name)? {
+            let what = format!("its blocks have {size} bytes, and its records need {bytes}");
+            found.insert(Path::new(STREAMS).join(&stream.name), what);
+        }
+    }
+    Ok(found)
 }
 
 /// Verifies some blocks, from the one at position `first`. Returns the flaws, and the position for the next round.

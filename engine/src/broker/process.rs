@@ -1,6 +1,6 @@
 //! Starts, signals and watches server processes.
 //!
-//! On Linux, the kernel kills a child when the thread that started it ends. One thread therefore starts all children, and
+//! On Linux, the kernel ends a child when the thread that started it ends. One thread therefore starts all children, and
 //! lives as long as the cluster. On macOS, a child survives a parent that was killed by SIGKILL. It keeps its directory
 //! locked, and must be killed by hand. On both, dropping the owner kills and reaps the child. Every child has its own
 //! process group, so a terminal's Ctrl-C does not reach it.
@@ -10,9 +10,9 @@
 //! Uses `output`. Tests: `engine/tests/engine/broker.rs` and in this file.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufRead, BufReader, PipeReader};
 use std::os::unix::process::CommandExt;
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -53,11 +53,14 @@ type Request = (Command, mpsc::SyncSender<io::Result<Child>>);
 pub(super) struct Spawner {
     requests: Option<mpsc::Sender<Request>>,
     thread: Option<JoinHandle<()>>,
+    hands_over: bool,
 }
 
 impl Spawner {
     /// Starts the thread. Children inherit `lock` and hold it until they end.
-    pub(super) fn start(lock: Arc<File>) -> io::Result<Spawner> {
+    ///
+    /// A server that `hands_over` gets SIGTERM when this process dies, so that its buckets need no election.
+    pub(super) fn start(lock: Arc<File>, hands_over: bool) -> io::Result<Spawner> {
         let (requests, inbox) = mpsc::channel::<Request>();
         let thread = tasks::thread("broker-spawner", move || {
             // Children inherit the timer slack of this thread.
@@ -66,12 +69,12 @@ impl Spawner {
                 tracing::warn!(%error, "broker_timer_slack_not_set");
             }
             for (mut command, reply) in inbox {
-                bind_to_this_thread(&mut command, lock.clone());
+                bind_to_this_thread(&mut command, lock.clone(), if hands_over { Signal::TERM } else { Signal::KILL });
                 let answer = reply.send(command.spawn());
                 debug_assert!(answer.is_ok(), "the asker waits for its answer");
             }
         })?;
-        Ok(Spawner { requests: Some(requests), thread: Some(thread) })
+        Ok(Spawner { requests: Some(requests), thread: Some(thread), hands_over })
     }
 
     /// Starts a process. Blocks for one fork and exec.
@@ -95,19 +98,19 @@ impl Drop for Spawner {
 
 /// Makes the new process die with the calling thread, and hold `lock`.
 #[expect(unsafe_code, reason = "pre_exec: its closure runs between fork and exec, where only system calls are sound")]
-fn bind_to_this_thread(command: &mut Command, lock: Arc<File>) {
+fn bind_to_this_thread(command: &mut Command, lock: Arc<File>, signal: Signal) {
     let parent = rustix::process::getpid();
     let in_child = move || {
         #[cfg(target_os = "linux")]
         {
-            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+            rustix::process::set_parent_process_death_signal(Some(signal))?;
             // If the parent died before that call, the kernel sends no signal.
             if rustix::process::getppid() != Some(parent) {
                 return Err(rustix::io::Errno::SRCH.into());
             }
         }
         #[cfg(not(target_os = "linux"))]
-        let _ = parent;
+        let _ = (parent, signal);
         rustix::io::fcntl_setfd(&*lock, rustix::io::FdFlags::empty())?;
         Ok(())
     };
@@ -166,11 +169,14 @@ impl Slot {
         if self.running.lock().is_some() {
             return Ok(None);
         }
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
+        // The server logs before it hands over, and a pipe without a reader would end it. It never reads its input.
+        let (stderr, log) = io::pipe()?;
+        let input =
+            if spawner.hands_over && cfg!(target_os = "linux") { stderr.try_clone()?.into() } else { Stdio::null() };
+        command.stdin(input).stdout(Stdio::null()).stderr(log).process_group(0);
         self.alarm.send_replace(None);
-        let mut child = spawner.spawn(command)?;
+        let child = spawner.spawn(command)?;
         let pid = child.id();
-        let stderr = child.stderr.take().expect("standard error was asked for as a pipe");
         launch.count += 1;
         *self.running.lock() = Some(Running { child, run: launch.count, expected: false });
         let watched = self.clone();
@@ -192,7 +198,7 @@ impl Slot {
     }
 
     /// Copies the process's output until it ends, then waits for the exit and reports it.
-    fn watch(&self, stderr: ChildStderr) {
+    fn watch(&self, stderr: PipeReader) {
         let mut tail = Tail::default();
         for line in BufReader::new(stderr).split(b'\n') {
             match line {
@@ -295,6 +301,11 @@ impl Slot {
         self.signal(Signal::KILL, true)
     }
 
+    /// Kills the process. Its exit counts as unexpected.
+    pub(super) fn crash(&self) -> io::Result<()> {
+        self.signal(Signal::KILL, false).map(drop)
+    }
+
     /// The reported exits of the whole cluster.
     pub(super) fn exits(&self) -> watch::Receiver<Vec<Exit>> {
         self.exits.subscribe()
@@ -348,7 +359,7 @@ mod tests {
     #[test]
     fn spawn_sets_the_timer_slack_of_the_child_only() {
         let own = rustix::thread::current_timer_slack().unwrap();
-        let spawner = Spawner::start(Arc::new(tempfile::tempfile().unwrap())).unwrap();
+        let spawner = Spawner::start(Arc::new(tempfile::tempfile().unwrap()), false).unwrap();
         let mut command = Command::new("cat");
         command.arg("/proc/self/timerslack_ns").stdout(Stdio::piped());
         let output = spawner.spawn(command).unwrap().wait_with_output().unwrap();

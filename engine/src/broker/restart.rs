@@ -13,7 +13,7 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::watch;
 
-use super::damage::{self, Damage, Findings, Notes};
+use super::damage::{self, Checks, Damage, Findings, Notes};
 use super::member::Member;
 use super::output::Alarm;
 use super::ready::Prober;
@@ -59,9 +59,9 @@ pub struct Troubles {
 
 /// Verifies the store, starts the server, and waits until it answers. While it runs without an answer, this only logs: it may
 /// be loading a large store.
-pub(super) async fn start(server: &Member, knows_format: bool) -> Result<(), BrokerError> {
-    let home = server.directory.clone();
-    tasks::blocking(move || damage::check(&home, knows_format)).await?;
+pub(super) async fn start(server: &Member, checks: Checks) -> Result<(), BrokerError> {
+    let (home, now) = (server.directory.clone(), server.env.wall());
+    tasks::blocking(move || damage::check(&home, checks, now)).await?;
     let since = server.exits().borrow().len();
     server.launch()?;
     let mut prober = Prober::new(std::slice::from_ref(server), &server.env, since);
@@ -79,8 +79,7 @@ pub(super) async fn start(server: &Member, knows_format: bool) -> Result<(), Bro
 pub(super) struct Supervisor {
     pub(super) server: Arc<Member>,
     pub(super) system: System,
-    /// Whether the node can read the server's records.
-    pub(super) knows_format: bool,
+    pub(super) checks: Checks,
     /// The unhandled exits.
     pub(super) exits: watch::Sender<Vec<Exit>>,
     pub(super) state: watch::Sender<ServerState>,
@@ -145,7 +144,7 @@ impl Supervisor {
             },
             Some(exit) = exit => End::Exit(exit),
             Some(why) = self.system.distrusted() => End::Damage([("data".into(), why)].into()),
-            found = patrol::run(&self.server, &self.system, notes), if self.knows_format => End::Damage(found),
+            found = patrol::run(&self.server, &self.system, notes), if self.checks.knows_format => End::Damage(found),
             never = healed => never,
         }
     }
@@ -186,7 +185,7 @@ impl Supervisor {
             }
             // Forget the handled exits, so that they do not fill the memory. A stop may wait for the last one.
             exits.send_modify(|exits| *exits = exits.pop().filter(|exit| exit.expected).into_iter().collect());
-            why = match start(server, self.knows_format).await {
+            why = match start(server, self.checks).await {
                 Ok(()) => break,
                 Err(BrokerError::Exited { exit }) => ended(&exit),
                 Err(BrokerError::Damaged(damage)) => {

@@ -106,8 +106,10 @@ impl ServerFile {
         });
         let (name, jetstream, passwords) = (&self.name, self.has_jetstream(), &self.passwords);
         let mut text = Config { name, client: self.client, jetstream, routes, sync: self.sync, passwords }.render();
-        if choices.brings_data {
-            text.push_str(&format!("server_tags: [\"{BRINGS_DATA}\"]\n"));
+        let mut tags = Vec::from_iter(choices.brings_data.then(|| BRINGS_DATA.to_owned()));
+        tags.extend((jetstream && self.cluster.is_some()).then(|| super::disk_probe::tag(name)));
+        if !tags.is_empty() {
+            text.push_str(&format!("server_tags: {tags:?}\n"));
         }
         keep(&self.home, &self.path(), text.trim_end())
     }

@@ -25,6 +25,8 @@ use crate::env::Env;
 /// How long a server may take to reply.
 const REPLY_WITHIN: Duration = Duration::from_secs(2);
 
+const VIEW: &str = r#"{"account":"CREWLET","streams":true}"#;
+
 /// The system account of a node's server. It connects on demand. Clones share the connection.
 #[derive(Clone)]
 pub struct System(Arc<Shared>);
@@ -66,6 +68,14 @@ struct Route {
     remote_id: String,
 }
 
+impl Access {
+    /// A dropped client would go on reconnecting, also to a later server with other passwords.
+    pub(super) async fn connect_once(&self) -> Result<Client, Cause> {
+        let options = self.connect_options().await.map_err(|_| Cause::Disconnected)?.max_reconnects(1);
+        options.ignore_discovered_servers().connect(self.urls()).await.map_err(|_| Cause::Disconnected)
+    }
+}
+
 impl System {
     pub(super) fn new(server: &Member) -> System {
         let (access, env) = (server.system.clone(), server.env.clone());
@@ -83,7 +93,17 @@ impl System {
     /// # Errors
     /// Unknown, if the server does not reply.
     pub async fn view(&self) -> Result<View, Unknown> {
-        self.ask(None, "JSZ", r#"{"account":"CREWLET","streams":true}"#).await
+        self.ask(None, "JSZ", VIEW).await
+    }
+
+    /// The same from those of these servers that reply.
+    ///
+    /// # Errors
+    /// Unknown, if the node's own server does not reply.
+    pub async fn views_of(&self, names: &BTreeSet<String>) -> Result<Vec<View>, Unknown> {
+        let ids = self.routes(None).await?;
+        let asked = Vec::from_iter(names.iter().filter_map(|name| Some(self.ask(Some(ids.get(name)?), "JSZ", VIEW))));
+        Ok(join_all(asked).await.into_iter().flatten().collect())
     }
 
     /// For each of these servers, whether it replies. A message crosses one route at most, so a reply proves the link.
@@ -183,11 +203,7 @@ impl System {
             let known = kept.lock().clone().filter(|client| client.connection_state() == State::Connected);
             let client = match known {
                 Some(client) => client,
-                None => {
-                    // A dropped client would go on reconnecting, also to a later server with other passwords.
-                    let options = access.connect_options().await.map_err(|_| Cause::Disconnected)?.max_reconnects(1);
-                    options.ignore_discovered_servers().connect(access.urls()).await.map_err(|_| Cause::Disconnected)?
-                }
+                None => access.connect_once().await?,
             };
             *kept.lock() = Some(client.clone());
             let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);

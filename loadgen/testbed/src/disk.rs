@@ -7,13 +7,13 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fs, io};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use crate::{Node, process};
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Files {
     /// The records of all buckets.
@@ -22,7 +22,7 @@ pub enum Files {
     RaftSnapshots,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Damage {
     Empty,
@@ -31,6 +31,18 @@ pub enum Damage {
     FlipBit,
     Remove,
 }
+
+/// Every kind of file with every damage. The first one leaves no broken record.
+pub const DAMAGES: [(Files, Damage); 12] = {
+    let files = [Files::Blocks, Files::RaftLogs, Files::RaftSnapshots];
+    let ways = [Damage::Empty, Damage::Halve, Damage::FlipBit, Damage::Remove];
+    let (mut all, mut index) = ([(files[0], ways[0]); 12], 0);
+    while index < all.len() {
+        all[index] = (files[index / ways.len()], ways[index % ways.len()]);
+        index += 1;
+    }
+    all
+};
 
 /// Damages each file of a kind that is not empty, and returns their paths. It fails for a node that runs, and without such a file.
 pub fn damage(node: &Node, files: Files, how: Damage) -> io::Result<Vec<PathBuf>> {

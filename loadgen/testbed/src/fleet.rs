@@ -16,6 +16,9 @@ use serde_json::{Map, Value, json};
 use crate::port::Port;
 use crate::{Network, Node};
 
+/// The certificate and the join credential that [`Fleet::admit_clients`] gives all members.
+pub(crate) const SHARED_FILES: &str = "init/n1";
+
 const BROKER_SCRIPT: &str = "nats-server";
 
 /// A caller may change the files, the build and the variables before it takes a [`Fleet::node`].
@@ -147,7 +150,8 @@ impl Fleet {
     /// Gives a member a new id, directory and broker address. Its API keeps its address. No file is written yet.
     pub fn replace(&mut self, index: usize, name: &str) -> io::Result<()> {
         let address = format!("127.0.0.1:{}", self.port()?);
-        self.set(&json!({"stream": {"cluster": {"peers": {self.name(index): null, name: address}}}}));
+        let peers = json!({"stream": {"cluster": {"peers": {self.name(index): null, name: address}}}});
+        self.files.iter_mut().filter(|file| file["stream"]["join"].is_null()).for_each(|file| merge(file, &peers));
         self.files[index]["node"]["id"] = name.into();
         self.relay(index)
     }

@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use self::relay::{Relay, Shared};
+use self::relay::{Dialler, Relay, Shared};
 
 /// The name of a dialler that a relay cannot tell from others.
 pub const ANY: &str = "*";
@@ -67,10 +67,13 @@ impl Network {
 
     /// Starts a relay, and returns the address at which `from` reaches the server `to`.
     pub fn relay(&self, from: &str, to: &str, server: SocketAddr) -> io::Result<SocketAddr> {
-        self.listen((Ipv4Addr::LOCALHOST, 0).into(), Relay { from: Some(from.to_owned()), to: to.to_owned(), server })
+        self.listen(
+            (Ipv4Addr::LOCALHOST, 0).into(),
+            Relay { from: Dialler::Named(from.to_owned()), to: to.to_owned(), server },
+        )
     }
 
-    /// Starts the relay at which all other brokers reach that of a node. TLS hides who dials.
+    /// Starts the relay at which all other brokers reach that of a node.
     pub(crate) fn relay_member(
         &self,
         name: &str,
@@ -79,7 +82,11 @@ impl Network {
         has_tls: bool,
     ) -> io::Result<()> {
         self.shared.brokers.lock().insert(name.to_owned(), server);
-        self.listen(public, Relay { from: has_tls.then(|| ANY.to_owned()), to: name.to_owned(), server }).map(drop)
+        self.listen(
+            public,
+            Relay { from: if has_tls { Dialler::BySocket } else { Dialler::ById }, to: name.to_owned(), server },
+        )
+        .map(drop)
     }
 
     /// Delays every link, also its open connections.

@@ -52,6 +52,23 @@ pub fn http(ca: Option<&Path>, timeout: Duration) -> io::Result<reqwest::Client>
     client.timeout(timeout).pool_idle_timeout(Duration::from_secs(10)).build().map_err(io::Error::other)
 }
 
+/// A node's process. The broker of a member would outlive it for a moment, and write to a directory that is being deleted.
+struct Running(Child);
+
+impl Running {
+    fn kill_brokers(&self) {
+        for broker in self.0.id().into_iter().flat_map(process::descendants).filter(|pid| process::is_broker(*pid)) {
+            let _gone = process::signal(broker, Signal::KILL);
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.kill_brokers();
+    }
+}
+
 /// Dropping it kills its process.
 #[derive(Default)]
 pub struct Node {
@@ -71,7 +88,7 @@ pub struct Node {
     /// Its fleet's ports and relays, which must last as long as it does.
     pub(crate) reserved: Option<Box<dyn Any + Send + Sync>>,
     processes: u32,
-    child: Option<Child>,
+    child: Option<Running>,
 }
 
 impl Node {
@@ -100,8 +117,9 @@ impl Node {
     /// Starts a process without a name. `command` is `crewlet`, or a wrapper whose last argument it is.
     pub fn start_as(&mut self, command: &mut Command) -> io::Result<()> {
         command.args(&self.args).envs(self.variables.iter().cloned()).kill_on_drop(true);
-        self.child =
-            Some(command.stdin(Stdio::null()).stdout(self.append("out")?).stderr(self.append("log")?).spawn()?);
+        self.child = Some(Running(
+            command.stdin(Stdio::null()).stdout(self.append("out")?).stderr(self.append("log")?).spawn()?,
+        ));
         Ok(())
     }
 
@@ -117,7 +135,7 @@ impl Node {
 
     /// `None` once the end of the process was seen.
     pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().and_then(Child::id)
+        self.child.as_ref().and_then(|child| child.0.id())
     }
 
     pub fn broker_pid(&self) -> Option<u32> {
@@ -129,7 +147,8 @@ impl Node {
         let (mut file, mut tls) = (fs::read_to_string(self.store_dir.join("server/nats.conf"))?, Tls::default());
         if file.contains("users.conf") {
             file += &fs::read_to_string(self.store_dir.join("server/users.conf"))?;
-            tls.ca.clone_from(&self.ca);
+            tls.ca =
+                self.ca.clone().or_else(|| Some(self.home.parent()?.join(crate::fleet::SHARED_FILES).join("ca.pem")));
         }
         let quoted = |after: &str| file.split_once(after)?.1.split('"').nth(1);
         let login = quoted("listen:").zip(quoted(&format!("user: \"{user}\", password:")));
@@ -155,7 +174,15 @@ impl Node {
         Err(format!("not yet: {group}").into())
     }
 
+    /// In a cluster, SIGKILL hits the broker too, as the loss of a machine does. It would otherwise hand over without an election.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        let is_in_cluster =
+            || fs::read_to_string(self.store_dir.join("owner")).is_ok_and(|it| it.contains(" of cluster "));
+        if let Some(child) = self.child.as_ref().filter(|_| signal == Signal::KILL && is_in_cluster()) {
+            // The node must not start another broker.
+            self.signal(Signal::STOP)?;
+            child.kill_brokers();
+        }
         Ok(process::signal(self.pid().ok_or_else(|| io::Error::other(format!("{} does not run", self.name)))?, signal)?)
     }
 
@@ -174,12 +201,12 @@ impl Node {
 
     /// Waits for the end of the process. It can be asked again.
     pub async fn exit(&mut self) -> io::Result<ExitStatus> {
-        self.child.as_mut().ok_or_else(|| io::Error::other("it does not run"))?.wait().await
+        self.child.as_mut().ok_or_else(|| io::Error::other("it does not run"))?.0.wait().await
     }
 
     /// The status of a process that has ended since the last call.
     pub fn try_end(&mut self) -> io::Result<Option<ExitStatus>> {
-        let status = self.child.as_mut().map(Child::try_wait).transpose()?.flatten();
+        let status = self.child.as_mut().map(|child| child.0.try_wait()).transpose()?.flatten();
         self.child.take_if(|_| status.is_some());
         Ok(status)
     }
@@ -199,7 +226,7 @@ impl Node {
     /// Waits until the process has ended, and returns its exit status. `None` if it had to be killed.
     pub async fn ended(&mut self, env: &Env) -> Option<i32> {
         let mut child = self.child.take()?;
-        let ended = env.within(env.now() + ENDS_WITHIN, child.wait()).await;
+        let ended = env.within(env.now() + ENDS_WITHIN, child.0.wait()).await;
         ended.ok()?.ok()?.code()
     }
 }

@@ -1,5 +1,7 @@
 //! Reads and signals the processes of this machine. A process that has ended, or a system without `/proc`, gives no reading.
 
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::{fs, io};
 
 use procfs_core::FromRead;
@@ -43,6 +45,26 @@ pub fn descendants(pid: u32) -> Vec<u32> {
 /// Whether a process runs, and is a node's broker.
 pub fn is_broker(pid: u32) -> bool {
     fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|arguments| arguments.ends_with(b"nats.conf\0"))
+}
+
+/// Which of these brokers, each named with its listener, has the connection from the first port to the second.
+pub(crate) fn dialler([from, to]: [u16; 2], brokers: BTreeMap<String, SocketAddr>) -> Option<String> {
+    let table = fs::read_to_string("/proc/net/tcp").ok()?;
+    let socket = |local: u16, remote: u16| {
+        let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
+        let mut rows =
+            table.lines().filter(|row| row.contains(&local)).map(|row| Vec::from_iter(row.split_whitespace()));
+        let row = rows.find(|row| row[1].ends_with(&local) && row[2].ends_with(&remote) && row[9] != "0")?;
+        Some(std::path::PathBuf::from(format!("socket:[{}]", row[9])))
+    };
+    let files = |pid: u32| {
+        let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        Vec::from_iter(open.flat_map(|file| fs::read_link(file.path())))
+    };
+    let (own, running) = (socket(from, to)?, descendants(std::process::id()));
+    let files = running.into_iter().filter(|pid| is_broker(*pid)).map(files).find(|files| files.contains(&own))?;
+    let listens = |address: &SocketAddr| socket(address.port(), 0).is_some_and(|listener| files.contains(&listener));
+    brokers.into_iter().find(|(_, address)| listens(address)).map(|(name, _)| name)
 }
 
 pub fn signal(pid: u32, signal: Signal) -> rustix::io::Result<()> {

@@ -61,6 +61,7 @@ pub(crate) async fn take() -> Tour {
     guide.observe().await;
     guide.register().await;
     guide.rare_fields();
+    guide.call("POST /members/n3/lead", Null, 409).await;
     guide.call("POST /members/n3/retire", Null, 409).await;
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;
     let missed: Vec<&String> = guide.routes.iter().filter(|(.., called)| !called).map(|(route, ..)| route).collect();

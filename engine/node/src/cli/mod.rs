@@ -24,12 +24,13 @@ mod fleet;
 mod guard;
 mod init;
 mod integrations;
+mod lead;
 mod leases;
 mod lock;
 mod nats;
 mod offline;
 mod output;
-mod process_one;
+mod parent;
 mod recover;
 mod reload;
 mod retire;
@@ -122,6 +123,9 @@ enum Command {
     /// Lists the leases of a class, bars a holder's renewals, or ends a lease by force.
     #[command(after_help = EXIT_CODES)]
     Leases(leases::Args),
+    /// Makes a member the leader of all buckets.
+    #[command(after_help = EXIT_CODES)]
+    Lead(lead::Args),
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),
@@ -179,9 +183,14 @@ fn command() -> futures_util::future::LocalBoxFuture<'static, ExitCode> {
 
 async fn read_and_dispatch() -> ExitCode {
     let cli = arguments();
+    if let Command::Run(args) = &cli.command
+        && args.supervise
+    {
+        return parent::run(Some(args)).await;
+    }
     // These commands have children, whose orphans come to process 1.
     if rustix::process::getpid().is_init() && matches!(cli.command, Command::Run(_) | Command::Broker(_)) {
-        return process_one::run();
+        return parent::run(None).await;
     }
     if let Command::Run(args) = &cli.command {
         args.choose_log_format();
@@ -241,6 +250,7 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Explain(args) => ended(explain::run(args)).await,
         Command::Fleet(args) => ended(fleet::run(args)).await,
         Command::Integrations(args) => ended(integrations::run(args)).await,
+        Command::Lead(args) => ended(lead::run(args)).await,
         Command::Leases(args) => ended(leases::run(args)).await,
         Command::OkToStop(args) => ended(stop::check(args)).await,
         Command::Init(args) => ended(async { init::run(args) }).await,

@@ -69,6 +69,12 @@ pub(crate) struct Args {
     /// Listens on this Unix socket for `crewlet reload`
     #[arg(long, value_name = "PATH")]
     reload_socket: Option<PathBuf>,
+    /// Runs the node below a small parent, which gives its seats to the other nodes at once if it crashes. Needs Linux
+    #[arg(long)]
+    pub(super) supervise: bool,
+    /// The pipe to that parent.
+    #[arg(long, hide = true)]
+    parent: Option<PathBuf>,
     /// Runs a client node, which dials these members, separated by commas. CREWLET_JOIN_CREDENTIAL has its join credential
     #[arg(long, env = "CREWLET_JOIN", value_name = "HOST[:PORT]", value_parser = super::variables::Text)]
     join: Option<String>,
@@ -85,6 +91,23 @@ impl Args {
         JoinFlags { members: self.join.clone(), credential_file }
     }
 
+    /// In the parent of a node that has died, frees the leases of that process.
+    pub(super) async fn release(&self, env: &Env, process: &str) {
+        // A pipe cannot be read again.
+        if self.file.as_ref().is_some_and(|file| !file.is_file()) {
+            return;
+        }
+        self.choose_log_format();
+        match config::load_to_run(self.file.as_deref(), &self.join_flags()) {
+            Ok((settings, additions)) => {
+                let _reported = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER), false);
+                run::supervised::release(env, settings, &additions.joining, process).await;
+            }
+            Err(error) => log::say(&format!("crewlet run: the leases of {process} end by their TTL: {error}")),
+        }
+        log::flush();
+    }
+
     /// Follows `logging.format` from the first line on.
     pub(crate) fn choose_log_format(&self) {
         if let Some(node) = self.file.as_deref().and_then(|file| config::json_log(file, &self.join_flags())) {
@@ -99,6 +122,10 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         log::say(&format!("crewlet run: {error}"));
         ExitCode::from(USAGE)
     };
+    if let Some(Err(error)) = args.parent.as_deref().map(run::supervised::follow) {
+        log::say(&format!("crewlet run: --supervise: cannot reach the parent: {error}"));
+        return FAILED.into();
+    }
     let flags = args.join_flags();
     let seed = match seed(&args) {
         Ok(seed) => seed,

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::Kind;
-use coordproto::members::{Listed, Retired, Step, Survey};
+use coordproto::members::{LeadersMoved, Listed, Retired, Step, Survey};
 use engine::broker::Membership;
 use engine::env::Env;
+use futures_util::future::join_all;
 
 use crate::observe::faults::Faults;
 use crate::plane::{Nodes, Plane};
@@ -23,6 +25,13 @@ const WHILE_DIFFERENT: Duration = Duration::from_secs(3);
 
 /// How long a bucket lacks a replica before a node causes an election. It also spaces the elections.
 const REFILL_AFTER: Duration = Duration::from_secs(20);
+
+/// What the names of the fleet's streams begin with.
+pub(super) const OWN_STREAMS: &str = "KV_crewlet_";
+
+/// How long an operator's request moves leaders, and how often it looks at them.
+const LEAD_TIMEOUT: Duration = Duration::from_secs(15);
+const LEAD_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The members of this node's cluster. Clones are equal.
 #[derive(Clone)]
@@ -38,12 +47,22 @@ pub(crate) struct Members {
 /// The detail of each, by its subject.
 type Differences = BTreeMap<String, String>;
 
-/// Why a member was not retired.
+/// Why a member was not retired, or does not lead.
 pub(crate) enum Error {
     /// The cluster needs it. Nothing was changed.
     Needed(String),
+    /// It cannot lead.
+    Unfit(String),
     /// The brokers gave no trustworthy answer.
     Unknown(engine::Error),
+}
+
+/// Asks the leader of a stream to step down for a member. The caller looks at the leaders again.
+pub(super) async fn hand_over(brokers: &Membership, stream: &str, to: &str) {
+    match brokers.hand_over(stream, to).await {
+        Ok(()) => tracing::info!(stream, to, "bucket_leader_moved"),
+        Err(unknown) => tracing::debug!(%unknown, "bucket_leader_not_moved"),
+    }
 }
 
 impl Members {
@@ -94,6 +113,39 @@ impl Members {
             tracing::info!(member, by, "member_retired");
         }
         Ok(retired)
+    }
+
+    /// Makes a member the leader of every bucket.
+    ///
+    /// # Errors
+    /// The member cannot lead; or unknown, and some buckets may have moved.
+    pub(crate) async fn lead(&self, member: &str, faults: &Faults) -> Result<LeadersMoved, Error> {
+        if !self.listed.brokers.contains(member) {
+            let members = Vec::from_iter(self.listed.brokers.iter().map(String::as_str)).join(", ");
+            return Err(Error::Unfit(format!("{member} is not a member. The members are {members}")));
+        }
+        if let Some(fault) = faults.all().into_iter().find(|it| it.kind == Kind::MemberSlow && it.subject == member) {
+            return Err(Error::Unfit(fault.detail));
+        }
+        let (by, mut result) = (self.env.now() + LEAD_TIMEOUT, LeadersMoved::default());
+        while self.env.now() < by {
+            // A bucket has no leader for a moment while it moves.
+            if let Ok(mut streams) = self.brokers.streams().await {
+                streams.retain(|stream| stream.config.name.starts_with(OWN_STREAMS));
+                result.buckets = streams.len();
+                streams.retain(|stream| stream.leader() != member);
+                if streams.is_empty() {
+                    return Ok(result);
+                } else if let Some(late) = streams.iter().find(|it| result.moved == 0 && !it.is_current_on(member)) {
+                    return Err(Error::Unfit(format!("{member} is away, or lacks records of {}", late.config.name)));
+                }
+                result.moved = result.moved.max(streams.len());
+                join_all(Vec::from_iter(streams.iter().map(|it| hand_over(&self.brokers, &it.config.name, member))))
+                    .await;
+            }
+            self.env.sleep(LEAD_INTERVAL).await;
+        }
+        Err(Error::Unknown(Unknown::in_flight("lead", member, Cause::Timeout).into()))
     }
 
     /// A node that is not a member only compares its own file, and so never finds a step.

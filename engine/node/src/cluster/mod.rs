@@ -6,3 +6,4 @@ pub(crate) mod custody;
 pub(crate) mod members;
 pub(crate) mod monitor;
 pub(crate) mod setup;
+pub(crate) mod witness;

@@ -6,24 +6,28 @@
 mod broker;
 mod clocks;
 mod findings;
+mod fitness;
 mod leaders;
 pub(crate) mod links;
 mod mesh;
 pub(crate) mod nodes;
 mod pulse;
+mod refill;
+mod replicas;
 mod roles;
 mod store;
 
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use coordproto::cluster::READERS;
 use coordproto::fault::Kind;
 use engine::broker::{
-    BrokerError, Damage, Joining, Membership, NodeBroker, NodeSettings, RouteCertificates, ServerState, System,
-    Troubles,
+    BrokerError, Damage, DiskProbe, Joining, Membership, NodeBroker, NodeSettings, RouteCertificates, ServerState,
+    System, Troubles,
 };
 use engine::env::Env;
 use engine::tasks::{self, Task};
@@ -36,6 +40,7 @@ use crate::observe::faults::Faults;
 use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
+use crate::support::race::unless;
 
 /// The longest time between two rounds.
 const ROUND_EVERY: Duration = Duration::from_secs(15);
@@ -63,6 +68,8 @@ struct Own {
     state: watch::Receiver<ServerState>,
     troubles: watch::Receiver<Troubles>,
     certificates: Option<RouteCertificates>,
+    disk: DiskProbe,
+    started_with: Arc<(NodeSettings, Joining)>,
 }
 
 /// What a node has once it has joined its fleet.
@@ -100,7 +107,7 @@ impl Monitor {
                 Box::pin(rounds(&options, known.clone(), &can_read)),
                 Box::pin(answer(&options, known.clone(), &can_read)),
             );
-            tokio::join!(rounds, answers, name_troubles(&options.faults, known));
+            tokio::join!(rounds, answers, Box::pin(name_troubles(&options, known)));
         });
         Monitor { env, faults, parts, _task: task }
     }
@@ -120,7 +127,7 @@ impl Monitor {
             match Box::pin(start).await {
                 Err(BrokerError::Damaged(damage)) => {
                     name_damage(&self.faults, Some(&damage));
-                    damage.wait(&self.env).await;
+                    Box::pin(refill::until_repaired(&self.env, (settings, joining), &damage)).await;
                 }
                 Err(error) => return Err(error),
                 Ok(server) => {
@@ -130,6 +137,8 @@ impl Monitor {
                         state: server.state(),
                         troubles: server.troubles(),
                         certificates: server.certificates(),
+                        disk: server.disk_probe(),
+                        started_with: Arc::new((settings.clone(), joining.clone())),
                     };
                     self.parts.send_modify(|parts| parts.own = Some(own));
                     return Ok(server);
@@ -159,7 +168,8 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &Ato
     let mut mesh = mesh::Mesh::default();
     let env = &options.env;
     let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
-    let (mut pulse, mut clocks, mut leaders) = (Pulse::default(), clocks::Watch::default(), leaders::Watch::default());
+    let (mut pulse, mut clocks, mut replicas) =
+        (Pulse::default(), clocks::Watch::default(), replicas::Comparison::default());
     env.sleep(SUSPECT_EVERY).await;
     loop {
         let Parts { own, joined } = parts.borrow().clone();
@@ -188,10 +198,17 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &Ato
         let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
         let mut round = of_broker.and(of_store).and(of_clocks);
         if let (Some(own), Some(plane), Some(view)) = (&own, plane, &view) {
-            let is_harmless = |kind| matches!(kind, Kind::CertificateExpiring | Kind::BackupFailing);
-            let is_sound = round.is_empty() && options.faults.all().into_iter().all(|fault| is_harmless(fault.kind));
-            Box::pin(leaders.look(options, own, view, &plane.offsets(env), is_sound)).await;
+            // A wrong clock explains why replicas expire differently.
+            if options.members.len() > 1
+                && !round.has(&Kind::ClockOffset)
+                && let Err(_unknown) = Box::pin(replicas.look(options, own, view, &mut round)).await
+            {
+                round.unknown([Kind::ReplicaDiffers]);
+            }
             Box::pin(clocks.save_budgets(env, plane)).await;
+        }
+        if let Some(plane) = plane.filter(|_| options.members.len() > 1) {
+            Box::pin(replicas::name_losses(&options.faults, plane)).await;
         }
         // A broker that is down or cannot write explains why the store does not answer.
         if round.has(&Kind::BrokerDown) || own.as_ref().is_some_and(|own| own.troubles.borrow().write_error.is_some()) {
@@ -215,14 +232,17 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &Ato
     }
 }
 
-/// Answers the questions about this node's reads and links.
+/// Answers the questions about this node's reads and links. A member also compares its fitness.
 async fn answer(options: &Options, mut parts: watch::Receiver<Parts>, can_read: &AtomicBool) {
     let parts = parts.wait_for(|parts| parts.joined.is_some()).await.map(|parts| parts.clone());
     let Ok(Parts { own, joined: Some(joined) }) = parts else { return };
     let broadcast = joined.plane.broadcast();
     let links = async {
         if let Some(own) = own.filter(|_| options.is_member() && options.members.len() > 1) {
-            links::answer(options, &own.system, broadcast).await;
+            tokio::join!(
+                links::answer(options, &own.system, broadcast),
+                Box::pin(fitness::run(options, &own, &joined.plane))
+            );
         }
     };
     let reader = |_| std::future::ready(can_read.load(Ordering::Relaxed).then(|| json(&options.node)));
@@ -231,12 +251,12 @@ async fn answer(options: &Options, mut parts: watch::Receiver<Parts>, can_read: 
     tokio::join!(links, reads, links::signal_losses(options, broadcast));
 }
 
-/// Names a write error or damage as soon as the broker's supervisor reports it.
-async fn name_troubles(faults: &Faults, mut parts: watch::Receiver<Parts>) {
+/// Names a write error or damage as soon as the broker's supervisor reports it. A damaged member is refilled.
+async fn name_troubles(Options { env, faults, .. }: &Options, mut parts: watch::Receiver<Parts>) {
     loop {
-        let troubles = parts.borrow_and_update().own.as_ref().map(|own| own.troubles.clone());
+        let own = parts.borrow_and_update().own.clone();
         let follow = async {
-            if let Some(mut troubles) = troubles {
+            if let Some(Own { mut troubles, started_with, .. }) = own {
                 troubles.mark_changed();
                 while troubles.changed().await.is_ok() {
                     let Troubles { write_error, damage, .. } = troubles.borrow_and_update().clone();
@@ -244,6 +264,10 @@ async fn name_troubles(faults: &Faults, mut parts: watch::Receiver<Parts>) {
                     let detail = |error| (String::new(), format!("the broker cannot write: {error}. {advice}"));
                     faults.set(Kind::Disk, write_error.map(detail));
                     name_damage(faults, damage.as_ref());
+                    if let Some(damage) = &damage {
+                        let repair = refill::until_repaired(env, (&started_with.0, &started_with.1), damage);
+                        unless(troubles.clone().changed(), Box::pin(repair)).await;
+                    }
                 }
             }
             pending::<()>().await;

@@ -333,6 +333,7 @@ impl Api {
             .routes(routes!(fleet::may_stop))
             .routes(routes!(fleet::drain))
             .routes(routes!(fleet::changes))
+            .routes(routes!(members::lead))
             .routes(routes!(members::retire))
             .routes(routes!(pauses::pause))
             .routes(routes!(pauses::resume))

@@ -14,6 +14,10 @@ const SHARED_MAX: usize = 4;
 /// The subject of the fault behind [`Faults::alone_cannot_read`].
 pub(crate) const READS: &str = "reads";
 
+/// The advice of the fault `records_lost`.
+pub(crate) const ACCEPT_LOSS: &str = "The node makes no new sealing key. Let a sound member lead, with `crewlet lead`. \
+    To accept the loss, stop all nodes, run `crewlet restore --cold` for each, and start them";
+
 /// The faults that a node tells its fleet.
 pub(crate) fn shared(all: &[Fault]) -> Vec<Fault> {
     all.chunk_by(|a, b| a.kind == b.kind).flat_map(|same| same.iter().take(SHARED_MAX)).cloned().collect()

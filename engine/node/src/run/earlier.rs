@@ -29,6 +29,7 @@ struct Note {
 /// Call it after the database is open, and before the first claim. After a failure, the leases end by their TTL.
 pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
     let (path, owner) = (database.to_owned(), on!(plane, store => store.owner().to_owned()));
+    super::supervised::tell_owner(&owner);
     let released = match tasks::blocking(move || succeed(&path, owner)).await {
         Ok(ended) if ended.is_empty() => return,
         Ok(ended) => election::wait(env, release_of(plane, &ended)).await.map_err(|error| error.to_string()),
@@ -41,7 +42,7 @@ pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
     }
 }
 
-async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), engine::Error> {
+pub(super) async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), engine::Error> {
     let presence = on!(plane, store => store.holder(&format!("node:{}", store.node())).await)?;
     let Some(process) = presence.map(|lease| lease.owner).filter(|owner| ended.contains(owner)) else { return Ok(()) };
     let mut leases = 0;

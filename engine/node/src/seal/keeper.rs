@@ -12,18 +12,21 @@ use std::time::Duration;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::Kind;
 use coordproto::record::keys::{FleetKeys, Opens};
-use engine::Error;
+use coordproto::slot::OBJECTS;
 use engine::backoff::Backoff;
 use engine::env::{Env, Instant};
 use engine::slots::config::Payload;
+use engine::store::Bucket;
+use engine::{Error, election};
+use jiff::Timestamp;
 
 use super::source::Shape;
 use super::wraps::{register, wrap};
 use super::{Keyring, SealError, fleet, generate, material, sealed_with, stopped};
 use crate::local::Local;
-use crate::observe::faults::Faults;
+use crate::observe::faults::{ACCEPT_LOSS, Faults};
 use crate::plane::ask::Topic;
-use crate::plane::{Plane, on};
+use crate::plane::{Plane, bucket_of, on};
 use crate::support::race::unless;
 
 /// The subject on which a node says that the record has changed.
@@ -65,6 +68,8 @@ pub(crate) struct Keeper {
     agreed_since: Option<Instant>,
     /// The record at the last look.
     seen: Option<FleetKeys>,
+    /// When the bucket with that record was created.
+    seen_in: Option<Timestamp>,
     /// Why nothing is sealed, as it was logged last.
     told: Option<String>,
 }
@@ -73,7 +78,7 @@ impl Keeper {
     /// Makes the keyring seal and open the conversations of the plane.
     pub(crate) fn new(with: Options) -> Keeper {
         on!(&with.plane, store => with.keyring.install(store));
-        Keeper { with, agreed_since: None, seen: None, told: None }
+        Keeper { with, agreed_since: None, seen: None, seen_in: None, told: None }
     }
 
     /// Looks until the store has answered. A node writes no document and no message before.
@@ -141,6 +146,9 @@ impl Keeper {
         if keyring.is_of_client_node() {
             return Ok(self.follow(&known.unwrap_or_default()).await);
         }
+        if keyring.0.source.shape == Shape::Cluster && Box::pin(self.awaits_lost_record(known.is_some())).await? {
+            return Ok(Next::Later);
+        }
         let others = self.others().await?;
         if known.is_none()
             && let Some(next) = Box::pin(self.waits_to_begin(&others, agreed_since)).await?
@@ -165,6 +173,29 @@ impl Keeper {
         self.name_faults(&record, keyring.missing(&record, missed), &others);
         let is_own_choice = keyring.preferred().is_none_or(|id| keyring.active() == Some(&id));
         Ok(if is_own_choice && keyring.active().is_some() { Next::AtRest } else { Next::Later })
+    }
+
+    /// Whether the record is absent because the cluster has lost records. A new key would then replace the real ones.
+    async fn awaits_lost_record(&mut self, is_present: bool) -> Result<bool, Error> {
+        let Options { plane, faults, .. } = &self.with;
+        if !is_present && self.seen.is_some() {
+            if on!(plane, store => election::by_quorum(store.keys().get(())).await)?.is_some() {
+                return Ok(true);
+            }
+            if plane.created().await? == self.seen_in {
+                faults.raise(Kind::RecordsLost, CHANGED, format!("the fleet's record of keys is gone. {ACCEPT_LOSS}"));
+                return Ok(true);
+            }
+        }
+        faults.clear(Kind::RecordsLost, CHANGED);
+        self.seen_in = on!(plane, store => bucket_of(store, &OBJECTS).notes().created());
+        if self.seen_in.is_none() && self.seen.is_none() {
+            self.seen_in = plane.created().await?;
+        }
+        if !is_present {
+            self.seen = None;
+        }
+        Ok(!is_present && faults.all().iter().any(|fault| fault.kind == Kind::RecordsLost))
     }
 
     /// A client node only reads the record. While no member is present, it would take their wraps for unused ones.

@@ -113,6 +113,16 @@ impl Message {
     }
 }
 
+/// Speaks for a node that has died, and whose seats are released. Only the hosts know which of them is the placer.
+pub(crate) async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, seats: Vec<String>) {
+    let node = Node { withdrawn: true, seats: Some(0), ..Node::default() };
+    Message::Node { id: id.to_owned(), node, places: true }.send(env, broadcast, SUBJECT).await;
+    for returned in seats.chunks(LIST_MAX) {
+        let report = Report { node: id.to_owned(), returned: returned.to_vec(), ..Report::default() };
+        Message::Report(report).send(env, broadcast, SUBJECT).await;
+    }
+}
+
 /// Receives the messages of the other hosts.
 pub(super) struct Messages {
     broadcast: Broadcast,

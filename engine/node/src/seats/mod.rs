@@ -21,5 +21,6 @@ mod work;
 
 pub use crate::api::seats::Paused;
 pub use host::{Dependencies, Handle, Host, Options, Status, Worker};
+pub(crate) use messages::announce_end;
 pub use pauses::{PauseError, pause, resume};
 pub use seat::{Block, End, Seat, State};

@@ -2,14 +2,17 @@
 #![cfg(target_os = "linux")]
 
 mod clocks;
+mod crashes;
 mod damage;
 mod database;
 mod disk;
 mod elections;
+mod fitness;
 mod links;
 pub(crate) mod means;
 mod members;
 mod overload;
+mod refill;
 mod sound;
 
 use std::path::Path;

@@ -63,6 +63,7 @@ const COMMANDS: &[(&str, usize)] = &[
     ("ok-to-stop @", 2),
     ("recover @/absent.toml", 1),
     ("reload @/absent", 1),
+    ("lead @", 1),
     ("retire @", 2),
     ("run @/absent.toml", 1),
     ("run --company @/absent", 1),
@@ -150,6 +151,7 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
         ["integrations", _, _] => json!({"name": t, "phase": "pending", "findings": []}),
         ["leases"] => json!({"leases": [{"name": t, "holder": t, "token": 1, "ends_at": AT, "value": t}]}),
         ["leases", _, _] => json!({"name": t, "token": 1, "ends_in_ms": 1}),
+        ["members", _, "lead"] => json!({"buckets": 24, "moved": 1}),
         ["members", _, "retire"] => json!({"removed": true, "members": [t]}),
         ["dead-letters"] => json!({"dead_letters": [
             {"seat": t, "id": t, "from": t, "text": t, "at": AT, "error": t, "given_up_at": AT},

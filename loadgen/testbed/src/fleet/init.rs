@@ -40,6 +40,23 @@ impl Fleet {
         Ok(index)
     }
 
+    /// Gives the members of [`Fleet::new`] one certificate, and adds the client nodes `c1`, `c2` and so on. A network does not
+    /// affect the links of those.
+    pub async fn admit_clients(&mut self, count: usize) -> io::Result<()> {
+        let made = Fleet::init(&self.dir.join("init"), self.program.as_deref(), 3, &["--client-port", "4222"]).await?;
+        let (shared, mut members) = (self.dir.join(super::SHARED_FILES), Vec::new());
+        let [certificate, key, ca, credentials] =
+            ["node.pem", "node.key", "ca.pem", "join-credentials"].map(|name| shared.join(name));
+        for index in 0..self.files.len() {
+            let (port, cluster) = (self.port()?, &mut self.files[index]["stream"]["cluster"]);
+            cluster["tls"] = json!({"certificate": certificate, "key": key, "ca": ca});
+            cluster["clients"] = json!({"port": port, "credentials_file": credentials});
+            members.push(format!("127.0.0.1:{port}"));
+        }
+        let stream = json!({"join": {"members": members, "credential_file": made.join_credential()}});
+        (1..=count).try_for_each(|number| self.add(&format!("c{number}"), &stream))
+    }
+
     /// A client node as an autoscaler starts it: with two variables, and without a file, an id or an API.
     pub fn bare_client(&self, name: &str) -> io::Result<Node> {
         let (mut node, credential) =

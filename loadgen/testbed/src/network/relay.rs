@@ -29,9 +29,17 @@ const CHUNK: usize = 64 * 1024;
 /// The most bytes in transit in one direction, as in the largest TCP window of Linux.
 const WINDOW_BYTES: usize = 4 << 20;
 
+/// How a relay knows who dials.
+pub(super) enum Dialler {
+    Named(String),
+    /// Any broker, by the id that it sends.
+    ById,
+    /// TLS hides the id, so by the process that has the socket.
+    BySocket,
+}
+
 pub(super) struct Relay {
-    /// `None` if any broker may dial.
-    pub(super) from: Option<String>,
+    pub(super) from: Dialler,
     pub(super) to: String,
     pub(super) server: SocketAddr,
 }
@@ -54,11 +62,18 @@ impl Relay {
     /// Carries one connection until a side ends it, or a cut closes it.
     async fn connect(&self, shared: &Shared, dialler: TcpStream) -> io::Result<()> {
         dialler.set_nodelay(true)?;
+        let ends = [dialler.peer_addr()?.port(), dialler.local_addr()?.port()];
         let (from_dialler, to_dialler) = dialler.into_split();
         let (mut from_dialler, mut connect) = (BufReader::new(from_dialler), String::new());
         let identified = async {
-            if let Some(from) = &self.from {
-                return Ok(from.clone());
+            match &self.from {
+                Dialler::Named(from) => return Ok(from.clone()),
+                Dialler::BySocket => {
+                    let brokers = shared.brokers.lock().clone();
+                    let found = engine::tasks::blocking(move || crate::process::dialler(ends, brokers)).await;
+                    return Ok(found.unwrap_or_else(|| ANY.to_owned()));
+                }
+                Dialler::ById => {}
             }
             from_dialler.read_line(&mut connect).await?;
             shared.member(&field(&connect, "name")?).await

@@ -89,7 +89,7 @@ impl Watch {
 }
 
 /// Whether a member is far ahead of a majority of `all`.
-fn is_far_ahead(member: &str, clocks: &[(&str, Span)], all: usize) -> bool {
+pub(super) fn is_far_ahead(member: &str, clocks: &[(&str, Span)], all: usize) -> bool {
     let Some((_, own)) = clocks.iter().find(|(name, _)| *name == member) else { return false };
     clocks.iter().filter(|(_, other)| other < own && !own.is_within(FAR, *other)).count() > all / 2
 }

@@ -18,12 +18,13 @@ pub(super) const AN_ELECTION: Duration = Duration::from_secs(15);
 pub(super) const A_CATCH_UP: Duration = Duration::from_secs(30);
 
 /// The kinds that the rounds raise and clear.
-const KINDS: [Kind; 9] = [
+const KINDS: [Kind; 10] = [
     Kind::BrokerDown,
     Kind::NoQuorum,
     Kind::MemberUnreachable,
     Kind::RouteMissing,
     Kind::ReplicaBehind,
+    Kind::ReplicaDiffers,
     Kind::NodeSilent,
     Kind::Database,
     Kind::Overloaded,
@@ -53,10 +54,6 @@ impl Round {
 
     pub(super) fn unknown(&mut self, kinds: impl IntoIterator<Item = Kind>) {
         self.unknown.extend(kinds);
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.findings.is_empty() && self.unknown.is_empty()
     }
 
     pub(super) fn has(&self, kind: &Kind) -> bool {

@@ -1,112 +1,193 @@
-//! Which member leads the buckets: none whose clock is wrong, and in a sound cluster the same one for all.
+//! Moves the buckets to the member that [`Candidates::choose`] names, and names the slow members.
 //!
-//! The death of any other member then needs no election. See decision 57. Tests: in this file, and
-//! `engine/node/tests/node/faults/elections.rs`.
+//! Decision 63 has the rules. Tests: in this file, and `engine/node/tests/node/faults/fitness.rs` and `elections.rs`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::clock::{Offsets, TOLERATED};
 use coordproto::cluster::{Stream, View};
+use coordproto::fault::Kind;
+use coordproto::fitness::{Candidates, Handicap};
 use engine::env::Instant;
 use futures_util::future::join_all;
 
 use super::{Options, Own};
+use crate::cluster::members::{OWN_STREAMS, hand_over};
 
-/// How long a cluster is sound before its leaders move. A rolling restart then moves them once, at its end.
+/// How long a cluster is sound before its leaders gather. A rolling restart then moves them once, at its end.
 const GATHER_AFTER: Duration = Duration::from_secs(120);
-/// What the names of the fleet's streams begin with, and the one whose leader gets the others. Renewals must not be disturbed.
-const OWN_STREAMS: &str = "KV_crewlet_";
+/// How long a member is slow before it loses its buckets.
+const SLOW_AFTER: Duration = Duration::from_secs(6);
+/// How long a far member stays named after it has led. A far follower is no fault.
+const FAR_NAMED_FOR: Duration = Duration::from_secs(60);
+/// The stream whose leader gets the others. Renewals must not be disturbed.
 const LEASES: &str = "KV_crewlet_leases";
 
-/// What a member remembers between two rounds.
+/// What a member remembers between two surveys.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// The leader of the leases, and since when it leads a sound cluster.
-    sound: Option<(String, Instant)>,
+    /// Since when the cluster is sound, and how many members have answered since.
+    sound: Option<(Instant, usize)>,
+    suspects: BTreeMap<String, Suspect>,
+}
+
+struct Suspect {
+    since: Instant,
+    led_at: Option<Instant>,
+}
+
+/// What one survey calls for.
+#[derive(Default)]
+struct Due {
+    unfit: BTreeMap<String, Handicap>,
+    gathers: bool,
 }
 
 impl Watch {
-    pub(super) async fn look(&mut self, options: &Options, own: &Own, view: &View, offsets: &Offsets, is_sound: bool) {
-        let hand_over = |(stream, to): (String, String)| async move {
-            match own.membership.hand_over(&stream, &to).await {
-                Ok(()) => tracing::info!(stream, to, "bucket_leader_moved"),
-                Err(unknown) => tracing::debug!(%unknown, "bucket_leader_not_moved"),
+    /// Returns the detail of a fault for each slow member.
+    pub(super) async fn look(
+        &mut self,
+        Options { env, node, faults, .. }: &Options,
+        own: &Own,
+        all: &Candidates,
+    ) -> BTreeMap<String, String> {
+        let is_harmless = |kind| matches!(kind, Kind::CertificateExpiring | Kind::BackupFailing | Kind::MemberSlow);
+        let due = self.due(all, faults.all().into_iter().all(|fault| is_harmless(fault.kind)), env.now());
+        // A slow broker may not answer. Its successor then asks for the buckets.
+        if (due.gathers || !due.unfit.is_empty())
+            && let Ok(view) = own.system.view().await
+        {
+            for (member, suspect) in &mut self.suspects {
+                let leads = buckets(&view).any(|stream| stream.group.leader.as_ref() == Some(member));
+                suspect.led_at = leads.then(|| env.now()).or(suspect.led_at);
             }
-        };
-        join_all(self.moves(&options.node, view, offsets, is_sound, options.env.now()).into_iter().map(hand_over))
-            .await;
+            if let Some((to, streams)) = due.moves(node, &view, all) {
+                join_all(Vec::from_iter(streams.iter().map(|stream| hand_over(&own.membership, stream, &to)))).await;
+                // Watches and scans need the leader of the members.
+                let handicap = view.meta.as_ref().and_then(|meta| due.unfit.get(meta.leader.as_ref()?));
+                if to == *node
+                    && handicap.is_some_and(|handicap| *handicap != Handicap::Clock)
+                    && let Err(unknown) = own.membership.elect().await
+                {
+                    tracing::debug!(%unknown, "bucket_leader_not_moved");
+                }
+            }
+        }
+        due.unfit.iter().filter_map(|(member, handicap)| self.describe(member, *handicap, env.now())).collect()
     }
 
-    /// The streams that this member hands over now, each with its next leader.
-    fn moves(
-        &mut self,
-        node: &str,
-        view: &View,
-        offsets: &Offsets,
-        is_sound: bool,
-        now: Instant,
-    ) -> Vec<(String, String)> {
-        let first = view.streams().find(|stream| stream.name == LEASES).and_then(|stream| stream.group.leader.as_ref());
-        self.sound = first
-            .filter(|_| is_sound)
-            .map(|first| self.sound.take().filter(|(known, _)| known == first).unwrap_or_else(|| (first.clone(), now)));
-        let gathers = self.sound.take_if(|(_, since)| now.since(*since) >= GATHER_AFTER).map(|(first, _)| first);
-        let is_wrong = |member: &str| {
-            offsets.is_confirmed()
-                && offsets.members().any(|(name, ahead)| name == member && ahead.unsigned_abs() > TOLERATED)
+    fn due(&mut self, all: &Candidates, is_sound: bool, now: Instant) -> Due {
+        let (mut unfit, answers) = (all.choose(None).unfit, all.timings.len());
+        self.suspects.retain(|member, _| unfit.contains_key(member));
+        unfit.retain(|member, handicap| {
+            let suspect = self.suspects.entry(member.clone()).or_insert(Suspect { since: now, led_at: None });
+            *handicap == Handicap::Clock || now.since(suspect.since) >= SLOW_AFTER
+        });
+        self.sound = is_sound.then(|| self.sound.filter(|(_, known)| *known == answers).unwrap_or((now, answers)));
+        // A leader that is only suspect keeps its buckets.
+        let is_settled = unfit.len() == self.suspects.len();
+        Due {
+            unfit,
+            gathers: self.sound.take_if(|(since, _)| is_settled && now.since(*since) >= GATHER_AFTER).is_some(),
+        }
+    }
+
+    fn describe(&self, member: &str, handicap: Handicap, now: Instant) -> Option<(String, String)> {
+        let has_led = self.suspects.get(member)?.led_at.is_some_and(|at| now.since(at) < FAR_NAMED_FOR);
+        let (what, time, part) = match handicap {
+            Handicap::Disk(time) => ("a synced write", time, "disk"),
+            Handicap::Distance(time) if has_led => ("a round trip to a majority", time, "network"),
+            _ => return None,
         };
-        let next = |stream: &Stream| {
-            let leader = stream.group.leader.as_deref()?;
-            let mut current =
-                stream.group.replicas.iter().filter(|replica| replica.current).map(|replica| &replica.name);
-            match (leader == node, is_wrong(leader)) {
-                (true, true) => current.find(|name| !is_wrong(name)).cloned(),
-                (true, false) => current.find(|name| Some(*name) == gathers.as_ref()).cloned(),
-                // The node of that member may be of an older release.
-                (false, true) => (!is_wrong(node)).then(|| node.to_owned()),
-                (false, false) => None,
+        let ms = time.as_millis();
+        Some((
+            member.to_owned(),
+            format!("{what} takes {ms} ms on {member}, so another member leads. Check its {part}"),
+        ))
+    }
+}
+
+fn buckets(view: &View) -> impl Iterator<Item = &Stream> {
+    view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS))
+}
+
+impl Due {
+    /// The chosen member, and the streams that this member moves there now.
+    fn moves<'a>(&self, node: &str, view: &'a View, all: &Candidates) -> Option<(String, Vec<&'a str>)> {
+        let incumbent = buckets(view).find(|stream| stream.name == LEASES)?.group.leader.as_deref()?;
+        let to = all.choose(Some(incumbent)).leader?;
+        let moves = |stream: &&Stream| match stream.group.leader.as_deref() {
+            Some(leader) if leader == node => {
+                let is_current = stream.group.replicas.iter().any(|replica| replica.name == to && replica.current);
+                is_current && (self.gathers || self.unfit.contains_key(leader))
             }
+            // The node of the chosen member may be away, or of an older release.
+            Some(leader) => self.unfit.contains_key(leader) && (to == node || !all.timings.contains_key(&to)),
+            None => false,
         };
-        let own = view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS));
-        own.filter_map(|stream| Some((stream.name.clone(), next(stream)?))).collect()
+        let streams = buckets(view).filter(moves).map(|stream| &*stream.name).collect();
+        Some((to, streams))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use coordproto::clock::Span;
+    use coordproto::fitness::Timings;
     use engine::env::Env;
-    use jiff::Timestamp;
     use serde_json::json;
 
     use super::*;
 
+    const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+    const MOVED: &str = "KV_crewlet_ledger n1";
+
+    fn candidates(n2_disk_ms: u64) -> Candidates {
+        let mut all = Candidates::default();
+        for member in MEMBERS.map(str::to_owned) {
+            let mut timings = Timings::default();
+            timings.disk = Some(Duration::from_millis(if member == "n2" { n2_disk_ms } else { 1 }));
+            timings.round_trips = all.members.iter().map(|other| (other.clone(), Duration::ZERO)).collect();
+            all.timings.insert(member.clone(), timings);
+            all.members.insert(member);
+        }
+        all
+    }
+
     /// The moves of a member after this time. n1 leads the leases, and n2 the ledger.
-    fn moves(watch: &mut Watch, node: &str, n2_ahead: i64, is_sound: bool, after: Duration) -> Vec<String> {
+    fn moves(watch: &mut Watch, node: &str, all: &Candidates, is_sound: bool, after: Duration) -> String {
         let stream = |name: &str, leader: &str| {
-            let others = ["n1", "n2", "n3"].into_iter().filter(|name| *name != leader);
+            let others = MEMBERS.into_iter().filter(|name| *name != leader);
             let replicas = Vec::from_iter(others.map(|name| json!({"name": name, "current": true})));
             json!({"name": name, "state": {"last_seq": 1}, "cluster": {"leader": leader, "replicas": replicas}})
         };
         let streams = [stream(LEASES, "n1"), stream("KV_crewlet_ledger", "n2"), stream("of_a_program", "n2")];
         let view = serde_json::from_value(json!({"account_details": [{"stream_detail": streams}]})).unwrap();
-        let clock = |(name, second): (&str, i64)| (Span::at(Timestamp::from_second(second).unwrap()), name.to_owned());
-        let offsets = Offsets::new(Timestamp::UNIX_EPOCH, [("n1", 0), ("n2", n2_ahead), ("n3", 0)].map(clock));
-        let moves = watch.moves(node, &view, &offsets, is_sound, Env::seeded(1).now() + after);
-        moves.into_iter().map(|(stream, to)| format!("{stream} {to}")).collect()
+        let (to, streams) = watch.due(all, is_sound, Env::seeded(1).now() + after).moves(node, &view, all).unwrap();
+        Vec::from_iter(streams.into_iter().map(|stream| format!("{stream} {to}"))).concat()
     }
 
     #[tokio::test(start_paused = true)]
     async fn leader_with_a_wrong_clock_is_replaced_at_once() {
-        let of = |node, ahead| moves(&mut Watch::default(), node, ahead, false, Duration::ZERO).concat();
-        assert_eq!([of("n2", 20), of("n3", -20), of("n2", 2)], ["KV_crewlet_ledger n1", "KV_crewlet_ledger n3", ""]);
+        let mut all = candidates(1);
+        all.wrong_clocks.insert("n2".to_owned());
+        assert_eq!(
+            MEMBERS.map(|node| moves(&mut Watch::default(), node, &all, false, Duration::ZERO)),
+            [MOVED, MOVED, ""]
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_leader_is_replaced_only_when_it_stays_slow() {
+        let (mut watch, surveys) = (Watch::default(), [(0, 500), (1, 1), (2, 500), (3, 500)]);
+        let moved = surveys.map(|(times, disk)| moves(&mut watch, "n1", &candidates(disk), false, SLOW_AFTER * times));
+        assert_eq!(moved, ["", "", "", MOVED]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn leaders_gather_only_after_a_sound_time() {
-        let mut watch = Watch::default();
-        let rounds = [(0, true), (1, false), (2, true), (3, true)];
-        let moved = rounds.map(|(times, is_sound)| moves(&mut watch, "n2", 0, is_sound, GATHER_AFTER * times).concat());
-        assert_eq!(moved, ["", "", "", "KV_crewlet_ledger n1"]);
+        let (mut watch, surveys) = (Watch::default(), [(0, true), (1, false), (2, true), (3, true)]);
+        let moved =
+            surveys.map(|(times, is_sound)| moves(&mut watch, "n2", &candidates(1), is_sound, GATHER_AFTER * times));
+        assert_eq!(moved, ["", "", "", MOVED]);
     }
 }

@@ -398,3 +398,14 @@ async fn keepers_that_start_together_list_the_nodes_at_different_times() {
     let seconds: BTreeSet<u64> = seconds.try_iter().collect();
     assert!((5..=9).contains(&seconds.len()), "{seconds:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn cluster_that_lost_its_record_of_keys_makes_no_new_key_until_it_is_back() {
+    let fleet = Fleet::new();
+    let mut node = fleet.started("n1", cluster(&["s"]), &[]).await;
+    let row = node.store.keys().get(()).await.unwrap().unwrap();
+    bucket_of(&node.store, &OBJECTS).purge(&FleetKeys::key_of(()).unwrap(), row.revision).await.unwrap();
+    assert_eq!((node.look().await, node.record().await, node.missing()), (Next::Later, None, vec!["keys".to_owned()]));
+    let _stored = node.store.keys().upsert(&row.record, 0).await.unwrap();
+    assert_eq!((node.look().await, node.missing()), (Next::AtRest, Vec::new()));
+}

@@ -87,7 +87,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
             "DELETE /conversations/{key}",
             "POST /dead-letters/{handle}/{id}/replay",
             "DELETE /keys/{id}",
-            "POST /members/{member}/retire",
+            "POST /members/{member}/lead",
             "POST /members/{member}/retire",
             "POST /nodes/{node}/drain",
             "POST /rekey",

@@ -8,7 +8,7 @@ use super::*;
 const PAUSED: &str = "paused the seat ada";
 
 /// The directory of the stream with the pauses.
-fn positions(node: &Node) -> PathBuf {
+pub(super) fn positions(node: &Node) -> PathBuf {
     node.home.join("broker/server/data/jetstream/CREWLET/streams/KV_crewlet_positions")
 }
 

@@ -89,13 +89,13 @@ async fn cut_off_leader_says_unknown_and_the_others_wait_through_its_loss_and_it
 }
 
 /// The files of three members, of which only n1 holds seats.
-fn seats_on_the_first(dir: &Path, lease_ttl: u64) -> Fleet {
+pub(super) fn seats_on_the_first(dir: &Path, lease_ttl: u64) -> Fleet {
     let mut fleet = fleet(dir, 3, lease_ttl);
     fleet.files[1..].iter_mut().for_each(|file| file["node"]["roles"] = json!(["data"]));
     fleet
 }
 
-fn tokens(node: &Node) -> Vec<u64> {
+pub(super) fn tokens(node: &Node) -> Vec<u64> {
     let log = node.read("log");
     log.lines()
         .filter(|line| line.contains("seat_claimed"))

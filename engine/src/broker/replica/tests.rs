@@ -1,0 +1,99 @@
+//! The proof, on the files of a real member.
+
+mod brokers {
+    use std::fs;
+    use std::path::Path;
+    use std::time::Duration;
+
+    use async_nats::Client;
+    use serde_json::{Value, json};
+
+    use crate::broker::blocks::{self, LOGS, STREAMS};
+    use crate::broker::damage::{Checks, check};
+    use crate::broker::{Cluster, Settings};
+    use crate::env::Env;
+
+    const STREAM: &str = "KV_crewlet_test";
+
+    /// Repeats a request until its reply is as expected.
+    async fn ask(client: &Client, subject: &str, body: &Value, holds: impl Fn(&Value) -> bool) {
+        let env = Env::system();
+        let by = env.now() + Duration::from_secs(90);
+        loop {
+            let reply = client.request(subject.to_owned(), body.to_string().into()).await;
+            let reply = reply.map(|reply| serde_json::from_slice::<Value>(&reply.payload).unwrap());
+            if reply.as_ref().is_ok_and(|reply| reply["error"].is_null() && holds(reply)) {
+                return;
+            }
+            assert!(env.now() < by, "{subject}: {reply:?}");
+            env.sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    async fn write(client: &Client, keys: impl Iterator<Item = u32>) {
+        for key in keys {
+            ask(client, &format!("k.{key}"), &json!("x".repeat(4000)), |_| true).await;
+        }
+    }
+
+    /// Waits until the third member has this many records.
+    async fn stored(cluster: &Cluster, records: u64) {
+        let client = Box::pin(cluster.members()[2].system.connect_once()).await.unwrap();
+        let subject = format!("$SYS.REQ.SERVER.{}.JSZ", client.server_info().server_id);
+        let has_them =
+            |jsz: &Value| jsz["data"]["account_details"][0]["stream_detail"][0]["state"]["messages"] == records;
+        ask(&client, &subject, &json!({"account": "CREWLET", "streams": true}), has_them).await;
+    }
+
+    /// What a start finds without this file, so many hours from now.
+    fn without(home: &Path, file: &Path, hours: u64) -> String {
+        let (file, aside) = (home.join(file), home.join("aside"));
+        fs::rename(&file, &aside).unwrap();
+        let now = Env::system().wall() + Duration::from_secs(hours * 3600);
+        let found = check(home, Checks { knows_format: true, is_synced: true }, now).err();
+        fs::rename(aside, file).unwrap();
+        found.map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[tokio::test]
+    async fn missing_records_are_damage_unless_they_were_replaced_purged_or_expired() {
+        let cluster = Cluster::start(Settings::new(3), Env::system()).await.unwrap();
+        let (client, member) =
+            (Box::pin(cluster.members()[0].user.connect_once()).await.unwrap(), &cluster.members()[2]);
+        // The limit of bytes makes the blocks small.
+        let settings = json!({"name": STREAM, "subjects": ["k.*"], "num_replicas": 3, "max_msgs_per_subject": 1,
+            "max_bytes": 127_000, "max_age": 3_600_000_000_000_u64});
+        ask(&client, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &settings, |_| true).await;
+        write(&client, (0..27).chain([15, 17, 27])).await;
+        stored(&cluster, 28).await;
+        // A stop writes the snapshot.
+        member.restart().await.unwrap();
+        cluster.ready(Duration::from_secs(90)).await.unwrap();
+        ask(&client, &format!("$JS.API.STREAM.PURGE.{STREAM}"), &json!({"filter": "k.0"}), |_| true).await;
+        write(&client, (1..9).chain(28..30)).await;
+        stored(&cluster, 29).await;
+        member.kill().await.unwrap();
+
+        let (home, all) = (&member.directory, blocks::list(&member.directory).unwrap());
+        let oldest = &all.iter().find(|block| block.path.starts_with(STREAMS)).unwrap().path;
+        let is_log = |block: &&blocks::Block| {
+            let settings = fs::read_to_string(home.join(LOGS).join(&block.stream).join("meta.inf"));
+            settings.is_ok_and(|settings| settings.contains(STREAM))
+        };
+        let log = all.iter().rfind(is_log).unwrap();
+        let group = Path::new(LOGS).join(&log.stream);
+        assert!(!oldest.ends_with("1.blk"), "the server has removed a block of the snapshot");
+        assert_eq!(without(home, Path::new("nats.conf"), 0), "");
+        assert_eq!(without(home, oldest, 2), "");
+        for (file, words) in [
+            (oldest, "of the records in its Raft snapshot"),
+            (&log.path, "its Raft log ends at"),
+            (&group.join("snapshots"), "lacks the entry after 0"),
+            (&group.join("meta.sum"), "does not match"),
+            (&group, "Raft log is missing"),
+        ] {
+            let found = without(home, file, 0);
+            assert!(found.contains(words), "{file:?}: {found}");
+        }
+    }
+}

@@ -59,9 +59,7 @@ async fn dispatch(command: Command) -> ExitCode {
             #[cfg(feature = "rollout")]
             Command::Rollout(order) => drive::<crate::scenarios::rollout::Rollout>(order, first).await,
             #[cfg(all(feature = "peers", not(feature = "rollout")))]
-            Command::Peers(order) if order.args.work.contains(&crate::scenarios::peers_args::Work::Handover) => {
-                Err(unbuilt("rollout"))
-            }
+            Command::Peers(order) if order.args.work.iter().any(|work| work.needs_nodes()) => Err(unbuilt("rollout")),
             #[cfg(feature = "peers")]
             Command::Peers(order) => drive::<crate::scenarios::alternatives::Alternatives>(order, first).await,
             Command::Size(order) => drive::<Size>(order, first).await,

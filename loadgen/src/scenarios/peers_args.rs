@@ -47,7 +47,7 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover; defaults to all but the last four.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover, crash; defaults to all but the last five.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
@@ -88,4 +88,12 @@ pub(crate) enum Work {
     ClaimUsed,
     Failover,
     Handover,
+    Crash,
+}
+
+#[cfg(all(feature = "peers", not(feature = "rollout")))]
+impl Work {
+    pub(crate) fn needs_nodes(self) -> bool {
+        matches!(self, Work::Handover | Work::Crash)
+    }
 }

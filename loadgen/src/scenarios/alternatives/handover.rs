@@ -3,7 +3,7 @@
 //! Each turn has a new cluster of three: `crewlet` nodes, or etcd. Tests: in this file, and `loadgen/tests/scenarios/peers.rs`.
 
 mod etcd;
-mod http;
+pub(super) mod http;
 
 use std::time::Duration;
 

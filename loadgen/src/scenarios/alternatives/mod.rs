@@ -136,9 +136,10 @@ impl Scenario for Alternatives {
         let against = report.params.get("against").and_then(Value::as_array);
         let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));
         let has = |turn: &str| report.params.get("figures").is_some_and(|figures| figures.get(turn).is_some());
-        let needs_etcd =
-            ["claim/engine", "list_resting/engine", "failover/engine", "handover/engine"].into_iter().any(has)
-                && against.is_none_or(|against| against.iter().any(is_etcd));
+        let needs_etcd = ["claim/engine", "list_resting/engine", "failover/engine", "crash/engine", "handover/engine"]
+            .into_iter()
+            .any(has)
+            && against.is_none_or(|against| against.iter().any(is_etcd));
         match report.params.get("etcd") {
             Some(Value::String(_)) if sync != Some("always") => {
                 let sync = sync.unwrap_or("unknown");
@@ -241,7 +242,7 @@ impl Alternatives {
     async fn turn(&self, designs: &mut Designs, turn: &'static str, round: usize) -> Option<f64> {
         let slice = self.args.slice(&self.run);
         match (parts(turn).1, is_of_records(turn)) {
-            _ if parts(turn).0 == "failover" => failover::turn(&self.run, turn).await,
+            _ if matches!(parts(turn).0, "failover" | "crash") => failover::turn(&self.run, turn).await,
             #[cfg(feature = "rollout")]
             _ if parts(turn).0 == "handover" => median(&handover::turn(&self.run, turn).await?),
             ("baseline", _) => self.raw_turn(designs.testbed.as_ref()?, turn).await,

@@ -14,7 +14,7 @@ const HELD: &str = "held/engine held/kv held/etcd held/etcd_node";
 const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 13] = [
+const TURNS: [(Work, &str); 14] = [
     (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
@@ -28,14 +28,15 @@ const TURNS: [(Work, &str); 13] = [
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
     (Work::Failover, "failover/engine failover/etcd_node"),
     (Work::Handover, "handover/engine handover/etcd"),
+    (Work::Crash, "crash/engine crash/etcd_node"),
 ];
 
 /// The operations that need no claimed seats.
-const WITHOUT_SEATS: [Work; 5] =
-    [Work::Failover, Work::Handover, Work::ListResting, Work::ListFirst, Work::ListChanged];
+const WITHOUT_SEATS: [Work; 6] =
+    [Work::Failover, Work::Handover, Work::Crash, Work::ListResting, Work::ListFirst, Work::ListChanged];
 
 /// The operations that only `--work` chooses.
-const ON_REQUEST: [Work; 4] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover];
+const ON_REQUEST: [Work; 5] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover, Work::Crash];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -112,7 +113,7 @@ mod tests {
     #[test]
     fn round_without_flags_has_every_turn_but_those_on_request() {
         assert!(!round("").contains("handover"));
-        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover,handover");
+        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover,handover,crash");
         assert!(all().all(|turn| round.split(' ').any(|chosen| chosen == turn)), "{round}");
     }
 

@@ -188,6 +188,8 @@ impl Sighting {
             (Kind::Partition, Named::MemberUnreachable | Named::NodeSilent) => nodes.iter().any(is_subject),
             (Kind::Kill | Kind::Freeze, Named::BrokerDown) | (Kind::Disk, Named::Disk) => nodes.iter().any(is_involved),
             (Kind::Partial, Named::RouteMissing) => nodes.iter().all(is_involved),
+            (Kind::Damage, Named::StoreDamaged) => nodes.contains(&self.by),
+            (_, Named::MemberSlow) => kind.slows() && nodes.iter().any(is_subject),
             (Kind::Quorum, Named::NoQuorum) => true,
             (Kind::Clock, Named::ClockOffset) => nodes.iter().any(is_subject),
             _ => false,

@@ -15,6 +15,7 @@ use engine::broker::Access;
 use engine::env::Instant;
 use parking_lot::Mutex;
 use rustix::process::Signal;
+use testbed::disk::{Damage, Files, damage};
 use testbed::process::{self, is_broker, unless_gone};
 use testbed::{Fleet, Network, Node, clock};
 
@@ -64,17 +65,21 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Writes the files of `Run::replicas` members. [`Cluster::tend`] starts them.
-    pub(super) fn new(
+    /// Writes the files of `Run::replicas` members, and of the client nodes after them. [`Cluster::tend`] starts them.
+    pub(super) async fn new(
         run: Arc<Run>,
         dir: &Path,
         (lease_ttl, token): (Duration, &str),
         program: Option<&Path>,
+        client_nodes: Option<usize>,
     ) -> io::Result<Cluster> {
         let links = run.network.get().cloned().map_or_else(|| Network::new(&run.env), Ok)?;
         let mut files = Fleet::new(dir, token, run.replicas.into())?;
         files.program = program.map(Path::to_owned);
         files.set(&node::lease_settings(lease_ttl, None));
+        if let Some(count) = client_nodes {
+            files.admit_clients(count).await?;
+        }
         files.route_through(&links)?;
         let starts_at = run.env.now();
         let member =
@@ -85,7 +90,20 @@ impl Cluster {
     }
 
     pub(super) fn places(&self) -> Vec<usize> {
-        (0..usize::from(self.run.replicas)).collect()
+        (0..self.members.lock().len()).collect()
+    }
+
+    /// The members have the first places.
+    pub(super) fn member_count(&self) -> usize {
+        self.run.replicas.into()
+    }
+
+    pub(super) fn broker(&self, place: usize) -> Option<u32> {
+        self.members.lock()[place].find_broker()
+    }
+
+    pub(super) fn damage(&self, place: usize, files: Files, how: Damage) -> io::Result<()> {
+        damage(&self.members.lock()[place].node, files, how).map(drop)
     }
 
     pub(super) fn name(&self, place: usize) -> String {

@@ -47,6 +47,10 @@ fn detail(Fault { kind, way, .. }: &Fault) -> &'static str {
         (Kind::Leader, _) => "cut off as the leader of ",
         (Kind::Clock, Way::Ahead) => "set a year ahead",
         (Kind::Clock, _) => "set a year back",
+        (Kind::Damage, _) => "started on damaged files",
+        (Kind::SlowDisk, _) => "the leader, with a slow disk",
+        (Kind::HungDisk, _) => "the leader, with a hung disk",
+        (Kind::SlowLink, _) => "the leader, with slow links",
         (Kind::Upgrade, _) => "upgraded",
     }
 }
@@ -77,6 +81,8 @@ impl Trial<'_> {
         run.env.sleep(fault.after).await;
         if *kind == Kind::Leader {
             Box::pin(self.make_leader(members[0], fault.buckets)).await;
+        } else if kind.slows() {
+            self.lead_all(members[0]).await;
         }
         if matches!(kind, Kind::Kill | Kind::Freeze | Kind::Quorum | Kind::Restart) && !fault.processes().is_empty() {
             let processes: Vec<String> = members.iter().map(|place| self.cluster.process(*place)).collect();
@@ -138,6 +144,10 @@ impl Trial<'_> {
                 env.sleep(length).await;
                 cluster.set_clock(members[0], 0)?;
             }
+            (Kind::Damage, _) => {
+                Box::pin(self.damage(members[0], fault.damage.expect("the schedule draws it"))).await?
+            }
+            (Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink, _) => Box::pin(self.slow_down(fault)).await?,
             (Kind::Replace, _) => self.replace(members[0]).await?,
             (Kind::Backup, _) => drop(self.back_up().await?),
             (Kind::Restore, _) => self.restore().await?,

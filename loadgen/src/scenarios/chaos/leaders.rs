@@ -14,7 +14,9 @@ use super::trial::Trial;
 
 /// How long the leaders may take to move. Another fault of the episode may prevent it.
 const MOVE_WITHIN: Duration = Duration::from_secs(5);
-const ASK_WITHIN: Duration = Duration::from_millis(500);
+const ASK_WITHIN: Duration = super::sickness::DELAY;
+/// Together they are shorter than an election.
+const WRITE_ATTEMPTS: usize = 4;
 /// The time for the requests that a move has swallowed. They would hold their turns back during the fault.
 const CALM: Duration = Duration::from_secs(6);
 
@@ -33,10 +35,27 @@ impl Trial<'_> {
         env.sleep(CALM).await;
     }
 
+    /// Succeeds if a quorum of each bucket acknowledges a purge of nothing.
+    pub(super) async fn write_to_all(&self, place: usize) -> Result<(), Failed> {
+        let user = Box::pin(connect(self.cluster.broker_access(place, "crewlet"))).await?;
+        let written = SLOTS.map(async |slot| {
+            let subject = format!("$JS.API.STREAM.PURGE.KV_crewlet_{}", slot.name);
+            let nothing = json!({"filter": format!("$KV.crewlet_{}.loadgen-progress", slot.name)});
+            for _ in 0..WRITE_ATTEMPTS {
+                if matches!(ask(&user, &subject, &nothing).await, Ok(reply) if reply["success"] == true) {
+                    return Ok(());
+                }
+            }
+            Err(format!("the bucket {} took no write", slot.name).into())
+        });
+        try_join_all(written).await.map(drop)
+    }
+
     /// Asks each leader in a wrong place to step down. Succeeds if there was none.
     async fn move_leaders(&self, place: usize, buckets: &[&str]) -> Result<(), Failed> {
-        let [chosen, other] = [place, (place + 1) % self.api.nodes.len()].map(|place| self.cluster.name(place));
-        let login = |user| Box::pin(connect(self.cluster.broker_access((place + 1) % self.api.nodes.len(), user)));
+        let [chosen, other] = [place, (place + 1) % self.cluster.member_count()].map(|place| self.cluster.name(place));
+        let login =
+            |user| Box::pin(connect(self.cluster.broker_access((place + 1) % self.cluster.member_count(), user)));
         let (user, system) = (login("crewlet").await?, login("system").await?);
         let to = |member: &str| json!({"placement": {"preferred": member}});
         let meta = ask(&system, "$SYS.REQ.SERVER.PING.JSZ", &json!({"leader_only": true})).await?;

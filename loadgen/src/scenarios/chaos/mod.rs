@@ -12,6 +12,7 @@ mod leaders;
 mod plant;
 mod receipts;
 mod schedule;
+mod sickness;
 mod steps;
 #[cfg(test)]
 mod tests;
@@ -57,9 +58,17 @@ Examples:
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ChaosArgs {
-    /// The kinds of faults to draw, separated by commas; defaults to all. Without libfaketime, clock is drawn only if it is named.
+    /// The kinds of faults to draw, separated by commas; defaults to all but those of --sick. Without libfaketime, clock is drawn only if it is named.
     #[arg(long, value_name = "KIND[,KIND]", value_enum, value_delimiter = ',')]
     faults: Vec<Kind>,
+    /// Also draws the faults of a member that stays alive: damage, slow_disk, hung_disk and slow_link. The disks need strace.
+    #[arg(long)]
+    #[serde(skip)]
+    sick: bool,
+    /// Client nodes beside the members, which then use TLS.
+    #[arg(long, value_name = "N", conflicts_with = "previous", value_parser = count::<1, 100>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    client_nodes: Option<usize>,
     /// The crewlet of the last release. The fleet starts on it, and the first fault is a rolling upgrade.
     #[arg(long, value_name = "PATH", value_parser = other_program)]
     #[serde(skip)]
@@ -181,7 +190,10 @@ impl Scenario for Chaos {
         // The order and repetitions on the command line change no schedule.
         let is_chosen = |kind: &Kind| {
             args.faults.contains(kind)
-                || args.faults.is_empty() && (*kind != Kind::Clock || testbed::clock::library().is_some())
+                || args.sick && kind.is_sickness()
+                || args.faults.is_empty()
+                    && !kind.is_sickness()
+                    && (*kind != Kind::Clock || testbed::clock::library().is_some())
         };
         args.faults = Kind::value_variants().iter().copied().filter(is_chosen).collect();
         args.faults.extend(args.previous.is_some().then_some(Kind::Upgrade));

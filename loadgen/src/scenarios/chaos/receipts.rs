@@ -35,6 +35,8 @@ pub(super) struct Charge {
 pub(super) struct Receipts {
     pub(super) tenures: Vec<Tenure>,
     pub(super) charges: Vec<Charge>,
+    /// For each slow member, whether the others served.
+    pub(super) progress: Vec<Result<(), String>>,
     /// How often each delivery was in one reading of its history, at most.
     remembered: BTreeMap<usize, usize>,
     /// The time of each seat's newest exchange that was read.
@@ -44,6 +46,14 @@ pub(super) struct Receipts {
 }
 
 impl Receipts {
+    /// The others served while a member was slow. `None` without such a fault.
+    pub(super) fn progress(&self) -> Option<Check> {
+        let (all, cases) =
+            (self.progress.len(), Vec::from_iter(self.progress.iter().filter_map(|it| it.clone().err())));
+        let detail = format!("{} of {all} slow members held up the others", cases.len());
+        (all > 0).then(|| Check::of("progress", all, cases, detail))
+    }
+
     /// Adds a reading of a seat's history.
     pub(super) fn read(&mut self, seat: usize, exchanges: &[Exchange], clock: Clock) {
         let mut times = BTreeMap::<usize, usize>::new();

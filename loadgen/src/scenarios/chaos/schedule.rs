@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use engine::env::Env;
 use serde::{Deserialize, Serialize};
+use testbed::disk::{DAMAGES, Damage, Files};
 
 use crate::support::duration;
 
@@ -25,6 +26,8 @@ const LONG: (Duration, Duration) = (Duration::from_secs(63), Duration::from_secs
 const SHORT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(25));
 /// A fault of a leader outlasts its election.
 const ELECTION: Duration = Duration::from_secs(10);
+/// How long the others may take to serve without a sick member.
+pub(super) const GRACE: Duration = Duration::from_secs(35);
 /// One long fault is due in this time.
 const LONG_EVERY: Duration = Duration::from_secs(200);
 /// A fault may begin this long after the first one of its episode has ended, and so hit the recovery.
@@ -36,6 +39,7 @@ const LED: [&[&str]; 4] = [&["ledger", "histories"], &["leases", "duties"], &["b
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
 #[serde(rename_all = "snake_case")]
+#[value(rename_all = "snake_case")]
 pub(super) enum Kind {
     Kill,
     Freeze,
@@ -50,6 +54,10 @@ pub(super) enum Kind {
     Activate,
     Leader,
     Clock,
+    Damage,
+    SlowDisk,
+    HungDisk,
+    SlowLink,
     // `--previous` chooses it.
     #[value(skip)]
     Upgrade,
@@ -71,6 +79,10 @@ impl Kind {
             Kind::Activate => "activate",
             Kind::Leader => "leader",
             Kind::Clock => "clock",
+            Kind::Damage => "damage",
+            Kind::SlowDisk => "slow_disk",
+            Kind::HungDisk => "hung_disk",
+            Kind::SlowLink => "slow_link",
             Kind::Upgrade => "upgrade",
         }
     }
@@ -80,7 +92,17 @@ impl Kind {
         matches!(
             self,
             Kind::Kill | Kind::Freeze | Kind::Partition | Kind::Partial | Kind::Quorum | Kind::Disk | Kind::Clock
-        )
+        ) || self.slows()
+    }
+
+    /// Whether it slows a member down.
+    pub(super) fn slows(self) -> bool {
+        matches!(self, Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink)
+    }
+
+    /// Whether `--sick` chooses it.
+    pub(super) fn is_sickness(self) -> bool {
+        self == Kind::Damage || self.slows()
     }
 
     /// Whether it only sends requests to the fleet.
@@ -100,7 +122,9 @@ impl Kind {
             Kind::Upgrade => other == Kind::Activate,
             // The data of the other members is never at risk meanwhile.
             Kind::Replace => other.is_request(),
-            _ => !other.is_procedure(),
+            // The other members must serve meanwhile.
+            _ if self.is_sickness() => other.is_request(),
+            _ => !other.is_procedure() && !other.is_sickness(),
         }
     }
 }
@@ -139,6 +163,9 @@ pub(super) struct Fault {
     /// The buckets that its member leads, and no others. Only a fault of the kind `leader` has some.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     pub(super) buckets: &'static [&'static str],
+    /// What a fault of the kind `damage` does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) damage: Option<(Files, Damage)>,
     /// From the start of its episode.
     #[serde(serialize_with = "duration::serialize")]
     pub(super) after: Duration,
@@ -251,12 +278,12 @@ impl Draw {
             Kind::Partition => (&[Way::Silent, Way::Closed], 1),
             Kind::Partial => (&[Way::Silent, Way::Closed], 2),
             Kind::Quorum => (&[Way::Node, Way::Silent], self.members / 2 + 1),
-            Kind::Disk => (&[Way::Broker], 1),
+            Kind::Disk | Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink => (&[Way::Broker], 1),
             Kind::Leader => (&[Way::Node, Way::Host, Way::Silent], 1),
             Kind::Clock if is_first => (&[Way::Ahead], 1),
             Kind::Clock => (&[Way::Ahead, Way::Behind], 1),
             Kind::Restart => (&[Way::Node, Way::Drained], self.members),
-            Kind::Replace => (&[Way::Node], 1),
+            Kind::Replace | Kind::Damage => (&[Way::Node], 1),
             Kind::Restore | Kind::Upgrade => (&[Way::Drained], self.members),
             Kind::Backup | Kind::Activate => (&[Way::Api], 0),
         };
@@ -266,6 +293,7 @@ impl Draw {
             (Kind::Kill, Way::Broker) | (_, Way::Api) => Duration::ZERO,
             (Kind::Restart, _) => SHORT.0,
             (Kind::Leader, _) => ELECTION,
+            _ if kind.is_sickness() => GRACE + LATE,
             _ if kind.is_procedure() => PROCEDURE,
             _ => self.between((SHORT.0, SHORT.1.min(self.duration / 4))),
         };
@@ -283,6 +311,8 @@ impl Draw {
             Kind::Leader => self.any(&LED)?,
             _ => &[],
         };
-        Some(Fault { kind, way, members, buckets, after: Duration::ZERO, length })
+        let damage =
+            (kind == Kind::Damage).then(|| if is_first { Some(DAMAGES[0]) } else { self.any(&DAMAGES) }).flatten();
+        Some(Fault { kind, way, members, buckets, damage, after: Duration::ZERO, length })
     }
 }

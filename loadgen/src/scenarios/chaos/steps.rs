@@ -90,7 +90,7 @@ impl Trial<'_> {
         self.cluster.replace(place)?;
         self.cluster.start(place);
         self.until("a retirement", async |asked| self.crewlet(asked, &["retire", &old]).await).await?;
-        for other in self.cluster.places().into_iter().filter(|other| *other != place) {
+        for other in (0..self.cluster.member_count()).filter(|other| *other != place) {
             self.cluster.write_file(other)?;
             self.restart(other).await?;
         }
@@ -111,7 +111,7 @@ impl Trial<'_> {
     }
 
     /// Restarts a node once the fleet can do without it, and waits until it serves.
-    async fn restart(&self, place: usize) -> Result<(), Failure> {
+    pub(super) async fn restart(&self, place: usize) -> Result<(), Failure> {
         let (name, places) = (self.cluster.name(place), self.cluster.places());
         self.until("ok-to-stop", async |_| self.api.may_stop(place, &name).await).await?;
         self.end(&[place], Signal::INT).await?;

@@ -86,9 +86,15 @@ impl<'a> Trial<'a> {
         let Chaos { run, args, load, .. } = chaos;
         let (calls, program) = (dir.join("calls"), args.previous.as_deref().or(args.crewlet.as_deref()));
         *load.calls.lock() = Calls::create(&calls)?;
-        let cluster = Cluster::new(run.clone(), dir, (args.lease_ttl, &load.token), program)?;
+        let cluster = Cluster::new(run.clone(), dir, (args.lease_ttl, &load.token), program, args.client_nodes).await?;
+        if args.faults.iter().any(|kind| matches!(kind, Kind::SlowDisk | Kind::HungDisk)) {
+            let mut idle = tokio::process::Command::new("cat");
+            let idle = idle.stdin(std::process::Stdio::piped()).kill_on_drop(true).spawn()?;
+            // Fails now, and not in the middle of the run.
+            testbed::disk::SlowDisk::attach(idle.id().unwrap_or_default(), ASK_EVERY).await?;
+        }
         if args.bound && args.previous.is_none() {
-            cluster.places().into_iter().try_for_each(|place| cluster.bind(place))?;
+            (0..cluster.member_count()).try_for_each(|place| cluster.bind(place))?;
         }
         if args.faults.contains(&Kind::Clock) {
             let library = testbed::clock::library();

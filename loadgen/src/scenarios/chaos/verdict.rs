@@ -34,6 +34,7 @@ impl Trial<'_> {
         let mut checks = vec![evidence.holder(), evidence.tokens(), evidence.company(), probes(&chaos.timeline.lock())];
         let receipts = self.receipts.lock();
         checks.push(receipts.leases());
+        checks.extend(receipts.progress());
         checks.extend(self.progress(failure));
         match stored {
             Some(Stored { mut records, outcomes }) => {

@@ -22,7 +22,7 @@ use crate::scenarios::alternatives::nodes::{Answer, Claimed, Failed, failed};
 const READY_WITHIN: Duration = Duration::from_secs(90);
 
 /// Dropping this kills the nodes and removes their data.
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     all: Vec<Node>,
     clients: Vec<Client>,
     _dir: TempDir,
@@ -30,7 +30,7 @@ pub(super) struct Nodes {
 
 impl Nodes {
     /// Starts the nodes, and waits until each grants a lease.
-    pub(super) async fn start(run: &Run) -> Result<Nodes, Failed> {
+    pub(crate) async fn start(run: &Run) -> Result<Nodes, Failed> {
         let mut nodes = Nodes::spawn(run).map_err(failed)?;
         let (env, by) = (&run.env, run.env.now() + READY_WITHIN);
         for member in 0..MEMBERS {
@@ -56,13 +56,21 @@ impl Nodes {
     }
 
     /// Kills the nodes, and waits until they have ended.
-    pub(super) async fn stop(mut self, env: &Env) {
+    pub(crate) async fn stop(mut self, env: &Env) {
         for node in self.all.iter_mut().filter(|node| node.signal(Signal::KILL).is_ok()) {
             node.ended(env).await;
         }
     }
 
-    async fn claim(&self, member: usize, name: &str, wait_seconds: u64) -> Claimed<HeldLease> {
+    /// Makes the first member lead all buckets, and returns its node's process.
+    pub(crate) async fn gather(&self) -> Result<u32, Failed> {
+        let (node, mut command) = (&self.all[0], testbed::node::command(None).map_err(failed)?);
+        command.args(["lead", &node.name]).env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token);
+        let ended = command.output().await.map_err(failed)?;
+        node.pid().filter(|_| ended.status.success()).ok_or_else(|| String::from_utf8_lossy(&ended.stderr).into_owned())
+    }
+
+    pub(crate) async fn claim(&self, member: usize, name: &str, wait_seconds: u64) -> Claimed<HeldLease> {
         let terms = AcquireLease { ttl_ms: Some(TTL.as_secs() * 1000), holder: None, secret: None, value: None };
         match self.clients[member].acquire(name, &terms, wait_seconds).await.map_err(|trouble| trouble.why)? {
             Reply::Yes(held @ HeldLease { token, .. }) => Ok(Some((held, token))),

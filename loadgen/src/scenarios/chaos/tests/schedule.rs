@@ -6,7 +6,15 @@ use clap::ValueEnum;
 use crate::scenarios::chaos::schedule::{Episode, Fault, Kind, MINUTE, plan};
 
 fn all() -> Vec<Kind> {
-    [Kind::value_variants(), &[Kind::Upgrade]].concat()
+    Kind::value_variants().iter().copied().filter(|kind| !kind.is_sickness()).chain([Kind::Upgrade]).collect()
+}
+
+#[test]
+fn sick_member_meets_only_requests() {
+    let episodes = Vec::from_iter((0..20).flat_map(|seed| plan(seed, MINUTE * 10, 3, Kind::value_variants())));
+    let sick = Vec::from_iter(episodes.iter().filter(|it| it.faults.iter().any(|fault| fault.kind.is_sickness())));
+    assert_eq!(BTreeSet::from_iter(sick.iter().map(|episode| episode.faults[0].kind)).len(), 4);
+    assert!(sick.iter().flat_map(|episode| &episode.faults[1..]).all(|fault| fault.kind.is_request()));
 }
 
 fn ten_minutes(seed: u64, members: usize) -> Vec<Episode> {

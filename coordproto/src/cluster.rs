@@ -48,6 +48,17 @@ impl View {
     pub fn streams(&self) -> impl Iterator<Item = &Stream> {
         self.account_details.iter().flat_map(|account| &account.stream_detail)
     }
+
+    /// A replica here that has not reached the `earlier` views of other brokers, or lacks records of the `present` ones.
+    ///
+    /// Raft calls a replica current as soon as its log is, while it may still fetch its records.
+    pub fn incomplete(&self, earlier: &[View], present: &[View]) -> Option<&Stream> {
+        self.streams().find(|own| {
+            let same = |other: &&Stream| other.name == own.name;
+            earlier.iter().flat_map(View::streams).filter(same).any(|other| own.last_seq() < other.last_seq())
+                || present.iter().flat_map(View::streams).filter(same).any(|other| own.lacks_records_of(other))
+        })
+    }
 }
 
 /// A stream, as one broker sees it.

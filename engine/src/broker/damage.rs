@@ -45,6 +45,8 @@ pub(super) struct Checks {
     pub(super) knows_format: bool,
     /// Whether the server syncs every write.
     pub(super) is_synced: bool,
+    /// Whether it keeps replicas for a cluster.
+    pub(super) is_member: bool,
 }
 
 /// The damaged files of a server's store.
@@ -64,7 +66,8 @@ impl Damage {
         let repair = if self.is_member {
             format!(
                 "A node moves the files to {home}/{ASIDE} and refills its store, once the other members have a sound \
-                 majority. Without one, start them, or restore a backup"
+                 majority. Without one, start them. If most are damaged, run `crewlet recover` on a sound one, or \
+                 restore a backup. Accept a loss only if no member is sound"
             )
         } else {
             format!("Stop the node, move {home} away, and start the node; then restore a backup")
@@ -166,7 +169,8 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
     let knows_format = checks.knows_format;
     let (notes, stopped) = (Notes::read(home)?, read(home, SIZES)?);
     let blocks = blocks::list(home).map_err(directory::failed("read the store in", home))?;
-    let is_member = home.join(LOGS).exists();
+    let is_member = checks.is_member || home.join(LOGS).exists();
+    let checks = Checks { is_member, ..checks };
     let found = if knows_format { verify(home, &blocks, &notes, (checks, now)) } else { Ok(Default::default()) };
     let (mut found, indexes) = found.map_err(directory::failed("read the store in", home))?;
     // A member without any data is refilled. For a single server, the notes show the loss.
@@ -236,7 +240,7 @@ fn verify(
     notes: &Notes,
     (checks, now): (Checks, Timestamp),
 ) -> io::Result<(Findings, Vec<PathBuf>)> {
-    let (mut found, is_member) = (Findings::new(), home.join(LOGS).exists());
+    let (mut found, is_member) = (Findings::new(), checks.is_member);
     // The server may have expired records by a later time than the present one.
     let written = blocks.iter().filter_map(|block| Timestamp::try_from(block.modified).ok());
     let now = written.fold(now, Timestamp::max);

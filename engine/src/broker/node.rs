@@ -165,8 +165,8 @@ impl NodeBroker {
         let (config, jetstream, passwords) = (file.path(), file.has_jetstream(), &file.passwords);
         let choices = file.create(brings_data)?;
 
-        let hands_over = jetstream && file.cluster.is_some();
-        let spawner = Spawner::start(directory.lock().clone(), hands_over).map_err(system_error("start a thread"))?;
+        let is_member = jetstream && file.cluster.is_some();
+        let spawner = Spawner::start(directory.lock().clone(), is_member).map_err(system_error("start a thread"))?;
         let (exits, _) = watch::channel(Vec::new());
         let url = member::url(client.address());
         let through = |user, password| {
@@ -191,7 +191,7 @@ impl NodeBroker {
             env: env.clone(),
         });
         let (sender, state) = watch::channel(ServerState::Running);
-        let checks = damage::Checks { knows_format, is_synced: sync == SyncInterval::Always };
+        let checks = damage::Checks { knows_format, is_synced: sync == SyncInterval::Always, is_member };
         restart::start(&server, checks).await?;
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();

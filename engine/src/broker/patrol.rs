@@ -27,17 +27,17 @@ const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 const LANDMARKS: i32 = 16;
 
 /// Runs until it finds damage.
-pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes) -> Findings {
+pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes, is_member: bool) -> Findings {
     let (env, home) = (&server.env, &server.directory);
     let (mut next, mut short) = (0, Findings::new());
     env.sleep(FIRST_ROUND).await;
     loop {
         let (mut found, was_short) = (Findings::new(), std::mem::take(&mut short));
-        if home.join(STREAMS).exists()
+        if (is_member || home.join(STREAMS).exists())
             && let Ok(view) = system.view().await
         {
             let own = Vec::from_iter(view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS)).cloned());
-            found = note_sequences(home, &own, notes).await;
+            found = note_sequences(home, &own, notes, is_member).await;
             // A member writes its blocks a moment after it has counted the records.
             env.sleep(CONFIRM_AFTER).await;
             let home = home.clone();
@@ -65,9 +65,9 @@ pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes) -> 
 }
 
 /// Notes how far the streams are. Returns those of a single server that went back.
-async fn note_sequences(home: &Path, streams: &[Stream], notes: &mut Notes) -> Findings {
+async fn note_sequences(home: &Path, streams: &[Stream], notes: &mut Notes, is_member: bool) -> Findings {
     let mut fresh = Notes::default();
-    if home.join(LOGS).exists() {
+    if is_member {
         // A server that starts does not show all its streams yet.
         fresh.landmarks.clone_from(&notes.landmarks);
         fresh.landmarks.retain(|group, _| home.join(LOGS).join(group).exists());
@@ -102,10 +102,12 @@ fn add_landmark(landmarks: &mut Landmarks, stream: &Stream) {
 /// The replicas whose blocks cannot hold the records that the server counts.
 fn too_short(home: &Path, streams: &[Stream]) -> io::Result<Findings> {
     let (all, mut found) = (blocks::list(home)?, Findings::new());
-    for stream in streams.iter().filter(|stream| stream.group.raft_group.is_some()) {
+    // The name of a group says whether it has files, as in `S-R3F-x`.
+    let has_files = |stream: &&Stream| stream.group.raft_group.as_ref().is_some_and(|group| group.contains("F-"));
+    for stream in streams.iter().filter(has_files) {
         let size: u64 = all.iter().filter(|block| block.stream == stream.name).map(|block| block.size).sum();
         let bytes = stream.contents().bytes;
-        if size < bytes && super::replica::is_plain(home, &stream.name)? {
+        if size < bytes && !super::replica::is_customised(home, &stream.name)? {
             let what = format!("its blocks have {size} bytes, and its records need {bytes}");
             found.insert(Path::new(STREAMS).join(&stream.name), what);
         }

@@ -38,10 +38,10 @@ impl StreamSettings {
     }
 }
 
-/// Whether a stream keeps one uncompressed record for each key in its files. An operator may have changed that.
-pub(super) fn is_plain(home: &Path, stream: &str) -> io::Result<bool> {
+/// Whether an operator has given a stream other settings than one uncompressed record for each key.
+pub(super) fn is_customised(home: &Path, stream: &str) -> io::Result<bool> {
     let json = blocks::sound_settings(&home.join(STREAMS), stream)?.unwrap_or_default();
-    Ok(serde_json::from_slice(&json).is_ok_and(|settings: StreamSettings| settings.is_plain()))
+    Ok(serde_json::from_slice(&json).is_ok_and(|settings: StreamSettings| !settings.is_plain()))
 }
 
 /// One Raft group, and what its files have shown so far.
@@ -106,6 +106,13 @@ impl Proof {
                     proof.found.insert(directory, "its Raft log is missing".to_owned());
                 }
                 None => {}
+            }
+        }
+        for (stream, group) in logs.iter().filter_map(|(stream, group)| Some((stream.as_ref()?, group))) {
+            let (directory, noted) = (Path::new(STREAMS).join(stream), landmarks.get(group).and_then(|all| all.last()));
+            let had_records = proof.groups[group].snapshot.last > 0 || noted.is_some_and(|(seq, _)| *seq > 0);
+            if stream.starts_with(OWN_STREAMS) && had_records && !blocks::has_sound_settings(home, stream)? {
+                proof.found.insert(directory, "the stream of a Raft log is missing".to_owned());
             }
         }
         Ok(proof)

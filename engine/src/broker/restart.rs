@@ -144,7 +144,7 @@ impl Supervisor {
             },
             Some(exit) = exit => End::Exit(exit),
             Some(why) = self.system.distrusted() => End::Damage([("data".into(), why)].into()),
-            found = patrol::run(&self.server, &self.system, notes), if self.checks.knows_format => End::Damage(found),
+            found = patrol::run(&self.server, &self.system, notes, self.checks.is_member), if self.checks.knows_format => End::Damage(found),
             never = healed => never,
         }
     }

@@ -126,3 +126,9 @@ fn chaos_replaces_a_member_by_the_steps_of_the_manual() {
     let report = right(&chaos("--faults replace --duration 10s").end());
     assert!(report["params"]["figures"]["recovery"]["replace"]["max_ns"].is_u64());
 }
+
+#[test]
+fn chaos_damages_a_member_beside_a_client_node() {
+    let report = right(&chaos("--faults damage --client-nodes 1 --duration 10s").end());
+    assert!(report["params"]["figures"]["recovery"]["damage"]["named_max_ns"].is_u64());
+}

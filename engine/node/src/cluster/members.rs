@@ -9,7 +9,7 @@ use std::time::Duration;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::fault::Kind;
 use coordproto::members::{LeadersMoved, Listed, Retired, Step, Survey};
-use engine::broker::Membership;
+use engine::broker::{Membership, System};
 use engine::env::Env;
 use futures_util::future::join_all;
 
@@ -41,6 +41,7 @@ pub(crate) struct Members {
     /// What this node's file says.
     pub(crate) listed: Listed,
     pub(crate) brokers: Membership,
+    pub(crate) system: System,
     pub(crate) plane: Plane,
 }
 
@@ -122,10 +123,13 @@ impl Members {
     pub(crate) async fn lead(&self, member: &str, faults: &Faults) -> Result<LeadersMoved, Error> {
         if !self.listed.brokers.contains(member) {
             let members = Vec::from_iter(self.listed.brokers.iter().map(String::as_str)).join(", ");
-            return Err(Error::Unfit(format!("{member} is not a member. The members are {members}")));
+            return Err(Error::Unfit(format!("{member:?} is not a member. The members are {members}")));
         }
         if let Some(fault) = faults.all().into_iter().find(|it| it.kind == Kind::MemberSlow && it.subject == member) {
             return Err(Error::Unfit(fault.detail));
+        }
+        if let Some(why) = Box::pin(self.lack_of(member)).await.map_err(|unknown| Error::Unknown(unknown.into()))? {
+            return Err(Error::Unfit(why));
         }
         let (by, mut result) = (self.env.now() + LEAD_TIMEOUT, LeadersMoved::default());
         while self.env.now() < by {
@@ -146,6 +150,22 @@ impl Members {
             self.env.sleep(LEAD_INTERVAL).await;
         }
         Err(Error::Unknown(Unknown::in_flight("lead", member, Cause::Timeout).into()))
+    }
+
+    /// What a member lacks. A hand-over to one that still fetches records would interrupt that.
+    async fn lack_of(&self, member: &str) -> Result<Option<String>, Unknown> {
+        let mut earlier = self.system.views_of(&self.listed.brokers).await?;
+        earlier.push(self.system.view().await?);
+        self.env.sleep(LEAD_INTERVAL).await;
+        let view = if member == self.node {
+            Some(self.system.view().await?)
+        } else {
+            self.system.views_of(&[member.to_owned()].into()).await?.pop()
+        };
+        let Some(view) = view else { return Ok(Some(format!("the broker of {member} does not answer"))) };
+        let mut present = self.system.views_of(&self.listed.brokers).await?;
+        present.push(self.system.view().await?);
+        Ok(view.incomplete(&earlier, &present).map(|stream| format!("{member} lacks records of {}", stream.name)))
     }
 
     /// A node that is not a member only compares its own file, and so never finds a step.

@@ -77,7 +77,14 @@ pub(super) async fn boot(
     let mut tasks = vec![tasks::spawn(keeper.run())];
     let members = server.as_ref().filter(|_| brokers.len() > 1).map(|server| {
         let (listed, brokers) = (Listed::new(brokers.clone(), replicas), server.membership());
-        Members { env: env.clone(), node: node.clone(), listed, brokers, plane: deps.plane.clone() }
+        Members {
+            env: env.clone(),
+            node: node.clone(),
+            listed,
+            brokers,
+            system: server.system(),
+            plane: deps.plane.clone(),
+        }
     });
     tasks.extend(members.clone().map(|members| tasks::spawn(members.run(faults.clone()))));
 

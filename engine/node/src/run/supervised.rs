@@ -12,6 +12,7 @@ use std::time::Duration;
 use engine::broker::{Joining, NodeBroker};
 use engine::election;
 use engine::env::Env;
+use futures_util::future::OptionFuture;
 use sd_notify::NotifyState;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
@@ -108,7 +109,7 @@ pub(crate) async fn release(env: &Env, settings: Settings, joining: &Joining, pr
 async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: &str) -> Result<(), RunError> {
     let (node, mut members) = (node_of(process), settings.broker.members(&settings.node));
     members.retain(|member| *member != node);
-    let (access, _witness) = match settings.broker {
+    let (access, witness) = match settings.broker {
         Broker::External(access) => (access, None),
         Broker::Embedded(own) if own.cluster.is_some() => {
             let server = witness::start(env, &own, joining).await?;
@@ -126,7 +127,9 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
     election::wait(env, earlier::release_of(&Plane::from(store.clone()), &[process.to_owned()])).await?;
     crate::seats::announce_end(env, store.broadcast(), &node, seats).await;
     // The reply to this read follows those messages, which the end of the connection would drop.
-    Ok(store.holder(&format!("node:{node}")).await.map(drop)?)
+    store.holder(&format!("node:{node}")).await?;
+    drop(store);
+    Ok(OptionFuture::from(witness.map(NodeBroker::stop)).await.unwrap_or(Ok(()))?)
 }
 
 async fn until_linked(env: &Env, server: &NodeBroker, members: Vec<String>) {

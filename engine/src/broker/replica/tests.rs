@@ -50,7 +50,7 @@ mod brokers {
         let (file, aside) = (home.join(file), home.join("aside"));
         fs::rename(&file, &aside).unwrap();
         let now = Env::system().wall() + Duration::from_secs(hours * 3600);
-        let found = check(home, Checks { knows_format: true, is_synced: true }, now).err();
+        let found = check(home, Checks { knows_format: true, is_synced: true, is_member: true }, now).err();
         fs::rename(aside, file).unwrap();
         found.map(|error| error.to_string()).unwrap_or_default()
     }
@@ -91,6 +91,8 @@ mod brokers {
             (&group.join("snapshots"), "lacks the entry after 0"),
             (&group.join("meta.sum"), "does not match"),
             (&group, "Raft log is missing"),
+            (&LOGS.into(), "Raft log is missing"),
+            (&STREAMS.into(), "the stream of a Raft log is missing"),
         ] {
             let found = without(home, file, 0);
             assert!(found.contains(words), "{file:?}: {found}");

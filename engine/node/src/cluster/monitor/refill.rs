@@ -26,7 +26,6 @@ pub(super) async fn until_repaired(env: &Env, (settings, joining): (&NodeSetting
         env.sleep(ASK_AFTER).await;
         let (server, mut confirmed) = (witness::start(env, settings, joining).await?, 0);
         while confirmed < CONFIRMATIONS {
-            env.sleep(POLL_INTERVAL).await;
             confirmed = match Box::pin(may_refill(env, &server, &settings.name, &members)).await {
                 Ok(true) => confirmed + 1,
                 Ok(false) | Err(_) => 0,
@@ -44,12 +43,16 @@ pub(super) async fn until_repaired(env: &Env, (settings, joining): (&NodeSetting
 }
 
 async fn may_refill(env: &Env, server: &NodeBroker, node: &str, members: &BTreeSet<String>) -> Result<bool, Unknown> {
+    let before = server.system().views_of(members).await;
+    env.sleep(POLL_INTERVAL).await;
+    let (before, views) = (before?, server.system().views_of(members).await?);
     let (own, earlier) = (witness::name(node), members.iter().take_while(|member| *member != node));
     let waiting = BTreeSet::from_iter(earlier.map(|member| witness::name(member)));
     let asked = members.iter().chain(&waiting).chain([&own]).cloned().collect();
     let (readings, now) = (server.system().clocks(&asked).await?, env.now());
     let clocks = Vec::from_iter(readings.iter().map(|(name, reading)| (&**name, reading.at(now))));
-    let has_majority = clocks.iter().filter(|(name, _)| members.contains(*name)).count() > members.len() / 2;
+    let has_majority = before.len().min(views.len()) > members.len() / 2
+        && views.iter().all(|view| view.incomplete(&before, &views).is_none());
     let is_next = clocks.iter().all(|(name, _)| !waiting.contains(*name));
     // With such a clock, the new store would expire its records again.
     if !has_majority || !is_next || super::clocks::is_far_ahead(&own, &clocks, members.len()) {

@@ -101,6 +101,12 @@ mod tests {
     }
 
     #[test]
+    fn replica_is_incomplete_behind_an_earlier_reading_or_with_a_hole() {
+        let is_incomplete = |own| view(own).incomplete(&[view((90, 1, 90))], &[view((99, 1, 99))]).is_some();
+        assert_eq!([(90, 1, 90), (89, 1, 89), (98, 1, 99)].map(is_incomplete), [false, true, true]);
+    }
+
+    #[test]
     fn replica_differs_only_from_a_majority_and_beyond_lag_and_expiry() {
         let sound = (100, 1, 100);
         for (own, third, differs) in [

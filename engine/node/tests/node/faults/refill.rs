@@ -105,10 +105,10 @@ async fn member_with_emptied_blocks_keeps_its_files_until_a_majority_can_refill_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn member_whose_block_is_emptied_while_it_runs_is_refilled() {
+async fn member_whose_stream_is_deleted_while_it_runs_is_refilled() {
     let dir = tempfile::tempdir().unwrap();
     let all = Promised::start(dir.path()).await;
-    fs::write(super::damage::positions(&all.nodes[2]).join("msgs/1.blk"), "").unwrap();
+    fs::remove_dir_all(super::damage::positions(&all.nodes[2])).unwrap();
     assert!(named(&all.nodes[2], "store_damaged").await.to_string().contains("crewlet_positions"));
     all.is_all_on(2).await;
     assert_eq!(all.refills(), 1);

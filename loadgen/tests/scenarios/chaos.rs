@@ -119,11 +119,12 @@ fn chaos_finds_a_crash_and_a_backup_that_does_not_verify() {
     assert_eq!(wrong(&ended), ["ends".to_owned(), "steps".to_owned()].into());
 }
 
-/// After `crewlet retire`, the other nodes' files still name the retired member. `ok-to-stop` must allow their restart.
+/// After `crewlet retire`, the other nodes' files still name the retired member. `ok-to-stop` must allow their restart,
+/// and a client node must stop missing that member.
 #[test]
 #[ignore = "slow: replaces a member, and restarts the others"]
 fn chaos_replaces_a_member_by_the_steps_of_the_manual() {
-    let report = right(&chaos("--faults replace --duration 10s").end());
+    let report = right(&chaos("--faults replace --client-nodes 1 --duration 10s").end());
     assert!(report["params"]["figures"]["recovery"]["replace"]["max_ns"].is_u64());
 }
 

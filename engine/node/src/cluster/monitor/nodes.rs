@@ -13,7 +13,7 @@ use jiff::Timestamp;
 
 use super::Options;
 use super::findings::Round;
-use crate::plane::{Plane, node_of, on};
+use crate::plane::{Plane, node_of, nodes_of, on};
 
 /// How long a silent node that is no member stays named after its presence has ended. An operator may have removed it.
 const REMEMBERED: Duration = Duration::from_secs(10 * 60);
@@ -27,8 +27,8 @@ pub(crate) fn silence(lease: &LeaseView, lease_ttl: Duration, clock: Timestamp) 
 /// What a node remembers between two listings.
 #[derive(Default)]
 pub(super) struct Nodes {
-    /// When each silent node that is no member was last listed.
-    silent: BTreeMap<String, Instant>,
+    /// When each silent node outside this node's list of members was last listed, and whether other nodes had it as a member.
+    silent: BTreeMap<String, (Instant, bool)>,
 }
 
 impl Nodes {
@@ -53,6 +53,8 @@ impl Nodes {
             clock = later.checked_sub(env.now().since(asked)).unwrap_or(later);
         }
 
+        // A client node has no list of members. It learns from the others that one was retired.
+        let members = BTreeSet::from_iter(nodes_of(leases).into_values().flat_map(|about| about.brokers).flatten());
         let mut present = BTreeSet::new();
         for lease in leases {
             let node = node_of(&lease.owner);
@@ -62,12 +64,14 @@ impl Nodes {
                 round.found(Kind::NodeSilent, &node, Duration::ZERO, detail);
                 // A transient id never returns.
                 if !options.members.contains(&node) && !is_transient(&node) {
-                    self.silent.insert(node.clone(), env.now());
+                    self.silent.insert(node.clone(), (env.now(), members.contains(&node)));
                 }
             }
             present.insert(node);
         }
-        self.silent.retain(|_, listed| env.now().since(*listed) < REMEMBERED);
+        self.silent.retain(|node, (listed, was_member)| {
+            env.now().since(*listed) < REMEMBERED && (!*was_member || members.contains(node))
+        });
         let detail = |node: &str| format!("{node} is not in the fleet's list of nodes. Check its process and its host");
         for node in self.silent.keys().filter(|node| !present.contains(*node)) {
             round.found(Kind::NodeSilent, node, Duration::ZERO, detail(node));

@@ -242,8 +242,10 @@ impl Replica {
         let (reached, vouched) = (self.highest.max(self.noted), self.snapshot.last + self.writes);
         match self.missing(reached) {
             _ if self.is_opaque || self.has_gap => None,
-            0 if reached <= vouched => None,
-            0 => Some(format!("the stream had reached record {reached}, and its Raft log ends at record {vouched}")),
+            _ if reached > vouched => {
+                Some(format!("the stream had reached record {reached}, and its Raft log ends at record {vouched}"))
+            }
+            0 => None,
             missing => Some(format!("its blocks lack at least {missing} of the records in its Raft snapshot")),
         }
     }

@@ -16,9 +16,6 @@ use serde_json::{Map, Value, json};
 use crate::port::Port;
 use crate::{Network, Node};
 
-/// The certificate and the join credential that [`Fleet::admit_clients`] gives all members.
-pub(crate) const SHARED_FILES: &str = "init/n1";
-
 const BROKER_SCRIPT: &str = "nats-server";
 
 /// A caller may change the files, the build and the variables before it takes a [`Fleet::node`].

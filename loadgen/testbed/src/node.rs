@@ -22,6 +22,9 @@ pub const CREWLET: &str = "crewlet";
 /// The line in a node's log before the first line of a process. The name of the process follows.
 pub const LOG_MARK: &str = "loadgen starts ";
 
+/// Where a fleet keeps a certificate and a join credential that all its members share.
+pub(crate) const SHARED_FILES: &str = "init/n1";
+
 /// How long a process may take to end: longer than a drain with a running turn.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
@@ -147,8 +150,7 @@ impl Node {
         let (mut file, mut tls) = (fs::read_to_string(self.store_dir.join("server/nats.conf"))?, Tls::default());
         if file.contains("users.conf") {
             file += &fs::read_to_string(self.store_dir.join("server/users.conf"))?;
-            tls.ca =
-                self.ca.clone().or_else(|| Some(self.home.parent()?.join(crate::fleet::SHARED_FILES).join("ca.pem")));
+            tls.ca = self.ca.clone().or_else(|| Some(self.home.parent()?.join(SHARED_FILES).join("ca.pem")));
         }
         let quoted = |after: &str| file.split_once(after)?.1.split('"').nth(1);
         let login = quoted("listen:").zip(quoted(&format!("user: \"{user}\", password:")));

@@ -8,13 +8,17 @@ use super::tree;
 const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::stdin()"];
 
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
-const ALLOWED: [(&str, &str); 13] = [
+const ALLOWED: [(&str, &str); 17] = [
     ("engine/src/input.rs", "the reader itself"),
     ("engine/src/broker/blocks.rs", "the broker's data"),
     ("engine/src/broker/damage.rs", "the broker's data"),
+    ("engine/src/broker/directory.rs", "files below /proc"),
     ("engine/src/broker/kept.rs", "the broker's own notes"),
+    ("engine/src/broker/replica.rs", "the broker's data"),
     ("engine/src/broker/survivor.rs", "the broker's data"),
     ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
+    ("engine/node/src/cluster/backup/leases.rs", "the node's own export"),
+    ("engine/node/src/duties/backups.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),
     ("loadgen/src/nodes/logs.rs", "the logs of its nodes"),

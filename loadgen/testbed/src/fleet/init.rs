@@ -8,7 +8,7 @@ use std::{fs, io};
 use serde_json::{Value, json};
 
 use super::Fleet;
-use crate::node::{Node, command};
+use crate::node::{Node, SHARED_FILES, command};
 
 pub(super) fn host(index: usize, port: u16) -> String {
     format!("n{0}=127.0.0.{0}:{port}", index + 1)
@@ -44,7 +44,7 @@ impl Fleet {
     /// affect the links of those.
     pub async fn admit_clients(&mut self, count: usize) -> io::Result<()> {
         let made = Fleet::init(&self.dir.join("init"), self.program.as_deref(), 3, &["--client-port", "4222"]).await?;
-        let (shared, mut members) = (self.dir.join(super::SHARED_FILES), Vec::new());
+        let (shared, mut members) = (self.dir.join(SHARED_FILES), Vec::new());
         let [certificate, key, ca, credentials] =
             ["node.pem", "node.key", "ca.pem", "join-credentials"].map(|name| shared.join(name));
         for index in 0..self.files.len() {

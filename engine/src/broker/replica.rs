@@ -2,9 +2,6 @@
 //!
 //! Decision 62 has the proof. Uses `raft` and `blocks`. Tests: `replica/tests.rs`, `engine/node/tests/node/faults/refill.rs`.
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -255,3 +252,6 @@ impl Replica {
         self.highest == 0 && self.snapshot.count(0, last) > 0 || !self.is_opaque && self.missing(last) > 0
     }
 }
+
+#[cfg(test)]
+mod tests;

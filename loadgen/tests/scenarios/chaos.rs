@@ -131,5 +131,5 @@ fn chaos_replaces_a_member_by_the_steps_of_the_manual() {
 #[test]
 fn chaos_damages_a_member_beside_a_client_node() {
     let report = right(&chaos("--faults damage --client-nodes 1 --duration 10s").end());
-    assert!(report["params"]["figures"]["recovery"]["damage"]["named_max_ns"].is_u64());
+    assert!(report["params"]["figures"]["recovery"]["damage"]["max_ns"].is_u64());
 }

@@ -118,14 +118,7 @@ async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
     let mut fleet = fleet(dir.path(), CREWLET).await;
     let (client, network) = (fleet.add_client().unwrap(), fleet.network());
-    // With TLS, a cut hits only the links that end at a node. This order lets n1 dial no other member.
-    network.cut(&[Cut::closed(&["n3"])]);
-    let mut nodes = vec![fleet.start(0, &[]), fleet.start(1, &[])];
-    let lacks_only_n3 =
-        |health: &Value| health["waiting_for"].as_str().is_some_and(|it| it.contains("n3") && !it.contains("n2"));
-    nodes[0].until("n2 has dialled n1", ROUTED, lacks_only_n3).await;
-    nodes.extend([fleet.start(2, &[]), fleet.start(client, &[])]);
-    nodes[client].joined().await;
+    let nodes = fleet.start_all().await;
     pinned_company(&nodes, &provider).await;
     works(&nodes[client], "n4").await;
     network.cut(&[Cut::silent(&["n1"])]);

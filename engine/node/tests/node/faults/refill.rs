@@ -88,6 +88,13 @@ async fn member_with_emptied_blocks_keeps_its_files_until_a_majority_can_refill_
     let dir = tempfile::tempdir().unwrap();
     let mut all = Promised::start(dir.path()).await;
     all.restart(2, Signal::INT).await;
+    // Without these notes, empty blocks count as an interrupted catch-up, which the broker completes.
+    let is_noted = async || {
+        let notes = serde_json::from_str::<Value>(&all.nodes[2].read("broker/server/intact")).unwrap_or_default();
+        let groups = notes["landmarks"].as_object().into_iter().flatten();
+        groups.filter(|(_, marks)| marks.as_array().unwrap().iter().any(|mark| mark[0] != 0)).count() >= 10
+    };
+    all.nodes[2].wait(ROUTED).until("n3 has noted its records", is_noted).await;
     for node in &mut all.nodes {
         end(node, Signal::KILL).await;
     }

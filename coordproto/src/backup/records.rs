@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{last, marker};
 use crate::record::budget::{Batches, BudgetRecord};
 use crate::record::lease::EpochRecord;
-use crate::slot::{BUDGETS, EPOCHS, OBJECTS, Slot};
+use crate::slot::{BUDGETS, CUSTODY, EPOCHS, OBJECTS, Slot};
 
 /// The key of the fleet's wrapped keys in `objects`. The manifest has that record, and a restore merges it.
 pub const FLEET_KEYS: &str = "keys";
@@ -23,10 +23,14 @@ pub fn is_copied(slot: &Slot, key: &str) -> bool {
     }
 }
 
-/// Whether a restore refuses a store with this record. Nodes without a company have counters too, but none of a seat.
+/// Whether a restore refuses a store with this record. Nodes without a company have counters too, but none of a seat. They
+/// also hand events to each other.
 pub fn is_data(slot: &Slot, key: &str) -> bool {
     let is_last_backup = slot.name == OBJECTS.name && key == last::KEY;
-    is_copied(slot, key) && !is_last_backup && (slot.name != EPOCHS.name || class(key) == "seat")
+    is_copied(slot, key)
+        && !is_last_backup
+        && slot.name != CUSTODY.name
+        && (slot.name != EPOCHS.name || class(key) == "seat")
 }
 
 /// The fencing token that a record counts, 0 for any other record.

@@ -83,3 +83,8 @@ fn restored_record_names_no_old_revision() {
     let budget = format!(r#"{spend},"batches":{{"counter":3,"forgotten":900}}}}"#);
     assert_eq!(records::restored(&BUDGETS, budget.into(), 70), format!("{spend}}}"));
 }
+
+#[test]
+fn events_of_a_client_node_keep_no_restore_out() {
+    assert!(!super::records::is_data(&crate::slot::CUSTODY, "c1-8f70e1c9a0963c30"));
+}

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::batch::{Item, Reply};
+use coordproto::batch::{Item, NAMED_S, Reply};
 use coordproto::key::Key;
 use coordproto::reserve::{self, Order, Replied};
 use coordproto::tally::Charged;
@@ -381,6 +381,7 @@ impl<B: Bucket> Company<B> {
         };
         let (until, mut decisions, mut elsewhere, mut beside) =
             (election::deadline(now + CHARGE_WITHIN), 0, None, None);
+        let mut replaced_at = env.wall();
         let (mut replies, left) = loop {
             let counted = change(&self.bucket, &self.key, begin, Some(until), |stands| {
                 decisions += 1;
@@ -390,7 +391,7 @@ impl<B: Bucket> Company<B> {
                 let record = record(stands.and_then(|version| version.value.as_ref()))?;
                 let (revision, written) =
                     stands.map_or_else(|| (0, env.wall()), |version| (version.revision, version.written));
-                (elsewhere, beside) = (None, None);
+                (elsewhere, beside, replaced_at) = (None, None, written);
                 if let Some(record) = &record
                     && let counter = record.batches.counter
                     && counter != 0
@@ -429,7 +430,9 @@ impl<B: Bucket> Company<B> {
         let mut state = self.state.lock();
         // Lower than before if the store went back to an older copy.
         state.revision = revision;
-        state.last = left.last(&self.bucket).map(|last| (last, now));
+        // The kept version has this machine's time. By a wrong one, the next write would forget batches that are under way.
+        let is_in_step = |last: &Last| last.version.written.duration_since(replaced_at).as_secs().abs() < NAMED_S / 2;
+        state.last = left.last(&self.bucket).filter(is_in_step).map(|last| (last, now));
         state.counter = elsewhere.map(|counter| (counter, now));
         if let Some(counter) = beside
             && avoided.is_none()

@@ -178,6 +178,23 @@ async fn charge_after_the_record_forgot_other_nodes_is_answered() {
     assert_eq!(nodes[0].used("a", &windows()).await.unwrap().org.day.spent, 80 + 50);
 }
 
+#[tokio::test(start_paused = true)]
+async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
+    let env = Env::seeded(1);
+    let slow = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+    let nodes = join_all((0..4).map(async |_| Budgets::open(&slow, &settings()).await.unwrap())).await;
+    for _ in 0..20 {
+        join_all(nodes.iter().map(|node| charge(node, "a", 1))).await;
+    }
+    // The store's clock does not follow.
+    env.set_forward(Duration::from_secs(365 * 86_400));
+    let counter = nodes.iter().find(|node| node.counts_for_others()).unwrap();
+    for _ in 0..3 {
+        assert_eq!(charge(counter, "a", 1).await.unwrap().gate, Gate::Admitted);
+    }
+    assert_eq!(names(counter).await.forgotten, 0);
+}
+
 /// One node counts for all and freezes, while an older build writes the same record all the time.
 #[tokio::test(start_paused = true)]
 async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {

@@ -14,8 +14,8 @@ use super::trial::Trial;
 
 /// How long the leaders may take to move. Another fault of the episode may prevent it.
 const MOVE_WITHIN: Duration = Duration::from_secs(5);
-const ASK_WITHIN: Duration = super::sickness::DELAY;
-/// Together they are shorter than an election.
+const ASK_WITHIN: Duration = Duration::from_millis(500);
+/// On an idle machine, they are together shorter than an election.
 const WRITE_ATTEMPTS: usize = 4;
 /// The time for the requests that a move has swallowed. They would hold their turns back during the fault.
 const CALM: Duration = Duration::from_secs(6);
@@ -36,8 +36,8 @@ impl Trial<'_> {
     }
 
     /// Succeeds if a quorum of each bucket acknowledges a purge of nothing.
-    pub(super) async fn write_to_all(&self, place: usize) -> Result<(), Failed> {
-        let user = Box::pin(connect(self.cluster.broker_access(place, "crewlet"))).await?;
+    pub(super) async fn write_to_all(&self, place: usize, within: Duration) -> Result<(), Failed> {
+        let user = Box::pin(connect(self.cluster.broker_access(place, "crewlet"), within)).await?;
         let written = SLOTS.map(async |slot| {
             let subject = format!("$JS.API.STREAM.PURGE.KV_crewlet_{}", slot.name);
             let nothing = json!({"filter": format!("$KV.crewlet_{}.loadgen-progress", slot.name)});
@@ -54,8 +54,9 @@ impl Trial<'_> {
     /// Asks each leader in a wrong place to step down. Succeeds if there was none.
     async fn move_leaders(&self, place: usize, buckets: &[&str]) -> Result<(), Failed> {
         let [chosen, other] = [place, (place + 1) % self.cluster.member_count()].map(|place| self.cluster.name(place));
-        let login =
-            |user| Box::pin(connect(self.cluster.broker_access((place + 1) % self.cluster.member_count(), user)));
+        let login = |user| {
+            Box::pin(connect(self.cluster.broker_access((place + 1) % self.cluster.member_count(), user), ASK_WITHIN))
+        };
         let (user, system) = (login("crewlet").await?, login("system").await?);
         let to = |member: &str| json!({"placement": {"preferred": member}});
         let meta = ask(&system, "$SYS.REQ.SERVER.PING.JSZ", &json!({"leader_only": true})).await?;
@@ -77,9 +78,9 @@ impl Trial<'_> {
     }
 }
 
-async fn connect(access: std::io::Result<Access>) -> Result<Client, Failed> {
+async fn connect(access: std::io::Result<Access>, within: Duration) -> Result<Client, Failed> {
     let access = access?;
-    let options = access.connect_options().await?.connection_timeout(ASK_WITHIN).request_timeout(Some(ASK_WITHIN));
+    let options = access.connect_options().await?.connection_timeout(within).request_timeout(Some(within));
     Ok(options.connect(access.urls()).await?)
 }
 

@@ -10,14 +10,15 @@ use crewlet::client::leases::Reply;
 use futures_util::future::join;
 use rustix::process::Signal;
 use testbed::disk::{Damage, Files, SlowDisk};
+use testbed::node::REQUEST_TIMEOUT;
 
 use super::schedule::{Fault, GRACE, Kind};
 use super::trial::{Failure, Trial};
 use crate::nodes::load::secret;
 
-/// What a slow disk adds to a sync, and a slow link to a round trip. An answer within this time has avoided both.
-pub(super) const DELAY: Duration = Duration::from_millis(500);
-/// More than half of this many acquires must be that fast.
+/// What a slow disk adds to a sync, and a slow link to a round trip.
+const DELAY: Duration = Duration::from_millis(500);
+/// The median of this many acquires counts.
 const ACQUIRES: usize = 9;
 
 impl Trial<'_> {
@@ -41,6 +42,9 @@ impl Trial<'_> {
 
     pub(super) async fn slow_down(&self, Fault { kind, members, length, .. }: &Fault) -> Result<(), Failure> {
         let (env, name, mut disk) = (&self.chaos.run.env, self.cluster.name(members[0]), None);
+        let sound = (members[0] + 1) % self.cluster.member_count();
+        // Through the sick member, an acquire pays the delay several times.
+        let limit = DELAY + 3 * self.acquire_time(sound).await;
         if *kind == Kind::SlowLink {
             self.cluster.links.set_round_trip_of(&name, DELAY);
         } else {
@@ -50,7 +54,7 @@ impl Trial<'_> {
         }
         let probe = async {
             env.sleep(GRACE).await;
-            let served = Box::pin(self.serves((members[0] + 1) % self.cluster.member_count())).await;
+            let served = Box::pin(self.serves(sound, limit)).await;
             let case = |why| format!("{} s after the {} of {name} began, {why}", GRACE.as_secs(), kind.name());
             self.receipts.lock().progress.push(served.map_err(case));
         };
@@ -61,17 +65,23 @@ impl Trial<'_> {
     }
 
     /// Succeeds if a sound member writes to every bucket and grants leases, without the sick one's delay.
-    async fn serves(&self, place: usize) -> Result<(), String> {
-        self.write_to_all(place).await.map_err(|error| error.to_string())?;
-        let (node, mut granted) = (self.api.node(place).within(DELAY), 0);
+    async fn serves(&self, place: usize, limit: Duration) -> Result<(), String> {
+        self.write_to_all(place, limit).await.map_err(|error| error.to_string())?;
+        let took = self.acquire_time(place).await;
+        if took <= limit { Ok(()) } else { Err(format!("an acquire took {took:.1?}, and the limit was {limit:.1?}")) }
+    }
+
+    /// An acquire without a grant counts as a timeout.
+    async fn acquire_time(&self, place: usize) -> Duration {
+        let (env, mut times) = (&self.chaos.run.env, [REQUEST_TIMEOUT; ACQUIRES]);
         let terms = AcquireLease { ttl_ms: None, holder: None, secret: None, value: None };
-        for _ in 0..ACQUIRES {
-            granted += usize::from(matches!(node.acquire(&secret(), &terms, 0).await, Ok(Reply::Yes(_))));
+        for time in &mut times {
+            let sent = env.now();
+            if let Ok(Reply::Yes(_)) = self.api.node(place).acquire(&secret(), &terms, 0).await {
+                *time = env.now().since(sent);
+            }
         }
-        if granted > ACQUIRES / 2 {
-            Ok(())
-        } else {
-            Err(format!("{granted} of {ACQUIRES} acquires were granted in time"))
-        }
+        times.sort_unstable();
+        times[ACQUIRES / 2]
     }
 }

@@ -18,8 +18,10 @@ const MARGIN: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Timings {
-    /// A synced write of its broker. `None` is unknown.
+    /// The fastest synced write of its broker. `None` is unknown.
     pub disk: Option<Duration>,
+    /// How much longer its slower writes took. On a busy machine they vary widely.
+    pub jitter: Duration,
     /// Whether its last write was acknowledged in time.
     pub writes: bool,
     /// To each other member that answers.
@@ -63,7 +65,9 @@ pub struct Choice {
 impl Candidates {
     /// Keeps the `incumbent` unless it is unfit. Its successor is chosen by name, so that all members agree despite noise.
     pub fn choose(&self, incumbent: Option<&str>) -> Choice {
-        let cost = |member: &str| Some(self.timings.get(member)?.disk? + self.distance(member)?);
+        let cost = |member: &str| {
+            Some(self.timings.get(member)?.disk? + self.timings.get(member)?.jitter + self.distance(member)?)
+        };
         let best = self.members.difference(&self.wrong_clocks).filter_map(|member| cost(member)).min();
         let handicap = |member: &String| {
             if self.wrong_clocks.contains(member) {
@@ -115,7 +119,15 @@ mod tests {
         let timings = named().map(|(name, (disk, delay))| {
             let others = named().filter(|(other, _)| *other != name);
             let round_trips = others.map(|(other, (_, its))| (other, Duration::from_millis(*delay.max(its)))).collect();
-            (name, Timings { disk: Some(Duration::from_millis(*disk)), writes: *disk < 3000, round_trips })
+            (
+                name,
+                Timings {
+                    disk: Some(Duration::from_millis(*disk)),
+                    jitter: Duration::ZERO,
+                    writes: *disk < 3000,
+                    round_trips,
+                },
+            )
         });
         Candidates {
             members: named().map(|(name, _)| name).collect(),
@@ -151,6 +163,13 @@ mod tests {
         all.wrong_clocks.insert("n1".to_owned());
         all.timings.remove("n2");
         assert_eq!(["n1", "n2"].map(|leader| all.choose(Some(leader)).leader.unwrap()), ["n3", "n2"]);
+    }
+
+    #[test]
+    fn leader_stays_while_the_times_of_the_others_vary_as_much() {
+        let mut all = candidates(&[(130, 0), (5, 0), (5, 0)]);
+        all.timings.values_mut().for_each(|timings| timings.jitter = Duration::from_millis(40));
+        assert!(all.choose(Some("n1")).unfit.is_empty());
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub struct DiskProbe {
     env: Env,
     client: Option<Client>,
     refusals: u32,
+    /// The process whose last write had no reply.
+    silent: Option<u32>,
 }
 
 #[derive(Serialize)]
@@ -57,7 +59,7 @@ struct Acknowledgement {
 impl DiskProbe {
     pub(super) fn new(server: &Member) -> DiskProbe {
         let (access, slot, env) = (server.trial.clone(), server.slot.clone(), server.env.clone());
-        DiskProbe { access, stream: tag(&server.name), slot, env, client: None, refusals: 0 }
+        DiskProbe { access, stream: tag(&server.name), slot, env, client: None, refusals: 0, silent: None }
     }
 
     /// The time of one write, or `limit` if it takes longer.
@@ -72,9 +74,15 @@ impl DiskProbe {
                 env.within(env.now() + limit, Box::pin(self.access.connect_once())).await.unwrap_or(Err(Cause::Timeout))
             }
         };
+        // A hung write can block new connections too.
+        if self.silent.take().is_some_and(|pid| client.is_err() && self.slot.pid() == Some(pid)) {
+            self.silent = self.slot.pid();
+            return Ok(limit);
+        }
         let (client, sent) = (client.map_err(unknown)?, env.now());
         // The client library never forgets a request without a reply, so that ends the connection.
         let Ok(reply) = env.within(sent + limit, client.request(self.stream.clone(), "".into())).await else {
+            self.silent = self.slot.pid();
             return Ok(limit);
         };
         self.client = Some(client.clone());
@@ -92,11 +100,12 @@ impl DiskProbe {
         Err(unknown(asked.await.map_or(Cause::Disconnected, |()| Cause::NoResponders)))
     }
 
-    /// Kills the server, whose disk hangs. It is started again, as after a crash.
+    /// Kills the server, whose disk hangs. It is started again, as after a crash. Returns `false` for one that does not
+    /// run, or that a signal has stopped.
     ///
     /// # Errors
     /// If the system refuses the signal.
-    pub fn kill_server(&self) -> std::io::Result<()> {
+    pub fn kill_server(&self) -> std::io::Result<bool> {
         self.slot.crash()
     }
 }

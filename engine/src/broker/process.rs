@@ -301,9 +301,10 @@ impl Slot {
         self.signal(Signal::KILL, true)
     }
 
-    /// Kills the process. Its exit counts as unexpected.
-    pub(super) fn crash(&self) -> io::Result<()> {
-        self.signal(Signal::KILL, false).map(drop)
+    /// Kills the process, unless it is frozen. Its exit counts as unexpected.
+    pub(super) fn crash(&self) -> io::Result<bool> {
+        let run = self.launch.lock().count;
+        Ok(!self.stopped(run)? && self.signal(Signal::KILL, false)?.is_some())
     }
 
     /// The reported exits of the whole cluster.

@@ -24,22 +24,24 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const HUNG_AFTER: u32 = 3;
 /// How long a disk that hung stays named after its broker writes again.
 const HANG_NAMED_FOR: Duration = Duration::from_secs(30);
+/// How long a member's last answer counts for a kill. A hung broker may carry no further ones.
+const ANSWER_KEPT_FOR: Duration = Duration::from_secs(20);
 /// A round trip is the mean of this many, so that lost packets count.
 const PINGS: u32 = 3;
-/// A member reports the median of this many measurements.
+/// A member reports on this many measurements.
 const SAMPLES: usize = 5;
 
 #[derive(Default)]
 struct Samples(VecDeque<Duration>);
 
 impl Samples {
-    /// Returns the median, once there are enough.
-    fn add(&mut self, time: Duration) -> Option<Duration> {
+    /// Returns all, the fastest first, once there are enough.
+    fn add(&mut self, time: Duration) -> Option<[Duration; SAMPLES]> {
         self.0.push_front(time);
         self.0.truncate(SAMPLES);
         let mut sorted = Vec::from_iter(self.0.iter().copied());
-        sorted.sort_unstable_by(|a, b| b.cmp(a));
-        sorted.get(SAMPLES / 2).copied()
+        sorted.sort_unstable();
+        sorted.try_into().ok()
     }
 }
 
@@ -52,11 +54,15 @@ pub(super) async fn run(options: &Options, own: &Own, plane: &Plane) {
     let answers = Topic(&options.env, plane.broadcast(), &own_subject)
         .serve(answer, |unknown| tracing::debug!(%unknown, "links_unknown"));
     let compare = async {
-        let (mut links, mut leaders) = (BTreeMap::new(), leaders::Watch::default());
+        let (mut links, mut heard, mut leaders) = (BTreeMap::new(), BTreeMap::new(), leaders::Watch::default());
         loop {
             options.env.sleep(PROBE_INTERVAL).await;
             let candidates = survey(options, plane, &mut links, &timings).await;
-            known.lock().clone_from(&candidates);
+            let (now, mut lately) = (options.env.now(), candidates.clone());
+            heard.extend(lately.timings.into_iter().map(|(member, timings)| (member, (now, timings))));
+            heard.retain(|_, (at, _)| now.since(*at) < ANSWER_KEPT_FOR);
+            lately.timings = heard.iter().map(|(member, (_, timings))| (member.clone(), timings.clone())).collect();
+            *known.lock() = lately;
             let mut slow = Box::pin(leaders.look(options, own, &candidates)).await;
             if hung_at.lock().is_some() {
                 let (node, what) = (&options.node, "did not return, so its node has killed the broker. Check its disk");
@@ -81,7 +87,7 @@ async fn watch_disk(
         let (next, was_spare) = (env.now() + PROBE_INTERVAL, known.lock().can_spare(node));
         let took = probe.measure(PROBE_TIMEOUT).await;
         timeouts = if took == Ok(PROBE_TIMEOUT) { timeouts + 1 } else { 0 };
-        let measured = match took {
+        let (times, writes) = match took {
             Ok(took) => (samples.add(took), took < PROBE_TIMEOUT),
             Err(_) => {
                 samples = Samples::default();
@@ -90,15 +96,20 @@ async fn watch_disk(
         };
         {
             let mut timings = timings.lock();
-            (timings.disk, timings.writes) = measured;
+            (timings.disk, timings.writes) = (times.map(|[fastest, ..]| fastest), writes);
+            timings.jitter = times.map_or(Duration::ZERO, |[fastest, .., slow, _]| slow - fastest);
             let mut hung_at = hung_at.lock();
             *hung_at = hung_at.map(|at| if timings.writes { at } else { env.now() });
             hung_at.take_if(|at| env.now().since(*at) >= HANG_NAMED_FOR);
         }
         if timeouts >= HUNG_AFTER && was_spare && known.lock().can_spare(node) {
-            (timeouts, *hung_at.lock()) = (0, Some(env.now()));
+            timeouts = 0;
             match probe.kill_server() {
-                Ok(()) => tracing::error!(member = node, "broker_disk_hangs"),
+                Ok(false) => {}
+                Ok(true) => {
+                    *hung_at.lock() = Some(env.now());
+                    tracing::error!(member = node, "broker_disk_hangs");
+                }
                 Err(error) => tracing::error!(member = node, %error, "broker_member_not_killed"),
             }
         }
@@ -122,8 +133,8 @@ async fn survey(
     let mut own = own.lock();
     own.round_trips.clear();
     for (member, (timings, took)) in answers {
-        let median = links.entry(member.clone()).or_default().add(took.saturating_sub(echo));
-        own.round_trips.extend(median.map(|median| (member.clone(), median)));
+        let times = links.entry(member.clone()).or_default().add(took.saturating_sub(echo));
+        own.round_trips.extend(times.map(|[_, _, median, ..]| (member.clone(), median)));
         all.timings.insert(member, timings);
     }
     all.timings.insert(node.clone(), own.clone());

@@ -251,6 +251,8 @@ def test_cluster_also_without_a_quorum(home, api):
         api.call(first, "check_stop", 200, node=last.name)
         api.call(first, "retire_member", 409, member=last.name)
         api.call(first, "retire_member", 200, member="gone")
+        api.call(first, "move_leaders", 409, member="gone")
+        api.call(first, "move_leaders", 200, member=first.name)
         api.call(first, "drain_node", 202, node=last.name, query={"force": "true"})
         assert last.act("wait") == 0
 

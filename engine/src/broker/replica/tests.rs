@@ -45,7 +45,7 @@ mod brokers {
         ask(&client, &subject, &json!({"account": "CREWLET", "streams": true}), has_them).await;
     }
 
-    /// What a start finds without this file, so many hours from now.
+    /// What a start finds without this file, with a clock that is `hours` ahead.
     fn without(home: &Path, file: &Path, hours: u64) -> String {
         let (file, aside) = (home.join(file), home.join("aside"));
         fs::rename(&file, &aside).unwrap();

@@ -5,17 +5,10 @@
 use coordproto::members::LeadersMoved;
 use reqwest::Method;
 
-use super::client::{Client, CommandResult, Connection, Request, segment};
+use super::client::{Client, CommandResult, Request, segment};
 use super::exit::Exit;
 use super::output::{cell, print};
-
-#[derive(clap::Args)]
-pub(crate) struct Args {
-    /// The member's node id
-    member: String,
-    #[command(flatten)]
-    connection: Connection,
-}
+use super::retire::Args;
 
 /// Runs the command.
 pub(crate) async fn run(Args { member, connection }: Args) -> CommandResult<Exit> {

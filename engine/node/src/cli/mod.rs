@@ -125,7 +125,7 @@ enum Command {
     Leases(leases::Args),
     /// Makes a member the leader of all buckets.
     #[command(after_help = EXIT_CODES)]
-    Lead(lead::Args),
+    Lead(retire::Args),
     /// Says whether the fleet can do without a node now.
     #[command(after_help = EXIT_CODES)]
     OkToStop(stop::CheckArgs),

@@ -12,9 +12,9 @@ use super::output::{cell, print};
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// The member's node id
-    member: String,
+    pub(super) member: String,
     #[command(flatten)]
-    connection: Connection,
+    pub(super) connection: Connection,
 }
 
 /// Runs the command.

@@ -154,8 +154,7 @@ impl Members {
 
     /// What a member lacks. A hand-over to one that still fetches records would interrupt that.
     async fn lack_of(&self, member: &str) -> Result<Option<String>, Unknown> {
-        let mut earlier = self.system.views_of(&self.listed.brokers).await?;
-        earlier.push(self.system.view().await?);
+        let earlier = self.all_views().await?;
         self.env.sleep(LEAD_INTERVAL).await;
         let view = if member == self.node {
             Some(self.system.view().await?)
@@ -163,9 +162,14 @@ impl Members {
             self.system.views_of(&[member.to_owned()].into()).await?.pop()
         };
         let Some(view) = view else { return Ok(Some(format!("the broker of {member} does not answer"))) };
-        let mut present = self.system.views_of(&self.listed.brokers).await?;
-        present.push(self.system.view().await?);
+        let present = self.all_views().await?;
         Ok(view.incomplete(&earlier, &present).map(|stream| format!("{member} lacks records of {}", stream.name)))
+    }
+
+    async fn all_views(&self) -> Result<Vec<coordproto::cluster::View>, Unknown> {
+        let mut views = self.system.views_of(&self.listed.brokers).await?;
+        views.push(self.system.view().await?);
+        Ok(views)
     }
 
     /// A node that is not a member only compares its own file, and so never finds a step.

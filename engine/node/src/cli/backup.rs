@@ -120,7 +120,7 @@ fn note(file: Option<&Path>, connection: &Connection) -> CommandResult<Exit> {
     let (settings, additions) = config::load_all(file).map_err(|error| usage(&error.to_string()))?;
     additions.warn();
     let note = cold::note_of(&settings.store);
-    cold::write_note(&note, Env::system().wall())?;
+    cold::write_note(&settings.store, Env::system().wall())?;
     print(connection.output, &Answer::from(json!({"note": note.to_string_lossy()})), |_| {
         format!(
             "Wrote {}. At its next start, the node raises all fencing tokens and the configuration's epoch.\n\

@@ -37,7 +37,7 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
     let env = Env::system();
     let survivor = Survivor::find(&broker, &env).await.map_err(failed)?;
     // The import into the new cluster raises the floors. The note does so if the node is started alone instead.
-    cold::write_note(&cold::note_of(&settings.store), env.wall())?;
+    cold::write_note(&settings.store, env.wall())?;
     let kept = survivor.recover().map_err(failed)?;
     let written = Survivor::last_record(&kept).map_err(failed)?;
     let (node, kept, written) = (settings.node, cell(&kept.to_string_lossy()), or_dash(written.map(time)));

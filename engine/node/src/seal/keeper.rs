@@ -31,6 +31,8 @@ use crate::support::race::unless;
 
 /// The subject on which a node says that the record has changed.
 const CHANGED: &str = "keys";
+/// The subject of the fault `records_lost`.
+const LOST: &str = "keys";
 
 /// The time between two looks of a node at rest, and the least time between any two.
 const AT_REST: Duration = Duration::from_secs(45);
@@ -177,17 +179,22 @@ impl Keeper {
 
     /// Whether the record is absent because the cluster has lost records. A new key would then replace the real ones.
     async fn awaits_lost_record(&mut self, is_present: bool) -> Result<bool, Error> {
-        let Options { plane, faults, .. } = &self.with;
-        if !is_present && self.seen.is_some() {
-            if on!(plane, store => election::by_quorum(store.keys().get(())).await)?.is_some() {
-                return Ok(true);
-            }
-            if plane.created().await? == self.seen_in {
-                faults.raise(Kind::RecordsLost, CHANGED, format!("the fleet's record of keys is gone. {ACCEPT_LOSS}"));
+        let (Options { plane, faults, .. }, source) = (&self.with, &self.with.keyring.0.source);
+        if !is_present {
+            let created = plane.created().await?;
+            let unreadable = |error| Unknown::settled("read", "keys", Cause::undecodable(error));
+            let is_noted = source.has_noted_loss(created).map_err(unreadable)?;
+            if is_noted || self.seen.is_some() && created == self.seen_in {
+                if on!(plane, store => election::by_quorum(store.keys().get(())).await)?.is_none() {
+                    faults.raise(Kind::RecordsLost, LOST, format!("the fleet's record of keys is gone. {ACCEPT_LOSS}"));
+                    if !is_noted && let Err(error) = source.note_loss(created) {
+                        tracing::warn!(%error, "keys_not_copied");
+                    }
+                }
                 return Ok(true);
             }
         }
-        faults.clear(Kind::RecordsLost, CHANGED);
+        faults.clear(Kind::RecordsLost, LOST);
         self.seen_in = on!(plane, store => bucket_of(store, &OBJECTS).notes().created());
         if self.seen_in.is_none() && self.seen.is_none() {
             self.seen_in = plane.created().await?;

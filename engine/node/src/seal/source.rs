@@ -11,6 +11,7 @@ use coordproto::record::keyed::Keyed;
 use coordproto::record::keys::FleetKeys;
 use engine::broker::JoinCredential;
 use hmac::{Hmac, KeyInit, Mac};
+use jiff::Timestamp;
 use secrecy::ExposeSecret;
 use serde::Deserialize;
 use sha2::Sha256;
@@ -24,6 +25,9 @@ const WRAPPING_KEY_ID: &str = "crewlet wrapping key id 1";
 
 /// The largest key file or copy of the record. The store takes no record of this size.
 const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// The suffix of the note that the cluster has lost its record of keys.
+const LOSS_NOTE: &str = ".keys-lost";
 
 /// How the id of a wrapping key begins.
 const SECRET_ID: &str = "cluster-secret:";
@@ -144,6 +148,30 @@ impl Source {
         let Some(database) = &self.database else { return Ok(()) };
         place(&beside(database, ".keys"), &record.encode(), |from, to| fs::rename(from, to))
     }
+
+    /// Whether this node has noted that the bucket of this creation time lost the record.
+    pub(super) fn has_noted_loss(&self, created: Option<Timestamp>) -> io::Result<bool> {
+        let Some(database) = &self.database else { return Ok(false) };
+        Ok(read(&beside(database, LOSS_NOTE))? == Some(serde_json::to_vec(&created)?))
+    }
+
+    /// Notes the loss, so that a restart does not accept it.
+    pub(super) fn note_loss(&self, created: Option<Timestamp>) -> io::Result<()> {
+        let Some(database) = &self.database else { return Ok(()) };
+        place(&beside(database, LOSS_NOTE), &serde_json::to_vec(&created)?, |from, to| fs::rename(from, to))
+    }
+}
+
+/// Deletes the note of a lost record of keys. It blocks.
+pub(crate) fn forget_loss(database: &Path) -> io::Result<()> {
+    remove(&beside(database, LOSS_NOTE))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        Ok(()) | Err(_) => Ok(()),
+    }
 }
 
 fn beside(file: &Path, suffix: &str) -> PathBuf {
@@ -165,15 +193,11 @@ fn place(path: &Path, text: &[u8], publish: impl Fn(&Path, &Path) -> io::Result<
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let draft = beside(path, ".new");
-    let remove_draft = || match fs::remove_file(&draft) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    };
     // A draft that a crash left may be a second name of the published file.
-    remove_draft()?;
+    remove(&draft)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
     let published = file.write_all(text).and_then(|()| file.sync_all()).and_then(|()| publish(&draft, path));
-    remove_draft()?;
+    remove(&draft)?;
     published?;
     File::open(directory)?.sync_all()
 }

@@ -30,14 +30,16 @@ pub(crate) fn note_of(database: &Path) -> PathBuf {
     path.into()
 }
 
-/// Notes that the store's files were put back before `now`. It blocks.
-pub(crate) fn write_note(note: &Path, now: Timestamp) -> Result<(), Error> {
+/// Notes that the store's files were put back before `now`, and accepts what they lack. It blocks.
+pub(crate) fn write_note(database: &Path, now: Timestamp) -> Result<(), Error> {
+    let note = &note_of(database);
     let dir = note.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     let write = || {
         fs::create_dir_all(dir)?;
         let mut file = File::create(note)?;
         writeln!(file, "{now}")?;
         file.sync_all()?;
+        crate::seal::source::forget_loss(database)?;
         File::open(dir)?.sync_all()
     };
     write().map_err(Error::io(note))

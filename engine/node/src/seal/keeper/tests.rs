@@ -409,3 +409,17 @@ async fn cluster_that_lost_its_record_of_keys_makes_no_new_key_until_it_is_back(
     let _stored = node.store.keys().upsert(&row.record, 0).await.unwrap();
     assert_eq!((node.look().await, node.missing()), (Next::AtRest, Vec::new()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_record_of_keys_outlasts_a_restart_until_an_operator_accepts_it() {
+    let fleet = Fleet::new();
+    let mut node = fleet.started("n1", cluster(&["s"]), &[]).await;
+    let row = node.store.keys().get(()).await.unwrap().unwrap();
+    bucket_of(&node.store, &OBJECTS).purge(&FleetKeys::key_of(()).unwrap(), row.revision).await.unwrap();
+    node.look().await;
+    fleet.end(node.closed().await).await;
+    let mut node = fleet.started("n1", cluster(&["s"]), &[]).await;
+    assert_eq!((node.record().await, node.missing()), (None, vec!["keys".to_owned()]));
+    crate::cluster::backup::cold::write_note(&fleet.dir.path().join("n1"), fleet.env.wall()).unwrap();
+    assert_eq!((node.look().await, node.missing()), (Next::AtRest, Vec::new()));
+}

@@ -1,9 +1,10 @@
-//! The two durations of a bucket `leases` whose seats are bound, as its stream's metadata has them.
+//! What a stream's metadata says about its age: the two durations of bound seats, and an earlier, shorter age.
 //!
 //! Uses [`StreamConfig`]. Tests: in this file.
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde::Deserialize;
 
 use super::requests::StreamConfig;
@@ -35,9 +36,7 @@ impl Ages {
     /// Sets the age and the metadata of a stream, for one update.
     pub fn set(self, config: &mut StreamConfig) {
         config.max_age = self.seat_ttl;
-        let mut metadata = config.rest.get("metadata").and_then(|found| found.as_object().cloned()).unwrap_or_default();
-        metadata.insert(KEY.to_owned(), format!("{}/{}", self.lease_ttl.as_millis(), self.seat_ttl.as_millis()).into());
-        config.rest.insert("metadata".to_owned(), metadata.into());
+        set_metadata(config, KEY, format!("{}/{}", self.lease_ttl.as_millis(), self.seat_ttl.as_millis()));
     }
 
     /// Reads the JSON of a stream's configuration. Metadata that names another age does not count: an operator has set that one.
@@ -54,6 +53,25 @@ impl Ages {
         let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
         Ages::new(millis(lease_ttl)?, millis(seat_ttl)?).filter(|ages| ages.seat_ttl == Duration::from_nanos(max_age))
     }
+}
+
+/// The key in the metadata with a time. Older records may have expired under an earlier, shorter age.
+pub const EXPIRED_BEFORE: &str = "crewlet.expired_before";
+
+/// Sets a stream's age at the broker's time `clock`, and notes what a shorter age has deleted until then.
+pub fn change_age(config: &mut StreamConfig, age: Duration, clock: Timestamp) {
+    if !config.max_age.is_zero() && config.max_age < age {
+        let noted = config.rest.get("metadata").and_then(|all| all[EXPIRED_BEFORE].as_str()?.parse().ok());
+        let before = clock.checked_sub(config.max_age).unwrap_or(clock).max(noted.unwrap_or(Timestamp::MIN));
+        set_metadata(config, EXPIRED_BEFORE, before.to_string());
+    }
+    config.max_age = age;
+}
+
+fn set_metadata(config: &mut StreamConfig, key: &str, value: String) {
+    let mut metadata = config.rest.get("metadata").and_then(|found| found.as_object().cloned()).unwrap_or_default();
+    metadata.insert(key.to_owned(), value.into());
+    config.rest.insert("metadata".to_owned(), metadata.into());
 }
 
 #[cfg(test)]

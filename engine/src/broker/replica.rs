@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use coordproto::api::ages::EXPIRED_BEFORE;
 use jiff::Timestamp;
 use serde::Deserialize;
 
@@ -186,6 +187,9 @@ impl Replica {
         let nanos = |time: Timestamp| u64::try_from(time.as_nanosecond()).unwrap_or_default();
         if settings.max_age > 0 {
             self.kept_since = (nanos(now) + EXPIRY_MARGIN_NS).saturating_sub(settings.max_age);
+        }
+        if let Some(Ok(time)) = settings.metadata.get(EXPIRED_BEFORE).map(|time| time.parse()) {
+            self.kept_since = self.kept_since.max(nanos(time).saturating_add(EXPIRY_MARGIN_NS));
         }
         let mut known = [(0, settings.created)].into_iter().chain(landmarks.iter().copied());
         self.kept_from = known.find(|(_, time)| nanos(*time) >= self.kept_since).map_or(u64::MAX, |(seq, _)| seq);

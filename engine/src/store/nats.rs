@@ -13,7 +13,7 @@ use async_nats::Subject;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::api;
-use coordproto::api::ages::Ages;
+use coordproto::api::ages::{Ages, change_age};
 use coordproto::api::info::ReplicaState;
 use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
@@ -219,7 +219,7 @@ impl Store for Nats {
         let age = |config: &StreamConfig| (!config.max_age.is_zero()).then_some(config.max_age);
         if let Some(raised) = spec.check_existing(config.replicas, age(&config))? {
             tracing::info!(bucket = spec.name, from = ?config.max_age, to = ?raised, "bucket_age_raised");
-            config.max_age = raised;
+            change_age(&mut config, raised, info.ts);
             let by = self.jetstream.deadline();
             self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
             (config, _) = self.open_or_create_stream(spec).await?;
@@ -467,6 +467,7 @@ impl Bucket for NatsBucket {
         let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;
         if config.max_age < ages.seat_ttl {
             let from = config.max_age;
+            change_age(&mut config, ages.seat_ttl, info.ts);
             ages.set(&mut config);
             self.jetstream.update_stream(&config, self.deadline()).await?;
             tracing::info!(bucket = &*self.name, ?from, to = ?ages.seat_ttl, "bucket_age_raised");

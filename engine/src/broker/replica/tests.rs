@@ -1,5 +1,24 @@
 //! The proof, on the files of a real member.
 
+use std::time::Duration;
+
+use coordproto::api::ages::change_age;
+use coordproto::api::requests::{Storage, StreamConfig};
+
+use super::*;
+
+#[test]
+fn records_that_expired_before_their_age_was_raised_are_not_expected() {
+    let (hour, at) = (Duration::from_secs(3600), |hours: i64| Timestamp::from_second(hours * 3600).unwrap());
+    let mut config = StreamConfig::bucket("b", hour * 2, Storage::File, 3);
+    change_age(&mut config, hour * 20, at(100));
+    change_age(&mut config, hour * 50, at(100));
+    let (mut settings, mut replica) = (serde_json::to_value(config).unwrap(), Replica::default());
+    (settings["Created"], settings["compression"]) = (at(90).to_string().into(), "none".into());
+    replica.expect(&serde_json::from_value(settings).unwrap(), &[(5, at(97)), (9, at(99))], at(101));
+    assert_eq!(replica.kept_from, 9);
+}
+
 mod brokers {
     use std::fs;
     use std::path::Path;

@@ -10,6 +10,7 @@
 mod drained;
 mod habit;
 mod mirror;
+mod pages;
 
 use std::collections::BTreeMap;
 
@@ -22,9 +23,9 @@ use crate::key::{Filter, Key};
 pub use drained::{FullScan, goes_on, is_drained};
 pub use habit::{Habit, MIRROR_BYTES_MAX};
 pub use mirror::{Finding, Head, Mirror, Origin, Round, Tail};
+pub use pages::{PAGED_KEYS_MAX, Pages};
 
-/// The most keys that a listing can certify: one page of the leader's index. A removal between two pages could hide a key from
-/// both.
+/// The most keys on one page of the leader's index. A larger listing needs [`Pages`].
 pub const KEYS_MAX: u64 = 100_000;
 
 /// Checks that an index page with `named` of `total` keys is complete, and so can certify a listing.

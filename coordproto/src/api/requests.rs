@@ -114,10 +114,19 @@ pub fn next_after(into: &mut impl BufMut, filter: &str, after: u64, most: usize)
     into.put_slice(b"}");
 }
 
-/// `{"subjects_filter":"<filter>"}`: the first page of the subject index. A key can move between pages and be missed, so no
-/// second page is requested.
+/// `{"subjects_filter":"<filter>"}`: the first page of the subject index.
 pub fn index(into: &mut impl BufMut, filter: &str) {
     into.put_slice(br#"{"subjects_filter":"#);
+    quoted(into, filter);
+    into.put_slice(b"}");
+}
+
+/// The page of the subject index at `offset`. A key can move between pages: see [`crate::listing::Pages`].
+pub fn index_page(into: &mut impl BufMut, filter: &str, offset: u64) {
+    if offset == 0 {
+        return index(into, filter);
+    }
+    into.put_slice(format!(r#"{{"offset":{offset},"subjects_filter":"#).as_bytes());
     quoted(into, filter);
     into.put_slice(b"}");
 }

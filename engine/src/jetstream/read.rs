@@ -2,6 +2,8 @@
 //!
 //! Uses `request`. Tests: `engine/tests/engine/jetstream.rs`.
 
+use std::time::Duration;
+
 use async_nats::Message;
 use coordproto::answer::Unknown;
 use coordproto::api::requests::{self, Verb};
@@ -51,18 +53,32 @@ impl Jetstream {
     /// # Errors
     /// As [`Jetstream::last`].
     pub async fn info(&self, stream: &str, filter: Option<&str>, by: Instant) -> Result<Option<Info>, Unknown> {
+        self.info_page(stream, filter.map(|filter| (filter, 0)), Duration::ZERO, by).await
+    }
+
+    /// The same with a filter's page at an offset. The broker may need the time `work` for it.
+    pub(crate) async fn info_page(
+        &self,
+        stream: &str,
+        page: Option<(&str, u64)>,
+        work: Duration,
+        by: Instant,
+    ) -> Result<Option<Info>, Unknown> {
         let call = Call {
-            kind: if filter.is_some() { Kind::Index } else { Kind::Info },
+            kind: if page.is_some() { Kind::Index } else { Kind::Info },
             op: "info",
             resource: stream,
             subject: self.subject("info", stream, |into| requests::stream_subject(into, Verb::Info, stream))?,
             headers: None,
-            payload: filter.map(|filter| self.desk().carve(|into| requests::index(into, filter))).unwrap_or_default(),
+            payload: page
+                .map(|(filter, offset)| self.desk().carve(|into| requests::index_page(into, filter, offset)))
+                .unwrap_or_default(),
             by,
         };
         // Compare the reply only with what was known before the request.
         let (mark, asked) = (self.mark(stream), self.env().now());
-        let found = self.exchange(call, |message| verdict::info(status(message), &message.payload, mark)).await?;
+        let found =
+            self.exchange_costly(call, work, |message| verdict::info(status(message), &message.payload, mark)).await?;
         if let Some(info) = &found {
             let member = if let Leadership::Led(leader) = &info.leadership { leader } else { "broker" };
             self.clocks().note(member, Reading::new(info.ts, asked, self.env()));

@@ -120,15 +120,25 @@ pub(super) fn status(message: &Message) -> Option<u16> {
 impl Jetstream {
     /// Sends a request, and waits for a reply that `judge` accepts. Repeatable requests are sent again until the deadline.
     /// The error then has the reason of the last failure. Other requests are sent once.
-    pub(super) async fn exchange<T>(
+    pub(super) fn exchange<T>(
+        &self,
+        call: Call<'_>,
+        judge: impl Fn(&Message) -> Judged<T>,
+    ) -> impl Future<Output = Result<T, Unknown>> {
+        self.exchange_costly(call, Duration::ZERO, judge)
+    }
+
+    /// The same for a request on which the broker may work for the time `work`. A resend would repeat that work.
+    pub(super) async fn exchange_costly<T>(
         &self,
         mut call: Call<'_>,
+        work: Duration,
         judge: impl Fn(&Message) -> Judged<T>,
     ) -> Result<T, Unknown> {
         let mut permit = self.permit(&call).await?;
         let (mut last_sent, (waiting, reply)) = loop {
             let sent = call.repeats().then(|| self.env().now());
-            let pending = self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent)), Room::Answer);
+            let pending = self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent + work)), Room::Answer);
             if !self.desk().moves.holds(Held::Requests) {
                 break (sent, pending);
             }
@@ -183,7 +193,7 @@ impl Jetstream {
                         meter.sent(bytes);
                         permit.sent(bytes);
                         last_sent = Some(now);
-                        waiting.resend_at(self.resend_after(now));
+                        waiting.resend_at(self.resend_after(now + work));
                     } else {
                         // The jitter gives every pending request a chance at the next resend.
                         waiting.resend_at(now + RESEND / 2 + self.env().jitter(RESEND));

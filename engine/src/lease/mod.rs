@@ -13,6 +13,7 @@ mod bound;
 mod claim;
 mod clock;
 mod counter;
+mod crowded;
 mod deadlines;
 mod delegated;
 mod ended;
@@ -97,6 +98,7 @@ struct Inner<B> {
     lease_ttl: Duration,
     gate: version_gate::Gate,
     guesses: guess::Guesses,
+    crowded: crowded::Crowded,
     tenures: held::Tenures,
     leftovers: leftovers::Leftovers,
     counters: Box<operation::Counters>,
@@ -164,6 +166,7 @@ impl<S: Store> Leases<S> {
             lease_ttl,
             gate,
             guesses,
+            crowded: crowded::Crowded::default(),
             tenures,
             leftovers,
             counters,
@@ -234,7 +237,7 @@ impl<S: Store> Leases<S> {
         self.counted(Family::List, async {
             let bucket = self.inner.bucket_of(class.as_str());
             let asked = held::Sent::now(&self.inner.env);
-            let index = bucket.index(&class.filter(), bucket.deadline()).await;
+            let index = bucket.paged_index(&class.filter(), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
             self.inner.clock.read(index.clock, asked);
             if ends_by_age(class.as_str()) {
@@ -446,7 +449,15 @@ impl<B: Bucket> Inner<B> {
 
     /// Every live record of a class in key order, claims under way included.
     async fn list(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
-        let mut listed = self.list_all(class, certified, by).await?;
+        let mut crowded = None;
+        if !ends_by_age(class.as_str()) {
+            let listed = Box::pin(self.list_crowded(&class.filter(), certified, by)).await;
+            crowded = listed.map_err(|unknown| unknown.during("list", class.as_str()))?;
+        }
+        let mut listed = match crowded {
+            Some(listing) => self.judge_all(class, listing.entries, listing.clock).await?,
+            None => self.list_all(class, certified, by).await?,
+        };
         listed.retain(|listed| listed.found.live);
         Ok(listed)
     }

@@ -11,12 +11,13 @@ use coordproto::lease::Expiry;
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 use coordproto::slot::DUTY_TTL_MAX;
+use futures_util::StreamExt;
 use jiff::Timestamp;
 
 use super::delegated::check;
 use super::operation::Family;
 use super::{Delegated, LeaseView};
-use crate::store::{Bucket, Store, Watch};
+use crate::store::Store;
 
 impl<S: Store> Delegated<'_, S> {
     /// The live lease on a resource, certified by a quorum. It writes a barrier.
@@ -40,8 +41,8 @@ impl<S: Store> Delegated<'_, S> {
     ///
     /// A call is a hint from one replica, so read the leases after it. It returns when it may have missed a change.
     pub async fn follow(&self, filter: &Filter, changed: impl Fn(Timestamp)) -> Unknown {
-        let (env, bucket) = (&self.0.inner.env, &self.0.inner.duties);
-        let Watch { listing, mut changes } = match bucket.watch(filter, bucket.deadline()).await {
+        let env = &self.0.inner.env;
+        let (listing, mut changes) = match Box::pin(self.0.inner.watch_duties(filter)).await {
             Ok(watch) => watch,
             Err(unknown) => return unknown,
         };
@@ -65,7 +66,7 @@ impl<S: Store> Delegated<'_, S> {
                 changed(clock);
             }
             let pause = Duration::try_from(clock.duration_until(due)).unwrap_or_default().min(DUTY_TTL_MAX);
-            match env.within(env.now() + pause, changes.next()).await {
+            match env.within(env.now() + pause, changes.next()).await.map(|next| next.expect("it ends with an error")) {
                 Ok(Ok((key, version))) => {
                     let next = match tenure(&version) {
                         Ok(next) => next,

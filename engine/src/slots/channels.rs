@@ -2,7 +2,7 @@
 //!
 //! A node reads a channel to decide whether its seat may answer. A channel opens once (`create`), counts messages, and closes
 //! once. Closed channels never change. The bucket has no age, because an age would also delete open channels. A duty lists
-//! [idle](Channels::aged) channels, closes them with `update`, and [purges](Channels::purge) closed ones. Only the broker's
+//! [idle](Channels::idle) channels, closes them with `update`, and [purges](Channels::purge) closed ones. Only the broker's
 //! clock decides how old a channel is.
 //!
 //! Uses [`table`](super::table). Tests: `tests/src/cases/channels.rs`.
@@ -11,20 +11,26 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
+use coordproto::listing::Version;
 use coordproto::record::chain::Chain;
 use coordproto::record::channel::Channel;
+use coordproto::record::keyed::Keyed;
 use coordproto::slot::CHANNELS;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
 
 use super::table::{Entry, Row, Table};
 use crate::safe_default::SafeDefault;
 use crate::store::modify::{Begin, Step};
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, Store, operation};
+use crate::store::{Bucket, Listing, ReadConsistency, Store, large, operation};
 
 /// The most purges at the same time. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
+const READS_AT_ONCE: usize = 64;
+
+/// How long one call may read a large bucket. The next call goes on from there.
+const FIRST_READING_WITHIN: Duration = Duration::from_secs(300);
 
 /// The channels of a fleet.
 pub type Channels<S> = Table<S, Channel>;
@@ -133,13 +139,58 @@ impl<S: Store> Channels<S> {
     pub async fn aged(&self) -> Result<Vec<AgedChannel>, Unknown> {
         operation::list(&self.bucket, async {
             let (entries, clock) = self.entries("list").await?;
-            let channels = entries.into_iter().map(|entry| {
-                let unchanged_for = age(&entry, clock).unsigned_abs();
-                Ok(AgedChannel { row: entry.row()?, unchanged_for })
-            });
-            let mut channels = channels.collect::<Result<Vec<AgedChannel>, Unknown>>()?;
-            channels.sort_unstable_by(|a, b| a.row.record.id.cmp(&b.row.record.id));
+            aged_by_id(entries, clock)
+        })
+        .await
+    }
+
+    /// The open channels that have not changed for `idle_for`, by id. In a large bucket, only the first call reads the closed ones.
+    ///
+    /// # Errors
+    /// As [`Channels::aged`].
+    pub async fn idle(&self, idle_for: Duration) -> Result<Vec<AgedChannel>, Unknown> {
+        let listed = Box::pin(async {
+            let (entries, clock) = match self.open_entries().await? {
+                Some(open) => open,
+                None => self.entries("list").await?,
+            };
+            let mut channels = aged_by_id(entries, clock)?;
+            channels.retain(|channel| channel.row.record.is_open() && channel.unchanged_for >= idle_for);
             Ok(channels)
+        });
+        operation::list(&self.bucket, listed).await
+    }
+
+    /// The open channels of a large bucket, and the broker's clock.
+    async fn open_entries(&self) -> Result<Option<(Vec<Entry<Channel>>, Timestamp)>, Unknown> {
+        let (bucket, filter) = (&self.bucket, Channel::filter());
+        if !large::is_large(bucket) {
+            return Ok(None);
+        }
+        let is_finished = |key: &Key, version: &Version| {
+            self.entry(key.clone(), version.clone())
+                .is_none_or(|entry| entry.row.is_ok_and(|row| !row.record.is_open()))
+        };
+        let by = bucket.env().now() + FIRST_READING_WITHIN;
+        let listed = large::unfinished(bucket, (&filter, &ReadConsistency::Leader), is_finished, by).await?;
+        let Some(Listing { entries, clock, .. }) = listed else { return Ok(None) };
+        // That listing shows no purge.
+        let reads = stream::iter(entries).map(async |(key, _): (Key, Version)| {
+            Ok::<_, Unknown>(bucket.get(&key).await?.and_then(|version| self.entry(key, version)))
+        });
+        let current: Vec<_> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await?;
+        Ok(Some((current.into_iter().flatten().collect(), clock)))
+    }
+
+    /// Chains that have not changed for `unchanged_for`, by the broker's clock. In a large bucket, some may be stale or missing.
+    ///
+    /// # Errors
+    /// As [`Channels::aged`].
+    pub async fn old_chains(&self, unchanged_for: Duration) -> Result<Vec<Row<Chain>>, Unknown> {
+        operation::list(&self.bucket, async {
+            let (mut entries, clock) = Box::pin(oldest(&self.chains(), unchanged_for)).await?;
+            entries.retain(|entry| large::has_age(entry.written, (unchanged_for, clock)));
+            entries.into_iter().map(Entry::row).collect()
         })
         .await
     }
@@ -152,7 +203,7 @@ impl<S: Store> Channels<S> {
     /// rest.
     pub async fn purge(&self, closed_for: Duration) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
-            let (entries, clock) = self.entries("list").await?;
+            let (entries, clock) = Box::pin(oldest(self, closed_for)).await?;
             let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
             let mut due = Vec::new();
             for entry in entries {
@@ -180,6 +231,29 @@ impl<S: Store> Channels<S> {
         })
         .await
     }
+}
+
+fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<AgedChannel>, Unknown> {
+    let channels = entries.into_iter().map(|entry| {
+        let unchanged_for = age(&entry, clock).unsigned_abs();
+        Ok(AgedChannel { row: entry.row()?, unchanged_for })
+    });
+    let mut channels = channels.collect::<Result<Vec<AgedChannel>, Unknown>>()?;
+    channels.sort_unstable_by(|a, b| a.row.record.id.cmp(&b.row.record.id));
+    Ok(channels)
+}
+
+/// A table's records, and the broker's clock. Of a large bucket, it reads only those of this age.
+async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
+    let Some(head) = large::head_if_large(&table.bucket).await? else { return table.entries("list").await };
+    let (filter, mut entries) = (R::filter(), Vec::new());
+    let take = |key: Key, version| {
+        if filter.selects(key.as_str()) {
+            entries.extend(table.entry(key, version));
+        }
+    };
+    large::scan_old(&table.bucket, 0, (age, head.stream.clock), take).await?;
+    Ok((entries, head.stream.clock))
 }
 
 /// Time since a record's last write, by the broker's clock.

@@ -7,11 +7,12 @@
 //! Uses [`table`](super::table). Tests: `tests/src/cases/histories.rs`.
 
 use coordproto::answer::{Error, Unknown};
+use coordproto::key::Key;
 use coordproto::record::history::{History, Remembered};
 
 use super::table::{Row, Table};
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, KeyScan, Store, Values, operation};
+use crate::store::{Bucket, KeyScan, Store, Values, names, operation};
 
 /// The recorded histories.
 pub type Histories<S> = Table<S, History>;
@@ -35,22 +36,15 @@ impl<S: Store> Histories<S> {
     /// At most `limit` conversations of a seat whose keys follow `after`. A recent erasure makes a page shorter.
     ///
     /// # Errors
-    /// An empty or too long handle. Unknown, also for an unreadable history, and for more than an index can name.
+    /// An empty or too long handle. Unknown, also for an unreadable history.
     pub async fn conversations(&self, seat: &str, after: &str, limit: usize) -> Result<ConversationPage, Error> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Remembered::of_seat(seat)?, self.bucket.env().now() + LIST_WITHIN);
-            let index =
-                self.bucket.index(&filter, by).await.map_err(|unknown| unknown.during("list", filter.as_str()))?;
-            let mut names = Vec::from_iter(index.keys().map(|key| (String::from_iter(key.segments().skip(2)), key)));
-            names.retain(|(name, _)| name.as_str() > after);
+            let (filter, table, mut histories) = (Remembered::of_seat(seat)?, self.remembered(), Vec::new());
             // Escaped keys sort differently from names.
-            names.sort_unstable();
-            let has_more = names.len() > limit;
-            names.truncate(limit);
-            let next = names.last().filter(|_| has_more).map(|(name, _)| name.clone());
-            let (keys, table) = (Vec::from_iter(names.into_iter().map(|(_, key)| key)), self.remembered());
-            let mut histories = Vec::new();
-            for (key, version) in self.bucket.since(&filter, &keys, index.last_seq, by).await? {
+            let name_of = |key: &Key| String::from_iter(key.segments().skip(2));
+            let page = Box::pin(names::page(&self.bucket, (&filter, name_of), after, limit)).await;
+            let (versions, next) = page.map_err(|unknown| unknown.during("list", filter.as_str()))?;
+            for (key, version) in versions {
                 if let Some(row) = Row::live(Some(version)) {
                     histories.push(table.read("list", &key, row)?.record);
                 }

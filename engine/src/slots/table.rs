@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
+use coordproto::listing::Version;
 use coordproto::record::keyed::Keyed;
 use jiff::Timestamp;
 
@@ -290,14 +291,14 @@ impl<S: Store, R: Keyed> Table<S, R> {
         let (filter, by) = (R::filter(), self.bucket.env().now() + LIST_WITHIN);
         let listing = self.bucket.list(&filter, how, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
-        let entries = listing.entries.into_iter().filter(|(key, _)| R::is_key(key));
-        let entries = entries.filter_map(|(key, version)| {
-            let (written, row) = (version.written, Row::live(Some(version))?);
-            let record = self.decode(&key, &row.record);
-            let row = record.map(|record| Row { record, revision: row.revision });
-            Some(Entry { key, written, row })
-        });
-        Ok((entries.collect(), listing.clock))
+        Ok((listing.entries.into_iter().filter_map(|(key, version)| self.entry(key, version)).collect(), listing.clock))
+    }
+
+    /// `None` for a removal marker, and for a key of another kind.
+    pub(super) fn entry(&self, key: Key, version: Version) -> Option<Entry<R>> {
+        let (written, row) = (version.written, Row::live(Some(version)).filter(|_| R::is_key(&key))?);
+        let row = self.decode(&key, &row.record).map(|record| Row { record, revision: row.revision });
+        Some(Entry { key, written, row })
     }
 
     fn encode(&self, key: &Key, record: &R) -> Result<Bytes, Unknown> {

@@ -13,7 +13,7 @@ use super::{Bucket, Expect, Put, Write, back_off};
 use crate::env::Instant;
 
 /// The most records of one request.
-const PAGE: usize = 1000;
+pub(super) const PAGE: usize = 1000;
 
 /// How often the end of a copy is confirmed while records keep being replaced.
 const CLOSING_ROUNDS: u32 = 3;
@@ -29,6 +29,15 @@ const OVERRUN: u64 = 1_000_000;
 /// # Errors
 /// Unknown, also without a quorum. The same cursor may be used again.
 pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key, Version)>, Option<Cursor>), Unknown> {
+    let (entries, is_last) = advance(bucket, &mut cursor).await?;
+    Ok((entries, (!is_last).then_some(cursor)))
+}
+
+/// As [`page`], and whether that was the last one. A later call reads what has changed since. An error spoils the cursor.
+pub(super) async fn advance<B: Bucket>(
+    bucket: &B,
+    cursor: &mut Cursor,
+) -> Result<(Vec<(Key, Version)>, bool), Unknown> {
     let unknown = |cause| Unknown::settled("copy", bucket.name(), cause);
     if cursor.after == 0 {
         cursor.counted = bucket.standing(bucket.deadline()).await?.records;
@@ -41,12 +50,12 @@ pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key
     loop {
         let tail = bucket.tail(&Filter::every(), cursor.after, PAGE, bucket.deadline()).await?;
         let (before, is_end) = (cursor.after, tail.pending == 0);
-        has_hole |= take(&mut cursor, tail, &mut entries);
+        has_hole |= take(cursor, tail, &mut entries);
         if !is_end {
             if cursor.after == before {
                 return Err(unknown(Cause::Garbage("a page of records of another writer's format".into())));
             }
-            return Ok((entries, Some(cursor)));
+            return Ok((entries, false));
         }
         match barrier {
             Some(known) if cursor.after < known => {
@@ -70,7 +79,7 @@ pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key
         let why = format!("a replica with {} records, while the leader has {}", cursor.read + 1, leader.records);
         return Err(unknown(Cause::Garbage(why.into())));
     }
-    Ok((entries, None))
+    Ok((entries, true))
 }
 
 /// Moves the cursor over a replica's reply. Returns whether a sequence was missing.

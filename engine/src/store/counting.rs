@@ -195,6 +195,14 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.index(filter, by).await.inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
     }
 
+    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+        self.counters.index.fetch_add(1, Ordering::Relaxed);
+        self.below
+            .paged_index(filter, by)
+            .await
+            .inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
+    }
+
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
         self.counters.pass.fetch_add(1, Ordering::Relaxed);
         self.below

@@ -273,6 +273,21 @@ impl<B: Bucket> Faulty<B> {
         });
     }
 
+    async fn ask_index(
+        &self,
+        filter: &Filter,
+        below: impl Future<Output = Result<Index, Unknown>> + Send,
+    ) -> Result<Index, Unknown> {
+        let fault = self.fault(Verb::Index, filter.as_str());
+        let mut index = self.ask(fault, "index", filter.as_str(), below).await?;
+        if let Fault::ClockAhead(ahead) = fault {
+            index.clock += ahead;
+        }
+        let mut first = self.script.indexes.lock();
+        let first = first.entry(self.named(filter.as_str())).or_insert_with(|| index.clone());
+        Ok(if fault == Fault::Stale { first.clone() } else { index })
+    }
+
     fn named(&self, about: &str) -> String {
         format!("{} {about}", self.below.name())
     }
@@ -415,14 +430,11 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        let fault = self.fault(Verb::Index, filter.as_str());
-        let mut index = self.ask(fault, "index", filter.as_str(), self.below.index(filter, by)).await?;
-        if let Fault::ClockAhead(ahead) = fault {
-            index.clock += ahead;
-        }
-        let mut first = self.script.indexes.lock();
-        let first = first.entry(self.named(filter.as_str())).or_insert_with(|| index.clone());
-        Ok(if fault == Fault::Stale { first.clone() } else { index })
+        self.ask_index(filter, self.below.index(filter, by)).await
+    }
+
+    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+        self.ask_index(filter, self.below.paged_index(filter, by)).await
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {

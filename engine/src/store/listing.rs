@@ -105,7 +105,7 @@ async fn leader<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<L
     let sent = bucket.env().now();
     let (index, collected) = if bucket.replicas() > 1 {
         // A consumer may read from a replica that is behind, with values from before the listing.
-        let index = Arc::new(bucket.index(filter, by).await?);
+        let index = Arc::new(bucket.paged_index(filter, by).await?);
         if let Some(listing) = full_scan::list_if_first(bucket, filter, None, &index, by).await {
             return Ok(listing);
         }
@@ -188,7 +188,7 @@ async fn scan_with_index<B: Bucket>(
     let named = watch::Sender::new(None::<Arc<Index>>);
     let open = watch::Sender::new(false);
     let index = async {
-        let index = Arc::new(bucket.index(filter, by).await?);
+        let index = Arc::new(bucket.paged_index(filter, by).await?);
         named.send_replace(Some(index.clone()));
         Ok(index)
     };
@@ -439,7 +439,7 @@ pub(super) async fn index_since<B: Bucket>(
     let mut stale = None;
     for try_ in 0..COPY_TRIES {
         catch_up(bucket, try_).await;
-        let index = bucket.index(filter, by).await?;
+        let index = bucket.paged_index(filter, by).await?;
         match index.covers(revision) {
             Ok(()) => return Ok(index),
             Err(cause) => stale = Some(cause),

@@ -11,11 +11,13 @@ pub mod create;
 pub mod faulty;
 pub mod follow;
 mod full_scan;
+pub(crate) mod large;
 mod lineage;
 pub mod listing;
 pub mod memory;
 mod mirror;
 pub mod modify;
+pub(crate) mod names;
 pub mod nats;
 mod notes;
 mod opening;
@@ -286,6 +288,14 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// # Errors
     /// Unknown without a leader, for more keys than [`coordproto::listing::KEYS_MAX`], or for a stale reply.
     fn index(&self, filter: &Filter, by: Instant) -> impl Future<Output = Result<Index, Unknown>> + Send;
+
+    /// As [`Bucket::index`], with further requests for more keys. It names every key that existed throughout the call.
+    ///
+    /// # Errors
+    /// As [`Bucket::index`]. The limit is [`coordproto::listing::PAGED_KEYS_MAX`] if the store has pages.
+    fn paged_index(&self, filter: &Filter, by: Instant) -> impl Future<Output = Result<Index, Unknown>> + Send {
+        self.index(filter, by)
+    }
 
     /// Starts a scan of the keys that a filter selects.
     fn pass(

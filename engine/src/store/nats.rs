@@ -3,6 +3,8 @@
 //! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and a copy is a batched direct get. Tests:
 //! `tests/tests/contract.rs`.
 
+mod index;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use coordproto::api::info::ReplicaState;
 use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version, is_whole};
+use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
 use coordproto::slot::Slot;
 use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
@@ -315,9 +317,10 @@ impl NatsBucket {
         drop(probing);
     }
 
-    async fn info(&self, filter: Option<&str>, by: Instant) -> Result<Option<api::Info>, Unknown> {
+    async fn info(&self, page: Option<(&str, u64)>, by: Instant) -> Result<Option<api::Info>, Unknown> {
         loop {
-            match self.jetstream.info(&self.stream, filter, self.patience(by)).await {
+            let work = page.map_or(Duration::ZERO, |_| self.index_work(by));
+            match self.jetstream.info_page(&self.stream, page, work, by.min(self.patience(by) + work)).await {
                 Err(unknown) if self.asks_again(&unknown, by).await => {}
                 Ok(Some(info)) => {
                     self.notes.counted(info.messages);
@@ -476,12 +479,11 @@ impl Bucket for NatsBucket {
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        const OP: &str = "index";
-        let info = self.info(Some(&self.subject(filter.as_str())), by).await?;
-        let info = info.ok_or_else(|| self.gone(OP))?;
-        is_whole(info.total, info.subjects.len()).map_err(|cause| self.unknown(OP, cause))?;
-        let stream = StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages };
-        Ok(Index::of_subjects(info.subjects, &self.prefix, stream))
+        self.read_index(filter, false, by).await
+    }
+
+    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+        self.read_index(filter, true, by).await
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<NatsPass, Unknown> {

@@ -4,7 +4,7 @@
 //! - The newest revision it saw of any key. Its next write gets a later one.
 //! - How often the store went back to an older copy, which makes all earlier revisions worthless.
 //! - Its own conditional writes without a reply, see [`coordproto::attempt`].
-//! - Which listings use a full scan, and the bucket's mirror.
+//! - Which listings use a full scan, the bucket's mirror, and how far a large bucket was read.
 //! - What seals its values.
 //! - Whether its seats are bound.
 //! - The counts of its operations.
@@ -24,8 +24,10 @@ use coordproto::listing::StreamState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
+use super::large::Unfinished;
 use super::lineage::Lineage;
 use super::mirror::Mirrors;
+use super::names::PagedClasses;
 use super::operation::Counters;
 use super::sealing::Sealing;
 use crate::distance::Distance;
@@ -46,6 +48,10 @@ const WRITER_BITS: u32 = 40;
 pub struct Notes {
     pub(super) drains: FullScanPolicy,
     pub(super) mirrors: Mirrors,
+    pub(super) unfinished: Box<Unfinished>,
+    pub(super) paged: PagedClasses,
+    /// The marker sweep of a large bucket has passed this sequence.
+    pub(super) swept: AtomicU64,
     pub(super) lineage: Box<Mutex<Lineage>>,
     pub(super) sealing: OnceLock<Sealing>,
     pub(crate) distance: Distance,
@@ -86,6 +92,9 @@ impl Notes {
         Notes {
             drains: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
+            unfinished: Box::default(),
+            paged: PagedClasses::default(),
+            swept: AtomicU64::new(0),
             lineage: Box::default(),
             sealing: OnceLock::new(),
             distance: Distance::default(),
@@ -104,6 +113,7 @@ impl Notes {
     pub(super) fn at_restart(&self, restarts: u64) {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
+            self.swept.store(0, Ordering::Relaxed);
             self.revisions.lock().clear();
             self.ages.lock().1 = 0;
         }

@@ -5,6 +5,7 @@
 //!
 //! Call it every quarter of an hour, from one node of the fleet. Tests: `tests/src/cases/sweeps.rs`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
@@ -14,7 +15,7 @@ use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 
 use super::listing::{QUIET, end};
-use super::{Bucket, KeyScan, Values};
+use super::{Bucket, KeyScan, Values, large};
 use crate::env::Instant;
 
 /// How old a marker must be. This is the longest lease, so every node that read the record has stopped acting on it.
@@ -25,6 +26,9 @@ const SWEEP_WITHIN: Duration = Duration::from_secs(60);
 
 /// Concurrent purges of one sweep. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
+
+/// A reading by sequence includes the values. It pays up to this mean size.
+const SMALL_RECORD_BYTES: u64 = 1024;
 
 /// The result of sweeping one bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +77,18 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     let begun = env.within(by, async {
         // Read the clock first: an early time makes markers look younger, never older.
         let clock = bucket.clock().await?;
-        Ok((clock, bucket.pass(&Filter::every(), Values::Without, by).await?))
+        let head = large::head_if_large(bucket).await?;
+        if head.is_some_and(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES) {
+            return Ok((clock, None));
+        }
+        Ok((clock, Some(bucket.pass(&Filter::every(), Values::Without, by).await?)))
     });
     let begun = begun.await.unwrap_or_else(|_| Err(timeout()));
     let (clock, pass) = begun.map_err(|unknown| unknown.during("sweep", bucket.name()))?;
-    let (markers, mut trouble) = markers(bucket, pass, clock, older_than, by).await;
+    let (markers, mut trouble) = match pass {
+        Some(pass) => markers(bucket, pass, clock, older_than, by).await,
+        None => Box::pin(unswept_markers(bucket, (older_than, clock), by)).await,
+    };
 
     let found = markers.len() as u64;
     let (mut removed, mut failed) = (0, 0);
@@ -102,6 +113,24 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     }
     drop(purges);
     Ok(Swept { found, removed, failed, trouble })
+}
+
+/// As [`markers`], without the records that earlier sweeps of this process have passed. No sweep passes a marker.
+async fn unswept_markers<B: Bucket>(
+    bucket: &B,
+    age: (Duration, Timestamp),
+    by: Instant,
+) -> (Vec<(Key, u64)>, Option<Unknown>) {
+    let (swept, mut markers) = (&bucket.notes().swept, Vec::new());
+    let scan = large::scan_old(bucket, swept.load(Ordering::Relaxed), age, |key, version| {
+        if version.value.is_none() {
+            markers.push((key, version.revision));
+        } else if markers.is_empty() {
+            swept.store(version.revision, Ordering::Relaxed);
+        }
+    });
+    let scanned = bucket.env().within(by, scan).await.unwrap_or_else(|_| Err(super::listing::timeout()));
+    (markers, scanned.err().map(|unknown| unknown.during("sweep", bucket.name())))
 }
 
 /// The markers that are old enough, each with its revision. Those found before an error are kept.

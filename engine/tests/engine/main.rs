@@ -10,5 +10,6 @@ mod clocks;
 mod direct;
 mod elections;
 mod examples;
+mod finished;
 mod jetstream;
 mod metrics;

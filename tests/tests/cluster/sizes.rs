@@ -1,4 +1,4 @@
-//! Listings of the largest allowed class and of a larger one. Also values on a broker with a small `max_payload`.
+//! Listings of classes that fill a page of the index, or more. Also values on a broker with a small `max_payload`.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -50,11 +50,11 @@ async fn strategies(bucket: &NatsBucket) -> [ReadConsistency; 2] {
 
 /// It runs alone: a broker that is short of CPU does not send so large an index within a request's deadline.
 #[test]
-fn a_hundred_thousand_keys_are_listed_and_one_more_is_refused() {
+fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
     with_own_settings(one_broker(), CONCURRENT_TESTS, async |brokers| {
         let (bucket, env, value) = (opened(brokers).await, &brokers.env, Bytes::from(vec![b'v'; 200]));
         let mut written = 0;
-        for n in [30_001, KEYS_MAX, KEYS_MAX + 1] {
+        for n in [30_001, KEYS_MAX, KEYS_MAX + 5000] {
             let began = env.now();
             fill(&bucket, written..n, &value).await;
             println!("{} keys written in {:?}", n - written, env.now().since(began));
@@ -64,12 +64,6 @@ fn a_hundred_thousand_keys_are_listed_and_one_more_is_refused() {
                 let listed = bucket.list(&class("seat").filter(), &certified, began + WITHIN).await;
                 let strategy = if certified == ReadConsistency::Leader { "leader" } else { "quorum" };
                 println!("{n} keys, {strategy}: {:?}", env.now().since(began));
-                if n > KEYS_MAX {
-                    let refused = listed.expect_err("more than is certified");
-                    assert_eq!(refused.cause, Cause::TooMany { keys: n, most: KEYS_MAX });
-                    assert_eq!((refused.op, &*refused.resource), ("list", "sizes seat.>"));
-                    continue;
-                }
                 let listing = listed.unwrap_or_else(|unknown| panic!("{n} keys, {strategy}: {unknown}"));
                 assert_eq!(listing.entries.len() as u64, n, "{strategy}");
                 for (i, (key, version)) in listing.entries.iter().enumerate() {
@@ -78,6 +72,8 @@ fn a_hundred_thousand_keys_are_listed_and_one_more_is_refused() {
                 }
             }
         }
+        let one_page = bucket.index(&class("seat").filter(), env.now() + WITHIN).await;
+        assert_eq!(one_page.expect_err("it needs two").cause, Cause::TooMany { keys: written, most: KEYS_MAX });
     });
 }
 

@@ -100,7 +100,7 @@ pub(crate) async fn asks(
     kept: Duration,
 ) -> Result<(), Error> {
     let all = channels(plane, env.wall(), idle, kept).await?;
-    let current = match runtime.current().filter(|_| all.iter().any(|channel| channel.row.record.is_open())) {
+    let current = match runtime.current().filter(|_| !all.is_empty()) {
         Some(applied) => is_current(plane, &applied).await?.then_some(applied),
         None => None,
     };
@@ -108,14 +108,14 @@ pub(crate) async fn asks(
 }
 
 /// Closes the channels that were unchanged for the time `idle`, except those of asks: their asker must be told.
-/// Deletes those that have been closed for the time `kept`. Returns the channels as it found them.
+/// Deletes those that have been closed for the time `kept`. Returns the stalled channels as it found them.
 pub(crate) async fn channels(
     plane: &Plane,
     now: Timestamp,
     idle: Duration,
     kept: Duration,
 ) -> Result<Vec<AgedChannel>, Error> {
-    let all = on!(plane, store => store.channels().aged().await)?;
+    let all = on!(plane, store => store.channels().idle(idle.min(channels::STALLED_AFTER)).await)?;
     for AgedChannel { row: Row { record, revision }, .. } in all.iter().filter(|channel| channel.unchanged_for >= idle)
     {
         if let Some(closed) = record.closed(now).filter(|_| MessageId::parse(&record.id).is_none()) {
@@ -123,8 +123,8 @@ pub(crate) async fn channels(
             let _changed = on!(plane, store => store.channels().update(&closed, *revision).await)?;
         }
     }
-    if all.iter().any(|channel| !channel.row.record.is_open() && channel.unchanged_for >= kept) {
-        let deleted = on!(plane, store => store.channels().purge(kept).await)?;
+    let deleted = on!(plane, store => store.channels().purge(kept).await)?;
+    if deleted > 0 {
         tracing::info!(deleted, "channels_deleted");
     }
     Ok(all)

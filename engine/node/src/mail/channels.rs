@@ -21,7 +21,7 @@ use engine::election::confirm_absence;
 
 pub(crate) use self::answer::settle;
 pub(crate) use self::ask::Asker;
-pub(crate) use self::repair::{repair, restored};
+pub(crate) use self::repair::{STALLED_AFTER, repair, restored};
 pub(crate) use self::trail::{Stands, Trail};
 use crate::plane::{Plane, on};
 

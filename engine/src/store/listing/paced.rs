@@ -24,7 +24,7 @@ pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) ->
         if let Some(listing) = mirror::list(Request { bucket, filter, barrier: None, is_paced: true, by }).await {
             return Ok(listing);
         }
-        let index = bucket.index(filter, by).await?;
+        let index = bucket.paged_index(filter, by).await?;
         bucket.notes().mirrors.learn(filter, index.len() as u64, index.stream());
         let collected = if index.len() > KEYS {
             get_paced(bucket, &index, by).await?

@@ -11,7 +11,7 @@ use coordproto::answer::Cause;
 use coordproto::api::ages::Ages;
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{Head, Index, Origin, StreamState, Tail, Version, is_whole};
+use coordproto::listing::{Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::watch;
 
@@ -122,9 +122,15 @@ impl State {
     }
 
     pub(crate) fn index(&self, filter: &Filter, clock: Timestamp) -> Result<Index, Cause> {
+        self.index_up_to(KEYS_MAX, filter, clock)
+    }
+
+    pub(crate) fn index_up_to(&self, most: u64, filter: &Filter, clock: Timestamp) -> Result<Index, Cause> {
         let keys: Vec<Key> = self.records.keys().filter(|key| selects(filter, key)).cloned().collect();
         // The limit of the broker's index, which a fleet would reach.
-        is_whole(keys.len() as u64, keys.len())?;
+        if keys.len() as u64 > most {
+            return Err(Cause::TooMany { keys: keys.len() as u64, most });
+        }
         Ok(Index::of_keys(keys, self.standing(clock)))
     }
 

@@ -19,9 +19,6 @@ use super::work;
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
-/// With this many records in `channels`, seats open no further one. The maintenance duty must be able to list them.
-pub(super) const RECORDS_MAX: u64 = 90_000;
-
 /// A seat in a turn, which may ask.
 pub(crate) struct Asker<'a> {
     pub(crate) env: &'a Env,
@@ -87,9 +84,6 @@ impl Asker<'_> {
             self.may_ask(asked).map_err(NotAsked::Refused)?;
             chain.conversation = self.conversation.cloned();
             chain.add(call, self.seat, cause.as_ref(), self.env.wall()).map_err(limit)?;
-            if on!(self.plane, store => store.channels().records().await)? >= RECORDS_MAX {
-                return Err(NotAsked::Refused("the fleet keeps too many channels to open another".to_owned()));
-            }
             known = match on!(self.plane, store => store.channels().chains().upsert(&chain, revision).await)? {
                 Change::Applied(_) => return Ok(MessageId::ask(id, chain.asks.len())),
                 Change::Conflict(current) => Some(current),

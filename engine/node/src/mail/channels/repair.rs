@@ -16,6 +16,7 @@ use coordproto::record::keyed::Keyed;
 use engine::env::Env;
 use engine::slots::channels::AgedChannel;
 use engine::slots::table::Row;
+use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 
 use super::answer::{self, Progress};
@@ -24,13 +25,15 @@ use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
 /// How long a channel is left to its two seats before the duty looks at its ask.
-pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10 * 60);
+pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// How far the clock of a node that closed a channel may be behind that of the node that took a backup.
 const CLOCK_BEHIND: SignedDuration = SignedDuration::from_hours(1);
 
 /// A pass ends after this many failures, because the store is then the likely cause.
 const FAILURES_MAX: usize = 20;
+
+const CHAINS_AT_ONCE: usize = 16;
 
 /// The record of `channels` to store in a restore. A channel that was answered during the backup is open again.
 ///
@@ -49,7 +52,7 @@ pub(crate) fn restored(key: &Key, value: Bytes, backup_began: Timestamp) -> Byte
     }
 }
 
-/// One pass over a listing of `all` channels. A chain outlives its last ask by `kept` at least.
+/// One pass over a listing of `all` idle channels. A chain outlives its last ask by `kept` at least.
 ///
 /// `current` is the fleet's current company, if this node has it. An ask that merely waits stays open for the time `idle`.
 pub(crate) async fn repair(
@@ -59,7 +62,7 @@ pub(crate) async fn repair(
     current: Option<&Company>,
     (idle, kept): (Duration, Duration),
 ) -> Result<(), Error> {
-    let (mut failures, mut in_use) = (Vec::new(), BTreeSet::new());
+    let mut failures = Vec::new();
     for AgedChannel { row: Row { record, .. }, unchanged_for } in all {
         let Some(ask) = MessageId::parse(&record.id) else { continue };
         if record.is_open() && *unchanged_for >= STALLED_AFTER && failures.len() < FAILURES_MAX {
@@ -67,13 +70,12 @@ pub(crate) async fn repair(
                 Box::pin(end_if_stalled(env, plane, &ask, record, current, *unchanged_for >= idle)).await.err(),
             );
         }
-        in_use.insert(ask.chain);
     }
-    for row in on!(plane, store => store.channels().chains().list().await)? {
-        let age = env.wall().duration_since(row.record.changed_at);
-        let is_old = age.is_positive() && age.unsigned_abs() >= kept;
-        if is_old && !in_use.contains(&row.record.id) && failures.len() < FAILURES_MAX {
-            failures.extend(Box::pin(delete_if_unused(plane, &row)).await.err());
+    let old = on!(plane, store => store.channels().old_chains(kept).await)?;
+    for rows in old.chunks(CHAINS_AT_ONCE) {
+        if failures.len() < FAILURES_MAX {
+            let deleted = join_all(Vec::from_iter(rows.iter().map(|row| Box::pin(delete_if_unused(plane, row))))).await;
+            failures.extend(deleted.into_iter().filter_map(Result::err));
         }
     }
     failures.into_iter().next().map_or(Ok(()), Err)
@@ -100,13 +102,19 @@ async fn end_if_stalled(
     answer::give(env, plane, &chain, ask, open, answer).await
 }
 
-/// Deletes a chain once the fleet knows none of its answers. Until then, a turn may ask on, and needs the chain's count.
+/// Deletes a chain once the fleet knows none of its channels and answers. Until then, a turn may ask on, and needs the chain's count.
 async fn delete_if_unused(plane: &Plane, Row { record: chain, revision }: &Row<Chain>) -> Result<(), Error> {
-    let answers: Vec<_> = chain.links().map(|(ask, link)| (link.asker.clone(), ask.answer().to_string())).collect();
-    for (asker, answer) in answers {
-        if post::find(plane, &asker, &answer).await? != Found::Absent {
+    for (ask, asker) in Vec::from_iter(chain.links().map(|(ask, link)| (ask, link.asker.clone()))) {
+        if super::channel(plane, &ask.to_string()).await?.is_some()
+            || post::find(plane, &asker, &ask.answer().to_string()).await? != Found::Absent
+        {
             return Ok(());
         }
+    }
+    // The row may be stale, and lack an ask whose open work is needed.
+    if on!(plane, store => store.channels().chains().get(&chain.id).await)?.is_none_or(|row| row.revision != *revision)
+    {
+        return Ok(());
     }
     for asker in BTreeSet::from_iter(chain.asks.iter().map(|link| link.asker.clone())) {
         work::forget(plane, (&asker, &chain.id, chain.conversation.as_ref())).await?;

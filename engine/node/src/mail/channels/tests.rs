@@ -9,7 +9,6 @@ use engine::store::faulty::Fault;
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::ask::RECORDS_MAX;
 use super::repair::STALLED_AFTER;
 use super::*;
 use crate::duties::maintenance;
@@ -254,14 +253,17 @@ async fn full_inbox_refuses_an_ask_and_takes_an_answer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn full_bucket_refuses_a_new_ask() {
-    let fleet = Fleet::new().await;
-    for nth in 3..RECORDS_MAX {
-        let channel = Channel::open(&nth.to_string(), "ada", "bob", Timestamp::UNIX_EPOCH);
+async fn answered_asks_stop_neither_a_new_ask_nor_the_maintenance() {
+    let (fleet, at) = (Fleet::new().await, Timestamp::UNIX_EPOCH);
+    for nth in 0..=coordproto::listing::KEYS_MAX {
+        let channel = Channel::open(&nth.to_string(), "ada", "bob", at).closed(at).unwrap();
         let _created = on!(&fleet.plane, store => store.channels().create(&channel).await).unwrap();
     }
     assert_eq!(fleet.ask("call-2").await, Ok(tool::result("bob", &format!("ask-{TURN}-2"))));
-    assert!(fleet.ask("call-3").await.unwrap_err().contains("too many channels"));
+    fleet.clear("bob").await;
+    fleet.env.sleep(STALLED_AFTER).await;
+    fleet.maintain().await;
+    assert_eq!(fleet.answer().await, no_answer("the ask is not in its inbox"));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,100 @@
+//! Lists and follows a class with many ended leases. Their records stay for hours, and a process reads each only once.
+//!
+//! Uses [`crate::store::large`]. Tests: `engine/tests/engine/finished.rs`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use coordproto::answer::{Cause, Unknown};
+use coordproto::key::{Filter, Key};
+use coordproto::lease::Expiry;
+use coordproto::listing::Version;
+use coordproto::record::lease::LeaseRecord;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
+
+use super::Inner;
+use crate::env::Instant;
+use crate::store::large::{self, LARGE};
+use crate::store::listing::LIST_WITHIN;
+use crate::store::{Bucket, Listing, ReadConsistency, Watch};
+
+/// Any class in the bucket `duties`. They share their clock.
+const DUTY_CLASS: &str = "worker";
+
+/// How often a crowded class is asked for changes, and for how many.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_RECORDS: usize = 1000;
+
+/// The filters of the classes that were found crowded since the bucket became large.
+#[derive(Default)]
+pub(super) struct Crowded(Mutex<BTreeSet<String>>);
+
+type Changes<'a> = BoxStream<'a, Result<(Key, Version), Unknown>>;
+
+impl<B: Bucket> Inner<B> {
+    /// The records of a crowded class in `duties` that may be live. `None` for another class.
+    pub(super) async fn list_crowded(
+        &self,
+        filter: &Filter,
+        certified: &ReadConsistency,
+        by: Instant,
+    ) -> Result<Option<Listing>, Unknown> {
+        if !self.is_crowded(filter, by).await? {
+            return Ok(None);
+        }
+        let clock = self.clock_of(DUTY_CLASS).await?;
+        let has_ended = |_: &Key, version: &Version| match version.value.as_deref().map(LeaseRecord::decode) {
+            Some(Ok(record)) if record.owner.is_some() => {
+                self.has_deadline(&record, Expiry::ByDeadline)
+                    && self.deadlines_of(DUTY_CLASS).has_ended((version.revision, version.written), record.ttl(), clock)
+            }
+            Some(Ok(_)) | None => true,
+            // It makes the listing of its class unknown.
+            Some(Err(_)) => false,
+        };
+        large::unfinished(&self.duties, (filter, certified), has_ended, by).await
+    }
+
+    async fn is_crowded(&self, filter: &Filter, by: Instant) -> Result<bool, Unknown> {
+        if !large::is_large(&self.duties) {
+            self.crowded.0.lock().clear();
+            return Ok(false);
+        }
+        if self.crowded.0.lock().contains(filter.as_str()) {
+            return Ok(true);
+        }
+        let is_crowded = match self.duties.tail(filter, 0, 1, by).await {
+            Ok(tail) => tail.pending >= LARGE,
+            // The bucket cannot be read by sequence.
+            Err(Unknown { cause: Cause::NoResponders, .. }) => false,
+            Err(unknown) => return Err(unknown),
+        };
+        self.crowded.0.lock().extend(is_crowded.then(|| filter.as_str().to_owned()));
+        Ok(is_crowded)
+    }
+
+    /// The leases of a filter in `duties`, and their changes on some replica. A consumer would deliver all ended ones first.
+    pub(super) async fn watch_duties<'a>(&'a self, filter: &'a Filter) -> Result<(Listing, Changes<'a>), Unknown> {
+        let (bucket, by) = (&self.duties, self.env.now() + LIST_WITHIN);
+        let Some(listing) = self.list_crowded(filter, &ReadConsistency::Leader, by).await? else {
+            let Watch { listing, changes } = bucket.watch(filter, bucket.deadline()).await?;
+            let changes = stream::unfold(changes, |mut changes| async { Some((changes.next().await, changes)) });
+            return Ok((listing, changes.boxed()));
+        };
+        let origin = bucket.head(by).await?.map(|head| head.origin).unwrap_or_default();
+        let polls = stream::try_unfold((listing.last_seq, origin), move |(after, origin)| async move {
+            self.env.sleep(POLL_INTERVAL).await;
+            let head = bucket.head(bucket.deadline()).await?.filter(|head| head.origin.has_stream_of(&origin));
+            let head = head.ok_or_else(|| Unknown::settled("watch", filter.as_str(), Cause::Disconnected))?;
+            let mut entries = Vec::new();
+            if head.stream.last_seq > after {
+                entries = bucket.tail(&Filter::every(), after, POLL_RECORDS, bucket.deadline()).await?.entries;
+            }
+            let after = entries.last().map_or(after, |(_, version)| version.revision);
+            entries.retain(|(key, _)| filter.selects(key.as_str()) && *key != Key::barrier());
+            Ok::<_, Unknown>(Some((stream::iter(entries).map(Ok), (after, origin))))
+        });
+        Ok((listing, polls.try_flatten().boxed()))
+    }
+}

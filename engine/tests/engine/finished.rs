@@ -1,0 +1,132 @@
+//! Buckets full of finished records, on a store in memory. What is live costs what it costs without them.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use coordproto::key::{Class, Key};
+use coordproto::record::channel::Channel;
+use coordproto::record::history::Remembered;
+use coordproto::record::keyed::Keyed;
+use engine::coordination::Options;
+use engine::env::Env;
+use engine::slots::buckets::Buckets;
+use engine::store::counting::Counting;
+use engine::store::memory::Memory;
+use engine::store::sweep::sweep;
+use engine::store::{Bucket, Expect, Write};
+use engine::{Acquire, Coordination, Lease};
+
+use crate::elections::{SECOND, TTL};
+
+const FINISHED: usize = 17_000;
+const HOUR: Duration = Duration::from_secs(3600);
+
+type Store = Buckets<Counting<Memory>>;
+
+async fn open() -> (Env, Counting<Memory>, Coordination<Store>) {
+    let env = Env::seeded(1);
+    let counted = Counting::new(Memory::new(env.clone()));
+    let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL };
+    let fleet = Coordination::open(env.clone(), &counted, options).await.unwrap();
+    (env, counted, fleet)
+}
+
+fn bucket(fleet: &Coordination<Store>, name: &str) -> impl Bucket + use<> {
+    fleet.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1.clone()
+}
+
+async fn hold(fleet: &Coordination<Store>, name: &str) -> Lease<Store> {
+    let Acquire::Held(lease) = fleet.acquire(name, TTL).await.unwrap() else { panic!("{name} is held") };
+    lease
+}
+
+/// Stores a value under many keys.
+async fn fill(bucket: &impl Bucket, prefix: &str, value: bytes::Bytes) {
+    for number in 0..FINISHED {
+        let key = Key::parse(&format!("{prefix}{number}")).unwrap();
+        let _stored = bucket.put(&key, Write::Value(value.clone()), Expect::Any).await.unwrap();
+    }
+    bucket.clock().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_and_expired_locks_are_read_once_by_listings_and_watches() {
+    let (env, counted, fleet) = open().await;
+    let (duties, class) = (bucket(&fleet, "duties"), Class::parse("lock").unwrap());
+    let record = async || duties.get(&Key::parse("lock.a").unwrap()).await.unwrap().unwrap().value.unwrap();
+    let (early, lease) = (hold(&fleet, "lock:early").await, hold(&fleet, "lock:a").await);
+    fill(&duties, "lock.expired", record().await).await;
+    lease.release().await.unwrap();
+    fill(&duties, "lock.released", record().await).await;
+    let names = async || {
+        let by_quorum = fleet.delegated().list(&class).await.unwrap();
+        assert_eq!(fleet.list("lock").await.unwrap(), by_quorum);
+        Vec::from_iter(by_quorum.iter().map(|lease| lease.resource.name().to_owned()))
+    };
+    assert_eq!(names().await.len(), FINISHED + 1);
+    env.sleep(TTL * 2).await;
+    counted.take_records_read("lock");
+    assert_eq!(names().await, ["lock:early"]);
+
+    let (calls, filter, delegated) = (Cell::new(0), class.filter(), fleet.delegated());
+    let change = async {
+        env.sleep(SECOND).await;
+        let _late = hold(&fleet, "lock:late").await;
+        early.release().await.unwrap();
+        env.sleep(SECOND).await;
+        assert_eq!((names().await, calls.get()), (vec!["lock:late".to_owned()], 3));
+    };
+    tokio::select! {
+        unknown = delegated.follow(&filter, |_| calls.set(calls.get() + 1)) => panic!("{unknown}"),
+        () = Box::pin(change) => {}
+    }
+    assert!((1..30).contains(&counted.take_records_read("lock")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn closed_channels_are_read_once_by_the_maintenance() {
+    let (env, counted, fleet) = open().await;
+    let (channels, raw) = (fleet.channels(), bucket(&fleet, "channels"));
+    let channel = |id| Channel::open(id, "ada", "bob", env.wall());
+    let closed = channel("due").closed(env.wall()).unwrap();
+    for record in [&closed, &channel("idle"), &channel("purged"), &channel("answered")] {
+        channels.put(record).await.unwrap();
+    }
+    env.sleep(HOUR * 5).await;
+    fill(&raw, "c", closed.encode()).await;
+    let maintain = async || {
+        let _marker = raw.put(&Key::parse("removed").unwrap(), Write::Removal, Expect::Any).await.unwrap();
+        env.sleep(HOUR).await;
+        assert_eq!(sweep(&raw, HOUR, raw.deadline()).await.unwrap().removed, 1);
+        let idle = Vec::from_iter(channels.idle(HOUR).await.unwrap().into_iter().map(|idle| idle.row.record.id));
+        (idle.join(" "), channels.purge(HOUR * 4).await.unwrap())
+    };
+    assert_eq!(maintain().await, ("answered idle purged".to_owned(), 1));
+    let _closed = channels.close("answered", env.wall()).await.unwrap();
+    raw.purge(&Channel::key_of("purged").unwrap(), 99).await.unwrap();
+    // An index or a scan counts under its filter.
+    let read = || [">", "c9000"].map(|class| counted.take_records_read(class));
+    assert_ne!(read(), [0, 0]);
+    assert_eq!(maintain().await, ("idle".to_owned(), 0));
+    assert_eq!(read(), [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_of_conversations_share_one_index_and_show_later_conversations() {
+    let (_, counted, fleet) = open().await;
+    let add = async |key: String| {
+        fleet.histories().remembered().put(&Remembered::new("ada", Some(&key.parse().unwrap()))).await.unwrap();
+    };
+    for number in 0..2000 {
+        add(format!("k{number}")).await;
+    }
+    counted.take();
+    let (mut keys, mut next) = (Vec::new(), Some(String::new()));
+    while let Some(after) = next {
+        let page = fleet.histories().conversations("ada", &after, 100).await.unwrap();
+        keys.extend(page.histories.into_iter().map(|history| history.conversation.unwrap().to_string()));
+        next = page.next;
+        add(format!("z{}", keys.len())).await;
+    }
+    assert_eq!((keys.len(), keys.is_sorted(), counted.take().index), (2020, true, 1));
+}

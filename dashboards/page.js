@@ -161,7 +161,7 @@ function draw_reach(run, place) {
     name, print: time, points: !size, dots: true, values: points.map((point) => size ? point.renew[field] : quantile(point.latencies, part)),
   })).filter((line) => line.values.some(known));
   if (lines.length === 0) return place.remove();
-  const all = lines.flatMap((line) => line.values).filter(known), bound = run.slos.find((slo) => slo.slo.startsWith(`${main(run)}.p99<`));
+  const all = lines.flatMap((line) => line.values).filter(known), bound = run.slos.find((slo) => slo.slo.replace(".all.", ".").startsWith(`${main(run)}.p99<`));
   const limit = bound ? level(bound).limit : NaN, high = Math.max(...all, limit || 0);
   const from = size ? x[0] * .85 : x[0] - (x.at(-1) - x[0]) * .05 - 1, to = size ? x.at(-1) * 1.1 : x.at(-1) + (x.at(-1) - x[0]) * .05 + 1;
   const shown = (value) => size ? count(value) : rate(value);

@@ -283,6 +283,11 @@ impl<S: Scenario> Session<'_, S> {
         ended_by: Option<Exit>,
     ) -> (Exit, String) {
         let mut report = self.report(interrupted);
+        self.common
+            .slo
+            .iter()
+            .filter_map(|slo| slo.warning(&report.measurements))
+            .for_each(crate::support::console::warn);
         let has_failed = has_failed(&report.findings.anomalies, self.scenario.exit());
         let mut exit = match ended_by {
             // An anomaly takes precedence over an interruption.
@@ -379,8 +384,9 @@ impl<S: Scenario> Session<'_, S> {
             seed: self.run.seed,
             environment: self.environment.clone(),
             findings,
-            slos: (self.scenario.slos())
-                .unwrap_or_else(|| self.common.slo.iter().map(|slo| slo.judge(&measurements)).collect()),
+            slos: (self.scenario.slos()).unwrap_or_else(|| {
+                self.common.slo.iter().map(|slo| slo.judge_recorded(&measurements, &snapshot)).collect()
+            }),
             measurements,
             bring_up: brought_up
                 .zip(seats)

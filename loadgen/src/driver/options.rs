@@ -57,7 +57,7 @@ pub(crate) struct Common {
     /// Output on stdout after the run: text, or report.json.
     #[arg(long, value_name = "text|json", value_enum, hide_possible_values = true, default_value_t = Output::Text)]
     pub(crate) output: Output,
-    /// Service level to check, like 'renew.p99<20ms' or 'claim.unknown<0.1%', in quotes; may be given several times.
+    /// Service level to check, like 'renew.all.p99<20ms' or 'claim.unknown<0.1%', in quotes; may be given several times.
     #[arg(long, value_name = "OP.FIGURE<BOUND")]
     pub(crate) slo: Vec<Slo>,
     /// The report of an earlier run to compare this run with: its directory, or its report.json.

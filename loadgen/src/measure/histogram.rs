@@ -86,6 +86,17 @@ impl Samples {
         // A bucket's upper edge may lie above its largest value.
         Some(Duration::from_micros(micros).min(longest))
     }
+
+    /// The same among `all` values, of which the missing ones are longer than any other. `None` if it is such a one.
+    pub(crate) fn percentile_among(&self, percentile: Percentile, all: u64) -> Option<Duration> {
+        let longest = self.longest.filter(|_| all >= percentile.needs())?;
+        let mut below = 0;
+        let reached = self.histogram.iter_recorded().find(|value| {
+            below += value.count_at_value();
+            below >= percentile.rank(all)
+        });
+        reached.map(|value| Duration::from_micros(value.value_iterated_to()).min(longest))
+    }
 }
 
 fn micros(value: Duration) -> u64 {
@@ -131,6 +142,13 @@ mod tests {
         let mut samples = Samples::default();
         values.into_iter().for_each(|value| samples.record(value));
         samples
+    }
+
+    #[test]
+    fn missing_values_move_a_percentile_up_until_it_has_no_value() {
+        let samples = of((1..=1000).map(Duration::from_micros));
+        let p99 = |all| samples.percentile_among(Percentile::P99, all).map(|at| at.as_micros());
+        assert_eq!([1000, 1005, 1010, 1011].map(p99), [Some(990), Some(995), Some(1000), None]);
     }
 
     #[test]

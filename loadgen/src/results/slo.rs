@@ -10,8 +10,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use crate::measure::histogram::{Percentile, Samples, nanos};
+use crate::measure::recorder::{Outcome, Snapshot};
 use crate::results::report::{Judged, Measurements, Operation, Unit};
 use crate::support::duration;
+use crate::support::units::count;
 
 /// A service level from the command line.
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +22,8 @@ pub struct Slo {
     pub(crate) operation: String,
     /// Where `report.json` has the figure, within the operation.
     pointer: String,
+    /// Whether an operation without a yes or a no counts as too slow.
+    counts_all: bool,
     or_equal: bool,
     bound: f64,
     unit: Unit,
@@ -27,7 +31,7 @@ pub struct Slo {
 
 const SHAPE: &str = "an operation, a figure, `<` or `<=` and a bound are expected, like `renew.p99<20ms`";
 const FIGURE: &str = "behind the operation's point a figure is expected: p50, p90, p99, p99.9 or max, also of other answers like \
-                      refused.p99; requests; refused, unknown, errors, dropped or in_flight";
+                      refused.p99, or of all operations like all.p99; requests; refused, unknown, errors, dropped or in_flight";
 const NUMBER: &str = "its bound is a number in plain digits, or for a count of operations a share like 0.1%";
 
 impl FromStr for Slo {
@@ -53,7 +57,7 @@ impl FromStr for Slo {
             }
         };
         let (text, operation) = (input.to_owned(), operation.to_owned());
-        Ok(Slo { text, operation, pointer, or_equal, bound, unit })
+        Ok(Slo { text, operation, pointer, counts_all: figure.starts_with("all."), or_equal, bound, unit })
     }
 }
 
@@ -65,18 +69,55 @@ fn figure_of(figure: &str, is_share: bool) -> Option<(String, Unit)> {
             Some((format!("/{figure}"), if is_share { Unit::Percent } else { Unit::Operations }))
         }
         _ => {
-            let other = figure.split_once('.').filter(|(of, _)| ["ok", "refused", "unknown", "errors"].contains(of));
+            let other =
+                figure.split_once('.').filter(|(of, _)| ["all", "ok", "refused", "unknown", "errors"].contains(of));
             let (answers, at) = other.unwrap_or(("ok", figure));
             let known = ["p50", "p90", "p99", "p99.9", "max"].contains(&at);
-            known.then(|| (format!("/latency_{answers}/corrected/{}_ns", at.replace('.', "_")), Unit::Ns))
+            let column = if answers == "all" { "latency".to_owned() } else { format!("latency_{answers}") };
+            known.then(|| (format!("/{column}/corrected/{}_ns", at.replace('.', "_")), Unit::Ns))
         }
     }
 }
 
 impl Slo {
-    /// Checks the measurements against this service level.
+    /// Checks the measurements against this service level. They have a latency of `all` only if every operation was answered.
     pub fn judge(&self, measurements: &Measurements) -> Judged {
-        let measured = measurements.ops.get(&self.operation).and_then(|op| self.measured(op));
+        let op = measurements.ops.get(&self.operation).filter(|op| !self.counts_all || unanswered(op) == 0);
+        self.judged(op.and_then(|op| self.measured(op)))
+    }
+
+    /// As [`Slo::judge`], with the histograms behind the measurements.
+    pub(crate) fn judge_recorded(&self, measurements: &Measurements, recorded: &[Snapshot]) -> Judged {
+        let op = recorded.iter().find(|op| self.counts_all && op.name == self.operation);
+        let Some((op, percentile)) = op.zip(self.percentile()) else { return self.judge(measurements) };
+        let answers = op.measured.latency(&[Outcome::Ok, Outcome::Refused]).corrected;
+        self.judged(answers.percentile_among(percentile, op.measured.counts.scheduled).map(|at| nanos(at) as f64))
+    }
+
+    /// Says that more operations had no answer than this level's percentile allows to be slow.
+    pub(crate) fn warning(&self, measurements: &Measurements) -> Option<String> {
+        let (figure, op) = (self.latency_figure()?, measurements.ops.get(&self.operation)?);
+        let (all, unanswered) = (op.arrivals.scheduled, unanswered(op));
+        let effect = if self.counts_all {
+            "They count as too slow".to_owned()
+        } else {
+            format!(
+                "This level ignores them; {}.all.{} counts them as too slow",
+                self.operation,
+                figure.replace('_', ".")
+            )
+        };
+        (all - unanswered < self.percentile().map_or(all, |percentile| percentile.rank(all)))
+            .then(|| format!("{self}: {} of {} operations got no answer. {effect}", count(unanswered), count(all)))
+    }
+
+    /// The figure of a latency of ok answers or of all operations, as in `p99_9`.
+    fn latency_figure(&self) -> Option<&str> {
+        let column = if self.counts_all { "/latency/corrected/" } else { "/latency_ok/corrected/" };
+        self.pointer.strip_prefix(column)?.strip_suffix("_ns")
+    }
+
+    fn judged(&self, measured: Option<f64>) -> Judged {
         let keeps = |figure: f64| figure < self.bound || self.or_equal && figure == self.bound;
         Judged { slo: self.text.clone(), measured, unit: self.unit, met: measured.is_some_and(keeps) }
     }
@@ -103,13 +144,13 @@ impl Slo {
         (self.unit == Unit::Ns).then(|| Duration::from_nanos(self.bound as u64))
     }
 
-    /// The percentile of ok answers that this level limits, if any.
+    /// The percentile that this level limits, if any.
     fn percentile(&self) -> Option<Percentile> {
-        match self.pointer.strip_prefix("/latency_ok/corrected/")? {
-            "p50_ns" => Some(Percentile::P50),
-            "p90_ns" => Some(Percentile::P90),
-            "p99_ns" => Some(Percentile::P99),
-            "p99_9_ns" => Some(Percentile::P99_9),
+        match self.latency_figure()? {
+            "p50" => Some(Percentile::P50),
+            "p90" => Some(Percentile::P90),
+            "p99" => Some(Percentile::P99),
+            "p99_9" => Some(Percentile::P99_9),
             _ => None,
         }
     }
@@ -130,6 +171,11 @@ impl Slo {
             Unit::Percent => (behind > 0).then_some(value / arrivals.scheduled as f64 * 100.0),
         }
     }
+}
+
+/// Unknown answers and errors, and operations that were dropped or are still in flight.
+fn unanswered(op: &Operation) -> u64 {
+    op.arrivals.scheduled.saturating_sub(op.arrivals.ok + op.arrivals.refused)
 }
 
 impl fmt::Display for Slo {
@@ -161,6 +207,18 @@ mod tests {
         ] {
             assert_eq!(slo.parse::<Slo>().unwrap().is_out_of_reach(&latencies, done), expected, "{slo} at {done}");
         }
+    }
+
+    #[test]
+    fn unanswered_operations_miss_a_level_of_all_and_make_another_one_warn() {
+        let measurements = full(Anomalies::default()).measurements;
+        let warning = |slo: &str| slo.parse::<Slo>().unwrap().warning(&measurements);
+        assert_eq!(
+            ["renew.p99<1s", "renew.all.p99<1s", "claim.all.max<1s"].map(|slo| judged(slo).met),
+            [true, false, true]
+        );
+        assert!(warning("renew.p99<1s").unwrap().contains("renew.all.p99 counts them as too slow"));
+        assert_eq!(["renew.p50<1s", "renew.unknown<1", "claim.max<1s"].map(warning), [None, None, None]);
     }
 
     #[test]

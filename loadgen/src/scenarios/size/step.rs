@@ -136,8 +136,9 @@ impl<'a> Measuring<'a> {
         };
         // A level on a rare operation needs more time for its percentile.
         let has_all_figures = || {
-            let measurements = Measurements::of(&run.recorder.step());
-            slos.iter().all(|slo| slo.judge(&measurements).measured.is_some())
+            let recorded = run.recorder.step();
+            let measurements = Measurements::of(&recorded);
+            slos.iter().all(|slo| slo.judge_recorded(&measurements, &recorded).measured.is_some())
         };
         let is_decided = || {
             let is_search = matches!(stage, Stage::Double | Stage::Halve);
@@ -168,9 +169,10 @@ impl<'a> Measuring<'a> {
     fn finish(self, to: Instant, slos: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
         let Measuring { run, stage, seats, from, waits, wrong_before, .. } = self;
         let (sampler, origin) = (&run.sampler, run.recorder.origin());
-        let measurements = &Measurements::of(&run.recorder.step());
+        let recorded = run.recorder.step();
+        let measurements = &Measurements::of(&recorded);
         let wrong = run.found.lock().wrong() - wrong_before;
-        let slos: Vec<_> = slos.iter().map(|slo| slo.judge(measurements)).collect();
+        let slos: Vec<_> = slos.iter().map(|slo| slo.judge_recorded(measurements, &recorded)).collect();
         let other_cpu_percent =
             other_cpu_percent(to.since(from), |offset| sampler.other_cpu_percent(from + offset, to));
         let missed = slos.iter().filter(|slo| !slo.met);

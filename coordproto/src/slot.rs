@@ -11,6 +11,9 @@ use crate::answer::BadArgument;
 /// The longest TTL of a lease that is neither a seat's nor a presence.
 pub const DUTY_TTL_MAX: Duration = hours(3);
 
+/// The retentions that an operator may give the ledger. A schedule catches up for 24 hours, and is sent again for one more.
+pub const LEDGER_RETENTION: std::ops::RangeInclusive<Duration> = hours(25)..=days(7);
+
 /// The shortest age that the broker accepts for a bucket.
 pub const AGE_MIN: Duration = Duration::from_millis(100);
 

@@ -1,4 +1,4 @@
-/* The fleet's name, versions, throughput and backup as text. Tests: tests/inventory.test.js. */
+/* The fleet's name, versions, throughput, backup and size as text. Tests: tests/inventory.test.js. */
 
 import { entry, liveNodes } from "./node-state.js";
 import { UNKNOWN, byName, count, groups, plural, span } from "./words.js";
@@ -50,4 +50,18 @@ export function lastBackup({ inventory }) {
   const seconds = inventory?.backup?.age_seconds;
   if (seconds === undefined) return [null, null];
   return seconds === null ? ["none", "no backup is recorded"] : [`${span(seconds * 1000)} ago`, null];
+}
+
+/**
+ * What each member stores.
+ * @param {Fleet} fleet
+ * @returns {Fact}
+ */
+export function storeSize({ inventory }) {
+  if (!inventory?.store) return [null, null];
+  const { buckets } = inventory.store, [largest] = buckets;
+  if (!largest) return ["in memory", null];
+  const sum = (/** @type {"records" | "bytes"} */ field) => buckets.reduce((total, bucket) => total + bucket[field], 0);
+  const mebibytes = Math.ceil(sum("bytes") / 2 ** 20);
+  return [mebibytes < 1024 ? `${count(mebibytes)} MiB` : `${(mebibytes / 1024).toFixed(1)} GiB`, `${plural(sum("records"), "record")}; largest: ${largest.name}`];
 }

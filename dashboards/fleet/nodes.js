@@ -1,7 +1,7 @@
 /* The view Nodes: the fleet's figures, and one row for each node, those with a problem first. Tests: tests/browser. */
 
 import { h, patch } from "./dom.js";
-import { inventoryOf, lastBackup, throughput, versions } from "./inventory.js";
+import { inventoryOf, lastBackup, storeSize, throughput, versions } from "./inventory.js";
 import { addressCell, brokerCell, configCell, rateCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
 import { mountDetail } from "./node-detail.js";
 import { applyState, liveNodes, seenFaults, standings } from "./node-state.js";
@@ -108,6 +108,7 @@ function summary(fleet, all) {
     ["Config", config, target !== null && `applied on ${count(applied)} of ${plural(live.length, "node")}`],
     card("Version", versions(fleet)),
     card("Last backup", lastBackup(fleet)),
+    card("Store", storeSize(fleet)),
     ["Members that may fail", ...margin(fleet.margin)],
   ]);
 }

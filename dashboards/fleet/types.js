@@ -78,6 +78,7 @@
  * @property {string | null} company
  * @property {string | null} cluster
  * @property {string | null} [leader]
+ * @property {{ buckets: { name: string, records: number, bytes: number }[] }} [store] The largest bucket comes first.
  * @property {{ age_seconds: number | null } | null} backup The age is null before the first backup.
  * @property {Record<string, { kind?: string | null, api_address: string | null, broker_address: string | null, turns_per_minute: number | null } | undefined>} nodes
  */

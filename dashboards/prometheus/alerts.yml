@@ -232,6 +232,40 @@ groups:
           description: "Dead letters of {{ $labels.job }}: {{ $value }}. They expire unless you replay them."
           runbook: docs/operating/runbook.md#crewletdeadletters
 
+      - alert: CrewletDiskFillsUp
+        expr: |
+          crewlet_member_disk_used_bytes / (crewlet_member_disk_used_bytes + crewlet_member_disk_free_bytes) > 0.6
+        for: 15m
+        keep_firing_for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A member's disk fills up.
+          description: The disk of {{ $labels.instance }} is {{ $value | humanizePercentage }} full.
+          runbook: docs/operating/runbook.md#crewletdiskfillsup
+
+      - alert: CrewletMemoryFillsUp
+        expr: |
+          crewlet_member_memory_bytes / crewlet_member_memory_limit_bytes > 0.6
+        for: 15m
+        keep_firing_for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A member's memory fills up.
+          description: The broker of {{ $labels.instance }} takes {{ $value | humanizePercentage }} of its memory.
+          runbook: docs/operating/runbook.md#crewletmemoryfillsup
+
+      - alert: CrewletBucketFillsUp
+        expr: |
+          max by (job, bucket) (crewlet_fleet_bucket_fill_ratio) > 0.6
+          unless on (job) ALERTS{alertname="CrewletDiskFault", kind="write_refused", alertstate="firing"}
+        for: 15m
+        keep_firing_for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: A bucket nears its limit.
+          description: The bucket {{ $labels.bucket }} is {{ $value | humanizePercentage }} full.
+          runbook: docs/operating/runbook.md#crewletbucketfillsup
+
       - alert: CrewletFleetGaugesMissing
         expr: |
           group by (job) (up{job=~".*crewlet.*"} == 1)

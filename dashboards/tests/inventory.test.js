@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { fleetName, lastBackup, throughput, versions } from "../fleet/inventory.js";
+import { fleetName, lastBackup, storeSize, throughput, versions } from "../fleet/inventory.js";
 import { node } from "./fleet-state.js";
 
 const nodes = [node("n1", { version: "0.10.0" }), node("n2", { version: "0.2.0" }), node("n3", { version: "0.2.0", roles: ["data"] })];
@@ -22,4 +22,9 @@ test("throughput counts live nodes with seats, and never an unknown rate as zero
 test("mixed versions are counted", () => {
   assert.deepEqual(versions(fleet()), ["mixed", "0.2.0 on 2, 0.10.0 on 1"]);
   assert.deepEqual(versions(fleet(undefined, { n1: 30 })), ["0.2.0", "on every live node"]);
+});
+
+test("the store's size is the sum of its buckets, and unknown without them", () => {
+  const buckets = [{ name: "ledger", records: 2000, bytes: 2 ** 31 }, { name: "inbox", records: 5, bytes: 2 ** 29 }];
+  assert.deepEqual([fleet({}), fleet({ store: { buckets } })].map(storeSize), [[null, null], ["2.5 GiB", "2,005 records; largest: ledger"]]);
 });

@@ -655,3 +655,70 @@ tests:
         exp_samples:
           - { labels: '{alertname="CrewletFleetDown",job="crewlet-eu"}', value: 1 }
           - { labels: '{alertname="CrewletFleetGaugesMissing",job="crewlet-us"}', value: 1 }
+
+  - name: a member's disk fills up
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_member_disk_used_bytes{job="crewlet",instance="n1"}', values: 80x30 },
+      { series: 'crewlet_member_disk_used_bytes{job="crewlet",instance="n2"}', values: 50x30 },
+      { series: 'crewlet_member_disk_free_bytes{job="crewlet",instance="n1"}', values: 20x30 },
+      { series: 'crewlet_member_disk_free_bytes{job="crewlet",instance="n2"}', values: 50x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletDiskFillsUp",job="crewlet",instance="n1"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletDiskFillsUp
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet, instance: n1 }
+            exp_annotations:
+              summary: A member's disk fills up.
+              description: The disk of n1 is 80% full.
+              runbook: docs/operating/runbook.md#crewletdiskfillsup
+
+  - name: a member's memory fills up
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_member_memory_bytes{job="crewlet",instance="n1"}', values: 80x30 },
+      { series: 'crewlet_member_memory_bytes{job="crewlet",instance="n2"}', values: 50x30 },
+      { series: 'crewlet_member_memory_limit_bytes{job="crewlet",instance="n1"}', values: 100x30 },
+      { series: 'crewlet_member_memory_limit_bytes{job="crewlet",instance="n2"}', values: 100x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletMemoryFillsUp",job="crewlet",instance="n1"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletMemoryFillsUp
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet, instance: n1 }
+            exp_annotations:
+              summary: A member's memory fills up.
+              description: The broker of n1 takes 80% of its memory.
+              runbook: docs/operating/runbook.md#crewletmemoryfillsup
+
+  - name: a bucket nears its limit
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_fleet_bucket_fill_ratio{job="crewlet",bucket="ledger"}', values: 0.8x30 },
+      { series: 'crewlet_fleet_bucket_fill_ratio{job="crewlet",bucket="inbox"}', values: 0.5x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletBucketFillsUp",job="crewlet",bucket="ledger"}', value: 1 }
+    alert_rule_test:
+      - alertname: CrewletBucketFillsUp
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: crewlet, bucket: ledger }
+            exp_annotations:
+              summary: A bucket nears its limit.
+              description: The bucket ledger is 80% full.
+              runbook: docs/operating/runbook.md#crewletbucketfillsup

@@ -58,6 +58,11 @@ struct Stamp {
 }
 
 #[derive(Deserialize)]
+struct Varz {
+    mem: u64,
+}
+
+#[derive(Deserialize)]
 struct Routez {
     routes: Option<Vec<Route>>,
 }
@@ -104,6 +109,14 @@ impl System {
         let ids = self.routes(None).await?;
         let asked = Vec::from_iter(names.iter().filter_map(|name| Some(self.ask(Some(ids.get(name)?), "JSZ", VIEW))));
         Ok(join_all(asked).await.into_iter().flatten().collect())
+    }
+
+    /// The resident memory of the server's process, in bytes.
+    ///
+    /// # Errors
+    /// Unknown, if the server does not reply.
+    pub async fn memory(&self) -> Result<u64, Unknown> {
+        self.ask::<Varz>(None, "VARZ", "{}").await.map(|varz| varz.mem)
     }
 
     /// For each of these servers, whether it replies. A message crosses one route at most, so a reply proves the link.

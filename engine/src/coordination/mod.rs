@@ -11,6 +11,7 @@ pub mod keeper;
 mod metrics;
 pub mod once;
 mod reservations;
+mod retention;
 #[cfg(test)]
 mod tests;
 mod watch;

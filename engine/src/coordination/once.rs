@@ -13,7 +13,7 @@ use crate::backoff::Backoff;
 use crate::store::Store;
 use crate::{election, tasks};
 
-/// How long a process goes on with a charge that has no result: as long as the ledger keeps its id.
+/// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
 pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
 
 /// How long a repeat waits for an attempt that is under way, and how often it looks.

@@ -39,7 +39,7 @@ const READS_AT_ONCE: usize = 64;
 /// The completion ledger of a fleet. Clones share the bucket.
 #[derive(Clone)]
 pub struct Ledger<S: Store> {
-    bucket: S::Bucket,
+    pub(crate) bucket: S::Bucket,
 }
 
 /// The triggers that were worked, of those in the request.

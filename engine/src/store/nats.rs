@@ -4,6 +4,8 @@
 //! `tests/tests/contract.rs`.
 
 mod index;
+mod scan;
+mod size;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -26,11 +28,13 @@ use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
 
+pub use self::scan::NatsPass;
+pub use self::size::BucketSize;
 use super::listing::END_WITHIN;
 use super::opening::check_stream;
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, ReplicaSnapshot, Sent,
-    Store, Values, Write, check_value,
+    Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, ReplicaSnapshot, Sent, Store, Values, Write,
+    check_value,
 };
 use crate::backoff::Backoff;
 use crate::broadcast::Broadcast;
@@ -241,6 +245,7 @@ impl Store for Nats {
             has_tail: config.max_msgs_per_subject == 1 && config.allow_direct,
             notes: Arc::new(notes),
             probing: Arc::default(),
+            size: Arc::default(),
         })
     }
 }
@@ -275,6 +280,7 @@ pub struct NatsBucket {
     notes: Arc<Notes>,
     /// Whether a probe is under way, to see if the stream went back to an older copy.
     probing: Arc<AtomicBool>,
+    size: Arc<parking_lot::Mutex<Option<BucketSize>>>,
 }
 
 impl NatsBucket {
@@ -341,6 +347,7 @@ impl NatsBucket {
     pub async fn replica_states(&self) -> Result<Vec<ReplicaState>, Unknown> {
         const OP: &str = "replicas";
         let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.gone(OP))?;
+        self.note_size(&info);
         info.replicas().map_err(|garbage| self.unknown(OP, garbage.into()))
     }
 
@@ -575,28 +582,5 @@ impl Bucket for NatsBucket {
     fn notes(&self) -> &Notes {
         self.notes.at_restart(self.jetstream.restarts());
         &self.notes
-    }
-}
-
-/// A scan of a [`NatsBucket`].
-pub struct NatsPass {
-    bucket: NatsBucket,
-    pass: jetstream::KeyScan,
-}
-
-impl KeyScan for NatsPass {
-    fn to_deliver(&self) -> u64 {
-        self.pass.to_deliver()
-    }
-
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
-        let jetstream::Delivery { record, pending } = self.pass.next(by).await?;
-        let value = record.marker.is_none().then_some(record.value);
-        let version = Version { revision: record.revision, written: record.time, value };
-        Ok(Delivery { key: self.bucket.key(&record.subject), version, pending })
-    }
-
-    async fn end(self, by: Instant) -> Result<(), Unknown> {
-        self.pass.end(by).await
     }
 }

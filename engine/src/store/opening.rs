@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Unknown};
 use coordproto::api::requests::{Discard, Retention as Removal, Storage, StreamConfig};
-use coordproto::slot::{Age, Difference, Retention, Slot, broken_rule};
+use coordproto::slot::{Age, Difference, LEDGER, LEDGER_RETENTION, Retention, Slot, broken_rule};
 
 use super::{Bucket, Store};
 
@@ -175,6 +175,7 @@ pub(super) async fn open_or_create<S: Store>(
         Difference::Retention if slot.age == Age::LeaseTtl => {
             tracing::warn!(bucket = name, ?in_force, ?configured, "coord_kv_lease_ttl_differs");
         }
+        Difference::Retention if *slot == LEDGER && in_force.is_some_and(|age| LEDGER_RETENTION.contains(&age)) => {}
         Difference::Retention => {
             tracing::warn!(bucket = name, ?in_force, ?configured, "coord_kv_retention_differs");
         }

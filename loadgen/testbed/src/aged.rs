@@ -8,6 +8,7 @@ use std::time::Duration;
 use coordproto::key::Key;
 use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
+use coordproto::record::history::{Exchange, Remembered};
 use coordproto::record::outcome::{End, Outcome};
 use engine::env::Env;
 use engine::store::{Bucket, Expect, Write};
@@ -35,6 +36,8 @@ pub struct PastWork {
     pub asks_per_minute: f64,
     /// Each has a name of its own.
     pub locks_per_minute: f64,
+    /// Each has one exchange.
+    pub conversations: u64,
 }
 
 /// How much of that work a store still has.
@@ -50,7 +53,14 @@ pub struct Retained {
 impl Default for PastWork {
     fn default() -> PastWork {
         let seats = NonZeroU64::new(100).expect("it is not zero");
-        PastWork { days: KEPT_DAYS, seats, messages_per_minute: 0.0, asks_per_minute: 0.0, locks_per_minute: 0.0 }
+        PastWork {
+            days: KEPT_DAYS,
+            seats,
+            messages_per_minute: 0.0,
+            asks_per_minute: 0.0,
+            locks_per_minute: 0.0,
+            conversations: 0,
+        }
     }
 }
 
@@ -82,6 +92,12 @@ impl PastWork {
             conclude(&asker, &id.answer().to_string()).await
         };
         each(retained.asks, ask).await?;
+        let converse = async |number| {
+            let mut record = Remembered::new(&seat(number), Some(&format!("aged{number}").parse()?));
+            record.history.push(Exchange { at, asked: "a question".to_owned(), replied: "x".repeat(REPLY_BYTES) });
+            Ok(store.histories().remembered().create(&record).await.map(drop)?)
+        };
+        each(self.conversations, converse).await?;
         let lock = async |number| {
             // A refusal means that the record exists, from an attempt that was in doubt.
             if let Acquire::Held(lease) = store.acquire(&format!("lock:aged{number}"), Duration::from_secs(60)).await? {

@@ -61,6 +61,8 @@ pub(crate) async fn take() -> Tour {
     guide.observe().await;
     guide.register().await;
     guide.rare_fields();
+    guide.call("GET /store", Null, 200).await;
+    guide.call("PUT /store/retention", json!({"retention_seconds": 1, "force": true}), 409).await;
     guide.call("POST /members/n3/lead", Null, 409).await;
     guide.call("POST /members/n3/retire", Null, 409).await;
     guide.call("POST /nodes/n1/drain?force=true", Null, 202).await;

@@ -45,7 +45,7 @@ pub struct ChargeBudget {
     pub tokens: NonZeroU64,
     /// The seat that is charged beside the company.
     pub seat: Option<String>,
-    /// A name of at most 128 bytes, unique in the fleet. For seven days a repeat gets this charge's reply, and counts nothing.
+    /// A name of at most 128 bytes, unique in the fleet. For seven days by default, a repeat gets this charge's reply, and counts nothing.
     #[schema(min_length = 1, max_length = 128)]
     pub id: Option<String>,
 }
@@ -65,7 +65,7 @@ pub struct BudgetRefusal {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReserveBudget {
-    /// A name of at most 128 bytes, new for each call. For seven days a repeat gets the first yes again.
+    /// A name of at most 128 bytes, new for each call. For seven days by default, a repeat gets the first yes again.
     #[schema(min_length = 1, max_length = 128)]
     pub id: String,
     /// The most that the call can cost, up to 10^15.

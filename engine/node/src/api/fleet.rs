@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::seats::UnplaceableView;
+use super::store::StoreSize;
 
 /// A node of the fleet.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -195,6 +196,10 @@ pub struct Inventory {
     pub backup: Option<BackupAge>,
     /// The broker that leads the leases. Null without a cluster, or if that is unknown.
     pub leader: Option<String>,
+    /// The size of the store, beside a known `margin`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub store: Option<StoreSize>,
     /// Each present node, by its id.
     pub nodes: BTreeMap<String, NodeInventory>,
 }

@@ -15,4 +15,5 @@ pub mod node;
 pub(crate) mod payload;
 pub mod seats;
 pub mod secrets;
+pub mod store;
 pub(crate) mod stream;

@@ -53,7 +53,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
                 false => format!("Erased at: {}\n", erased.seats.join(", ")),
             });
             tell!(
-                "Outcomes keep their replies for seven days. `crewlet seats log` names the key of each waiting delivery."
+                "Outcomes keep their replies for seven days by default. `crewlet seats log` names the key of each waiting delivery."
             );
         }
     }

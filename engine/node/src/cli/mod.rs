@@ -44,6 +44,7 @@ mod seats;
 mod secrets;
 mod signals;
 mod stop;
+mod store;
 mod values;
 mod variables;
 
@@ -150,6 +151,9 @@ enum Command {
     /// Sets and lists the secrets that `${NAME}` in a configuration stands for.
     #[command(after_help = EXIT_CODES)]
     Secrets(Asks<secrets::Command>),
+    /// Shows the size of each bucket, or sets how long outcomes stay.
+    #[command(after_help = EXIT_CODES)]
+    Store(store::Args),
     /// Runs a command while it holds a lease.
     #[command(after_help = lock::AFTER_HELP)]
     Lock(lock::Args),
@@ -257,6 +261,7 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Recover(args) => ended(recover::run(args)).await,
         Command::JoinCredential { ca } => ended(async { init::join_credential(&ca) }).await,
         Command::Reload(args) => ended(reload::run(args)).await,
+        Command::Store(args) => ended(store::run(args)).await,
         Command::Retire(args) => ended(retire::run(args)).await,
         Command::Restore(args) => ended(backup::restore(args)).await,
         Command::Schedules(args) => ended(schedules::run(args)).await,

@@ -32,7 +32,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Prints the reply to a message of the last seven days, or why the message waits
+    /// Prints the reply to a recent message, or why the message waits
     #[command(after_help = ANSWER_CODES)]
     Show {
         #[command(flatten)]

@@ -5,5 +5,6 @@ pub(crate) mod certificates;
 pub(crate) mod custody;
 pub(crate) mod members;
 pub(crate) mod monitor;
+pub(crate) mod resources;
 pub(crate) mod setup;
 pub(crate) mod witness;

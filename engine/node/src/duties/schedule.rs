@@ -14,6 +14,7 @@ use coordproto::company::Times;
 use coordproto::posture::gate::Work;
 use coordproto::record::config::schedules::ScheduleStarts;
 use coordproto::record::delivery::Delivery;
+use coordproto::slot::LEDGER_RETENTION;
 use engine::backoff::Backoff;
 use engine::slots::fires::Fire;
 use engine::{election, tasks};
@@ -35,6 +36,7 @@ const TICK: Duration = Duration::from_secs(10);
 const LATE_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// How long a claimed message is sent again while the store does not answer.
 const SEND_WITHIN: Duration = Duration::from_secs(3600);
+const _: () = assert!(LATE_MAX.as_secs().unsigned_abs() + SEND_WITHIN.as_secs() <= LEDGER_RETENTION.start().as_secs());
 /// A due time this shortly before its schedule's start still counts, because the node checks every 10 s.
 const BEFORE: SignedDuration = SignedDuration::from_secs(15);
 

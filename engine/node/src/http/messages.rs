@@ -130,7 +130,7 @@ async fn follow(
                 check_seat(control, seat)?;
                 return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_message")
                     .detail(format!("the seat {seat} has no delivery {id:?}"))
-                    .hint("an outcome is kept for seven days"));
+                    .hint("an outcome is kept for seven days, unless `crewlet store` shows a shorter retention of the ledger"));
             }
             Ok(_) | Err(Error::Unknown(_)) if env.now() < until => {}
             Ok(Stands::Waiting(id)) => break id,

@@ -40,6 +40,7 @@ pub(crate) mod runs;
 pub(crate) mod secrets;
 pub mod server;
 pub(crate) mod services;
+mod store;
 pub(crate) mod stream;
 pub(crate) mod tls;
 mod trust;
@@ -333,6 +334,8 @@ impl Api {
             .routes(routes!(fleet::may_stop))
             .routes(routes!(fleet::drain))
             .routes(routes!(fleet::changes))
+            .routes(routes!(store::size))
+            .routes(routes!(store::set_retention))
             .routes(routes!(members::lead))
             .routes(routes!(members::retire))
             .routes(routes!(pauses::pause))

@@ -75,6 +75,10 @@ pub(super) async fn boot(
     let mut keeper = Keeper::new(options);
     Box::pin(keeper.start(by)).await?;
     let mut tasks = vec![tasks::spawn(keeper.run())];
+    if let Some(server) = server.as_ref().filter(|_| brokers.contains(&node)) {
+        let (directory, sources) = (server.directory().to_owned(), api.sources().clone());
+        tasks.push(tasks::spawn(crate::cluster::resources::export(env.clone(), server.system(), directory, sources)));
+    }
     let members = server.as_ref().filter(|_| brokers.len() > 1).map(|server| {
         let (listed, brokers) = (Listed::new(brokers.clone(), replicas), server.membership());
         Members {

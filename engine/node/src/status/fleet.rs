@@ -44,7 +44,10 @@ pub(crate) async fn report(
     }
     report.faults.insert(sources.node.to_owned(), faults);
     if with_margin {
-        report.margin = Some(Box::pin(margin::read(sources.env, sources.plane, sources.node, &present)).await);
+        report.add_margin(
+            Box::pin(margin::read(sources.env, sources.plane, sources.node, &present)).await,
+            sources.plane,
+        );
     }
     Ok(report)
 }
@@ -54,6 +57,16 @@ async fn leader(plane: &Plane) -> Option<String> {
     let Plane::Nats(store) = plane else { return None };
     let leases = Some(bucket_of(store, &LEASES)).filter(|leases| leases.replicas() > 1)?;
     leases.replica_states().await.into_iter().flatten().next().map(|leader| leader.name)
+}
+
+impl FleetReport {
+    /// Adds a margin, and the sizes that its survey has read.
+    pub(crate) fn add_margin(&mut self, margin: crate::api::fleet::Margin, plane: &Plane) {
+        if let Some(inventory) = self.inventory.as_mut().filter(|_| margin.may_fail.is_some()) {
+            inventory.store = super::store::last(plane);
+        }
+        self.margin = Some(margin);
+    }
 }
 
 impl BrakedView {
@@ -222,6 +235,7 @@ impl Inventory {
         Inventory {
             company,
             leader,
+            store: None,
             cluster: present.values().find_map(|about| about.cluster.clone()),
             backup: backup.ok().map(|age| BackupAge { age_seconds: age.map(|age| age.as_secs()) }),
             nodes: present.iter().map(|(id, about)| (id.clone(), node(id, about))).collect(),

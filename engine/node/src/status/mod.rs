@@ -4,6 +4,7 @@ pub(crate) mod budgets;
 pub(crate) mod fleet;
 pub(crate) mod margin;
 pub(crate) mod placement;
+pub(crate) mod store;
 
 use engine::env::Env;
 

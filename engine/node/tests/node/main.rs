@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 
 mod access;
+mod aged;
 mod backup;
 mod broker_cli;
 mod client_nodes;

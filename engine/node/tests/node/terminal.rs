@@ -83,6 +83,8 @@ const COMMANDS: &[(&str, usize)] = &[
     ("secrets rekey", 3),
     ("secrets set @ --file @.json", 1),
     ("secrets unset @", 1),
+    ("store", 1),
+    ("store retention 2d", 0),
 ];
 
 /// The commands that print a text of several lines as it is.
@@ -153,6 +155,8 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
         ["leases", _, _] => json!({"name": t, "token": 1, "ends_in_ms": 1}),
         ["members", _, "lead"] => json!({"buckets": 24, "moved": 1}),
         ["members", _, "retire"] => json!({"removed": true, "members": [t]}),
+        ["store"] => json!({"buckets": [{"name": t, "records": 1, "bytes": 1}]}),
+        ["store", "retention"] => json!({"retention_seconds": 172_800}),
         ["dead-letters"] => json!({"dead_letters": [
             {"seat": t, "id": t, "from": t, "text": t, "at": AT, "error": t, "given_up_at": AT},
         ]}),

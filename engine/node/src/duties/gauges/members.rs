@@ -1,4 +1,4 @@
-//! The gauges of members and replicas. A full survey asks about every bucket and link, so a sound one serves for a while.
+//! The gauges of members, replicas and sizes. A full survey asks about every bucket and link, so a sound one serves for a while.
 //!
 //! Each member's monitor watches its links and replicas, and its presence names their faults. Uses [`crate::control`]'s margin.
 //! Tests: in this file, and `engine/node/tests/node/gauges.rs`.
@@ -8,15 +8,21 @@ use std::time::Duration;
 
 use coordproto::fault::{Fault, Kind};
 use coordproto::presence::Presence;
+use coordproto::record::delivery::RECORDS_MAX;
+use coordproto::slot::{INBOX, Slot};
 use engine::env::Instant;
+use engine::store::nats::BucketSize;
 use tokio::sync::watch;
 
 use super::Parts;
 use super::readings::{Readings, Sample, Topic};
 use super::seats::Present;
-use crate::observe::metrics::fleet::{MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND};
+use crate::observe::metrics::fleet::{
+    BUCKET_BYTES, BUCKET_FILL, BUCKET_RECORDS, MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND,
+};
 use crate::plane::{Nodes, Plane, on};
 use crate::status::margin::{Survey, survey};
+use crate::status::store;
 
 /// How many rounds a sound survey serves at most.
 const ROUNDS_KEPT: u32 = 40;
@@ -41,7 +47,7 @@ pub(super) async fn members(parts: &Parts, readings: &Readings, mut present: wat
             Some((at, _, found)) if is_shown_current(&parts.plane, turn).await => (at, found),
             Some(_) | None => (began, Box::pin(survey(&parts.env, &parts.plane, node, &nodes)).await),
         };
-        readings.set(Topic::Members, began, Ok(samples(&found)));
+        readings.set(Topic::Members, began, Ok(samples(&found, &parts.plane)));
         sound = layout.filter(|_| found.is_sound).map(|layout| (at, layout, found));
     }
 }
@@ -68,14 +74,23 @@ async fn is_shown_current(plane: &Plane, turn: usize) -> bool {
     matches!(store.replicas_in_turn(turn).await, Ok(all) if all.iter().all(|one| one.current && !one.offline))
 }
 
-fn samples(survey: &Survey) -> Vec<Sample> {
+fn samples(survey: &Survey, plane: &Plane) -> Vec<Sample> {
     let all = [
         (&MEMBERS, survey.margin.members),
         (&MEMBERS_REACHABLE, survey.reachable),
         (&MEMBERS_MAY_FAIL, survey.margin.may_fail),
         (&REPLICAS_BEHIND, survey.behind),
     ];
-    all.into_iter().filter_map(|(metric, value)| Some((metric, None, value? as f64))).collect()
+    let sizes = survey.behind.and_then(|_| store::surveyed(plane)).into_iter().flatten().flat_map(size_samples);
+    all.into_iter().filter_map(|(metric, value)| Some((metric, None, value? as f64))).chain(sizes).collect()
+}
+
+fn size_samples((slot, size): (&Slot, BucketSize)) -> [Sample; 3] {
+    let (records, bytes) = (size.records as f64, size.bytes as f64);
+    let by_records = if *slot == INBOX { records / RECORDS_MAX as f64 } else { 0.0 };
+    let fill = size.max_bytes.map_or(0.0, |most| bytes / most as f64).max(by_records);
+    [(&BUCKET_RECORDS, records), (&BUCKET_BYTES, bytes), (&BUCKET_FILL, fill)]
+        .map(|(metric, value)| (metric, Some(slot.name), value))
 }
 
 #[cfg(test)]

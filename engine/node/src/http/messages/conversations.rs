@@ -15,8 +15,9 @@ use super::{check_seat, refused};
 use crate::api::messages::{ConversationLog, ConversationRow, Conversations, Erased};
 use crate::http::auth::{Operator, Viewer};
 use crate::http::extract::{self, Warnings};
+use crate::http::store::store_of;
 use crate::http::{Api, ApiError, Plane};
-use crate::plane::{self, on};
+use crate::plane::on;
 
 /// The most conversations of a page.
 const PAGE_MAX: usize = 100;
@@ -31,10 +32,6 @@ pub(in crate::http) struct Paging {
     limit: Option<usize>,
     /// `next` of the page before, or any text that the keys must follow.
     after: Option<String>,
-}
-
-fn store_of(api: &Api) -> Result<plane::Plane, ApiError> {
-    api.service(|services| Some(services.site.plane.clone())).ok_or_else(|| api.not_serving())
 }
 
 fn key(text: &str) -> Result<ConversationKey, ApiError> {

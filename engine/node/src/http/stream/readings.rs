@@ -153,7 +153,7 @@ async fn call(api: &Api, name: Name, seat: String, margin: Option<Watch<MarginRe
         Name::Health => Reply::of(probes::health(state).await),
         Name::Fleet => {
             let Json(mut report) = fleet::fleet(reader, state, plane?, query("/")).await?;
-            report.margin = Some(newest_margin(api, margin).await);
+            report.add_margin(newest_margin(api, margin).await, &crate::http::store::store_of(api)?);
             Reply::redacted(report, fleet::redact_fleet)
         }
         Name::Budgets => Reply::of(fleet::budgets(reader, plane?).await?),

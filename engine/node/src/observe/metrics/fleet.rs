@@ -1,5 +1,6 @@
 //! The rows for the whole fleet. One node exports them, see `gauges.rs`. Tests: `engine/node/tests/node/gauges.rs`.
 
+use coordproto::slot::SLOTS;
 use coordproto::window::Period;
 
 use super::{Label, Metric};
@@ -83,6 +84,26 @@ pub(crate) const LAST_BACKUP_AGE: Metric = Metric::gauge(
 )
 .absent(OF_HOLDER);
 
+const BUCKET: &[Label] = &[Label::new("bucket", || SLOTS.map(|slot| slot.name).to_vec())];
+const OF_BUCKETS: &str = "on all nodes but the duty's holder, while unknown, and with a store in memory";
+
+pub(crate) const BUCKET_RECORDS: Metric =
+    Metric::gauge("crewlet_fleet_bucket_records", "The records of a bucket, up to six minutes ago.")
+        .labels(BUCKET)
+        .absent(OF_BUCKETS);
+
+pub(crate) const BUCKET_BYTES: Metric =
+    Metric::gauge("crewlet_fleet_bucket_bytes", "The size of one replica of a bucket, up to six minutes ago.")
+        .labels(BUCKET)
+        .absent(OF_BUCKETS);
+
+pub(crate) const BUCKET_FILL: Metric = Metric::gauge(
+    "crewlet_fleet_bucket_fill_ratio",
+    "How near a bucket is to its size limit, or the inbox to its limit of records. 0 without a limit.",
+)
+.labels(BUCKET)
+.absent(OF_BUCKETS);
+
 pub(super) const ALL: &[&Metric] = &[
     &NODES,
     &SEATS_WANTED,
@@ -99,4 +120,7 @@ pub(super) const ALL: &[&Metric] = &[
     &MEMBERS_MAY_FAIL,
     &REPLICAS_BEHIND,
     &LAST_BACKUP_AGE,
+    &BUCKET_RECORDS,
+    &BUCKET_BYTES,
+    &BUCKET_FILL,
 ];

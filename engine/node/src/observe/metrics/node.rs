@@ -16,6 +16,10 @@ pub(super) const ALL: &[&Metric] = &[
     &CLOCK_OFFSET,
     &CERTIFICATE_EXPIRY,
     &BACKUP_INTERVAL,
+    &DISK_USED,
+    &DISK_FREE,
+    &BROKER_MEMORY,
+    &MEMORY_LIMIT,
     &LOG_LINES_DROPPED,
     &EVENTS_DROPPED,
     &POSTURE,
@@ -65,6 +69,25 @@ pub(crate) const START_TIME: Metric =
 pub(crate) const STARTING: Metric =
     Metric::gauge("crewlet_starting", "1 while this node waits for its broker, its keys or its configuration.")
         .note("`waiting_for` in `/health` names the cause.");
+
+const WITHOUT_STORE: &str = "while the node starts, while unknown, and on a node whose broker keeps no records";
+
+pub(crate) const DISK_USED: Metric =
+    Metric::gauge("crewlet_member_disk_used_bytes", "The used space of the file system with the broker's directory.")
+        .absent(WITHOUT_STORE);
+
+pub(crate) const DISK_FREE: Metric =
+    Metric::gauge("crewlet_member_disk_free_bytes", "The space that the broker has left on that file system.")
+        .absent(WITHOUT_STORE);
+
+pub(crate) const BROKER_MEMORY: Metric =
+    Metric::gauge("crewlet_member_memory_bytes", "The resident memory of the node's broker.").absent(WITHOUT_STORE);
+
+pub(crate) const MEMORY_LIMIT: Metric = Metric::gauge(
+    "crewlet_member_memory_limit_bytes",
+    "The memory of a Linux host, or the lower limit of the node's cgroup.",
+)
+.absent(WITHOUT_STORE);
 
 pub(crate) const READY: Metric = Metric::gauge("crewlet_ready", "1 while this node's readiness probe passes.");
 

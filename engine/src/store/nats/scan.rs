@@ -1,0 +1,34 @@
+//! A scan of a bucket's keys.
+//!
+//! Uses an ephemeral consumer of [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
+
+use coordproto::answer::Unknown;
+use coordproto::listing::Version;
+
+use super::NatsBucket;
+use crate::env::Instant;
+use crate::jetstream;
+use crate::store::{Delivery, KeyScan};
+
+/// A scan of a [`NatsBucket`].
+pub struct NatsPass {
+    pub(super) bucket: NatsBucket,
+    pub(super) pass: jetstream::KeyScan,
+}
+
+impl KeyScan for NatsPass {
+    fn to_deliver(&self) -> u64 {
+        self.pass.to_deliver()
+    }
+
+    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+        let jetstream::Delivery { record, pending } = self.pass.next(by).await?;
+        let value = record.marker.is_none().then_some(record.value);
+        let version = Version { revision: record.revision, written: record.time, value };
+        Ok(Delivery { key: self.bucket.key(&record.subject), version, pending })
+    }
+
+    async fn end(self, by: Instant) -> Result<(), Unknown> {
+        self.pass.end(by).await
+    }
+}

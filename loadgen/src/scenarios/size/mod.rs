@@ -6,6 +6,7 @@
 
 mod args;
 mod fleet;
+mod footprint;
 mod load;
 #[cfg(feature = "rollout")]
 mod nodes;
@@ -440,6 +441,11 @@ impl Size {
             lost_broker: state.lost_broker.clone(),
         };
         sizing.sentence = sentence::sentence(&sizing, work);
+        if let Some(seats) = sizing.seats.filter(|_| sizing.answer != Answer::None && !matches!(work, Work::Heartbeats))
+        {
+            let turns = self.args.turns.unwrap_or_else(turns_by_default);
+            sizing.sentence += &footprint::sentence(turns.of_each(seats));
+        }
         sizing
     }
 }

@@ -84,7 +84,7 @@ async fn fleet_keeps_serving_while_one_node_cannot_apply_and_another_is_killed()
 
     // A node that stops in order leaves the fleet at once, and not after a lease TTL.
     n3.stop().await;
-    let fleet = n1.get("/query/fleet").await.unwrap().1;
+    let fleet = n1.reply("/query/fleet").await;
     let present = fleet["nodes"].as_array().unwrap().iter().filter(|node| !node["owner"].is_null());
     assert!(present.clone().all(|node| node["id"] != "n3") && present.count() >= 1, "{fleet}");
 }

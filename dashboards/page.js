@@ -47,9 +47,9 @@ const LOADS = { nodes: "on real nodes that work messages", mix: "with simulated 
 /* A search without an answer has proved no size. */
 const proved = (size) => ["carries", "at_least", "fits"].includes(size?.answer) ? size.seats : null;
 
-function room(size) {
+function room(size, most = size.too_many) {
   const failed = known(size.too_many) ? `${plural(size.too_many, "seat")} did not hold` : "";
-  if (size.answer === "carries") return [`under ${percent((size.too_many / size.seats - 1) * 100)}`, failed];
+  if (size.answer === "carries") return [`under ${percent((most / size.seats - 1) * 100)}`, most > size.too_many ? `The limit may be up to ${plural(most, "seat")}` : failed];
   if (size.answer === "does_not_fit") return ["none", failed];
   return ["not known", { at_least: "The brokers may carry more", fits: "This run had one size" }[size.answer]];
 }
@@ -62,7 +62,7 @@ function summary(run) {
     return facts([
       ["Seats", `${size.answer === "at_least" ? "at least " : ""}${count(proved(size))}`, `${LOADS[params.load ?? size.load]}, renewed every ${clock(size.heartbeat_ns / 1e9)}`],
       ["Renewal p99", time(best?.renew.p99_ns), run.slos.filter((slo) => slo.slo.startsWith("renew.")).map((slo) => `limit: ${text(level(slo).words)}`).join("<br>")],
-      ["Room", ...room(size)],
+      ["Room", ...room(size, params.range?.[1])],
       ["Fills up first", limit ? RESOURCES[limit.resource] : "not known", limit?.broker ? `of ${text(limit.broker)}${limit.leads_leases ? ", which leads the leases" : ""}` : ""],
       ...lost ? [["With one broker lost", lost.holds === false || lost.lapsed > 0 ? "does not hold" : lost.holds ? "still holds" : "not known",
         `${known(lost.silence_ns) ? `no answer for ${time(lost.silence_ns)}, until another broker led. ` : ""}${lost.lapsed ? plural(lost.lapsed, "lease") : "No lease"} ended`]] : [],
@@ -84,7 +84,7 @@ function summary(run) {
 function levels(run) {
   const size = run.params.sizing;
   if (run.slos.length === 0) {
-    return note(size ? `Not measured: <code>${text(size.slos.join(", "))}</code>.` : "None was set. <code>--slo 'renew.p99&lt;20ms'</code> sets one.");
+    return note(size ? `Not measured: <code>${text(size.slos.join(", "))}</code>.` : "None was set. <code>--slo 'renew.all.p99&lt;20ms'</code> sets one.");
   }
   const last = (stage) => size.steps.findLast((step) => step.stage === stage);
   const of_step = (step) => step.slos.map((slo) => [slo, ` at ${plural(step.seats, "seat")}${step.stage === "broker_lost" ? ", one broker lost" : ""}`]);
@@ -340,7 +340,7 @@ const quoted = (word) => /^[\w\-=./:,@%+]+$/.test(word) ? word : `'${word.replac
 function again(run) {
   const words = run.command.map(quoted), seeded = run.command.some((word) => word.startsWith("--seed"));
   const value = (of) => of === null ? "not known" : typeof of === "object" ? JSON.stringify(of) : of;
-  const { sizing, ...params } = run.params, settings = { run_id: run.run_id, started_at: run.started_at, seed: run.seed, ...run.environment, ...params };
+  const { sizing, range: _range, ...params } = run.params, settings = { run_id: run.run_id, started_at: run.started_at, seed: run.seed, ...run.environment, ...params };
   return `<pre><code>${text(words.join(" "))}${seeded ? "" : ` --seed ${text(run.seed)}`}</code></pre>
     <details><summary>Machine, build and settings</summary><dl class="settings">${Object.entries(settings).map(([name, of]) => `<dt>${text(name)}</dt><dd>${text(value(of))}</dd>`).join("")}</dl></details>`;
 }

@@ -74,6 +74,11 @@ impl Samples {
         self.histogram.len()
     }
 
+    /// The number of durations up to `limit`, to three digits.
+    pub(crate) fn count_within(&self, limit: Duration) -> u64 {
+        if self.longest <= Some(limit) { self.count() } else { self.histogram.count_between(0, micros(limit)) }
+    }
+
     /// The exact maximum; `None` without values.
     pub fn max(&self) -> Option<Duration> {
         self.longest

@@ -269,12 +269,6 @@ impl Recorder {
         measured.until = measured.until.map(|until| until.min(at));
     }
 
-    /// The corrected latencies of an operation's ok answers in the current step.
-    pub(crate) fn step_latency(&self, name: &str) -> Option<Samples> {
-        let state = self.ops.get(name)?.0.state.lock();
-        Some(state.step.as_ref()?.1.latency[Outcome::Ok as usize].as_ref()?.corrected.clone())
-    }
-
     /// The results of the current step, by name. They have no warm-up.
     pub(crate) fn step(&self) -> Vec<Snapshot> {
         let of = |(name, op): (&&'static str, &Op)| {
@@ -351,6 +345,16 @@ impl Op {
     /// The counts of the current step.
     pub(crate) fn step_counts(&self) -> Counts {
         self.0.state.lock().step.as_ref().map_or_else(Counts::default, |(_, measured)| measured.counts)
+    }
+
+    /// How many operations of the current step ended in `outcome`, with a corrected latency up to `limit` and above it.
+    pub(crate) fn step_fast_and_slow(&self, outcome: Outcome, limit: Duration) -> [u64; 2] {
+        let state = self.0.state.lock();
+        let latency = state.step.as_ref().and_then(|(_, measured)| measured.latency[outcome as usize].as_ref());
+        latency.map_or([0, 0], |latency| {
+            let fast = latency.corrected.count_within(limit);
+            [fast, latency.corrected.count() - fast]
+        })
     }
 
     /// Records an operation whose `intended` start has passed.

@@ -374,6 +374,13 @@ impl Sampler {
         state.machine.cpu_percent(from, to).map(|all| tenths((all - ours - nodes).max(0.0)))
     }
 
+    /// The machine's totals of CPU time that a hypervisor stole, and of the time in which a task waited for a disk.
+    pub(crate) fn stolen_and_disk_wait(&self) -> [Option<Duration>; 2] {
+        let read = |path| (!self.state.lock().ignores_machine).then(|| fs::read_to_string(path).ok()).flatten();
+        let stolen = read("/proc/stat").and_then(|stat| stolen_ticks(&stat)).map(cpu_time);
+        [stolen, read("/proc/pressure/io").and_then(|text| pressure(&text))]
+    }
+
     fn now(&self) -> Duration {
         self.env.now().since(self.origin)
     }
@@ -547,6 +554,10 @@ fn busy_ticks(stat: &str) -> Option<u64> {
     // User, nice, system, idle, iowait, irq, softirq, steal. User and nice already include guest time.
     let idle = fields.get(3)? + fields.get(4)?;
     Some(fields.iter().take(8).sum::<u64>() - idle)
+}
+
+fn stolen_ticks(stat: &str) -> Option<u64> {
+    stat.lines().next()?.split_whitespace().nth(8)?.parse().ok()
 }
 
 fn tenths(value: f64) -> f64 {

@@ -137,6 +137,12 @@ fn normal(quantile: f64) -> f64 {
     t - above / (1.0 + t * (1.432_788 + t * (0.189_269 + t * 0.001_308)))
 }
 
+/// The quantile of a gamma distribution with a shape of at least 1 (Wilson and Hilferty).
+pub(crate) fn gamma(quantile: f64, mean: f64, variance: f64) -> f64 {
+    let deviation = variance.sqrt() / mean / 3.0;
+    mean * (1.0 - deviation * deviation + normal(quantile) * deviation).powi(3)
+}
+
 /// The quantile of Student's t-distribution for 5 or more degrees of freedom (Abramowitz and Stegun 26.7.5).
 fn student(quantile: f64, freedom: f64) -> f64 {
     let x = normal(quantile);
@@ -153,6 +159,9 @@ mod tests {
 
     #[test]
     fn quantiles_are_those_of_the_tables() {
+        for (quantile, shape, expected) in [(0.95, 1.0, 2.996), (0.95, 4.0, 7.754), (0.05, 10.0, 5.425)] {
+            assert!((gamma(quantile, shape, shape) / expected - 1.0).abs() < 0.01, "{shape}");
+        }
         for (quantile, freedom, value) in [
             (0.975, 7.0, 2.365),
             (0.975, 30.0, 2.042),

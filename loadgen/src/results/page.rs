@@ -84,7 +84,7 @@ fn readable(report: &Report) -> Value {
     value["seed"] = report.seed.to_string().into();
     // The page does not draw these results, and would list them among the settings.
     if let Some(params) = value["params"].as_object_mut() {
-        params.retain(|name, _| !["traffic", "resizes", "log_events"].contains(&name.as_str()));
+        params.retain(|name, _| !["traffic", "resizes", "log_events", "evidence"].contains(&name.as_str()));
     }
     value
 }
@@ -109,7 +109,9 @@ mod tests {
     fn results_of_a_search_are_not_among_the_settings() {
         let mut report = full(Anomalies::default());
         let settings = json!(report.params);
-        report.params.extend(["traffic", "resizes", "log_events"].map(|result| (result.to_owned(), json!([1]))));
+        report
+            .params
+            .extend(["traffic", "resizes", "log_events", "evidence"].map(|result| (result.to_owned(), json!([1]))));
         assert_eq!(readable(&report)["params"], settings);
     }
 

@@ -9,8 +9,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use crate::measure::histogram::{Percentile, Samples, nanos};
-use crate::measure::recorder::{Outcome, Snapshot};
+use crate::measure::histogram::{Percentile, nanos};
+use crate::measure::recorder::{Outcome, Recorder, Snapshot};
 use crate::results::report::{Judged, Measurements, Operation, Unit};
 use crate::support::duration;
 use crate::support::units::count;
@@ -111,6 +111,11 @@ impl Slo {
             .then(|| format!("{self}: {} of {} operations got no answer. {effect}", count(unanswered), count(all)))
     }
 
+    /// Whether this level has no figure because too many operations had no answer.
+    pub(crate) fn is_missed_by_unanswered(&self, measurements: &Measurements) -> bool {
+        self.counts_all && self.warning(measurements).is_some()
+    }
+
     /// The figure of a latency of ok answers or of all operations, as in `p99_9`.
     fn latency_figure(&self) -> Option<&str> {
         let column = if self.counts_all { "/latency/corrected/" } else { "/latency_ok/corrected/" };
@@ -122,21 +127,25 @@ impl Slo {
         Judged { slo: self.text.clone(), measured, unit: self.unit, met: measured.is_some_and(keeps) }
     }
 
-    /// Whether a step misses this level even if all remaining answers are fast. `done` is the elapsed fraction of the step.
-    pub(crate) fn is_out_of_reach(&self, latencies: &Samples, done: f64) -> bool {
-        let Some(percentile) = self.percentile() else { return false };
-        let mut at_best = latencies.clone();
-        let further = (latencies.count() as f64 * (1.0 / done - 1.0)) as u64;
-        at_best.histogram.saturating_record_n(0, further);
-        let misses = |samples: &Samples| samples.percentile(percentile).is_some_and(|at| nanos(at) as f64 > self.bound);
-        misses(latencies) && misses(&at_best)
+    /// How many ended operations of the current step this level counts, and how many are above this `share` of its limit.
+    pub(crate) fn counted_and_slow(&self, recorder: &Recorder, share: f64) -> [u64; 2] {
+        let (op, limit) = (recorder.op(&self.operation), Duration::from_nanos((self.bound * share) as u64));
+        let [fast, slow] = op.step_fast_and_slow(Outcome::Ok, limit);
+        if !self.counts_all {
+            return [fast + slow, slow];
+        }
+        let ([fast_refusals, slow_refusals], counts) =
+            (op.step_fast_and_slow(Outcome::Refused, limit), op.step_counts());
+        let slow = slow + slow_refusals + counts.ended() - counts.of(Outcome::Ok) - counts.of(Outcome::Refused);
+        [fast + fast_refusals + slow, slow]
     }
 
     /// Whether a step must continue: the latency is too high, or the percentile has too few answers. The required margin shrinks
-    /// from half of the limit to zero.
-    pub(crate) fn lacks_margin(&self, latencies: &Samples, done: f64) -> bool {
+    /// from half of the limit to zero. `done` is the elapsed fraction of the step.
+    pub(crate) fn lacks_margin(&self, recorder: &Recorder, done: f64) -> bool {
         let Some(percentile) = self.percentile() else { return false };
-        latencies.percentile(percentile).is_none_or(|at| nanos(at) as f64 > self.bound * f64::midpoint(1.0, done))
+        let [counted, slow] = self.counted_and_slow(recorder, f64::midpoint(1.0, done));
+        counted < slow.max(1) * percentile.needs()
     }
 
     /// The limit, if this level is about a latency.
@@ -145,7 +154,7 @@ impl Slo {
     }
 
     /// The percentile that this level limits, if any.
-    fn percentile(&self) -> Option<Percentile> {
+    pub(crate) fn percentile(&self) -> Option<Percentile> {
         match self.latency_figure()? {
             "p50" => Some(Percentile::P50),
             "p90" => Some(Percentile::P90),
@@ -194,19 +203,17 @@ mod tests {
         slo.parse::<Slo>().unwrap().judge(&full(Anomalies::default()).measurements)
     }
 
-    #[test]
-    fn slo_with_too_many_slow_answers_is_out_of_reach() {
-        let mut latencies = Samples::default();
-        (0..2_000).for_each(|n| latencies.record(Duration::from_millis(if n < 60 { 80 } else { 5 })));
-        for (slo, done, expected) in [
-            ("renew.p99<50ms", 0.5, true),
-            ("renew.p99<50ms", 0.25, false),
-            ("renew.p99<90ms", 0.5, false),
-            ("renew.p90<50ms", 0.5, false),
-            ("renew.refused.p99<50ms", 0.5, false),
-        ] {
-            assert_eq!(slo.parse::<Slo>().unwrap().is_out_of_reach(&latencies, done), expected, "{slo} at {done}");
+    #[tokio::test]
+    async fn level_of_all_counts_refusals_and_takes_unknowns_as_slow() {
+        let now = engine::env::Env::seeded(1).now();
+        let mut recorder = Recorder::new(now);
+        let op = recorder.declare("renew");
+        recorder.begin_step(&(now..now + Duration::from_secs(1)));
+        for (outcome, ms) in [(Outcome::Ok, 5), (Outcome::Ok, 80), (Outcome::Refused, 5), (Outcome::Unknown, 5)] {
+            op.arrival(now).start(now).finish(outcome, now + Duration::from_millis(ms), 1);
         }
+        let counts = |slo: &str| slo.parse::<Slo>().unwrap().counted_and_slow(&recorder, 1.0);
+        assert_eq!(["renew.p99<50ms", "renew.p99<90ms", "renew.all.p99<50ms"].map(counts), [[2, 1], [2, 0], [4, 2]]);
     }
 
     #[test]
@@ -217,6 +224,8 @@ mod tests {
             ["renew.p99<1s", "renew.all.p99<1s", "claim.all.max<1s"].map(|slo| judged(slo).met),
             [true, false, true]
         );
+        let is_missed = |slo: &str| slo.parse::<Slo>().unwrap().is_missed_by_unanswered(&measurements);
+        assert_eq!(["renew.all.p99<1s", "renew.p99<1s", "claim.all.p99<1s"].map(is_missed), [true, false, false]);
         assert!(warning("renew.p99<1s").unwrap().contains("renew.all.p99 counts them as too slow"));
         assert_eq!(["renew.p50<1s", "renew.unknown<1", "claim.max<1s"].map(warning), [None, None, None]);
     }

@@ -62,3 +62,9 @@ fn size_with_nodes_and_a_level_of_the_mix_is_refused() {
     assert_eq!(ended.code, Some(2), "{}", ended.stderr);
     assert!(ended.stderr.contains("real nodes"), "{}", ended.stderr);
 }
+
+#[test]
+fn size_with_a_proof_time_below_four_heartbeats_is_refused() {
+    let ended = Running::scenario("size", "--proof-time 7s --heartbeat 2s --brokers 1").end();
+    assert!(ended.code == Some(2) && ended.stderr.contains("at least 8s"), "{}", ended.stderr);
+}

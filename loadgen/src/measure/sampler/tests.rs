@@ -102,6 +102,7 @@ fn a_long_run_keeps_its_edges_and_its_mean() {
 fn what_is_busy_is_all_but_idle_and_waiting_for_a_disk() {
     let stat = "cpu  100 20 30 4000 500 6 7 8 90 10\ncpu0 1 1 1 1 1 1 1 1 0 0\n";
     assert_eq!(busy_ticks(stat), Some(100 + 20 + 30 + 6 + 7 + 8));
+    assert_eq!(stolen_ticks(stat), Some(8));
     let io = "rchar: 9\nwchar: 8\nsyscr: 7\nread_bytes: 5\nwrite_bytes: 40960\ncancelled_write_bytes: 3\n";
     assert_eq!((disk_written(io), disk_written("wchar: 8\n")), (Some(40_960), None));
     assert_eq!((run_delay("42 1000000 3\n"), run_delay("42\n")), (Some(Duration::from_millis(1)), None));

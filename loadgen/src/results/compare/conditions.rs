@@ -10,7 +10,8 @@ use crate::support::units::{percent, plural, time};
 /// What may differ between two runs of one workload: the commit, and the results of any scenario among the parameters. Every other
 /// parameter is a setting of the run.
 const CAME_TO: &str = "git_commit schedule_digest floor claims_settled seats_held_at_end copies_differing listings charges \
-    figures ratios checks sizing cells nodes_cpu_percent brought_up logs traffic resizes log_events round_trip_measured";
+    figures ratios checks sizing cells nodes_cpu_percent brought_up logs traffic resizes log_events range evidence \
+    round_trip_measured";
 
 /// Allowed difference in CPU use by other processes, in hundredths of a core. Brokers that wait for a core are slow in any build.
 const OTHER_WORK: f64 = 20.0;

@@ -249,7 +249,8 @@ fn a_run_of_another_place_is_advice_and_neither_passes_nor_fails() {
     let mut same = run(2, 1.0);
     same.environment.git_commit = Some("abc".to_owned());
     same.params.insert("schedule_digest".to_owned(), "7".into());
-    same.params.extend(["traffic", "resizes", "log_events"].map(|result| (result.to_owned(), 7.into())));
+    same.params
+        .extend(["traffic", "resizes", "log_events", "range", "evidence"].map(|result| (result.to_owned(), 7.into())));
     same.own.other_cpu_percent = Some(25.0);
     assert_eq!(Comparison::of(&was, &same).exit(), Exit::Ok, "what is compared, and what it came to, differs");
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::SEATS_MOST;
 use super::load::Work;
@@ -16,8 +16,8 @@ The search needs an idle machine.
 
 Examples:
   loadgen size
-  loadgen size --slo 'renew.p99<20ms' --slo 'deliver.p99<1s'
-  loadgen size --load mix --slo 'budgets/charge.p99<500ms'
+  loadgen size --slo 'renew.all.p99<20ms' --slo 'deliver.all.p99<1s'
+  loadgen size --load mix --slo 'budgets/charge.all.p99<500ms'
   loadgen size --seats 30000    # does this many fit? status 0: yes, 3: no";
 
 /// Finds how many seats the brokers carry at a service level, and what fills up first.
@@ -43,4 +43,13 @@ pub(crate) struct SizeArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = heartbeat)]
     #[serde(with = "duration")]
     pub(super) heartbeat: Duration,
+    /// Longest measurement of the size found, or of --seats, while its verdict is not clear; defaults to 2m. Without it, --seats ends after 1m if the size holds.
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "given_duration")]
+    pub(super) proof_time: Option<Duration>,
+}
+
+#[expect(clippy::ref_option, reason = "serde passes a reference")]
+fn given_duration<S: Serializer>(time: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    time.map(duration::format).serialize(serializer)
 }

@@ -157,6 +157,10 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Resize for Fleet<S, 
         self.groups.iter().map(|group| group.context.seats).sum()
     }
 
+    fn burst(&self) -> usize {
+        self.groups.iter().map(|group| group.context.seats.div_ceil(group.context.nodes)).max().unwrap_or_default()
+    }
+
     fn up_within(&self) -> Duration {
         self.heartbeat * 3
     }

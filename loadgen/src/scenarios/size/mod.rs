@@ -1,8 +1,8 @@
 //! `loadgen size`: finds how many seats the brokers carry at a service level.
 //!
 //! The fleet is real `nodes`, or a `fleet` with a synthetic load. It grows in steps, and each step measures it for up to four
-//! heartbeats. `search` chooses the sizes and `step` decides whether one holds. The size found is measured for a minute, and again
-//! after the loss of the broker that leads the leases.
+//! heartbeats. `search` chooses the sizes and `step` decides whether one holds. The size found is measured until its verdict is
+//! clear, and again after the loss of the broker that leads the leases.
 
 mod args;
 mod fleet;
@@ -10,11 +10,16 @@ mod footprint;
 mod load;
 #[cfg(feature = "rollout")]
 mod nodes;
+mod noise;
 mod notes;
+mod progress;
 mod result;
+mod scenario;
 mod search;
 mod sentence;
 mod step;
+mod tail;
+mod uncertainty;
 mod waits;
 
 use std::io::{self, Write};
@@ -23,34 +28,29 @@ use std::time::Duration;
 
 use engine::broker::Member;
 use engine::env::Env;
-use engine::store::nats::Nats;
 use engine::tasks;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 pub(crate) use args::SizeArgs;
 pub use result::{Answer, Before, BrokerLoad, Limit, Load, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
 
 use crate::harness::members::Members;
 use crate::harness::run::Run;
-use crate::harness::scenario::Scenario;
-use crate::harness::target::{Target, Unavailable};
+use crate::harness::target::Unavailable;
 use crate::measure::histogram::nanos;
 use crate::measure::recorder::Outcome;
-use crate::results::report::{Fault, Judged, Measurements, Report};
+use crate::results::report::Measurements;
 use crate::results::slo::Slo;
-use crate::results::table::Style;
-use crate::scenarios::mix::{self, Mix};
-use crate::support::console::say;
+use crate::scenarios::mix;
 use crate::support::duration;
-use crate::support::exit::Exit;
 use crate::support::rate::Rate;
 use crate::support::units::count as shown;
-use fleet::Fleet;
-use load::{OPS_OF_NODES, Work};
+use load::Work;
 use notes::Resized;
+use progress::{Plan, Purpose};
 use search::{NEAR_CPU_LIMIT, Search};
 use step::Measuring;
+use uncertainty::Evidence;
 
 /// The first size of a search.
 const SEATS_FIRST: u64 = 2_000;
@@ -58,24 +58,23 @@ const SEATS_FIRST: u64 = 2_000;
 /// The largest size: a listing has at most this many keys.
 const SEATS_MOST: usize = 100_000;
 
-/// The most real nodes, unless `--nodes` says otherwise. Each keeps the whole company in this process.
-#[cfg(feature = "rollout")]
-const NODES_MOST: usize = 100;
-
 /// How long to look at the machine before the first step.
 const LOOK: Duration = Duration::from_secs(5);
 
 /// A window is one heartbeat, capped at this value. A step lasts at least one window, or a third of it on idle cores.
 const WINDOW_MOST: Duration = Duration::from_secs(15);
 
-/// The proof's length, in windows. It also caps a search step.
+/// The proof's least length, in windows. It also caps a search step.
 const PROOF: u32 = 4;
 
-/// How many times as long the measurement after a broker's loss takes.
+/// The least length of the measurement after a broker's loss, in windows.
 const AFTER_LOSS: u32 = 2;
 
-/// How often a step is measured that does not hold.
+/// How often a short step is measured that does not hold.
 const TRIES: usize = 2;
+
+/// How often a step is measured that misses by one or two stalls.
+const TRIES_STALLED: usize = 3;
 
 /// How often a step is measured that other work disturbs.
 const TRIES_DISTURBED: usize = 4;
@@ -93,6 +92,9 @@ fn turns_by_default() -> Rate {
 /// A fleet whose number of seats can change.
 trait Resize {
     fn seats(&self) -> usize;
+
+    /// How many seats a node renews together.
+    fn burst(&self) -> usize;
 
     /// How long the seats of a new size may take to get a holder.
     fn up_within(&self) -> Duration;
@@ -117,11 +119,23 @@ struct State {
     answer: Option<Answer>,
     seats: Option<u64>,
     too_many: Option<u64>,
+    upper_end: Option<u64>,
     limit: Option<Limit>,
     before: Before,
+    /// The hypervisor's part of the other work in `before`.
+    stolen_percent: Option<f64>,
     steps: Vec<Step>,
+    /// One for each step.
+    evidence: Vec<Evidence>,
     resizes: Vec<Resized>,
     lost_broker: Option<LostBroker>,
+}
+
+impl State {
+    /// The seats between which the limit lies.
+    fn range(&self) -> Option<[u64; 2]> {
+        Some([self.seats?, self.upper_end?]).filter(|_| self.answer == Some(Answer::Carries))
+    }
 }
 
 /// The brokers that this run has started.
@@ -185,7 +199,13 @@ impl Size {
                 StepVerdict::Disturbed | StepVerdict::Unmeasured | StepVerdict::Wrong => return Ok(Answer::None),
             };
             let used = self.state.lock().steps.last().map_or(0.0, step::used);
-            search.measured(next, holds, used);
+            let mut evidence = self.state.lock().evidence.last().cloned().unwrap_or_default();
+            // One of several proofs may hold by luck.
+            evidence.is_close |=
+                self.state.lock().steps.iter().any(|step| {
+                    (step.stage, step.seats) == (Stage::Prove, next.1) && step.verdict == StepVerdict::TooSlow
+                });
+            search.measured(next, holds, used, &evidence);
             if self.state.lock().steps.last().is_some_and(step::is_overloaded) {
                 search.overloaded();
             }
@@ -197,13 +217,14 @@ impl Size {
             {
                 let mut state = self.state.lock();
                 (state.seats, state.too_many, state.limit) = (search.holds(), search.too_many(), limit);
+                state.upper_end = search.upper_end();
             }
             if let Some(seats) = search.found() {
                 if self.resize(fleet, (Stage::Prove, seats), brokers).await?.is_some() {
                     return Ok(Answer::None);
                 }
                 if let Some(brokers) = brokers.filter(|brokers| brokers.members.len() > 1 && !run.is_over()) {
-                    self.lose_broker(seats, brokers).await?;
+                    self.lose_broker(seats, fleet.burst(), brokers).await?;
                 }
                 return Ok(if generator || search.too_many().is_none() { Answer::AtLeast } else { Answer::Carries });
             }
@@ -216,10 +237,13 @@ impl Size {
         let run = &self.run;
         run.enter("look");
         self.doing("looking for other work on this machine".to_owned());
-        let from = run.env.now();
+        let (from, [stolen_before, _]) = (run.env.now(), run.sampler.stolen_and_disk_wait());
         run.before(from + LOOK).await;
         run.sampler.sample();
         let other_cpu_percent = run.sampler.other_cpu_percent(from, run.env.now());
+        let stolen =
+            run.sampler.stolen_and_disk_wait()[0].zip(stolen_before).map(|(now, before)| now.saturating_sub(before));
+        self.state.lock().stolen_percent = stolen.map(|stolen| stolen.div_duration_f64(LOOK) * 100.0);
         let env = run.env.clone();
         let synced = if is_here { tasks::blocking(move || synced_write(&env)).await } else { Ok(None) };
         let synced = synced.inspect_err(|error| tracing::warn!(%error, "synced_write_not_measured"));
@@ -235,7 +259,7 @@ impl Size {
     ) -> Result<StepVerdict, Unavailable> {
         match self.resize(fleet, (stage, seats), brokers).await? {
             Some(failed) => Ok(failed),
-            None => self.measure((stage, seats), self.window() * PROOF, brokers).await,
+            None => self.measure((stage, seats), fleet.burst(), brokers).await,
         }
     }
 
@@ -260,7 +284,8 @@ impl Size {
             }
             if !is_up {
                 let within = duration::format(fleet.up_within());
-                return Ok(Some(self.record(growing.fail(format!("not all seats came up within {within}")))));
+                let step = growing.fail(format!("not all seats came up within {within}"));
+                return Ok(Some(self.record(step, Evidence { is_clear: true, ..Evidence::default() })));
             }
             run.before(run.env.now() + SETTLE).await;
         }
@@ -268,32 +293,42 @@ impl Size {
     }
 
     /// Adds a step to the result, unless a signal cut it short.
-    fn record(&self, step: Step) -> StepVerdict {
+    fn record(&self, step: Step, evidence: Evidence) -> StepVerdict {
         let Step { seats, verdict, .. } = step;
         tracing::info!(seats, ?verdict, why = step.why.join(", "), p99 = ?step.renew.p99_ns, "size_step_measured");
         if !self.run.is_over() {
-            self.state.lock().steps.push(step);
+            let mut state = self.state.lock();
+            state.steps.push(step);
+            state.evidence.push(evidence);
         }
         verdict
+    }
+
+    /// How a step ends, and its time limit.
+    fn plan(&self, stage: Stage, burst: usize, has_brokers: bool) -> (Plan, Duration) {
+        let (window, full) = (self.window(), self.window() * PROOF);
+        let is_idle = has_brokers && self.state.lock().steps.last().is_none_or(step::is_idle);
+        let proof_time = self.args.proof_time.unwrap_or(full * 2);
+        let of_seats = if self.args.proof_time.is_some() { Purpose::Answer } else { Purpose::Check };
+        // The user needs the figures of an answer, also when it misses a service level.
+        let (purpose, min_miss, min_length, time_limit) = match stage {
+            Stage::Double if is_idle => (Purpose::Explore, window / 3, window / 3, full),
+            Stage::Double | Stage::Halve => (Purpose::Explore, window, window, full),
+            Stage::Prove if self.args.seats.is_some() => (of_seats, full, full, proof_time),
+            Stage::Prove => (Purpose::Prove, window, full, proof_time),
+            Stage::BrokerLost => (Purpose::Check, window * AFTER_LOSS, window * AFTER_LOSS, full),
+        };
+        (Plan { purpose, min_miss, min_length, burst }, time_limit)
     }
 
     async fn measure(
         &self,
         (stage, seats): (Stage, u64),
-        length: Duration,
+        burst: usize,
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
-        let run = &self.run;
+        let (run, (plan, length)) = (&self.run, self.plan(stage, burst, brokers.is_some()));
         let (mut slow, mut disturbed) = (0, 0);
-        // The user needs the figures of the last step, also when it misses a service level.
-        let is_last = self.args.seats.is_some() || stage == Stage::BrokerLost;
-        let is_idle =
-            stage == Stage::Double && brokers.is_some() && self.state.lock().steps.last().is_none_or(step::is_idle);
-        let min_length = match () {
-            () if is_last => length,
-            () if is_idle => self.window() / 3,
-            () => self.window(),
-        };
         loop {
             run.enter(stage.name());
             self.doing(format!("{} seats: measuring for up to {}", shown(seats), duration::format(length)));
@@ -302,25 +337,29 @@ impl Size {
                 run.recorder.measure_only(&(began..began + length));
             }
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
-            let step =
-                Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, min_length)).await;
+            let (step, evidence) =
+                Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, plan)).await;
             let (used, is_overloaded) = (step::used(&step), step::is_overloaded(&step));
-            let verdict = self.record(step);
+            let is_long =
+                stage == Stage::Prove || plan.purpose == Purpose::Explore && run.env.now().since(began) >= length;
+            let misses_repeatedly = evidence.misses_repeatedly;
+            let verdict = self.record(step, evidence);
             slow += usize::from(verdict == StepVerdict::TooSlow);
             disturbed += usize::from(verdict == StepVerdict::Disturbed);
             let is_final = match verdict {
                 StepVerdict::Holds | StepVerdict::Unmeasured | StepVerdict::Wrong => true,
+                StepVerdict::TooSlow if is_overloaded || self.args.seats.is_some() => true,
+                StepVerdict::TooSlow if !misses_repeatedly => slow >= TRIES_STALLED,
                 // Near the CPU limit, the load explains the miss. Skip the retry.
-                StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && !is_last => true,
-                // A proof is long enough to count.
-                StepVerdict::TooSlow => is_overloaded || stage == Stage::Prove || slow >= TRIES,
+                StepVerdict::TooSlow if used > NEAR_CPU_LIMIT && stage != Stage::BrokerLost => true,
+                StepVerdict::TooSlow => is_long || slow >= TRIES,
                 StepVerdict::Disturbed => slow + disturbed >= TRIES_DISTURBED,
             };
             if is_final || run.is_over() {
                 return Ok(verdict);
             }
             // Without this wait, one short job on the machine would disturb all tries.
-            let pause = if stage == Stage::Prove { length } else { min_length.max(self.window()) };
+            let pause = plan.min_length.max(self.window());
             if verdict == StepVerdict::Disturbed && run.before(began + pause).await {
                 return Ok(verdict);
             }
@@ -340,7 +379,7 @@ impl Size {
     }
 
     /// Kills the broker that leads the leases, and measures the fleet after the election.
-    async fn lose_broker(&self, seats: u64, brokers: &Brokers<'_>) -> Result<(), Unavailable> {
+    async fn lose_broker(&self, seats: u64, burst: usize, brokers: &Brokers<'_>) -> Result<(), Unavailable> {
         let run = &self.run;
         let leader = brokers.leader().await;
         let Some(member) = brokers.members.iter().find(|member| Some(member.name()) == leader.as_deref()) else {
@@ -374,7 +413,7 @@ impl Size {
             holds: None,
         };
         self.state.lock().lost_broker = Some(lost.clone());
-        let verdict = self.measure((Stage::BrokerLost, seats), self.window() * AFTER_LOSS, Some(brokers)).await?;
+        let verdict = self.measure((Stage::BrokerLost, seats), burst, Some(brokers)).await?;
         if !run.is_over() {
             lost.holds = match verdict {
                 StepVerdict::Holds => Some(true),
@@ -388,40 +427,6 @@ impl Size {
 
     fn chosen(&self) -> Work {
         self.state.lock().work.or(self.args.load).unwrap_or(Work::Mix)
-    }
-
-    /// Searches with real nodes.
-    #[cfg(feature = "rollout")]
-    async fn on_nodes(&self, target: &Target, brokers: Option<Brokers<'_>>) -> Result<Answer, Unavailable> {
-        let SizeArgs { seats, nodes, heartbeat, turns, .. } = self.args;
-        let nodes = nodes.unwrap_or_else(|| mix::nodes(seats.unwrap_or(SEATS_MOST)).min(NODES_MOST));
-        let options = nodes::Options { nodes, heartbeat, turns: turns.unwrap_or_else(turns_by_default) };
-        let brokers = brokers.map(|brokers| Brokers { prefix: nodes::PREFIX, ..brokers });
-        self.run.enter("start");
-        self.doing(format!("starting {nodes} nodes"));
-        let search = async |fleet: &mut nodes::Nodes| {
-            let answer = Box::pin(self.search(fleet, brokers.as_ref())).await;
-            self.doing("stopping the nodes".to_owned());
-            answer
-        };
-        Ok(nodes::with(&self.run, target, options, search).await?.unwrap_or(Answer::None))
-    }
-
-    /// Searches with a synthetic load.
-    async fn simulated(
-        &self,
-        target: &Target,
-        first: &Nats,
-        brokers: Option<Brokers<'_>>,
-    ) -> Result<Answer, Unavailable> {
-        let open = async |client| if client == 0 { Ok(first.clone()) } else { target.store(client).await };
-        let mut fleet = Fleet::new(&self.run, self.chosen().load(), self.args.heartbeat, open);
-        fleet.turns = self.args.turns.unwrap_or(fleet.turns);
-        let answer = Box::pin(self.search(&mut fleet, brokers.as_ref())).await;
-        self.run.enter(crate::harness::run::DRAIN);
-        self.doing("checking the seats and the company's records".to_owned());
-        Box::pin(fleet.end()).await;
-        answer
     }
 
     fn sizing(&self) -> Sizing {
@@ -440,7 +445,11 @@ impl Size {
             steps: state.steps.clone(),
             lost_broker: state.lost_broker.clone(),
         };
-        sizing.sentence = sentence::sentence(&sizing, work);
+        sizing.sentence =
+            sentence::sentence(&sizing, work) + &uncertainty::sentence(&sizing, state.range(), &state.evidence);
+        if let Some(stolen) = state.stolen_percent.filter(|stolen| *stolen >= 1.0 && sizing.steps.is_empty()) {
+            sizing.sentence += &format!(" The hypervisor stole {stolen:.0} % of a core.");
+        }
         if let Some(seats) = sizing.seats.filter(|_| sizing.answer != Answer::None && !matches!(work, Work::Heartbeats))
         {
             let turns = self.args.turns.unwrap_or_else(turns_by_default);
@@ -464,109 +473,7 @@ fn synced_write(env: &Env) -> io::Result<Option<Duration>> {
     Ok(took.get(took.len() / 2).copied())
 }
 
-impl Scenario for Size {
-    const NAME: &'static str = "size";
-    const CLIENTS: &'static str = "seats";
-    const FILES: u64 = 2;
-
-    type Args = SizeArgs;
-
-    fn ops() -> Vec<&'static str> {
-        let mut ops = Mix::ops();
-        ops.extend(OPS_OF_NODES.into_iter().filter(|op| !Mix::ops().contains(op)));
-        ops
-    }
-
-    fn clients(args: &SizeArgs) -> usize {
-        mix::nodes(args.seats.unwrap_or(SEATS_MOST))
-    }
-
-    fn new(args: SizeArgs, run: Arc<Run>) -> Size {
-        Size { run, args, slos: Vec::new(), state: Mutex::default() }
-    }
-
-    fn expect(&mut self, slos: &[Slo]) {
-        self.slos = slos.to_vec();
-    }
-
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
-        let (work, obstacle) = Work::choose(self.args.load, target.members().is_some(), &self.slos)?;
-        self.state.lock().work = Some(work);
-        if let Some(obstacle) = obstacle {
-            say(format_args!("loadgen: {obstacle}, so this run simulates the turns (--load mix)"));
-        }
-        work.void_flags(&self.args).for_each(crate::support::console::warn);
-        let mut brokers = None;
-        if let Some((members, system)) = target.members() {
-            let asked = Members::connect(&self.run.env, system).await?;
-            brokers = Some(Brokers { members, asked, prefix: &self.run.prefix });
-        }
-        self.look(brokers.is_some()).await;
-        let answer = match work {
-            #[cfg(feature = "rollout")]
-            Work::Nodes => Box::pin(self.on_nodes(target, brokers)).await,
-            _ => Box::pin(self.simulated(target, first, brokers)).await,
-        };
-        let now = self.run.env.now();
-        if !self.run.is_over() && self.run.recorder.measured_from().is_none() {
-            self.run.recorder.measure_only(&(now..now));
-        }
-        self.state.lock().answer = Some(answer?);
-        Ok(())
-    }
-
-    fn results(&self) -> Vec<(&'static str, Value)> {
-        let resizes = json!(self.state.lock().resizes);
-        vec![
-            ("load", json!(self.chosen())),
-            ("sizing", json!(self.sizing())),
-            ("traffic", json!(self.run.traffic.rows())),
-            ("resizes", resizes),
-            ("log_events", json!(*crate::measure::events::COUNTS.lock())),
-        ]
-    }
-
-    fn faults(&self) -> Vec<Fault> {
-        let killed = |lost: &LostBroker| Fault {
-            t_ns: lost.t_ns,
-            kind: "kill".into(),
-            server: lost.name.clone(),
-            detail: "killed by the run".into(),
-        };
-        self.state.lock().lost_broker.iter().map(killed).collect()
-    }
-
-    fn progress(&self, _phase: &str) -> Option<String> {
-        Some(self.state.lock().doing.clone())
-    }
-
-    fn slos(&self) -> Option<Vec<Judged>> {
-        let state = self.state.lock();
-        let proof = state.steps.iter().rfind(|step| step.stage == Stage::Prove).or_else(|| state.steps.last());
-        Some(proof.map(|step| step.slos.clone()).unwrap_or_default())
-    }
-
-    fn exit(&self) -> Option<Exit> {
-        let state = self.state.lock();
-        Some(match state.answer? {
-            _ if state.lost_broker.as_ref().and_then(LostBroker::fleet_survived) == Some(false) => Exit::Missed,
-            Answer::Carries | Answer::AtLeast | Answer::Fits => Exit::Ok,
-            Answer::DoesNotFit => Exit::Missed,
-            Answer::None => Exit::Unavailable,
-        })
-    }
-
-    fn summary(report: &Report, style: &Style) -> Option<String> {
-        let sizing = report.params.get("sizing").cloned().and_then(|sizing| serde_json::from_value(sizing).ok())?;
-        let notes = notes::lines(&report.params);
-        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, &notes, style.colour))
-    }
-
-    fn remarks(report: &Report) -> Vec<String> {
-        let sentence = report.params.get("sizing").and_then(|sizing| sizing.get("sentence")).and_then(Value::as_str);
-        sentence.map(|sentence| sentence.replace("**", "")).into_iter().chain(notes::lines(&report.params)).collect()
-    }
-}
-
+#[cfg(test)]
+mod seeded;
 #[cfg(test)]
 mod tests;

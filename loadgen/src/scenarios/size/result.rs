@@ -15,7 +15,7 @@ pub struct Sizing {
     pub sentence: String,
     /// The kind of result.
     pub answer: Answer,
-    /// The most seats that kept every service level; null when no step did.
+    /// The size found, which kept every service level; null when no step did. A larger one may have held without a clear verdict.
     pub seats: Option<u64>,
     /// The fewest seats that did not; null when every step did.
     pub too_many: Option<u64>,

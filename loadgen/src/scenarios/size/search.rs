@@ -1,8 +1,9 @@
 //! The search for the largest size that holds: it doubles, halves the gap, and proves what it found.
 
 use super::Stage;
+use super::uncertainty::Evidence;
 
-/// How often the gap is halved at most. The result is then at most an eighth below the limit.
+/// How often the gap is halved at most. It is then at most an eighth.
 const HALVINGS: u32 = 3;
 
 /// Sizes are multiples of this.
@@ -17,6 +18,9 @@ pub(super) const NEAR_CPU_LIMIT: f64 = 0.64;
 /// The share of the machine above which a size is proved before the fleet grows. An overload would spoil later proofs.
 const PROVE_FIRST: f64 = 0.74;
 
+/// For a clearer verdict, the search widens its range up to this factor.
+const RANGE_WIDEST: f64 = 1.5;
+
 #[derive(Debug)]
 pub(super) struct Search {
     first: u64,
@@ -25,6 +29,12 @@ pub(super) struct Search {
     /// The sizes that held, in increasing order.
     held: Vec<u64>,
     too_many: Option<u64>,
+    /// The largest size that ever held.
+    largest: u64,
+    /// The sizes that missed, each with whether that was clear.
+    missed: Vec<(u64, bool)>,
+    /// The sizes that held without a clear verdict, because of slow answers.
+    close: Vec<u64>,
     /// Whether the last measurement was a proof that failed.
     unproved: bool,
     /// The size of the last proof, if that held.
@@ -44,6 +54,9 @@ impl Search {
             halved: 0,
             held: Vec::new(),
             too_many: None,
+            largest: 0,
+            missed: Vec::new(),
+            close: Vec::new(),
             unproved: false,
             proved: None,
             used: 0.0,
@@ -61,9 +74,38 @@ impl Search {
         self.too_many
     }
 
-    /// The result: a proved size, when no larger one holds.
+    /// The upper end of the range: the smallest miss that no larger size contradicts. It counts an eighth higher if it was not
+    /// clear, or if its size also held.
+    pub(super) fn upper_end(&self) -> Option<u64> {
+        let above = self.missed.iter().filter(|(seats, _)| *seats >= self.largest);
+        let end = |&(seats, is_clear): &(u64, bool)| {
+            let margin = if is_clear && seats > self.largest { 0 } else { seats / 8 / ROUND * ROUND };
+            (seats + margin).min(self.most)
+        };
+        above.map(end).min()
+    }
+
+    /// The result: a proved size, when no other one is left to try.
     pub(super) fn found(&self) -> Option<u64> {
-        self.proved.filter(|proved| self.holds() == Some(*proved) && (self.too_many.is_some() || *proved == self.most))
+        let is_bounded = |proved| self.too_many.is_some() || proved == self.most;
+        self.proved
+            .filter(|&proved| self.holds() == Some(proved) && is_bounded(proved) && self.to_prove(proved) == proved)
+    }
+
+    /// An eighth fewer seats, or a larger size that held.
+    fn fewer(&self, seats: u64) -> Option<u64> {
+        self.held.iter().rfind(|held| **held < seats).map(|held| ((seats - seats / 8) / ROUND * ROUND).max(*held))
+    }
+
+    /// The same within [`RANGE_WIDEST`], if that leaves a difference that is worth a proof.
+    fn fewer_within_range(&self, seats: u64) -> Option<u64> {
+        let least = ((self.upper_end()? as f64 / RANGE_WIDEST).ceil() as u64).next_multiple_of(ROUND);
+        self.fewer(seats).filter(|_| least <= seats - seats / 16).map(|fewer| fewer.max(least))
+    }
+
+    /// The size to prove after `holds` has held.
+    fn to_prove(&self, holds: u64) -> u64 {
+        self.fewer_within_range(holds).filter(|_| self.close.contains(&holds)).unwrap_or(holds)
     }
 
     /// Requires a new proof, because the brokers may not have recovered from an overload.
@@ -93,30 +135,36 @@ impl Search {
             (holds, Some(too_many)) => (holds, too_many),
         };
         let least = holds.unwrap_or(0);
-        let less = (too_many - too_many / 8) / ROUND * ROUND;
-        if self.unproved && holds.is_some() && less > least {
-            return Some((Stage::Prove, less));
+        if self.unproved && holds.is_some() {
+            return self
+                .fewer_within_range(too_many)
+                .or_else(|| self.fewer(too_many))
+                .map(|fewer| (Stage::Prove, fewer));
         }
         let middle = (least + too_many) / 2 / ROUND * ROUND;
-        if self.halved < HALVINGS && middle > least && too_many - least > too_many / 8 {
+        if self.halved < HALVINGS && self.proved.is_none() && middle > least && too_many - least > too_many / 8 {
             return Some((Stage::Halve, middle));
         }
-        holds.map(|holds| (Stage::Prove, holds))
+        holds.map(|holds| (Stage::Prove, self.to_prove(holds)))
     }
 
     /// Takes the result of a step.
-    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, used: f64) {
+    pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, used: f64, evidence: &Evidence) {
         (self.used, self.is_near_level) = (used, false);
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
         if stage == Stage::Prove {
             self.proved = holds.then_some(seats);
         }
+        self.held.retain(|held| *held < seats);
+        self.close.retain(|close| *close < seats);
         if holds {
             self.held.push(seats);
+            self.close.extend(evidence.is_close.then_some(seats));
+            self.largest = self.largest.max(seats);
         } else {
             self.too_many = Some(seats);
-            self.held.retain(|held| *held < seats);
+            self.missed.push((seats, evidence.is_clear));
         }
     }
 }
@@ -124,6 +172,20 @@ impl Search {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn clear() -> Evidence {
+        Evidence { is_clear: true, ..Evidence::default() }
+    }
+
+    #[test]
+    fn unclear_verdicts_widen_the_range_up_to_its_limit() {
+        let mut search = Search::new(2_000, 100_000);
+        while search.found().is_none() {
+            let next = search.next().unwrap();
+            search.measured(next, next.1 <= 13_500, 0.0, &Evidence { is_close: true, ..Evidence::default() });
+        }
+        assert_eq!((search.found(), search.too_many(), search.upper_end()), (Some(10_500), Some(14_000), Some(15_700)));
+    }
 
     /// The steps of a search on brokers that carry this many seats.
     fn steps(carries: u64) -> (Search, Vec<(Stage, u64)>) {
@@ -135,7 +197,7 @@ mod tests {
         while let Some(next) = search.next() {
             steps.push(next);
             let holds = next.1 <= carries;
-            search.measured(next, holds, next.1 as f64 / full_at as f64);
+            search.measured(next, holds, next.1 as f64 / full_at as f64, &clear());
             if search.found().is_some() {
                 break;
             }
@@ -172,10 +234,10 @@ mod tests {
     #[test]
     fn search_near_a_service_level_grows_by_a_quarter() {
         let mut search = Search::new(32_000, 100_000);
-        search.measured((Stage::Double, 32_000), true, 0.4);
+        search.measured((Stage::Double, 32_000), true, 0.4, &clear());
         search.near_level();
         assert_eq!(search.next(), Some((Stage::Double, 40_000)));
-        search.measured((Stage::Double, 40_000), true, 0.4);
+        search.measured((Stage::Double, 40_000), true, 0.4, &clear());
         assert_eq!(search.next(), Some((Stage::Double, 80_000)));
     }
 
@@ -193,7 +255,7 @@ mod tests {
     fn proof_that_fails_above_a_proved_size_requires_a_new_proof() {
         let mut search = Search::new(16_000, 100_000);
         for holds in [true, true, true, false] {
-            search.measured(search.next().unwrap(), holds, 0.8);
+            search.measured(search.next().unwrap(), holds, 0.8, &clear());
         }
         // The report has the figures of the last proof.
         assert_eq!((search.found(), search.next()), (None, Some((Stage::Prove, 16_000))));
@@ -216,15 +278,15 @@ mod tests {
     #[test]
     fn a_size_that_cannot_be_proved_gives_way_to_an_eighth_less() {
         let mut search = steps(13_500).0;
-        search.measured((Stage::Prove, 13_000), false, 0.0);
+        search.measured((Stage::Prove, 13_000), false, 0.0, &clear());
         assert_eq!((search.next(), search.too_many()), (Some((Stage::Prove, 12_000)), Some(13_000)));
-        for less in [12_000, 10_500, 9_100, 8_000, 7_000, 6_100] {
+        for less in [12_000, 10_500, 9_400, 8_200, 8_000, 7_000, 6_100] {
             assert_eq!(search.next(), Some((Stage::Prove, less)));
-            search.measured((Stage::Prove, less), false, 0.0);
+            search.measured((Stage::Prove, less), false, 0.0, &clear());
         }
         while let Some(next) = search.next() {
-            search.measured(next, false, 0.0);
+            search.measured(next, false, 0.0, &clear());
         }
-        assert_eq!(search.too_many(), Some(2_000));
+        assert_eq!((search.too_many(), search.upper_end()), (Some(2_000), Some(14_000)));
     }
 }

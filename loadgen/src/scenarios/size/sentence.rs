@@ -137,12 +137,12 @@ fn disturbance(sizing: &Sizing) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::super::result::{Before, Load, Stage};
     use super::super::step::tests::slow;
     use super::*;
 
-    fn found() -> Sizing {
+    pub(in crate::scenarios::size) fn found() -> Sizing {
         let lost = LostBroker { name: "n1".into(), t_ns: 1, silence_ns: Some(1), lapsed: 0, holds: Some(true) };
         Sizing {
             sentence: String::new(),

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use engine::env::Instant;
 
+use super::noise::NoiseReadings;
+use super::progress::{Plan, Progress};
 use super::result::{BrokerLoad, Limit, Resource, Stage, Step, StepVerdict};
+use super::uncertainty::Evidence;
 use super::waits::DiskWaits;
 use crate::harness::run::Run;
-use crate::measure::histogram::{Samples, nanos};
+use crate::measure::histogram::nanos;
 use crate::measure::sampler::Usage;
 use crate::results::report::{Arrivals, Judged, Measurements, Server};
 use crate::results::slo::Slo;
@@ -126,57 +129,59 @@ impl<'a> Measuring<'a> {
         self.finish(to, &[], |_| vec![why])
     }
 
-    /// Checks the service levels. After `min_length`, the step ends as soon as one is out of reach. A step of the search also ends
-    /// when all levels have a margin.
-    pub(super) async fn check(mut self, slos: &[Slo], min_length: Duration) -> Step {
-        let Measuring { run, stage, from, length, .. } = self;
-        let any_level = |test: fn(&Slo, &Samples, f64) -> bool| {
-            let done = run.env.now().since(from).div_duration_f64(length);
-            slos.iter().any(|slo| test(slo, &run.recorder.step_latency(&slo.operation).unwrap_or_default(), done))
-        };
-        // A level on a rare operation needs more time for its percentile.
-        let has_all_figures = || {
-            let recorded = run.recorder.step();
-            let measurements = Measurements::of(&recorded);
-            slos.iter().all(|slo| slo.judge_recorded(&measurements, &recorded).measured.is_some())
-        };
-        let is_decided = || {
-            let is_search = matches!(stage, Stage::Double | Stage::Halve);
-            (is_search && !any_level(Slo::lacks_margin) || any_level(Slo::is_out_of_reach)) && has_all_figures()
-        };
+    /// Checks the service levels until the plan ends the step.
+    pub(super) async fn check(mut self, slos: &[Slo], plan: Plan) -> (Step, Evidence) {
+        let Measuring { run, from, length, .. } = self;
+        let (mut progress, mut readings) = (Progress::new(slos, plan, length), NoiseReadings::default());
+        readings.read(run, false);
         let decided = async {
-            run.env.sleep(min_length).await;
-            while !is_decided() {
+            loop {
                 run.env.sleep(CHECK_EVERY).await;
+                readings.read(run, progress.update(&run.recorder));
+                if progress.is_over(&run.recorder, run.env.now().since(from)) {
+                    break;
+                }
             }
         };
         self.watch_disks_while(async {
             tokio::select! {
+                biased;
                 _over = run.before(from + length) => {}
                 () = decided => run.recorder.end_step(run.env.now()),
             }
         })
         .await;
+        readings.read(run, progress.update(&run.recorder));
         run.sampler.sample();
         let to = run.env.now();
         // An answer within its service level must not count as missing.
         let allowed = slos.iter().filter_map(Slo::latency_limit).max().unwrap_or_default();
         run.before(to + allowed.clamp(ANSWER_WAIT_MIN, ANSWER_WAIT_MAX)).await;
-        self.finish(to, slos, unanswered)
+        progress.update(&run.recorder);
+        let step = self.finish(to, slos, unanswered);
+        let mut noise = readings.noise(!step.brokers.is_empty(), cores());
+        // Other work interrupts the fixed computation.
+        noise.fixed_work_ns.take_if(|_| is_disturbed(step.other_cpu_percent, cores()));
+        let evidence = progress.evidence(&step, noise);
+        (step, evidence)
     }
 
     /// `failures` gives the reasons against the step, apart from its service levels.
-    fn finish(self, to: Instant, slos: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
+    fn finish(self, to: Instant, levels: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
         let Measuring { run, stage, seats, from, waits, wrong_before, .. } = self;
         let (sampler, origin) = (&run.sampler, run.recorder.origin());
         let recorded = run.recorder.step();
         let measurements = &Measurements::of(&recorded);
         let wrong = run.found.lock().wrong() - wrong_before;
-        let slos: Vec<_> = slos.iter().map(|slo| slo.judge_recorded(measurements, &recorded)).collect();
+        let slos: Vec<_> = levels.iter().map(|slo| slo.judge_recorded(measurements, &recorded)).collect();
         let other_cpu_percent =
             other_cpu_percent(to.since(from), |offset| sampler.other_cpu_percent(from + offset, to));
         let missed = slos.iter().filter(|slo| !slo.met);
-        let unmeasured = missed.clone().filter(|slo| slo.measured.is_none()).count();
+        let unmeasured = slos
+            .iter()
+            .zip(levels)
+            .filter(|(slo, level)| slo.measured.is_none() && !level.is_missed_by_unanswered(measurements))
+            .count();
         let mut why: Vec<String> = missed.map(Judged::in_words).chain(failures(measurements)).collect();
         let verdict = match () {
             () if wrong > 0 => {

@@ -5,9 +5,12 @@ use engine::store::Store;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 
+use super::fleet::Fleet;
 use super::*;
 use crate::cli::tests::parse;
+use crate::harness::scenario::Scenario;
 use crate::results::report::Anomalies;
+use crate::support::exit::Exit;
 
 const S: Duration = Duration::from_secs(1);
 
@@ -95,6 +98,23 @@ async fn proof_ends_early_only_when_it_cannot_hold() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn proof_that_misses_by_one_burst_is_measured_again() {
+    let stalled = tries(Stage::Prove, |renewal| if (300..400).contains(&renewal) { 200 } else { 5 }).await.1;
+    assert_eq!(stalled, [(StepVerdict::TooSlow, 60), (StepVerdict::Holds, 60)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn check_takes_a_minute_unless_proof_time_lets_it_become_clear() {
+    // Three nodes send 37 bursts in 185 s, which a p90 needs.
+    for (flag, seconds, is_clear) in [("", 60..61, false), ("--proof-time 4m", 170..200, true)] {
+        let args = format!("--seats 300 --load heartbeats {flag}");
+        let sizing = run_with(&args, "renew.p90<50ms", None, |memory, _| memory).await.0.sizing();
+        assert!(seconds.contains(&((sizing.steps[0].end_ns - sizing.steps[0].start_ns) / nanos(S))), "{sizing:?}");
+        assert_eq!((sizing.answer, sizing.sentence.contains("--proof-time to 4m")), (Answer::Fits, !is_clear));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn search_step_near_the_limit_measures_longer() {
     assert_eq!(tries(Stage::Double, |_| 5).await.1, [(StepVerdict::Holds, 15)]);
     let near = tries(Stage::Double, |_| 45).await.1;
@@ -157,7 +177,8 @@ async fn slow_answers_within_their_level_count_as_answered() {
     assert!(fleet.resize(3_000).await.unwrap());
     store.choose(delayed);
     let measuring = Measuring::begin(&run, Vec::new(), (Stage::Double, 3_000), S * 60);
-    let step = measuring.check(&["renew.p99<5s".parse().unwrap()], S * 15).await;
+    let plan = Plan { purpose: Purpose::Explore, min_miss: S * 15, min_length: S * 15, burst: fleet.burst() };
+    let (step, _) = measuring.check(&["renew.p99<5s".parse().unwrap()], plan).await;
     assert_eq!((step.verdict, step.why), (StepVerdict::Holds, Vec::new()));
 }
 

@@ -168,6 +168,10 @@ impl Resize for Nodes {
         self.seats
     }
 
+    fn burst(&self) -> usize {
+        self.seats.div_ceil(self.options.nodes)
+    }
+
     fn up_within(&self) -> Duration {
         UP_WITHIN
     }

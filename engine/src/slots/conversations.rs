@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
@@ -13,6 +14,7 @@ use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::Remembered;
 use coordproto::record::work::OpenWork;
 use coordproto::slot::{HISTORIES, INBOX, LEDGER};
+use futures_util::future::join_all;
 
 use super::Settings;
 use super::table::{Change, Row, Table};
@@ -23,8 +25,11 @@ use crate::store::replace::{purge_revision, replace};
 use crate::store::sealing::{self, Sealer};
 use crate::store::{Bucket, OpenError, Store, Write, bulk, operation};
 
-/// How many records one request reads. Each may have 1 MiB.
+/// How many records are read or written at once. Each may have 1 MiB.
 const READ_AT_ONCE: usize = 32;
+
+/// A larger bucket is read in pages, because each pass over an index reads the work of the earlier ones again.
+const INDEXED_MAX: u64 = 256;
 
 /// The buckets that hold conversations. Clones share them.
 #[derive(Clone)]
@@ -147,12 +152,15 @@ async fn delete_all(bucket: &impl Bucket, filter: &Filter) -> Result<Vec<Key>, U
 enum Records {
     /// The keys of an index, and its sequence.
     Indexed(std::vec::IntoIter<Key>, u64),
-    /// The next page of a bucket with more keys than an index can name.
+    /// The next page. A changed record leaves the front of the bucket, so the next pass begins with the unchanged ones.
     Paged(Option<Cursor>),
 }
 
 impl Records {
     async fn of(bucket: &impl Bucket) -> Result<Records, Unknown> {
+        if bucket.head(bucket.deadline()).await?.is_some_and(|head| head.stream.records > INDEXED_MAX) {
+            return Ok(Records::Paged(Some(Cursor::default())));
+        }
         match bucket.index(&Filter::every(), bucket.env().now() + LIST_WITHIN).await {
             Ok(index) => {
                 let keys = Vec::from_iter(index.keys().filter(|key| *key != Key::barrier()));
@@ -188,34 +196,47 @@ async fn revise<B: Bucket>(
 ) -> Result<(), Error> {
     let (env, mut records) = (bucket.env(), Records::of(bucket).await?);
     while let Some(part) = records.next(bucket).await? {
-        for (key, version) in part {
-            let Some(row) = Row::live(Some(version)).filter(|row| selected(sealing::split(&row.record).1)) else {
-                continue;
-            };
+        let live = part.into_iter().filter_map(|(key, version)| Some((key, Row::live(Some(version))?)));
+        let mut rows = Vec::from_iter(live.filter(|(_, row)| selected(sealing::split(&row.record).1))).into_iter();
+        while rows.len() > 0 {
             // Every pass changes at least one record, so that repeated passes end.
-            if env.now() >= until && revised.changed > 0 {
+            let is_late = env.now() >= until;
+            if is_late && revised.changed > 0 {
                 revised.more = true;
                 return Ok(());
             }
-            if matches!(action, Action::Delete) {
-                revised.changed += usize::from(purge_revision(bucket, &key, row.revision).await?);
-                continue;
-            }
-            match sealing::open(bucket, &key, &row.record) {
-                Ok(record) => {
-                    let value = Write::Value(sealing::seal(bucket, &key, record)?);
-                    match replace(bucket, &key, value, row.revision).await? {
-                        Change::Applied(_) => revised.changed += 1,
-                        // The seat's holder wrote it, and the next pass looks at that value.
-                        Change::Conflict(_) => revised.more = true,
-                        Change::Absent => {}
-                    }
-                }
-                Err(cause) => revised.unopened.push(Unknown::settled("reseal", key.as_str(), cause)),
+            let next = rows.by_ref().take(if is_late { 1 } else { READ_AT_ONCE });
+            let writes = Vec::from_iter(next.map(|(key, row)| revise_one(bucket, action, key, row)));
+            for one in join_all(writes).await {
+                let Revised { changed, more, unopened } = one?;
+                revised.changed += changed;
+                revised.more |= more;
+                revised.unopened.extend(unopened);
             }
         }
     }
     Ok(())
+}
+
+async fn revise_one(bucket: &impl Bucket, action: Action, key: Key, row: Row<Bytes>) -> Result<Revised, Error> {
+    let mut revised = Revised::default();
+    if matches!(action, Action::Delete) {
+        revised.changed = usize::from(purge_revision(bucket, &key, row.revision).await?);
+        return Ok(revised);
+    }
+    match sealing::open(bucket, &key, &row.record) {
+        Ok(record) => {
+            let value = Write::Value(sealing::seal(bucket, &key, record)?);
+            match replace(bucket, &key, value, row.revision).await? {
+                Change::Applied(_) => revised.changed = 1,
+                // The seat's holder wrote it, and the next pass looks at that value.
+                Change::Conflict(_) => revised.more = true,
+                Change::Absent => {}
+            }
+        }
+        Err(cause) => revised.unopened.push(Unknown::settled("reseal", key.as_str(), cause)),
+    }
+    Ok(revised)
 }
 
 #[cfg(test)]

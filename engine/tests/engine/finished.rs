@@ -1,8 +1,10 @@
 //! Buckets full of finished records, on a store in memory. What is live costs what it costs without them.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::answer::Cause;
 use coordproto::key::{Class, Key};
 use coordproto::record::channel::Channel;
 use coordproto::record::history::Remembered;
@@ -12,6 +14,7 @@ use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::store::counting::Counting;
 use engine::store::memory::Memory;
+use engine::store::sealing::Sealer;
 use engine::store::sweep::sweep;
 use engine::store::{Bucket, Expect, Write};
 use engine::{Acquire, Coordination, Lease};
@@ -129,4 +132,29 @@ async fn pages_of_conversations_share_one_index_and_show_later_conversations() {
         add(format!("z{}", keys.len())).await;
     }
     assert_eq!((keys.len(), keys.is_sorted(), counted.take().index), (2020, true, 1));
+}
+
+struct Reversing;
+
+impl Sealer for Reversing {
+    fn seal(&self, _: &str, plain: &[u8]) -> Result<Option<bytes::Bytes>, Cause> {
+        Ok(Some(plain.iter().rev().copied().collect()))
+    }
+
+    fn open(&self, _: &str, envelope: &[u8]) -> Result<bytes::Bytes, Cause> {
+        Ok(envelope.iter().rev().copied().collect())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reseal_does_not_read_the_work_of_earlier_passes_again() {
+    let (env, counted, fleet) = open().await;
+    fill(&bucket(&fleet, "histories"), "conversation.k", "{}".into()).await;
+    let (all, seen) = (fleet.conversations(), Cell::new(0));
+    all.seal_with(&(Arc::new(Reversing) as Arc<dyn Sealer>));
+    let first = all.reseal_histories(|_| seen.replace(seen.get() + 1) < 10_000, env.now() + HOUR).await.unwrap();
+    counted.take_records_read("conversation");
+    let second = all.reseal_histories(|envelope| envelope.is_none(), env.now()).await.unwrap();
+    assert_eq!((first.changed, second.changed, second.more), (10_000, 1, true));
+    assert!((1..=1000).contains(&counted.take_records_read("conversation")));
 }

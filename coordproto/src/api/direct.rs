@@ -149,6 +149,24 @@ impl<'s> Batch<'s> {
     }
 }
 
+/// Reads the reply to [`next_one`](super::requests::next_one). `None` if the replica has no record after that sequence.
+///
+/// # Errors
+/// As [`Batch::take`].
+pub fn next_one<'h>(
+    (stream, after): (&str, u64),
+    status: Option<u16>,
+    text: Option<&str>,
+    headers: impl IntoIterator<Item = (&'h str, &'h str)>,
+) -> Result<Option<Found<'h>>, Cause> {
+    // It is the first record of a batch, without the counts.
+    match Batch::tail_of(stream).take(status, text, headers.into_iter().chain([(PENDING, "0"), (LAST, "0")]))? {
+        Part::Record(found) if found.revision > after => Ok(Some(found)),
+        Part::End(_) if status == Some(404) => Ok(None),
+        Part::Record(_) | Part::End(_) => Err(Garbage("a reply without the next record").into()),
+    }
+}
+
 const MISSING: Garbage = Garbage("a record of the batch is missing");
 
 fn number(text: Option<&str>) -> Result<u64, Garbage> {

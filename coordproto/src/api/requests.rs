@@ -100,6 +100,13 @@ pub fn last_of_each(into: &mut impl BufMut, filters: &[impl AsRef<str>]) {
     into.put_slice(b"]}");
 }
 
+/// `{"seq":..,"next_by_subj":">"}`: the first record after sequence `after`. The server does not count the rest.
+pub fn next_one(into: &mut impl BufMut, after: u64) {
+    into.put_slice(br#"{"seq":"#);
+    number(into, after.saturating_add(1));
+    into.put_slice(br#","next_by_subj":">"}"#);
+}
+
 /// `{"seq":..,"batch":..,"max_bytes":..,"next_by_subj":"<filter>"}`: up to `most` records after sequence `after`, in their
 /// order, and up to [`DRAIN_BYTES`].
 pub fn next_after(into: &mut impl BufMut, filter: &str, after: u64, most: usize) {

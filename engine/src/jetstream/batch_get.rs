@@ -354,6 +354,6 @@ impl<'a> Attempt<'a> {
 }
 
 /// All headers as pairs. Values of the same name keep their order.
-fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     headers.iter().flat_map(|(name, values)| values.iter().map(move |value| (name.as_ref(), value.as_str())))
 }

@@ -37,6 +37,7 @@ mod resend;
 mod roaming;
 mod stream;
 mod traffic;
+mod walk;
 // Public only for the benches, which measure it without a broker.
 #[doc(hidden)]
 pub mod pending;

@@ -1,6 +1,6 @@
 //! Copies a whole bucket in pages, fills one in order, and lifts a bucket's sequence. Memory does not grow with the bucket.
 //!
-//! Uses [`Bucket::tail`]. Proof: decision 38 in `docs/decisions`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
+//! Uses [`Bucket::page_after`]. Proof: decision 38 in `docs/decisions`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
@@ -48,7 +48,7 @@ pub(super) async fn advance<B: Bucket>(
     let (mut entries, mut barrier, mut rounds, mut waits) = (Vec::new(), None, 0, 0);
     let (mut has_hole, mut by) = (false, bucket.deadline());
     loop {
-        let tail = bucket.tail(&Filter::every(), cursor.after, PAGE, bucket.deadline()).await?;
+        let tail = bucket.page_after(cursor.after, PAGE, bucket.deadline()).await?;
         let (before, is_end) = (cursor.after, tail.pending == 0);
         has_hole |= take(cursor, tail, &mut entries);
         if !is_end {

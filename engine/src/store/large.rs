@@ -160,7 +160,7 @@ pub(crate) async fn scan_old(
     mut take: impl FnMut(Key, Version),
 ) -> Result<(), Unknown> {
     loop {
-        let tail = bucket.tail(&Filter::every(), after, bulk::PAGE, bucket.deadline()).await?;
+        let tail = bucket.page_after(after, bulk::PAGE, bucket.deadline()).await?;
         let mut goes_on = false;
         for (key, version) in tail.entries {
             let is_old = has_age(version.written, (age, clock));

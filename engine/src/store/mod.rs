@@ -346,6 +346,15 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         std::future::ready(Err(Unknown::settled("tail", self.name(), Cause::NoResponders)))
     }
 
+    /// As [`Bucket::tail`] of all keys, at a cost that does not grow with the bucket. Unless it is the last, a page may come from
+    /// several members, and `most` and `pending` are estimates.
+    ///
+    /// # Errors
+    /// As [`Bucket::tail`].
+    fn page_after(&self, after: u64, most: usize, by: Instant) -> impl Future<Output = Result<Tail, Unknown>> + Send {
+        async move { self.tail(&Filter::every(), after, most, by).await }
+    }
+
     /// Sends a message to the process that [serves](Bucket::serve) `name`, and returns its reply. Nothing stores the message.
     ///
     /// # Errors

@@ -4,6 +4,7 @@
 //! `tests/tests/contract.rs`.
 
 mod index;
+mod page;
 mod scan;
 mod size;
 
@@ -561,10 +562,11 @@ impl Bucket for NatsBucket {
         // With a bare wildcard, the server counts the rest without matching subjects.
         let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
         let (records, pending) = self.jetstream.next_many(&self.stream, &subject, after, most, by).await?;
-        let delivered = records.len();
-        let entries: Vec<_> = records.into_iter().filter_map(|record| self.version(record)).collect();
-        let others = (delivered - entries.len()) as u64;
-        Ok(Tail::new(entries, others, pending))
+        Ok(self.tail_of(records, pending))
+    }
+
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        self.read_page(after, most, by).await
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {

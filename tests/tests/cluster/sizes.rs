@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing};
+use coordproto::backup::Cursor;
 use coordproto::listing::KEYS_MAX;
 use engine::broker::{Settings, SyncInterval};
+use engine::jetstream::Meter;
 use engine::lease::LeaseRequest;
 use engine::store::nats::NatsBucket;
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, VALUE_BYTES_MAX, Write};
+use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, VALUE_BYTES_MAX, Write, bulk};
 use futures_util::stream::{self, StreamExt};
 use tests::{Brokers, Fixture, cases, class, eventually, held, resource, terms};
 
@@ -74,6 +76,28 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         }
         let one_page = bucket.index(&class("seat").filter(), env.now() + WITHIN).await;
         assert_eq!(one_page.expect_err("it needs two").cause, Cause::TooMany { keys: written, most: KEYS_MAX });
+
+        // The barriers have left gaps in the sequence, so a batch at the front would make the broker visit all keys.
+        let (mut next, mut copied, mut requests) = (Some(Cursor::default()), 0, Vec::new());
+        while let Some(cursor) = next {
+            let (page, cost) = Meter::measure(Box::pin(bulk::page(&bucket, cursor))).await;
+            let entries;
+            (entries, next) = page.expect("a page");
+            for (key, version) in entries {
+                assert_eq!((key.as_str(), version.value.as_ref()), (&*format!("seat.s{copied:06}"), Some(&value)));
+                copied += 1;
+            }
+            requests.push(cost.requests);
+        }
+        assert!(copied == written && requests[0] > 1000 && requests[requests.len() - 2] < 10, "{copied}: {requests:?}");
+
+        // A resend would repeat the broker's work on all names.
+        brokers.members()[0].pause().await.expect("the broker runs");
+        let (filter, began) = (class("seat").filter(), env.now());
+        let index = env.within(began + Duration::from_millis(900), bucket.index(&filter, began + WITHIN));
+        let (_unanswered, cost) = Meter::measure(index).await;
+        brokers.members()[0].resume().expect("the broker runs");
+        assert!(cost.requests > 0 && cost.resends <= env.now().since(began).as_secs(), "{cost:?}");
     });
 }
 

@@ -1,0 +1,191 @@
+//! Reads a page of a stream with one request for each record, so that the broker does not count the rest.
+//!
+//! See "Buckets full of finished records" in `docs/internals/architecture.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
+
+use async_nats::{Message, Subject};
+use coordproto::answer::{Landing, Unknown};
+use coordproto::api::direct::{self, Found};
+use coordproto::api::requests::{self, DRAIN_BYTES, Verb};
+use coordproto::api::verdict::{Doubt, Judged};
+use futures_util::FutureExt;
+use futures_util::future::{OptionFuture, try_join_all};
+
+use super::batch_get::{Record, pairs};
+use super::connection::Jetstream;
+use super::counters::Kind;
+use super::request::{Call, status};
+use crate::env::Instant;
+
+const OP: &str = "read by sequence";
+
+/// How many ranges are read at once. Their replies of up to 1 MiB must fit the broker's 64 MiB for a connection.
+const RANGES: usize = 48;
+
+/// The records that a range should have. Its reading stops at `EXCESS` times as many, or as many bytes.
+const RANGE_RECORDS: usize = 24;
+const RANGE_BYTES: usize = DRAIN_BYTES / RANGES;
+const EXCESS: usize = 4;
+
+/// How many records give the first estimate of their distance and size.
+const FIRST_RECORDS: usize = 5;
+
+impl Jetstream {
+    /// About `most` records after sequence `after`, in their order and with none left out. Each may come from another replica.
+    /// At `by`, it ends with the records that it has.
+    pub(crate) async fn walk(
+        &self,
+        stream: &str,
+        after: u64,
+        most: usize,
+        by: Instant,
+    ) -> Result<Vec<Record>, Unknown> {
+        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?;
+        walk(after, |read| read < most && self.env().now() < by, |after| self.next_one(stream, &subject, after)).await
+    }
+
+    async fn next_one(&self, stream: &str, subject: &Subject, after: u64) -> Result<Option<Record>, Unknown> {
+        let payload = self.desk().carve(|into| requests::next_one(into, after));
+        let call = Call {
+            kind: Kind::Direct,
+            op: OP,
+            resource: stream,
+            subject: subject.clone(),
+            headers: None,
+            payload,
+            by: self.deadline(),
+        };
+        let judge = |message: &Message| {
+            let headers = message.headers.as_ref().into_iter().flat_map(pairs);
+            let record = |Found { subject, revision, time, marker, .. }: Found<'_>| Record {
+                subject: subject.into(),
+                revision,
+                time,
+                value: message.payload.clone(),
+                marker,
+            };
+            match direct::next_one((stream, after), status(message), message.description.as_deref(), headers) {
+                Ok(found) => Judged::Final(Ok(found.map(record))),
+                Err(cause) => Judged::Wait(Err(Doubt { cause, landing: Landing::Settled })),
+            }
+        };
+        self.exchange(call, judge).await
+    }
+}
+
+fn bytes(records: &[Record]) -> usize {
+    records.iter().map(|record| record.subject.len() + record.value.len()).sum()
+}
+
+/// Follows the records from `after` to the first one at `end` or beyond. It may stop earlier.
+async fn read_range<F>(
+    [mut after, end]: [u64; 2],
+    most: usize,
+    next: &impl Fn(u64) -> F,
+) -> Result<Vec<Record>, Unknown>
+where
+    F: Future<Output = Result<Option<Record>, Unknown>>,
+{
+    let mut records = Vec::new();
+    while after < end && records.len() < most && bytes(&records) < RANGE_BYTES * EXCESS {
+        let Some(record) = next(after).await? else { break };
+        after = record.revision;
+        records.push(record);
+    }
+    Ok(records)
+}
+
+/// How many sequences a range should have, if its records are like these.
+fn range_width(recent: &[Record]) -> u64 {
+    let mut distances = Vec::from_iter(recent.windows(2).map(|two| two[1].revision - two[0].revision));
+    distances.sort_unstable();
+    let records = (RANGE_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGE_RECORDS);
+    distances.get(distances.len() / 2).map_or(1, |median| median.saturating_mul(records as u64))
+}
+
+async fn walk<F>(
+    after: u64,
+    wants_more: impl Fn(usize) -> bool,
+    next: impl Fn(u64) -> F,
+) -> Result<Vec<Record>, Unknown>
+where
+    F: Future<Output = Result<Option<Record>, Unknown>>,
+{
+    let (mut page, mut earlier) = (read_range([after, u64::MAX], FIRST_RECORDS, &next).await?, 0);
+    // Under overload, flow control sends one request at a time. A page then ends early.
+    let in_time = |after| OptionFuture::from(wants_more(0).then(|| next(after))).map(|read| read.unwrap_or(Ok(None)));
+    while let [.., last] = &page[earlier..]
+        && wants_more(page.len())
+        && bytes(&page) < DRAIN_BYTES / 2
+    {
+        let recent = &page[earlier.saturating_sub(1)..];
+        let (from, width) = (last.revision, range_width(recent));
+        let ranges = (DRAIN_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGES) as u64;
+        let start = |range: u64| from.saturating_add(width.saturating_mul(range));
+        let reads =
+            (0..ranges).map(|range| read_range([start(range), start(range + 1)], RANGE_RECORDS * EXCESS, &in_time));
+        let read = try_join_all(Vec::from_iter(reads)).await?;
+        let mut reached = from;
+        earlier = page.len();
+        for (range, records) in (0..).zip(read) {
+            // After a range that stopped early, the next one would leave a gap.
+            if reached < start(range) || bytes(&page) >= DRAIN_BYTES {
+                break;
+            }
+            page.extend(records.into_iter().filter(|record| record.revision > reached));
+            reached = page.last().map_or(reached, |record| record.revision);
+        }
+    }
+    Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use bytes::Bytes;
+
+    use super::*;
+
+    /// Reads all pages, and returns the requests for each record. Every `stale`th request meets a replica without records.
+    async fn requests(stored: &[u64], size: usize, stale: usize) -> f64 {
+        let (value, asked, mut read) = (Bytes::from(vec![0; size]), Cell::new(0_usize), Vec::new());
+        let next = |after| {
+            asked.set(asked.get() + 1);
+            let found =
+                stored.get(stored.partition_point(|at| *at <= after)).filter(|_| !asked.get().is_multiple_of(stale));
+            let record = |&revision| Record {
+                subject: "s".into(),
+                revision,
+                time: jiff::Timestamp::UNIX_EPOCH,
+                value: value.clone(),
+                marker: None,
+            };
+            std::future::ready(Ok(found.map(record)))
+        };
+        while read.last() != stored.last() {
+            let page = walk(read.last().copied().unwrap_or(0), |read| read < 1000, next).await.unwrap();
+            assert!(bytes(&page) <= DRAIN_BYTES * 3 / 2);
+            read.extend(page.iter().map(|record| record.revision));
+        }
+        assert_eq!(read, stored);
+        asked.get() as f64 / stored.len() as f64
+    }
+
+    #[tokio::test]
+    async fn walk_reads_each_record_once_with_few_requests() {
+        let env = crate::env::Env::seeded(1);
+        let distances: [&dyn Fn(u64) -> u64; 4] =
+            [&|_| 1, &|_| 1 + env.below(1000), &|nth| if nth.is_multiple_of(300) { 1 << 30 } else { 1 }, &|nth| {
+                if (nth / 2500).is_multiple_of(2) { 500 } else { 1 }
+            }];
+        for (kind, distance) in distances.into_iter().enumerate() {
+            let mut stored = vec![1 << 50];
+            (0..10_000).for_each(|nth| stored.push(stored[nth] + distance(nth as u64)));
+            for size in [100, 20_000, 1 << 20] {
+                let each = requests(&stored, size, usize::MAX).await;
+                assert!(each < if kind == 0 { 1.3 } else { 3.0 }, "{kind}, {size} bytes: {each}");
+            }
+            requests(&stored, 100, 317).await;
+        }
+    }
+}

@@ -175,7 +175,9 @@ impl Running {
                     self.slow_disks.insert(id, SlowDisk::attach(broker?, Duration::from_millis(ms)).await?);
                 }
             }
-            Action::Age(_, work) if work.conversations == 0 && work.retained() == PastWork::default().retained() => {
+            Action::Age(_, work)
+                if work.conversations.max(work.spenders) == 0 && work.retained() == PastWork::default().retained() =>
+            {
                 return Err("that leaves no record: give days and a rate above 0".into());
             }
             Action::Age(id, work) => {

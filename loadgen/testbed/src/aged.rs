@@ -10,6 +10,7 @@ use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
 use coordproto::record::history::{Exchange, Remembered};
 use coordproto::record::outcome::{End, Outcome};
+use coordproto::window::{Windows, Zone};
 use engine::env::Env;
 use engine::store::{Bucket, Expect, Write};
 use engine::{Acquire, Coordination, Error};
@@ -38,6 +39,8 @@ pub struct PastWork {
     pub locks_per_minute: f64,
     /// Each has one exchange.
     pub conversations: u64,
+    /// Seats that have spent tokens today.
+    pub spenders: u64,
 }
 
 /// How much of that work a store still has.
@@ -60,6 +63,7 @@ impl Default for PastWork {
             asks_per_minute: 0.0,
             locks_per_minute: 0.0,
             conversations: 0,
+            spenders: 0,
         }
     }
 }
@@ -98,6 +102,11 @@ impl PastWork {
             Ok(store.histories().remembered().create(&record).await.map(drop)?)
         };
         each(self.conversations, converse).await?;
+        let windows = Windows::at(at, &Zone::parse("zone", "UTC")?)?;
+        let spend = async |number| {
+            Ok(store.budgets().post_charge_seat(&format!("s{number}"), 1000, &windows).await.map(drop)?)
+        };
+        each(self.spenders, spend).await?;
         let lock = async |number| {
             // A refusal means that the record exists, from an attempt that was in doubt.
             if let Acquire::Held(lease) = store.acquire(&format!("lock:aged{number}"), Duration::from_secs(60)).await? {

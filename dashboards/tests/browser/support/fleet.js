@@ -7,8 +7,8 @@ export const TOKEN = "operator-token-5e1f0c7a9b3d";
 export const READER = "reader-token-8c2d6f4e1a7b";
 
 export class Node {
-  constructor({ id, url }, act) {
-    Object.assign(this, { id, url, act: (action) => act({ [action]: id }) });
+  constructor({ id, url, home }, act) {
+    Object.assign(this, { id, url, home, act: (action, ...more) => act({ [action]: more.length ? [id, ...more] : id }) });
   }
 
   /**

@@ -16,15 +16,16 @@ const built = (name) => fileURLToPath(new URL(`../../../../target/debug/${name}`
 const scratch = mkdtempSync(join(tmpdir(), "crewlet-page-"));
 process.on("exit", () => rmSync(scratch, { recursive: true, force: true, maxRetries: 10 }));
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) process.on(signal, () => process.exit(1));
-let child;
+const children = [];
 
 /**
- * Starts this test file's fleet. Returns its description, and `act`, which sends a request.
+ * Starts a fleet. Returns its description, and `act`, which sends a request.
  * @param {string[]} flags
  */
 export async function testbed(flags) {
-  const args = ["testbed", scratch, "--crewlet", process.env.CREWLET_BINARY || built("crewlet"), ...flags];
-  child = spawn(process.env.LOADGEN || built("loadgen"), args, { stdio: ["pipe", "pipe", "inherit"] });
+  const args = ["testbed", join(scratch, String(children.length)), "--crewlet", process.env.CREWLET_BINARY || built("crewlet"), ...flags];
+  const child = spawn(process.env.LOADGEN || built("loadgen"), args, { stdio: ["pipe", "pipe", "inherit"] });
+  children.push(child);
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]();
   const act = async (request) => {
     if (request) child.stdin.write(`${JSON.stringify(request)}\n`);
@@ -35,7 +36,7 @@ export async function testbed(flags) {
   return { ...(await act()), act };
 }
 
-export const killAll = () => child?.exitCode === null && child.stdin.end() && once(child, "exit");
+export const killAll = () => Promise.all(children.map((child) => child.exitCode === null && child.stdin.end() && once(child, "exit")));
 
 /**
  * Repeats `check` until it returns a true value. An error counts as "not yet".
@@ -44,8 +45,8 @@ export const killAll = () => child?.exitCode === null && child.stdin.end() && on
  * @param {() => T | Promise<T>} check
  * @returns {Promise<T>}
  */
-export async function until(what, check) {
-  const deadline = performance.now() + PATIENCE;
+export async function until(what, check, patience = PATIENCE) {
+  const deadline = performance.now() + patience;
   for (;;) {
     let cause;
     try {
@@ -55,6 +56,6 @@ export async function until(what, check) {
       cause = error;
     }
     if (performance.now() > deadline) throw new Error(`not in time: ${what}${cause ? `: ${cause.message}` : ""}`, { cause });
-    await sleep(100);
+    await sleep((100 * patience) / PATIENCE);
   }
 }

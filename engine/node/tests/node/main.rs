@@ -26,6 +26,7 @@ mod sealed;
 #[allow(dead_code, reason = "only the node verifies signatures")]
 #[path = "../../src/inbox/signature.rs"]
 mod signature;
+mod soak;
 mod stored;
 mod terminal;
 mod tls;

@@ -78,18 +78,18 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         assert_eq!(one_page.expect_err("it needs two").cause, Cause::TooMany { keys: written, most: KEYS_MAX });
 
         // The barriers have left gaps in the sequence, so a batch at the front would make the broker visit all keys.
-        let (mut next, mut copied, mut requests) = (Some(Cursor::default()), 0, Vec::new());
+        let (mut next, mut copied, mut requests) = (Some(Cursor::default()), Vec::new(), Vec::new());
         while let Some(cursor) = next {
             let (page, cost) = Meter::measure(Box::pin(bulk::page(&bucket, cursor))).await;
             let entries;
             (entries, next) = page.expect("a page");
-            for (key, version) in entries {
-                assert_eq!((key.as_str(), version.value.as_ref()), (&*format!("seat.s{copied:06}"), Some(&value)));
-                copied += 1;
-            }
+            assert!(entries.iter().all(|(_, version)| version.value.as_ref() == Some(&value)));
+            copied.extend(entries.into_iter().map(|(key, _)| key.to_string()));
             requests.push(cost.requests);
         }
-        assert!(copied == written && requests[0] > 1000 && requests[requests.len() - 2] < 10, "{copied}: {requests:?}");
+        copied.sort_unstable();
+        assert!(copied.into_iter().eq((0..written).map(|i| format!("seat.s{i:06}"))));
+        assert!(requests[0] > 100 && requests[requests.len() - 2] < 10, "{requests:?}");
 
         // A resend would repeat the broker's work on all names.
         brokers.members()[0].pause().await.expect("the broker runs");

@@ -474,6 +474,4 @@ fn synced_write(env: &Env) -> io::Result<Option<Duration>> {
 }
 
 #[cfg(test)]
-mod seeded;
-#[cfg(test)]
 mod tests;

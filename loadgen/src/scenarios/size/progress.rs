@@ -1,6 +1,6 @@
 //! Decides when a step has measured enough, and how clear its verdict is.
 //!
-//! Uses one [`Tail`] for each level on a percentile. Tests: `tests.rs` and `seeded.rs`.
+//! Uses one [`Tail`] for each level on a percentile. Tests: `tests.rs` and `tests/seeded.rs`.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Searches on the in-memory store, with simulated time.
 
+mod seeded;
+
 use engine::env::Env;
 use engine::store::Store;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};

@@ -1,11 +1,8 @@
 //! Whole searches on a modelled fleet with a known capacity and random stalls, on simulated time.
 
-use engine::env::Env;
 use engine::tasks::Task;
 
 use super::*;
-use crate::cli::tests::parse;
-use crate::harness::scenario::Scenario;
 
 /// A hundred nodes renew in a heartbeat of 15 s. One operation stands for each burst.
 const BURST_INTERVAL: Duration = Duration::from_millis(150);

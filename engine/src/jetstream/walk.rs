@@ -29,6 +29,9 @@ const EXCESS: usize = 4;
 /// How many records give the first estimate of their distance and size.
 const FIRST_RECORDS: usize = 5;
 
+/// How many replies must lack a record before a page is empty. One replica may be stale.
+const FIRST_ATTEMPTS: usize = 8;
+
 impl Jetstream {
     /// About `most` records after sequence `after`, in their order and with none left out. Each may come from another replica.
     /// At `by`, it ends with the records that it has.
@@ -110,7 +113,13 @@ async fn walk<F>(
 where
     F: Future<Output = Result<Option<Record>, Unknown>>,
 {
-    let (mut page, mut earlier) = (read_range([after, u64::MAX], FIRST_RECORDS, &next).await?, 0);
+    let (mut page, mut earlier) = (Vec::new(), 0);
+    for _ in 0..FIRST_ATTEMPTS {
+        page = read_range([after, u64::MAX], FIRST_RECORDS, &next).await?;
+        if !page.is_empty() {
+            break;
+        }
+    }
     // Under overload, flow control sends one request at a time. A page then ends early.
     let in_time = |after| OptionFuture::from(wants_more(0).then(|| next(after))).map(|read| read.unwrap_or(Ok(None)));
     while let [.., last] = &page[earlier..]
@@ -164,7 +173,7 @@ mod tests {
         };
         while read.last() != stored.last() {
             let page = walk(read.last().copied().unwrap_or(0), |read| read < 1000, next).await.unwrap();
-            assert!(bytes(&page) <= DRAIN_BYTES * 3 / 2);
+            assert!(!page.is_empty() && bytes(&page) <= DRAIN_BYTES * 3 / 2);
             read.extend(page.iter().map(|record| record.revision));
         }
         assert_eq!(read, stored);
@@ -186,6 +195,7 @@ mod tests {
                 assert!(each < if kind == 0 { 1.3 } else { 3.0 }, "{kind}, {size} bytes: {each}");
             }
             requests(&stored, 100, 317).await;
+            requests(&stored[..300], 100, 3).await;
         }
     }
 }

@@ -210,6 +210,10 @@ async fn revise<B: Bucket>(
             for one in join_all(writes).await {
                 let Revised { changed, more, unopened } = one?;
                 revised.changed += changed;
+                // A changed record is read again or is gone. Counting it would hide a replica that lacks others.
+                if let Records::Paged(Some(cursor)) = &mut records {
+                    cursor.read = cursor.read.saturating_sub(changed as u64);
+                }
                 revised.more |= more;
                 revised.unopened.extend(unopened);
             }
@@ -245,8 +249,24 @@ mod tests {
 
     use super::*;
     use crate::env::Env;
+    use crate::store::faulty::{Fault, Faulty, Verb};
     use crate::store::memory::Memory;
     use crate::store::remove::overwrite;
+
+    #[tokio::test(start_paused = true)]
+    async fn pass_on_a_replica_that_lacks_records_is_unknown() {
+        let (env, mut first_page) = (Env::seeded(1), Some(Fault::Split(900)));
+        let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
+            first_page.take_if(|_| call.verb == Verb::Drain).unwrap_or(Fault::None)
+        });
+        let settings = Settings { prefix: "t".into(), replicas: 1, retention: coordproto::slot::Retention::default() };
+        let all = Conversations::open(&store, &settings).await.unwrap();
+        for nth in 0..1500 {
+            overwrite(&all.histories, &Key::parse(&nth.to_string()).unwrap(), "\0lost".into()).await.unwrap();
+        }
+        let error = all.delete_sealed(|_| true, env.now() + LIST_WITHIN).await.unwrap_err();
+        assert!(error.to_string().contains("a replica with"), "{error}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn pass_reads_more_records_than_an_index_names() {

@@ -15,10 +15,15 @@ use crate::store::Bucket;
 /// A broker visits this many keys in about the time that single requests need for a page.
 const VISITED_KEYS_MAX: u64 = 100_000;
 
+/// How much of a very large bucket is read in batches.
+const LAST_SEQUENCES: u64 = 2000;
+
 /// Whether the broker may visit all keys for a batch. It does in the first half of its files, whose end no reply shows.
 fn is_batch_costly(Head { stream, first_seq, .. }: &Head, after: u64) -> bool {
     let has_gaps = stream.last_seq.saturating_sub(*first_seq) >= stream.records;
-    has_gaps && stream.last_seq.saturating_sub(after) > (stream.records / 3).min(VISITED_KEYS_MAX)
+    // Large records can fill half of the files with few sequences. With millions of keys, such an error would cost seconds.
+    let end = if stream.records > VISITED_KEYS_MAX * 5 { LAST_SEQUENCES } else { stream.records / 3 };
+    has_gaps && stream.last_seq.saturating_sub(after) > end
 }
 
 impl NatsBucket {

@@ -114,7 +114,7 @@ pub(super) fn sentence(steps: &[&Noise]) -> String {
     ];
     match Vec::from_iter(causes.into_iter().flatten()).join(", and ") {
         causes if causes.is_empty() && steps.iter().all(|step| step.disk.is_none()) => String::new(),
-        causes if causes.is_empty() => " No noise of this machine was seen with the slow answers.".to_owned(),
+        causes if causes.is_empty() => " The slow answers had no stolen CPU time or disk stall.".to_owned(),
         causes => format!(" This machine has **noise**: {causes}."),
     }
 }
@@ -137,7 +137,7 @@ mod tests {
     #[test]
     fn noise_is_named_only_for_seconds_with_slow_answers() {
         let quiet = readings(100, &[(false, 900, 900), (true, 10, 140)]).noise(true, 2);
-        assert_eq!(sentence(&[&quiet]), " No noise of this machine was seen with the slow answers.");
+        assert_eq!(sentence(&[&quiet]), " The slow answers had no stolen CPU time or disk stall.");
         let noisy = readings(160, &[(true, 80, 100), (true, 30, 400)]);
         assert_eq!(
             sentence(&[&quiet, &noisy.noise(true, 2)]),

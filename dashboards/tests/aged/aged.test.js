@@ -114,7 +114,7 @@ test("commands and routes work", async (t) => {
   await each(`secrets list, secrets unset OTHER, config plan next.json, config import next.json --wait, config undo --wait, config reload --wait,
     config apply next.json --again --wait, config revert ${revision} --wait, config activate ${revision} --wait,
     config apply next.json --again --wait --confirm-within 10m, config confirm,
-    config show, config export, config revisions, config diff ${revision}, budgets show, changes, events, explain n1, explain seat s1, fleet,
+    config show, config export --reveal, config revisions, config diff ${revision}, budgets show, changes, events, explain n1, explain seat s1, fleet,
     integrations list, integrations disconnect shop, integrations connect shop, leases, lock job -- true, ok-to-stop n3, store, store retention 7d,
     conversations show s1 aged1, conversations erase aged1, seats show s1 aged1, seats log s1, seats pause s1 --why test, seats send s1 hello,
     seats drop s1 --waiting, seats resume s1`);

@@ -44,9 +44,11 @@ pub(crate) async fn forget_key(
         }
     }
     let (is_lost, until) = (|envelope: &[u8]| sealed_with(envelope) == Some(id), env.now() + STEP);
-    let revised = on!(plane, store => store.conversations().delete_sealed(is_lost, until).await);
+    let job = format!("forget {id}");
+    let revised = on!(plane, store => store.conversations().for_job(job).delete_sealed(is_lost, until).await);
     let revised = revised.map_err(SecretError::from)?;
-    if revised.changed == 0 && !record.is_some_and(|record| record.keys.contains_key(id)) {
+    let found_none = !revised.more && revised.changed_earlier + revised.changed == 0;
+    if found_none && !record.is_some_and(|record| record.keys.contains_key(id)) {
         return Err(ForgetError::Unused);
     }
     if !revised.more {

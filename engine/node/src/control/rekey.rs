@@ -97,7 +97,8 @@ impl Shared {
         }
         let (is_stale, until) =
             (|envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key), env.now() + STEP);
-        let revised = on!(plane, store => store.conversations().reseal_histories(is_stale, until).await)?;
+        let job = format!("rekey {key}");
+        let revised = on!(plane, store => store.conversations().for_job(job).reseal_histories(is_stale, until).await)?;
         (done.sealed, done.more) = (done.sealed + revised.changed, revised.more);
         if let Some(first) = revised.unopened.first() {
             done.left(format!("{} histories of seats", revised.unopened.len()), first);

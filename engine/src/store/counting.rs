@@ -237,6 +237,11 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.tail(filter, after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
     }
 
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        self.below.page_after(after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
+    }
+
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         self.counters.asked.fetch_add(1, Ordering::Relaxed);
         self.below.ask(name, message, by).await

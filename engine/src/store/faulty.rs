@@ -508,17 +508,12 @@ impl<B: Bucket> Bucket for Faulty<B> {
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
         let fault = self.fault(Verb::Drain, filter.as_str());
-        let mut tail = self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?;
-        match fault {
-            Fault::Stale => drop(tail.entries.pop()),
-            Fault::Split(most) => {
-                let newest = tail.entries.pop();
-                tail.entries.truncate(most);
-                tail.entries.extend(newest);
-            }
-            _ => {}
-        }
-        Ok(tail)
+        Ok(spoiled(self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?, fault))
+    }
+
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        let fault = self.fault(Verb::Drain, ">");
+        Ok(spoiled(self.ask(fault, "tail", ">", self.below.page_after(after, most, by)).await?, fault))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
@@ -556,4 +551,17 @@ impl<B: Bucket> Bucket for Faulty<B> {
     fn notes(&self) -> &Notes {
         self.below.notes()
     }
+}
+
+fn spoiled(mut tail: Tail, fault: Fault) -> Tail {
+    match fault {
+        Fault::Stale => drop(tail.entries.pop()),
+        Fault::Split(most) => {
+            let newest = tail.entries.pop();
+            tail.entries.truncate(most);
+            tail.entries.extend(newest);
+        }
+        _ => {}
+    }
+    tail
 }

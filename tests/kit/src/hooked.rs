@@ -157,6 +157,11 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         self.below.tail(filter, after, most, by).await
     }
 
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        let _call = self.hooks.call();
+        self.below.page_after(after, most, by).await
+    }
+
     fn may_be_lost(&self, revision: u64) -> bool {
         self.below.may_be_lost(revision)
     }

@@ -22,7 +22,7 @@ pub(super) enum Purpose {
     Prove,
     /// Nothing was slow, and the remaining time has too few bursts for a clear verdict.
     Answer,
-    /// The size holds so far.
+    /// The size holds after the shortest step. To stop at any later moment at which it holds would favour a yes.
     Check,
 }
 
@@ -42,6 +42,8 @@ pub(super) struct Progress<'a> {
     tails: Vec<Option<Tail>>,
     plan: Plan,
     time_limit: Duration,
+    /// Whether a level was missed after the shortest step.
+    has_missed: bool,
 }
 
 impl<'a> Progress<'a> {
@@ -49,7 +51,7 @@ impl<'a> Progress<'a> {
         let tail = |slo: &Slo| {
             Some(Tail::new(slo.percentile()?, if slo.operation == "renew" { plan.burst as u64 } else { 1 }))
         };
-        Progress { slos, tails: slos.iter().map(tail).collect(), plan, time_limit }
+        Progress { slos, tails: slos.iter().map(tail).collect(), plan, time_limit, has_missed: false }
     }
 
     fn tails(&self) -> impl Iterator<Item = &Tail> {
@@ -67,13 +69,14 @@ impl<'a> Progress<'a> {
         is_slow
     }
 
-    pub(super) fn is_over(&self, recorder: &Recorder, elapsed: Duration) -> bool {
+    pub(super) fn is_over(&mut self, recorder: &Recorder, elapsed: Duration) -> bool {
+        self.has_missed |= elapsed >= self.plan.min_length && self.tails().any(Tail::misses);
         let done = elapsed.div_duration_f64(self.time_limit);
         let cannot_hold = |tail: &Tail| tail.times_needed() * done > 1.0;
         let is_enough = || match self.plan.purpose {
             _ if self.tails().all(Tail::clearly_holds) => true,
             Purpose::Explore => !self.slos.iter().any(|slo| slo.lacks_margin(recorder, done)),
-            Purpose::Check => !self.tails().any(Tail::misses),
+            Purpose::Check => !self.has_missed,
             Purpose::Prove => self.tails().any(cannot_hold),
             Purpose::Answer => self.tails().any(cannot_hold) && !self.tails().any(Tail::is_close),
         };

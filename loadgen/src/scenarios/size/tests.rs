@@ -74,10 +74,14 @@ fn slow(call: &Call<'_>) -> Fault {
 
 /// Measures 1,000 seats. `delay_ms` gives the delay of a renewal by its number. Returns each try with its length in seconds.
 async fn tries(stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVerdict, u64)>) {
+    tries_with("--load heartbeats", stage, delay_ms).await
+}
+
+async fn tries_with(args: &str, stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVerdict, u64)>) {
     let env = Env::seeded(42);
     let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
     let run = simulated_run(&env);
-    let mut size = Size::new(parse("--load heartbeats").unwrap(), run.clone());
+    let mut size = Size::new(parse(args).unwrap(), run.clone());
     size.expect(&["renew.p99<50ms".parse().unwrap()]);
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
     assert!(fleet.resize(1_000).await.unwrap());
@@ -114,6 +118,13 @@ async fn check_takes_a_minute_unless_proof_time_lets_it_become_clear() {
         assert!(seconds.contains(&((sizing.steps[0].end_ns - sizing.steps[0].start_ns) / nanos(S))), "{sizing:?}");
         assert_eq!((sizing.answer, sizing.sentence.contains("--proof-time to 4m")), (Answer::Fits, !is_clear));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn check_that_misses_in_its_first_minute_does_not_stop_when_it_holds_for_a_moment() {
+    let stalls = |renewal| if (300..350).contains(&(renewal % 6000)) { 200 } else { 5 };
+    let tries = tries_with("--load heartbeats --seats 1000", Stage::Prove, stalls).await.1;
+    assert_eq!(tries, [(StepVerdict::TooSlow, 120)]);
 }
 
 #[tokio::test(start_paused = true)]

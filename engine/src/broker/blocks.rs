@@ -4,7 +4,7 @@
 //! files first. Tests: `engine/node/tests/node/faults/damage.rs`, on the files of the real server.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use highway::{HighwayHash, HighwayHasher, Key};
@@ -31,6 +31,8 @@ const FLAGS: u64 = 0b11 << 62;
 const IS_TOMBSTONE: u64 = 1 << 62;
 /// A write that a crash or a full disk interrupts ends at a multiple of this.
 const SECTOR: usize = 512;
+/// How much of a block is read at once. After buffers for whole blocks, the allocator would keep megabytes.
+const CHUNK: usize = 32 << 10;
 
 /// One file of records.
 pub(super) struct Block {
@@ -139,9 +141,11 @@ impl Block {
 
     /// As [`Block::read`], and shows each sound record.
     pub(super) fn read_each(&self, home: &Path, each: impl FnMut(&Record<'_>)) -> io::Result<Content> {
-        let bytes = if_present(fs::read(home.join(&self.path)))?.unwrap_or_default();
-        let content = verify(&bytes, &hasher(&format!("{}-{}", self.stream, self.index)), each);
-        Ok(if content.flaw.is_some() && bytes.starts_with(b"cmp") { Content::default() } else { content })
+        let hasher = hasher(&format!("{}-{}", self.stream, self.index));
+        match if_present(fs::File::open(home.join(&self.path)))? {
+            Some(file) => verify(file, &hasher, each),
+            None => verify(io::empty(), &hasher, each),
+        }
     }
 
     /// Cuts the block off before its first flaw. The server must not run.
@@ -182,32 +186,43 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-fn verify(bytes: &[u8], hasher: &HighwayHasher, mut each: impl FnMut(&Record<'_>)) -> Content {
+fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Record<'_>)) -> io::Result<Content> {
     let (mut at, mut last_seq, mut has_records, mut newest) = (0, 0, false, None);
-    let told = |last_seq: u64, has_records: bool| (has_records || last_seq == 0).then_some(last_seq);
-    while at < bytes.len() {
-        let rest = &bytes[at..];
+    let (mut buffer, mut buffer_at) = (Vec::with_capacity(2 * CHUNK), 0);
+    let flaw = loop {
+        let rest = &buffer[at - buffer_at..];
         let length = rest.get(..4).map_or(usize::MAX, |length| (number(length) & !u64::from(HAS_HEADERS)) as usize);
-        let record = rest.get(..length);
-        let Some(record) = record.and_then(|record| decode(record, hasher.clone())) else {
-            // After a power failure, some file systems show zeros in place of the sectors that were not written.
-            let written = at + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-            let has_zeros =
-                written == at || written.next_multiple_of(SECTOR) < at.saturating_add(length).min(bytes.len());
-            let flaw = match record {
-                _ if has_zeros => Flaw::Interrupted(at),
-                Some(_) => Flaw::Changed(at),
-                None if bytes.len().is_multiple_of(SECTOR) || bytes.len() < HEAD => Flaw::Interrupted(at),
-                None => Flaw::Cut(at),
-            };
-            return Content { last_seq: told(last_seq, has_records), newest, flaw: Some(flaw) };
+        let Some(record) = rest.get(..length).and_then(|record| decode(record, hasher.clone())) else {
+            buffer.drain(..at - buffer_at);
+            buffer_at = at;
+            if file.by_ref().take(CHUNK as u64).read_to_end(&mut buffer)? > 0 {
+                continue;
+            }
+            if at == 0 && buffer.starts_with(b"cmp") {
+                return Ok(Content::default());
+            }
+            break (!buffer.is_empty()).then(|| flaw_of(&buffer, at, length));
         };
         (at, last_seq) = (at + length, last_seq.max(record.seq));
         has_records |= !record.is_tombstone;
         newest = newest.max((!record.has_flags).then_some(record.time));
         each(&record);
+    };
+    Ok(Content { last_seq: (has_records || last_seq == 0).then_some(last_seq), newest, flaw })
+}
+
+/// What is wrong with the record of this `length`, with which the `rest` of a file begins.
+fn flaw_of(rest: &[u8], at: usize, length: usize) -> Flaw {
+    let size = at + rest.len();
+    // After a power failure, some file systems show zeros in place of the sectors that were not written.
+    let written = at + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let has_zeros = written == at || written.next_multiple_of(SECTOR) < at.saturating_add(length).min(size);
+    match rest.get(..length) {
+        _ if has_zeros => Flaw::Interrupted(at),
+        Some(_) => Flaw::Changed(at),
+        None if size.is_multiple_of(SECTOR) || size < HEAD => Flaw::Interrupted(at),
+        None => Flaw::Cut(at),
     }
-    Content { last_seq: told(last_seq, has_records), newest, flaw: None }
 }
 
 fn decode(record: &[u8], mut hasher: HighwayHasher) -> Option<Record<'_>> {
@@ -232,10 +247,27 @@ mod tests {
         b"\x1e\0\0\0\x03\0\0\0\0\0\0\x40\x5e\x42\xc8\x87\x9b\xd7\xf4\x18\0\0\x14\x43\x4b\x49\x02\x81\x2c\x1b";
 
     #[test]
+    fn verify_reads_records_and_finds_flaws_across_chunks() {
+        let read = |bytes: &[u8]| {
+            let mut records = 0;
+            (verify(bytes, &hasher("U-2"), |_| records += 1).unwrap().flaw, records)
+        };
+        let (mut many, sound) = (TOMBSTONE.repeat(5000), 2 * CHUNK / 30);
+        assert_eq!(read(&many), (None, 5000));
+        assert_eq!(read(&many[..2 * CHUNK]), (Some(Flaw::Interrupted(sound * 30)), sound));
+        assert_eq!(read(&[b"cmp", &many[..]].concat()), (None, 0));
+        many[2 * CHUNK..4 * CHUNK].fill(0);
+        assert_eq!(read(&many), (Some(Flaw::Changed(sound * 30)), sound));
+    }
+
+    #[test]
     fn verify_tells_a_crash_from_damage() {
-        let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2"), |_| {}).flaw;
+        let flaw = |bytes: &[u8]| verify(bytes, &hasher("U-2"), |_| {}).unwrap().flaw;
         let many = TOMBSTONE.repeat(20);
-        assert_eq!(verify(&many, &hasher("U-2"), |_| {}), Content { last_seq: None, newest: None, flaw: None });
+        assert_eq!(
+            verify(&many[..], &hasher("U-2"), |_| {}).unwrap(),
+            Content { last_seq: None, newest: None, flaw: None }
+        );
         assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
         assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));
         assert_eq!(flaw(&[&many[..512], &[0; 88]].concat()), Some(Flaw::Interrupted(510)));

@@ -152,7 +152,7 @@ impl<S: Store> Channels<S> {
         let listed = Box::pin(async {
             let (entries, clock) = match self.open_entries().await? {
                 Some(open) => open,
-                None => self.entries("list").await?,
+                None => entries_once(self).await?,
             };
             let mut channels = aged_by_id(entries, clock)?;
             channels.retain(|channel| channel.row.record.is_open() && channel.unchanged_for >= idle_for);
@@ -245,7 +245,7 @@ fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<Aged
 
 /// A table's records, and the broker's clock. Of a large bucket, it reads only those of this age.
 async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
-    let Some(head) = large::head_if_large(&table.bucket).await? else { return table.entries("list").await };
+    let Some(head) = large::head_if_large(&table.bucket).await? else { return entries_once(table).await };
     let (filter, mut entries) = (R::filter(), Vec::new());
     let take = |key: Key, version| {
         if filter.selects(key.as_str()) {
@@ -254,6 +254,13 @@ async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Resul
     };
     large::scan_old(&table.bucket, 0, (age, head.stream.clock), take).await?;
     Ok((entries, head.stream.clock))
+}
+
+/// Lists for the maintenance. A mirror would hold every closed channel until the next pass, which finds it too old.
+async fn entries_once<S: Store, R: Keyed>(table: &Table<S, R>) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
+    let listed = table.entries("list").await;
+    table.bucket.notes().release_mirror(&R::filter());
+    listed
 }
 
 /// Time since a record's last write, by the broker's clock.

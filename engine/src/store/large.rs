@@ -137,6 +137,7 @@ pub(crate) async fn unfinished<B: Bucket>(
         if earlier >= if needs_barrier { kept.by_quorum } else { kept.by_leader } {
             let number = begun.fetch_add(1, Ordering::SeqCst) + 1;
             let Some(head) = bucket.head(by).await? else { return Ok(None) };
+            bucket.notes().release_mirror(filter);
             kept.update(bucket, &head, (number, needs_barrier), is_finished).await?;
         }
         let selected = kept.records.iter().filter(|(key, _)| filter.selects(key.as_str()));

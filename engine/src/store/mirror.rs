@@ -57,6 +57,19 @@ impl Mirrors {
         } else if habits.len() < FILTERS_MOST {
             habits.insert(filter.as_str().into(), Habit::new(keys, stream));
         }
+        self.drop_unwanted(&habits);
+    }
+
+    /// Makes the next listing of `filter` a first one.
+    pub(super) fn forget(&self, filter: &Filter) {
+        let mut habits = self.habits.lock();
+        if habits.get(filter.as_str()).is_some_and(Habit::wants_mirror) {
+            habits.remove(filter.as_str());
+            self.drop_unwanted(&habits);
+        }
+    }
+
+    fn drop_unwanted(&self, habits: &HashMap<Box<str>, Habit>) {
         if !habits.values().any(Habit::wants_mirror)
             && let Ok(mut kept) = self.kept.try_lock()
         {
@@ -166,6 +179,16 @@ mod tests {
         assert_eq!(loaded(&b).await, Some(began));
         env.sleep(AGE_MOST / 2).await;
         assert_eq!(loaded(&b).await, Some(env.now()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn mirror_is_dropped_when_only_unfinished_records_are_listed() {
+        let b = Scripted::new().await;
+        fill(&b, 1).await;
+        assert!([loaded(&b).await, loaded(&b).await][1].is_some());
+        let all = (&Filter::every(), &ReadConsistency::Leader);
+        super::super::large::unfinished(&b.raw, all, |_, _| true, b.raw.deadline()).await.unwrap();
+        assert!(b.raw.notes().mirrors.kept.lock().await.is_none());
     }
 
     #[tokio::test(start_paused = true)]

@@ -33,9 +33,11 @@ use super::sealing::Sealing;
 use crate::distance::Distance;
 use crate::env::{Env, Instant};
 
-/// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
-/// detected.
+/// For how many keys revisions are noted. Above the limit all notes go, and a stale reply about their keys is no longer detected.
 const NOTED_MAX: usize = 1 << 14;
+
+/// So few notes stay at any age.
+const NOTED_MIN: usize = 1 << 10;
 
 /// How long a note is worth keeping: longer than a deposed leader answers.
 const NOTED_FOR: Duration = Duration::from_secs(60);
@@ -60,8 +62,7 @@ pub struct Notes {
     records: AtomicU64,
     /// With the stream's last sequence when they were first seen.
     ages: Mutex<(Option<Ages>, u64)>,
-    /// By the key's hash.
-    revisions: Mutex<HashMap<u64, Noted, Hasher>>,
+    revisions: Mutex<Revisions>,
     newest: AtomicU64,
     restarts: AtomicU64,
     writer: u64,
@@ -69,6 +70,27 @@ pub struct Notes {
 }
 
 type Hasher = BuildHasherDefault<DefaultHasher>;
+
+#[derive(Debug, Default)]
+struct Revisions {
+    by_hash: HashMap<u64, Noted, Hasher>,
+    /// How many notes the last pruning left.
+    left: usize,
+}
+
+impl Revisions {
+    /// Drops the old notes once there are half as many again. Memory then follows the rate of new keys, and not the process's age.
+    fn prune(&mut self, now: Instant) {
+        if self.by_hash.len() < NOTED_MIN.max(self.left + self.left / 2) {
+            return;
+        }
+        self.by_hash.retain(|_, noted| now.since(noted.at) < NOTED_FOR);
+        if self.by_hash.len() >= NOTED_MAX {
+            self.by_hash.clear();
+        }
+        self.left = self.by_hash.len();
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Noted {
@@ -114,7 +136,7 @@ impl Notes {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
             self.swept.store(0, Ordering::Relaxed);
-            self.revisions.lock().clear();
+            *self.revisions.lock() = Revisions::default();
             self.ages.lock().1 = 0;
         }
     }
@@ -164,17 +186,17 @@ impl Notes {
         self.mirrors.learn(filter, keys, stream);
     }
 
+    /// Frees the mirror, unless another filter uses it. No listing of `filter` will read it soon.
+    pub(crate) fn release_mirror(&self, filter: &Filter) {
+        self.mirrors.forget(filter);
+    }
+
     /// Records that a key has reached a revision.
     pub(super) fn saw(&self, key: &Key, revision: u64, at: Instant) {
         self.newest.fetch_max(revision, Ordering::AcqRel);
         let mut revisions = self.revisions.lock();
-        if revisions.len() >= NOTED_MAX {
-            revisions.retain(|_, noted| at.since(noted.at) < NOTED_FOR);
-            if revisions.len() >= NOTED_MAX {
-                revisions.clear();
-            }
-        }
-        let noted = revisions.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
+        revisions.prune(at);
+        let noted = revisions.by_hash.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
         if noted.revision <= revision {
             *noted = Noted { revision, at, erased: false };
         }
@@ -198,13 +220,13 @@ impl Notes {
 
     /// Records that a key has no record any more. An older revision of it is still stale.
     pub(super) fn erased(&self, key: &Key) {
-        if let Some(noted) = self.revisions.lock().get_mut(&hash(key)) {
+        if let Some(noted) = self.revisions.lock().by_hash.get_mut(&hash(key)) {
             noted.erased = true;
         }
     }
 
     fn noted(&self, key: &Key) -> Option<Noted> {
-        self.revisions.lock().get(&hash(key)).copied()
+        self.revisions.lock().by_hash.get(&hash(key)).copied()
     }
 
     /// Begins a conditional write.
@@ -290,6 +312,17 @@ mod tests {
         env.sleep(NOTED_FOR).await;
         see(NOTED_MAX / 2..NOTED_MAX + 1);
         assert!((NOTED_MAX / 2..NOTED_MAX + 1).all(noted) && !noted(0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn steady_rate_of_new_keys_keeps_the_last_minute_in_a_small_table() {
+        let env = Env::seeded(1);
+        let (notes, key) = (Notes::new(&env), |nth: u32| Key::parse(&format!("k{nth}")).unwrap());
+        for nth in 0..10_000 {
+            notes.saw(&key(nth), 1, env.now() + NOTED_FOR * nth / 600);
+            assert_eq!(notes.revision(&key(nth.saturating_sub(599))), 1);
+            assert!(notes.revisions.lock().by_hash.len() <= NOTED_MIN);
+        }
     }
 
     #[test]

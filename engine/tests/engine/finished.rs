@@ -115,6 +115,19 @@ async fn closed_channels_are_read_once_by_the_maintenance() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn maintenance_of_few_channels_keeps_no_mirror() {
+    let (env, counted, fleet) = open().await;
+    let channels = fleet.channels();
+    for number in 0..200 {
+        channels.put(&Channel::open(&format!("c{number}"), "ada", "bob", env.wall())).await.unwrap();
+    }
+    for _ in 0..3 {
+        assert_eq!((channels.idle(HOUR).await.unwrap().len(), channels.purge(HOUR).await.unwrap()), (0, 0));
+        assert_ne!([">", "c7"].map(|class| counted.take_records_read(class)), [0, 0], "a mirror has answered");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn pages_of_conversations_share_one_index_and_show_later_conversations() {
     let (_, counted, fleet) = open().await;
     let add = async |key: String| {

@@ -20,7 +20,7 @@ const PERIODS: u32 = 12;
 /// A smaller factor is noise.
 const CPU_GROWTH_MAX: f64 = 1.1;
 
-/// A node notes the revisions of up to 16,384 keys of each bucket. These tables still fill by about 2 MiB in half an hour.
+/// Two caches may still fill: 2 MiB of SQLite's pages, and the fencing tokens of up to 50,000 locks.
 const MEMORY_GROWTH_MAX_KIB: f64 = 3072.0;
 
 struct Asking;

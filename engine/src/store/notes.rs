@@ -33,11 +33,12 @@ use super::sealing::Sealing;
 use crate::distance::Distance;
 use crate::env::{Env, Instant};
 
-/// For how many keys revisions are noted. Above the limit all notes go, and a stale reply about their keys is no longer detected.
+/// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
+/// detected.
 const NOTED_MAX: usize = 1 << 14;
 
-/// So few notes stay at any age.
-const NOTED_MIN: usize = 1 << 10;
+/// At so many notes the table takes its final size, so that a process's memory does not grow with its age.
+const RESERVE_AT: usize = 1 << 9;
 
 /// How long a note is worth keeping: longer than a deposed leader answers.
 const NOTED_FOR: Duration = Duration::from_secs(60);
@@ -62,7 +63,8 @@ pub struct Notes {
     records: AtomicU64,
     /// With the stream's last sequence when they were first seen.
     ages: Mutex<(Option<Ages>, u64)>,
-    revisions: Mutex<Revisions>,
+    /// By the key's hash.
+    revisions: Mutex<HashMap<u64, Noted, Hasher>>,
     newest: AtomicU64,
     restarts: AtomicU64,
     writer: u64,
@@ -70,27 +72,6 @@ pub struct Notes {
 }
 
 type Hasher = BuildHasherDefault<DefaultHasher>;
-
-#[derive(Debug, Default)]
-struct Revisions {
-    by_hash: HashMap<u64, Noted, Hasher>,
-    /// How many notes the last pruning left.
-    left: usize,
-}
-
-impl Revisions {
-    /// Drops the old notes once there are half as many again. Memory then follows the rate of new keys, and not the process's age.
-    fn prune(&mut self, now: Instant) {
-        if self.by_hash.len() < NOTED_MIN.max(self.left + self.left / 2) {
-            return;
-        }
-        self.by_hash.retain(|_, noted| now.since(noted.at) < NOTED_FOR);
-        if self.by_hash.len() >= NOTED_MAX {
-            self.by_hash.clear();
-        }
-        self.left = self.by_hash.len();
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 struct Noted {
@@ -136,7 +117,7 @@ impl Notes {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
             self.swept.store(0, Ordering::Relaxed);
-            *self.revisions.lock() = Revisions::default();
+            self.revisions.lock().clear();
             self.ages.lock().1 = 0;
         }
     }
@@ -195,8 +176,15 @@ impl Notes {
     pub(super) fn saw(&self, key: &Key, revision: u64, at: Instant) {
         self.newest.fetch_max(revision, Ordering::AcqRel);
         let mut revisions = self.revisions.lock();
-        revisions.prune(at);
-        let noted = revisions.by_hash.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
+        if revisions.len() >= NOTED_MAX {
+            revisions.retain(|_, noted| at.since(noted.at) < NOTED_FOR);
+            if revisions.len() >= NOTED_MAX {
+                revisions.clear();
+            }
+        } else if revisions.len() == RESERVE_AT {
+            revisions.reserve(NOTED_MAX - RESERVE_AT);
+        }
+        let noted = revisions.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
         if noted.revision <= revision {
             *noted = Noted { revision, at, erased: false };
         }
@@ -220,13 +208,13 @@ impl Notes {
 
     /// Records that a key has no record any more. An older revision of it is still stale.
     pub(super) fn erased(&self, key: &Key) {
-        if let Some(noted) = self.revisions.lock().by_hash.get_mut(&hash(key)) {
+        if let Some(noted) = self.revisions.lock().get_mut(&hash(key)) {
             noted.erased = true;
         }
     }
 
     fn noted(&self, key: &Key) -> Option<Noted> {
-        self.revisions.lock().by_hash.get(&hash(key)).copied()
+        self.revisions.lock().get(&hash(key)).copied()
     }
 
     /// Begins a conditional write.
@@ -315,14 +303,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn steady_rate_of_new_keys_keeps_the_last_minute_in_a_small_table() {
+    async fn notes_below_the_limit_stay_at_any_age_in_a_table_of_one_size() {
         let env = Env::seeded(1);
-        let (notes, key) = (Notes::new(&env), |nth: u32| Key::parse(&format!("k{nth}")).unwrap());
-        for nth in 0..10_000 {
-            notes.saw(&key(nth), 1, env.now() + NOTED_FOR * nth / 600);
-            assert_eq!(notes.revision(&key(nth.saturating_sub(599))), 1);
-            assert!(notes.revisions.lock().by_hash.len() <= NOTED_MIN);
-        }
+        let (notes, key) = (Notes::new(&env), |nth: usize| Key::parse(&format!("k{nth}")).unwrap());
+        let capacities = Vec::from_iter((0..NOTED_MAX).map(|nth| {
+            notes.saw(&key(nth), 1, env.now() + NOTED_FOR * nth as u32);
+            notes.revisions.lock().capacity()
+        }));
+        assert_eq!(notes.revision(&key(0)), 1);
+        assert_eq!(capacities[RESERVE_AT], capacities[NOTED_MAX - 1]);
     }
 
     #[test]

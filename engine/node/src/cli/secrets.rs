@@ -15,6 +15,7 @@ use super::client::{Asks, Client, CommandResult, Request, segment, usage};
 use super::exit::Exit;
 use super::offline::Stopped;
 use super::output::{Output, cell, or_dash, print, table, tell, time};
+use crate::api::error::ApiError;
 use crate::api::secrets::{Forgotten, Rekeyed, Rows};
 use crate::runtime::values::entered;
 
@@ -146,7 +147,12 @@ pub(super) async fn rekey(client: &Client, output: Output) -> CommandResult<Exit
 async fn forget_key(client: &Client, output: Output, id: &str) -> CommandResult<()> {
     let (path, mut deleted) = (format!("/keys/{}", segment(id)), 0);
     let done = loop {
-        let step: Forgotten = client.ask(Method::DELETE, &path, Request::default()).await?.read;
+        // Behind a load balancer, the last step's node may not know of the earlier steps.
+        let none_left = |error: &ApiError| (deleted > 0 && error.error == "no_such_key").then_some(Exit::Done);
+        let step: Forgotten = match client.ask_explained(Method::DELETE, &path, Request::default(), none_left).await {
+            Err(Exit::Done) => break Forgotten { key_id: id.to_owned(), deleted, more: false },
+            answer => answer?.read,
+        };
         deleted += step.deleted;
         if !step.more {
             break Forgotten { deleted, ..step };

@@ -196,3 +196,24 @@ async fn terminated_command_ends_with_its_signal() {
     rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
     assert_eq!(child.wait().await.unwrap().signal(), Some(15));
 }
+
+#[tokio::test]
+async fn forget_key_succeeds_when_another_node_finds_no_record_left() {
+    let is_first = Arc::new(std::sync::atomic::AtomicBool::new(true));
+    let balancer = axum::Router::new().fallback(move || {
+        std::future::ready(if is_first.swap(false, std::sync::atomic::Ordering::Relaxed) {
+            (StatusCode::OK, r#"{"key_id": "lost", "deleted": 7, "more": true}"#)
+        } else {
+            (StatusCode::NOT_FOUND, r#"{"error": "no_such_key"}"#)
+        })
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let _serving = tasks::spawn(async move { axum::serve(listener, balancer).await.unwrap() });
+    for expected in [(0, "lost is given up, and 7 records are deleted\n"), (1, "")] {
+        let (exit, output, messages) =
+            run_with(&["secrets", "forget-key", "lost"], &[("CREWLET_API", &url), ("CREWLET_API_TOKEN", TOKEN)], "")
+                .await;
+        assert_eq!((exit, &*output), expected, "{messages}");
+    }
+}

@@ -7,7 +7,7 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer::{Error, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Origin, Version};
@@ -73,23 +73,28 @@ pub(super) struct Pass<'a, F> {
 }
 
 impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
-    /// After an error, the job begins again.
     pub(super) async fn run<B: Bucket>(&self, buckets: &[&B], jobs: &Jobs) -> Result<Revised, Error> {
         let env = buckets[0].env();
         let mut progress = self.job.and_then(|job| jobs.take(job, env.now())).unwrap_or_default();
         let mut revised = Revised { changed_earlier: progress.changed, ..Revised::default() };
         progress.places.resize_with(buckets.len(), Place::default);
+        let mut finished = Ok(true);
         for (&bucket, place) in buckets.iter().zip(&mut progress.places) {
-            let is_finished = match bucket.head(bucket.deadline()).await? {
-                Some(head) if head.stream.records > INDEXED_MAX => {
+            finished = match bucket.head(bucket.deadline()).await {
+                Ok(Some(head)) if head.stream.records > INDEXED_MAX => {
                     if !head.origin.has_stream_of(&place.origin) {
                         *place = Place { origin: head.origin, ..Place::default() };
                     }
-                    self.by_pages(bucket, place, &mut revised).await?
+                    self.by_pages(bucket, place, &mut revised).await
                 }
-                Some(_) | None => self.by_index(bucket, &mut revised).await?,
+                Ok(_) => self.by_index(bucket, &mut revised).await,
+                Err(unknown) => Err(unknown.into()),
             };
-            if !is_finished {
+            if let Err(Error::Unknown(Unknown { cause: Cause::Garbage(_), .. })) = finished {
+                // An earlier page may have lacked records.
+                *place = Place::default();
+            }
+            if finished != Ok(true) {
                 revised.more = true;
                 break;
             }
@@ -98,7 +103,7 @@ impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
             progress.changed += revised.changed;
             jobs.0.lock().insert(job.to_owned(), (env.now(), progress));
         }
-        Ok(revised)
+        finished.map(|_| revised)
     }
 
     /// Returns whether it reached the bucket's end.
@@ -193,12 +198,13 @@ mod tests {
     use crate::env::Env;
     use crate::slots::Settings;
     use crate::slots::conversations::Conversations;
+    use crate::store::Store;
     use crate::store::faulty::{Fault, Faulty, Verb};
     use crate::store::memory::Memory;
     use crate::store::remove::overwrite;
 
     #[tokio::test(start_paused = true)]
-    async fn pass_on_a_replica_that_lacks_records_is_unknown() {
+    async fn pass_on_a_replica_that_lacks_records_is_unknown_and_the_next_begins_again() {
         let (env, mut first_page) = (Env::seeded(1), Some(Fault::Split(900)));
         let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
             first_page.take_if(|_| call.verb == Verb::Drain).unwrap_or(Fault::None)
@@ -208,14 +214,30 @@ mod tests {
         for nth in 0..1500 {
             overwrite(&all.histories, &Key::parse(&nth.to_string()).unwrap(), "\0lost".into()).await.unwrap();
         }
-        let error = all.delete_sealed(|_| true, env.now() + LIST_WITHIN).await.unwrap_err();
+        let pass = async || all.for_job("a").delete_sealed(|_| true, env.now() + LIST_WITHIN).await;
+        let error = pass().await.unwrap_err();
         assert!(error.to_string().contains("a replica with"), "{error}");
+        let revised = pass().await.unwrap();
+        assert_eq!((revised.changed_earlier + revised.changed, revised.more), (1500, false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn job_continues_after_a_page_that_timed_out() {
+        let (env, mut pages) = (Env::seeded(1), 0);
+        let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
+            pages += usize::from(call.verb == Verb::Drain);
+            if call.verb == Verb::Drain && pages == 4 { Fault::DropRequest } else { Fault::None }
+        });
+        let all = histories(&store).await;
+        let pass = async |time: Duration| all.for_job("a").delete_sealed(|_| true, env.now() + time).await;
+        pass(LIST_WITHIN).await.unwrap_err();
+        assert_eq!(pass(Duration::ZERO).await, Ok(Revised { changed_earlier: 2, ..Revised::default() }));
     }
 
     /// 3,500 histories. Two of the first page have a lost key.
-    async fn histories(env: &Env) -> Conversations<Memory> {
+    async fn histories<S: Store>(store: &S) -> Conversations<S> {
         let settings = Settings { prefix: "t".into(), replicas: 1, retention: coordproto::slot::Retention::default() };
-        let all = Conversations::open(&Memory::new(env.clone()), &settings).await.unwrap();
+        let all = Conversations::open(store, &settings).await.unwrap();
         for nth in 0..3500 {
             let value = if [7, 9].contains(&nth) { "\0lost" } else { "{}" };
             overwrite(&all.histories, &Key::parse(&nth.to_string()).unwrap(), value.into()).await.unwrap();
@@ -226,7 +248,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn late_passes_of_a_job_read_one_page_each_and_find_later_writes() {
         let env = Env::seeded(1);
-        let all = histories(&env).await;
+        let all = histories(&Memory::new(env.clone())).await;
         let pass = async || {
             let revised = all.for_job("a").delete_sealed(|_| true, env.now()).await.unwrap();
             (revised.changed_earlier, revised.changed, revised.more)
@@ -241,7 +263,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn job_keeps_its_unopened_records_and_begins_again_after_a_long_pause() {
         let env = Env::seeded(1);
-        let all = histories(&env).await;
+        let all = histories(&Memory::new(env.clone())).await;
         let has_more = async |job: &str| {
             let revised = all.for_job(job).reseal_histories(|envelope| envelope.is_some(), env.now()).await.unwrap();
             assert_eq!(revised.unopened.len(), 2);

@@ -202,7 +202,11 @@ test("the last member recovers the cluster", async (t) => {
   for (const node of aged) editFile(node, (file) => (file.stream.cluster.name = "recovered"));
   aged.slice(1).forEach(wipe);
   await api.run("recover node.yaml");
-  for (const node of aged) await node.act("start");
+  await aged[0].act("start");
+  const logs = (event) => until(event, () => read(`${aged[0].home}/log`).includes(event), 4 * STORE_TIMEOUT);
+  await logs("lone_records_exported");
+  for (const node of aged.slice(1)) await node.act("start");
+  await logs("lone_records_imported");
   await hasAll(aged[1]);
 });
 

@@ -5,6 +5,7 @@
 
 mod binding;
 mod boot;
+mod deadline;
 mod earlier;
 mod grow;
 mod hosting;

@@ -95,7 +95,7 @@ pub(super) async fn keys(
     State(api): State<Api>,
     JsonBody(ids): JsonBody<BTreeSet<String>>,
 ) -> Result<Json<Keys>, ApiError> {
-    Ok(Json(api.site()?.keys(&ids).await?))
+    Ok(Json(api.site()?.try_keys(&ids).await?))
 }
 
 /// Records that the backup with this manifest is complete, for `crewlet_fleet_last_backup_age_seconds`. The newest one counts.
@@ -148,7 +148,7 @@ pub(super) async fn fill(
     Path((run, part, offset)): Path<(u64, String, u64)>,
     frames: Bytes,
 ) -> Result<StatusCode, ApiError> {
-    api.site()?.fill(run, &part, offset, frames).await?;
+    api.site()?.try_fill(run, &part, offset, frames).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -164,7 +164,7 @@ pub(super) async fn finish(
     Path(run): Path<u64>,
 ) -> Result<Json<Restored>, ApiError> {
     let site = api.site()?;
-    let restored = site.finish(run).await?;
+    let restored = site.try_finish(run).await?;
     // Without the message, each node finds the pointer with its next poll.
     let _polled = site.plane.broadcast().send(crate::control::ACTIVATED, Bytes::new()).await;
     Ok(Json(restored))

@@ -8,8 +8,10 @@ use coordproto::presence::Presence;
 use engine::broker::NodeBroker;
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
+use futures_util::FutureExt;
 
-use super::{BOOT_WITHIN, Fleet, RunError, binding, earlier, presence, wait_for};
+use super::deadline::BootDeadline;
+use super::{Fleet, RunError, binding, earlier, presence, wait_for};
 use crate::cluster::backup::{Site, gate};
 use crate::cluster::members::Members;
 use crate::cluster::monitor::{self, Joined, Monitor};
@@ -47,7 +49,7 @@ pub(super) async fn boot(
     api: &Api,
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
-    let (by, has_api, faults) = (env.now() + BOOT_WITHIN, settings.api.is_some(), api.faults());
+    let (deadline, has_api, faults) = (&BootDeadline::new(env), settings.api.is_some(), api.faults());
     let announced = presence::located(&settings);
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
     let is_temporary = broker.is_of_client_node() && store.as_os_str().is_empty();
@@ -56,7 +58,8 @@ pub(super) async fn boot(
     let members = brokers.iter().cloned().collect();
     let options = monitor::Options { env: env.clone(), node: node.clone(), members, lease_ttl, faults: faults.clone() };
     let monitor = Monitor::start(options);
-    let fleet = Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, by };
+    let fleet =
+        Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, deadline };
     let (server, plane) = join(&fleet, broker).await?;
     if local_leases {
         forget_leases(&plane).await;
@@ -73,7 +76,7 @@ pub(super) async fn boot(
     let (Dependencies { plane, local, keyring, .. }, members) = (deps.clone(), brokers.clone());
     let options = keeper::Options { env: env.clone(), plane, local, keyring, faults: faults.clone(), members };
     let mut keeper = Keeper::new(options);
-    Box::pin(keeper.start(by)).await?;
+    Box::pin(keeper.start(deadline.at())).await?;
     let mut tasks = vec![tasks::spawn(keeper.run())];
     if let Some(server) = server.as_ref().filter(|_| brokers.contains(&node)) {
         let (directory, sources) = (server.directory().to_owned(), api.sources().clone());
@@ -94,14 +97,27 @@ pub(super) async fn boot(
 
     api.serve(Services::for_restore(site.clone(), members.clone()));
     wait_for(api, "the end of any restore");
-    Box::pin(gate::wait(&site, &store, faults)).await;
+    let Ok(()) = deadline.excluding(Box::pin(gate::wait(&site, &store, faults)).never_error()).await;
     wait_for(api, "the leases of its earlier process");
     Box::pin(earlier::release(env, &deps.plane, &store)).await;
     // A node without the setting logs the fleet's.
     let seat_ttl = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl()));
     tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
     let announced = presence::announced(announced, env, &about, &brokers, replicas);
-    Ok(Booted { node, about, announced, has_api, by, deps, site, backups, members, tasks, server, monitor })
+    Ok(Booted {
+        node,
+        about,
+        announced,
+        has_api,
+        by: deadline.at(),
+        deps,
+        site,
+        backups,
+        members,
+        tasks,
+        server,
+        monitor,
+    })
 }
 
 /// `coordination.type = "local"`: deletes the leases of the earlier process, which the lock of the broker's directory proves

@@ -42,9 +42,9 @@ impl Fleet<'_> {
                     // The node may have run alone again since an earlier export.
                     remove(&export).await.map_err(|error| failed(directory, &error))?;
                     let exported = backup::export(&site, &export).and_then(|_| backup::leases::export(&site, &export));
-                    match Box::pin(exported).await {
+                    match self.deadline.excluding(Box::pin(exported)).await {
                         Ok(()) => break,
-                        Err(error) if !error.is_retriable() || self.env.now() >= self.by => {
+                        Err(error) if !error.is_retriable() || self.deadline.is_over() => {
                             return Err(failed(directory, &error));
                         }
                         Err(error) => tracing::warn!(%error, "lone_records_export_retried"),
@@ -84,6 +84,7 @@ impl Fleet<'_> {
         let (began, mut within, mut told) = (self.env.now(), CALL_STEP, String::new());
         let others: Vec<&str> = members.iter().map(String::as_str).filter(|member| *member != self.node).collect();
         loop {
+            let asked = self.env.now();
             let call = join_all(others.iter().map(|member| brokers.brings_data(member, within)));
             let (answers, in_use) = join(call, brokers.was_written("crewlet_leases", within)).await;
             let those = |selected: fn(&Result<bool, _>) -> bool| {
@@ -109,7 +110,7 @@ impl Fleet<'_> {
                 format!("no answer from {silent}")
             };
             let waited = self.env.now().since(began);
-            if self.env.now() >= self.by {
+            if self.deadline.is_over() {
                 return Err(RunError::Away { waited, last });
             }
             wait_for(api, &format!("the fleet's broker: {last}"));
@@ -120,6 +121,10 @@ impl Fleet<'_> {
             }
             within = (within + CALL_STEP).min(CALL_MAX);
             self.env.sleep(CALL_STEP).await;
+            // The import needs this node's broker.
+            if !bringing.is_empty() {
+                self.deadline.exclude_since(asked);
+            }
         }
     }
 
@@ -134,10 +139,10 @@ impl Fleet<'_> {
         let (directory, site, mut retry) = (server.directory(), self.site(plane), Backoff::default());
         let aside = directory.join(LoneData::ASIDE);
         wait_for(api, "the import of the records that it kept alone");
-        while let Err(error) =
-            Box::pin(backup::leases::import(&site, export).and_then(|()| backup::import(&site, export))).await
-        {
-            if !error.is_retriable() || self.env.now() >= self.by {
+        loop {
+            let imported = backup::leases::import(&site, export).and_then(|()| backup::import(&site, export));
+            let Err(error) = self.deadline.excluding(Box::pin(imported)).await else { break };
+            if !error.is_retriable() || self.deadline.is_over() {
                 let (aside, export) = (aside.display(), export.display());
                 let mut why =
                     format!("{error}. To run alone again, set stream.store_dir to {aside}, without stream.cluster");

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use engine::backoff::Backoff;
 use engine::broker::{Access, Joining, NodeBroker, NodeSettings};
-use engine::env::{Env, Instant};
+use engine::env::Env;
 use engine::store::Bucket;
 use engine::store::memory::Memory;
 use engine::{Coordination, coordination};
 
+use super::deadline::BootDeadline;
 use super::{RETRY_MAX, RunError, grow, wait_for};
 use crate::cluster::monitor::Monitor;
 use crate::config::Broker;
@@ -30,8 +31,7 @@ pub(crate) struct Fleet<'a> {
     pub(super) keyring: &'a Keyring,
     pub(super) monitor: &'a Monitor,
     pub(super) joining: Joining,
-    /// When the node gives up.
-    pub(super) by: Instant,
+    pub(super) deadline: &'a BootDeadline,
 }
 
 impl Fleet<'_> {
@@ -96,7 +96,7 @@ impl Fleet<'_> {
             waited: self.env.now().since(began),
             last: "the node's own broker does not answer".to_owned(),
         };
-        Ok(self.env.within(self.by, start).await.map_err(away)??)
+        Ok(self.env.within(self.deadline.at(), start).await.map_err(away)??)
     }
 
     /// Opens the buckets.
@@ -124,7 +124,7 @@ impl Fleet<'_> {
                 Err(error) if !error.is_retriable() => return Err(error.into()),
                 Err(error) => {
                     let waited = self.env.now().since(began);
-                    if self.env.now() >= self.by {
+                    if self.deadline.is_over() {
                         return Err(RunError::Away { waited, last: error.to_string() });
                     }
                     tracing::warn!(%error, waited_s = waited.as_secs(), "waiting_for_the_broker");
@@ -162,7 +162,7 @@ mod tests {
             keyring: &keyring,
             monitor: &monitor,
             joining: Joining::default(),
-            by: began + BOOT_WITHIN,
+            deadline: &BootDeadline::new(&env),
         };
         let away = async || Err::<(), _>(Unknown::settled("open", "leases", Cause::Timeout).into());
         let error = fleet.retry(away, |_| {}).await.unwrap_err();
@@ -174,7 +174,7 @@ mod tests {
             attempts += 1;
             if attempts < 5 { away().await } else { Ok(()) }
         };
-        let fleet = Fleet { by: env.now() + BOOT_WITHIN, ..fleet };
+        let fleet = Fleet { deadline: &BootDeadline::new(&env), ..fleet };
         assert!(fleet.retry(later, |_| {}).await.is_ok());
     }
 }

@@ -30,7 +30,7 @@ struct Carried {
 
 /// Adds the held leases to an export. Call it while no client reaches the store.
 pub(crate) async fn export(site: &Site, dir: &Path) -> Result<(), Error> {
-    let held = on!(&site.plane, store => Box::pin(read(store.buckets())).await)?;
+    let held = on!(&site.plane, store => site.retried(|| Box::pin(read(store.buckets()))).await)?;
     let (path, dir) = (dir.join(FILE), dir.to_owned());
     let write = move || {
         fs::write(dir.join(FILE), serde_json::to_vec(&held)?)?;

@@ -13,6 +13,7 @@ use coordproto::slot::LEDGER;
 use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::tasks::blocking;
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 
 use super::files::{self, Reader, Writer};
@@ -47,23 +48,44 @@ impl Site {
     pub(crate) async fn try_page(&self, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
         Box::pin(super::pages::page(self, part, cursor)).await
     }
+
+    /// One attempt at [`Steps::keys`], for a client that repeats it.
+    pub(crate) async fn try_keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
+        Box::pin(super::pages::keys(self, ids)).await
+    }
+
+    /// One attempt at [`Steps::fill`], for a client that repeats it.
+    pub(crate) async fn try_fill(&self, run: u64, part: &str, offset: u64, frames: Bytes) -> Result<(), Error> {
+        Box::pin(super::fill::fill(self, run, (part, offset), frames)).await
+    }
+
+    /// One attempt at [`Steps::finish`], for a client that repeats it.
+    pub(crate) async fn try_finish(&self, run: u64) -> Result<Restored, Error> {
+        Box::pin(super::fill::finish(self, run)).await
+    }
+
+    /// Repeats a step while its result is unknown. An error makes the whole copy begin again.
+    pub(super) async fn retried<'a, T>(&self, step: impl Fn() -> BoxFuture<'a, Result<T, Error>>) -> Result<T, Error> {
+        let (by, mut retry) = (self.env.now() + PAGE_RETRIED_FOR, Backoff::default());
+        loop {
+            match step().await {
+                Err(error @ Error::Store(_)) if error.is_retriable() && self.env.now() < by => {}
+                result => return result,
+            }
+            retry.wait(&self.env).await;
+        }
+    }
 }
 
 impl Steps for Site {
     type Error = Error;
 
     async fn page(&self, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
-        let (by, mut retry) = (self.env.now() + PAGE_RETRIED_FOR, Backoff::default());
-        loop {
-            match self.try_page(part, cursor.clone()).await {
-                Err(error) if error.is_retriable() && self.env.now() < by => retry.wait(&self.env).await,
-                page => return page,
-            }
-        }
+        self.retried(|| Box::pin(self.try_page(part, cursor.clone()))).await
     }
 
     async fn keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
-        Box::pin(super::pages::keys(self, ids)).await
+        self.retried(|| Box::pin(self.try_keys(ids))).await
     }
 
     async fn begin(&self, run: u64, manifest: &Manifest) -> Result<(), Error> {
@@ -71,11 +93,11 @@ impl Steps for Site {
     }
 
     async fn fill(&self, run: u64, part: &str, offset: u64, frames: Bytes) -> Result<(), Error> {
-        Box::pin(super::fill::fill(self, run, (part, offset), frames)).await
+        self.retried(|| Box::pin(self.try_fill(run, part, offset, frames.clone()))).await
     }
 
     async fn finish(&self, run: u64) -> Result<Restored, Error> {
-        Box::pin(super::fill::finish(self, run)).await
+        self.retried(|| Box::pin(self.try_finish(run))).await
     }
 }
 
@@ -242,6 +264,31 @@ mod tests {
         fleet.store.choose(move |_| if env.now() < healed { Fault::DropRequest } else { Fault::None });
         assert!(site.try_page(LEDGER.name, Cursor::default()).await.unwrap_err().is_retriable());
         site.page(LEDGER.name, Cursor::default()).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn import_repeats_only_the_step_without_an_answer() {
+        use engine::store::faulty::Fault;
+
+        let (source, target) = (testing::fleet(1), testing::fleet(2));
+        let site = |env: &Env, plane| Site { env: env.clone(), plane, local: None, keyring: Default::default() };
+        let (from, to) = (site(&source.env, source.plane("n1").await), site(&target.env, target.plane("n1").await));
+        charge(&source.join("n2").await, "a").await;
+        let manifest = take(&from, source.dir.path()).await.unwrap();
+        let elect = || {
+            let (env, healed) = (target.env.clone(), target.env.now() + PAGE_RETRIED_FOR / 4);
+            target.store.choose(move |_| if env.now() < healed { Fault::DropRequest } else { Fault::None });
+        };
+        to.begin(1, &manifest).await.unwrap();
+        for part in &manifest.parts {
+            if let Some((offset, frames)) = Reader::open(source.dir.path(), part).unwrap().page().unwrap() {
+                elect();
+                to.fill(1, &part.name, offset, frames).await.unwrap();
+            }
+        }
+        elect();
+        to.finish(1).await.unwrap();
+        assert_eq!(to.page(LEDGER.name, Cursor::default()).await.unwrap().0.records, 1);
     }
 
     #[tokio::test]

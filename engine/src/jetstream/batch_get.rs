@@ -100,27 +100,34 @@ impl Jetstream {
         if body.len() > self.max_payload() {
             return Ok(BatchGet::TooMuch);
         }
-        Ok(self.batch(stream, Batch::of(stream), body.freeze(), by).await?.0)
+        Ok(self.batch(stream, Batch::of(stream), body.freeze(), Duration::ZERO, by).await?.0)
     }
 
     /// Reads up to `most` records after sequence `after` that match `filter`, from one replica at one instant. Also returns
-    /// how many more it had. The replica may be stale.
+    /// how many more it had. The replica may be stale. A second attempt waits longer by the broker's expected `work`.
     pub(crate) async fn next_many(
         &self,
         stream: &str,
         filter: &str,
-        after: u64,
-        most: usize,
+        (after, most): (u64, usize),
+        work: Duration,
         by: Instant,
     ) -> Result<(Vec<Record>, u64), Unknown> {
         let body = self.desk().carve(|into| requests::next_after(into, filter, after, most.clamp(1, MOST_RECORDS)));
-        match self.batch(stream, Batch::tail_of(stream), body, by).await? {
+        match self.batch(stream, Batch::tail_of(stream), body, work, by).await? {
             (BatchGet::Snapshot(snapshot), pending) => Ok((snapshot.records, pending)),
             (BatchGet::TooMuch, _) => Err(Unknown::settled(OP, stream, Cause::Unavailable { code: 413, err_code: 0 })),
         }
     }
 
-    async fn batch(&self, stream: &str, empty: Batch<'_>, payload: Bytes, by: Instant) -> Result<Answer, Unknown> {
+    async fn batch(
+        &self,
+        stream: &str,
+        empty: Batch<'_>,
+        payload: Bytes,
+        work: Duration,
+        by: Instant,
+    ) -> Result<Answer, Unknown> {
         let call = Call {
             kind: Kind::Direct,
             op: OP,
@@ -134,7 +141,7 @@ impl Jetstream {
         let answer = loop {
             match poll_fn(|context| asking.poll(context)).await {
                 Step::Done(answer) => break answer,
-                Step::Idle => asking.hedge(),
+                Step::Idle => asking.hedge(work),
             }
         };
         if let Ok((BatchGet::Snapshot(Snapshot { records, .. }), _)) = &answer
@@ -208,14 +215,20 @@ impl<'a> Asking<'a> {
     }
 
     /// Starts another attempt if one is due.
-    fn hedge(&mut self) {
+    fn hedge(&mut self, work: Duration) {
         let now = self.jetstream.env().now();
         let open = self.attempts.iter().filter(|attempt| !attempt.failed).count();
-        let mut due = self.heard + self.jetstream.flow().patience(HEDGE);
+        let mut due = self.heard + self.jetstream.flow().patience(HEDGE) + work * u32::from(open > 0);
         if open >= MOST_ATTEMPTS
             && let Some(oldest) = self.attempts.iter().find(|attempt| !attempt.failed)
         {
             due = due.max(oldest.began + PATIENCE);
+        }
+        // The client's own member serves its batches in order, abandoned ones too, and reads no other request meanwhile.
+        if open >= 2
+            && let Some(late) = *self.jetstream.desk().late_record.lock()
+        {
+            due = due.max((late + PATIENCE).min(self.heard + 3 * PATIENCE));
         }
         if now >= due && self.send(open) {
             return;

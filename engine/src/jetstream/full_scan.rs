@@ -47,6 +47,19 @@ impl Jetstream {
         stream: &str,
         filter: &str,
         by: Instant,
+        take: impl FnMut(Record),
+    ) -> Result<FullScan, Unknown> {
+        self.drain_while(stream, filter, by, goes_on, take).await
+    }
+
+    /// As [`Jetstream::drain`], with another limit for the delivered and the counted records. After an error, the records so far
+    /// are the replica's first ones, with none left out.
+    pub(crate) async fn drain_while(
+        &self,
+        stream: &str,
+        filter: &str,
+        by: Instant,
+        goes_on: impl Fn(u64, u64) -> Result<(), Cause>,
         mut take: impl FnMut(Record),
     ) -> Result<FullScan, Unknown> {
         let mut deliveries = Deliveries::subscribe(self, OP, stream, filter, by).await?;

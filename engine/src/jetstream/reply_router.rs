@@ -52,6 +52,8 @@ pub(super) struct ReplyRouter {
     pub(super) refusals: Refusals,
     /// When dropped messages were logged last.
     drops_logged: Mutex<Option<Instant>>,
+    /// When a record of an abandoned batch arrived last.
+    pub(super) late_record: Mutex<Option<Instant>>,
 }
 
 struct Board {
@@ -80,6 +82,7 @@ impl ReplyRouter {
             moves: Moves::default(),
             refusals: Refusals::default(),
             drops_logged: Mutex::default(),
+            late_record: Mutex::default(),
         }
     }
 
@@ -123,6 +126,7 @@ impl ReplyRouter {
         add(&self.counters.bytes_in, message.length);
         // In a batch, only the last message has a status.
         let ends = message.status.is_some();
+        let is_record = !ends && message.headers.is_some();
         let delivery = match self.key(&message.subject) {
             Some(key) => self.board.lock().waiters.deliver(key, message, ends),
             None => Delivery::Late,
@@ -130,7 +134,12 @@ impl ReplyRouter {
         match delivery {
             Delivery::Taken(Some(waker)) => waker.wake(),
             Delivery::Taken(None) => {}
-            Delivery::Late => add(&self.counters.late, 1),
+            Delivery::Late => {
+                if is_record {
+                    *self.late_record.lock() = Some(self.env.now());
+                }
+                add(&self.counters.late, 1);
+            }
         }
     }
 

@@ -89,7 +89,7 @@ impl<B: Bucket> Inner<B> {
             let head = head.ok_or_else(|| Unknown::settled("watch", filter.as_str(), Cause::Disconnected))?;
             let mut entries = Vec::new();
             if head.stream.last_seq > after {
-                entries = bucket.tail(&Filter::every(), after, POLL_RECORDS, bucket.deadline()).await?.entries;
+                entries = bucket.page_after(after, POLL_RECORDS, bucket.deadline()).await?.entries;
             }
             let after = entries.last().map_or(after, |(_, version)| version.revision);
             entries.retain(|(key, _)| filter.selects(key.as_str()) && *key != Key::barrier());

@@ -83,7 +83,7 @@ pub(super) async fn advance<B: Bucket>(
 }
 
 /// Moves the cursor over a replica's reply. Returns whether a sequence was missing.
-fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
+pub(super) fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
     let (mut has_hole, barrier) = (false, Key::barrier());
     cursor.read = cursor.read.saturating_add(tail.others);
     for (key, version) in tail.entries {

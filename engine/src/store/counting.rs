@@ -237,6 +237,14 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.tail(filter, after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
     }
 
+    async fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) {
+        let mut counted = |page: Tail| {
+            self.counters.entries(&page.entries);
+            take(page);
+        };
+        self.below.first_pages(&mut counted, by).await;
+    }
+
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
         self.below.page_after(after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))

@@ -14,7 +14,7 @@ use coordproto::key::{Filter, Key};
 use coordproto::listing::{Head, Origin, Version};
 use jiff::Timestamp;
 
-use super::listing::{describe, timeout};
+use super::listing::{LIST_WITHIN, describe, timeout};
 use super::{Bucket, Listing, ReadConsistency, bulk};
 use crate::env::Instant;
 use crate::priority::Priority;
@@ -44,6 +44,17 @@ pub(super) struct Position {
 impl Position {
     pub(super) fn is_at(&self, head: &Head) -> bool {
         self.is_complete && self.cursor.after >= head.stream.last_seq
+    }
+
+    /// Begins the first reading in the store's fastest way. [`Position::advance`] continues it, and checks that it is complete.
+    async fn begin(&mut self, bucket: &impl Bucket, head: &Head, mut take: impl FnMut(Key, Version) + Send) {
+        self.cursor.counted = head.stream.records;
+        let mut take_page = |page| {
+            let mut entries = Vec::new();
+            bulk::take(&mut self.cursor, page, &mut entries);
+            entries.into_iter().for_each(|(key, version)| take(key, version));
+        };
+        bucket.first_pages(&mut take_page, bucket.env().now() + LIST_WITHIN).await;
     }
 
     /// Gives each later record to `take`, up to a new barrier. After an error or a cancellation, the next call goes on.
@@ -91,7 +102,7 @@ impl Kept {
         bucket: &impl Bucket,
         head: &Head,
         (number, needs_barrier): (u64, bool),
-        is_finished: impl Fn(&Key, &Version) -> bool,
+        is_finished: impl Fn(&Key, &Version) -> bool + Sync,
     ) -> Result<(), Unknown> {
         if !head.origin.has_stream_of(&self.position.origin) {
             *self = Kept::default();
@@ -99,13 +110,16 @@ impl Kept {
         }
         self.records.retain(|key, version| version.revision >= head.first_seq && !is_finished(key, version));
         if needs_barrier || !self.position.is_at(head) {
-            let take = |key: Key, version: Version| {
+            let mut take = |key: Key, version: Version| {
                 // A slice would keep the connection's whole buffer alive.
                 match version.value.as_deref().filter(|_| !is_finished(&key, &version)).map(Bytes::copy_from_slice) {
                     None => self.records.remove(&key),
                     value => self.records.insert(key, Version { value, ..version }),
                 };
             };
+            if self.position.cursor.after == 0 {
+                self.position.begin(bucket, head, &mut take).await;
+            }
             let advanced = self.position.advance(bucket, head, take).await;
             if let Err(Unknown { cause: Cause::Garbage(_), .. }) = advanced {
                 // An earlier page may have lacked records.
@@ -125,7 +139,7 @@ impl Kept {
 pub(crate) async fn unfinished<B: Bucket>(
     bucket: &B,
     (filter, certified): (&Filter, &ReadConsistency),
-    is_finished: impl Fn(&Key, &Version) -> bool,
+    is_finished: impl Fn(&Key, &Version) -> bool + Sync,
     by: Instant,
 ) -> Result<Option<Listing>, Unknown> {
     let listing = Box::pin(async {

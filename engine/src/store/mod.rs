@@ -346,13 +346,20 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         std::future::ready(Err(Unknown::settled("tail", self.name(), Cause::NoResponders)))
     }
 
-    /// As [`Bucket::tail`] of all keys, at a cost that does not grow with the bucket. Unless it is the last, a page may come from
-    /// several members, and `most` and `pending` are estimates.
+    /// As [`Bucket::tail`] of all keys, at a cost that does not grow with the bucket. A page may come from several members, and have
+    /// a key twice. `most` is an estimate, and so is `pending` unless it is 0.
     ///
     /// # Errors
     /// As [`Bucket::tail`].
     fn page_after(&self, after: u64, most: usize, by: Instant) -> impl Future<Output = Result<Tail, Unknown>> + Send {
         async move { self.tail(&Filter::every(), after, most, by).await }
+    }
+
+    /// Gives the bucket's first pages to `take`, where that is faster than [`Bucket::page_after`]. It may stop after any page, or
+    /// give none. `pending` is an estimate, so the caller always continues with `page_after`.
+    fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) -> impl Future<Output = ()> + Send {
+        let _unused = (take, by);
+        std::future::ready(())
     }
 
     /// Sends a message to the process that [serves](Bucket::serve) `name`, and returns its reply. Nothing stores the message.
@@ -381,7 +388,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     fn notes(&self) -> &Notes;
 
     /// A key's newest version: a value, a removal marker, or `None`. It comes from the stream's leader, and is never older than
-    /// a version that this process has seen lately.
+    /// a version that this process has seen.
     fn read(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
         async move { Ok(self.find(key, by).await?.map(|last| last.version)) }
     }

@@ -561,8 +561,12 @@ impl Bucket for NatsBucket {
         }
         // With a bare wildcard, the server counts the rest without matching subjects.
         let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
-        let (records, pending) = self.jetstream.next_many(&self.stream, &subject, after, most, by).await?;
+        let (records, pending) = self.batch_after(&subject, after, most, by).await?;
         Ok(self.tail_of(records, pending))
+    }
+
+    async fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) {
+        self.stream_pages(take, by).await;
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {

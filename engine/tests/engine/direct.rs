@@ -214,6 +214,25 @@ async fn an_answer_that_cannot_be_believed_is_asked_for_again() {
 }
 
 #[tokio::test]
+async fn batch_behind_an_abandoned_one_is_sent_at_most_twice() {
+    let cluster = cluster(1).await;
+    let (js, client) = (bucket(&cluster).await, plain(&cluster).await);
+    let mut heard = client.subscribe("$JS.API.DIRECT.GET.KV_busy").await.unwrap();
+    let read = |by| js.last_many("KV_busy", &["$KV.busy.a"], by);
+    let abandoned = tokio::select! {
+        request = heard.next() => request.unwrap().reply.unwrap(),
+        result = read(js.env().now() + Duration::from_secs(60)) => panic!("{result:?}"),
+    };
+    let (before, by) = (js.stats(), js.env().now() + Duration::from_secs(1));
+    let mut headers = async_nats::HeaderMap::new();
+    headers.insert("Nats-Sequence", "1");
+    client.publish_with_headers(abandoned, headers, "v".into()).await.unwrap();
+    until(&js, async || js.stats().late > before.late).await;
+    assert_eq!(read(by).await.unwrap_err().cause, Cause::Timeout);
+    assert!(js.stats().since(&before).resends <= 1);
+}
+
+#[tokio::test]
 async fn a_lost_connection_ends_every_attempt_at_once() {
     let cluster = cluster(1).await;
     let js = bucket(&cluster).await;

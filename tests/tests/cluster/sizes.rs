@@ -77,7 +77,7 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         let one_page = bucket.index(&class("seat").filter(), env.now() + WITHIN).await;
         assert_eq!(one_page.expect_err("it needs two").cause, Cause::TooMany { keys: written, most: KEYS_MAX });
 
-        // The barriers have left gaps in the sequence, so a batch at the front would make the broker visit all keys.
+        // The barriers have left gaps in the sequence, so any batch would make the broker visit all keys.
         let (mut next, mut copied, mut requests) = (Some(Cursor::default()), Vec::new(), Vec::new());
         while let Some(cursor) = next {
             let (page, cost) = Meter::measure(Box::pin(bulk::page(&bucket, cursor))).await;
@@ -89,7 +89,7 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         }
         copied.sort_unstable();
         assert!(copied.into_iter().eq((0..written).map(|i| format!("seat.s{i:06}"))));
-        assert!(requests[0] > 100 && requests[requests.len() - 2] < 10, "{requests:?}");
+        assert!(requests[0] > 100 && requests[requests.len() - 2] > 100, "{requests:?}");
 
         // A resend would repeat the broker's work on all names.
         brokers.members()[0].pause().await.expect("the broker runs");
@@ -98,6 +98,33 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         let (_unanswered, cost) = Meter::measure(index).await;
         brokers.members()[0].resume().expect("the broker runs");
         assert!(cost.requests > 0 && cost.resends <= env.now().since(began).as_secs(), "{cost:?}");
+    });
+}
+
+#[test]
+fn first_listing_among_many_ended_locks_needs_few_requests() {
+    with_own_settings(one_broker(), CONCURRENT_TESTS, async |brokers| {
+        let (config, store) = (brokers.config("crowd", Duration::from_secs(600)), brokers.store().await);
+        let leases = brokers.leases(&store, &config).await;
+        let age = Some(Duration::from_secs(3 * 3600));
+        let spec = BucketSpec { name: "crowd_duties".into(), age, raise_age: false, replicas: 1 };
+        let duties = store.open(&spec).await.expect("the bucket opens");
+        let _first = held(&leases, &terms(&leases, "lock:first", "n1:1")).await;
+        let ended = stream::iter(0..KEYS_MAX + 20_500).map(async |i| {
+            let key = resource(&format!("lock:l{i}")).key().clone();
+            let _stored = duties.put(&key, Write::Removal, Expect::Any).await.expect("a definite answer");
+        });
+        ended.buffer_unordered(1024).for_each(async |()| ()).await;
+        let _last = held(&leases, &terms(&leases, "lock:last", "n1:1")).await;
+        // After a stall of the broker, a listing goes on with one request for each record.
+        eventually(&brokers.env, "a new process lists in few requests", || async {
+            let (fresh, locks) = (brokers.leases(&brokers.store().await, &config).await, class("lock"));
+            let (listed, cost) = Meter::measure(Box::pin(fresh.list(&locks, &ReadConsistency::Leader))).await;
+            let Ok(listed) = listed else { return None };
+            assert_eq!(Vec::from_iter(listed.iter().map(|lease| lease.resource.name())), ["lock:first", "lock:last"]);
+            (cost.requests < 50).then_some(())
+        })
+        .await;
     });
 }
 

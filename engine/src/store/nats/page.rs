@@ -1,46 +1,131 @@
-//! Chooses how to read a page of a whole bucket: as one batch, or record by record where a batch would stall the broker.
+//! Chooses how to read a page of a whole bucket: as one batch, or from a consumer or record by record where that would stall the broker.
 //!
-//! See "Buckets full of finished records" in `docs/internals/architecture.md`. Tests: `tests/tests/cluster/sizes.rs`.
+//! See "Buckets full of finished records" in `docs/internals/architecture.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
+
+use std::time::Duration;
 
 use coordproto::answer::Unknown;
+use coordproto::api::requests::DRAIN_BYTES;
 use coordproto::key::Filter;
 use coordproto::listing::{Head, Tail};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 use super::NatsBucket;
 use crate::env::Instant;
 use crate::jetstream::Record;
 use crate::store::Bucket;
+use crate::store::bulk::PAGE;
 
 /// A broker visits this many keys in about the time that single requests need for a page.
 const VISITED_KEYS_MAX: u64 = 100_000;
 
-/// How much of a very large bucket is read in batches.
-const LAST_SEQUENCES: u64 = 2000;
+/// About how long a broker needs to visit one key.
+const VISIT_NANOS: u64 = 250;
 
-/// Whether the broker may visit all keys for a batch. It does in the first half of its files, whose end no reply shows.
-fn is_batch_costly(Head { stream, first_seq, .. }: &Head, after: u64) -> bool {
-    let has_gaps = stream.last_seq.saturating_sub(*first_seq) >= stream.records;
-    // Large records can fill half of the files with few sequences. With millions of keys, such an error would cost seconds.
-    let end = if stream.records > VISITED_KEYS_MAX * 5 { LAST_SEQUENCES } else { stream.records / 3 };
-    has_gaps && stream.last_seq.saturating_sub(after) > end
+/// A page from single requests takes 30 serial round trips, which is the time of ten writes. The brokers' work sets a minimum.
+const WALK_WRITES: u32 = 10;
+const WALK_TIME_MIN: Duration = Duration::from_millis(100);
+
+/// With a gap in the sequence, the broker visits all keys for each batch.
+fn has_gaps(Head { stream, first_seq, .. }: &Head) -> bool {
+    stream.last_seq.saturating_sub(*first_seq) >= stream.records
+}
+
+/// Reads about `most` records after `after`, and says how many remain. `None` if only a batch can show that.
+///
+/// A round ends the bucket if it has every sequence up to the leader's last. A missing record may have a replacement beyond that.
+async fn walk_page<L, W>(
+    (mut after, mut last): (u64, u64),
+    most: usize,
+    has_time: impl Fn() -> bool,
+    last_seq: impl Fn() -> L,
+    walk: impl Fn(u64, usize) -> W,
+) -> Result<(Vec<Record>, Option<u64>), Unknown>
+where
+    L: Future<Output = Result<u64, Unknown>>,
+    W: Future<Output = Result<Vec<Record>, Unknown>>,
+{
+    let mut page = Vec::new();
+    while after < last {
+        let records = walk(after, (last - after).min(most as u64) as usize).await?;
+        let Some(reached) = records.last().map(|record| record.revision) else { break };
+        let is_end = reached >= last && reached - after == records.len() as u64;
+        page.extend(records);
+        let (rest, bytes) = (last.saturating_sub(reached), page.iter().map(|record| record.value.len()).sum::<usize>());
+        let is_full = page.len() >= 3 * most || bytes >= DRAIN_BYTES / 2;
+        if is_end || rest > most as u64 || is_full && rest > 0 {
+            return Ok((page, Some(rest)));
+        } else if is_full || !has_time() {
+            break;
+        }
+        (after, last) = (reached, last_seq().await?);
+    }
+    // A leader behind the page is deposed.
+    Ok((page, (after == last).then_some(0)))
 }
 
 impl NatsBucket {
     /// Boxed, because the futures of its callers are near the compiler's limit of depth.
     pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<Tail, Unknown>> {
         Box::pin(async move {
-            if self.notes().records() > VISITED_KEYS_MAX
-                && let Some(head) = self.head(by).await?.filter(|head| is_batch_costly(head, after))
+            let (keys, began) = (self.notes().records(), self.env().now());
+            let batch_time = Duration::from_nanos(keys.saturating_mul(VISIT_NANOS));
+            if keys > VISITED_KEYS_MAX
+                && self.jetstream.distance().transit() * WALK_WRITES < batch_time.max(WALK_TIME_MIN)
+                && let Some(head) = self.head(by).await?.filter(has_gaps)
             {
-                let records = self.jetstream.walk(&self.stream, after, most, by).await?;
-                if let Some(last) = records.last() {
-                    // Only a batch can show the end of a replica.
-                    let pending = head.stream.last_seq.saturating_sub(last.revision).max(1);
-                    return Ok(self.tail_of(records, pending));
-                }
+                let has_time = || self.env().now() < by.min(began + batch_time);
+                let last_seq = || self.standing(self.deadline()).map_ok(|stream| stream.last_seq).boxed();
+                let walk = |after, most| self.jetstream.walk(&self.stream, after, most, by).boxed();
+                let (mut records, pending) =
+                    walk_page((after, head.stream.last_seq), most, has_time, last_seq, walk).await?;
+                let after = records.last().map_or(after, |record| record.revision);
+                let (rest, pending) = match pending {
+                    Some(pending) => (Vec::new(), pending),
+                    None => self.batch_after(">", after, most, self.deadline()).await?,
+                };
+                records.extend(rest);
+                return Ok(self.tail_of(records, pending));
             }
             self.tail(&Filter::every(), after, most, by).await
+        })
+    }
+
+    /// A second attempt would repeat the broker's visit of all keys, so it waits for four times as long.
+    pub(super) fn batch_after<'a>(
+        &'a self,
+        subject: &'a str,
+        after: u64,
+        most: usize,
+        by: Instant,
+    ) -> impl Future<Output = Result<(Vec<Record>, u64), Unknown>> + Send + 'a {
+        let visited = if subject == ">" { self.notes().records().saturating_sub(VISITED_KEYS_MAX) } else { 0 };
+        self.jetstream.next_many(
+            &self.stream,
+            subject,
+            (after, most),
+            Duration::from_nanos(visited.saturating_mul(4 * VISIT_NANOS)),
+            by,
+        )
+    }
+
+    /// Reads from one consumer, so that the broker counts only once. Pages cover what it leaves, so a failure costs only time.
+    pub(super) fn stream_pages<'a>(&'a self, take: &'a mut (dyn FnMut(Tail) + Send), by: Instant) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if !self.one_revision || self.notes().records() <= VISITED_KEYS_MAX {
+                return;
+            }
+            let mut page = Vec::new();
+            let collect = |record| {
+                page.push(record);
+                if page.len() == PAGE {
+                    take(self.tail_of(std::mem::take(&mut page), 1));
+                }
+            };
+            if let Err(unknown) = self.jetstream.drain_while(&self.stream, ">", by, |_, _| Ok(()), collect).await {
+                tracing::debug!(%unknown, "first_pages_interrupted");
+            }
+            take(self.tail_of(page, 1));
         })
     }
 
@@ -49,5 +134,41 @@ impl NatsBucket {
         let entries: Vec<_> = records.into_iter().filter_map(|record| self.version(record)).collect();
         let others = (delivered - entries.len()) as u64;
         Tail::new(entries, others, pending)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::future::ready;
+
+    use super::*;
+
+    /// The revisions of a page and its rest. The leader's last sequence is 3, and grows by `growth` in each round.
+    async fn page(growth: u64, most: usize, exists: impl Fn(&u64) -> bool) -> (Vec<u64>, Option<u64>) {
+        let (last, time) = (Cell::new(3), jiff::Timestamp::UNIX_EPOCH);
+        let record = |revision| Record { subject: "k".into(), revision, time, value: "v".into(), marker: None };
+        let has_time = || last.get() < 20;
+        let last_seq = || ready(Ok(last.replace(last.get() + growth) + growth));
+        let walk =
+            |after: u64, most| ready(Ok((after + 1..=last.get()).filter(&exists).take(most).map(record).collect()));
+        let (records, rest) = walk_page((0, 3), most, has_time, last_seq, walk).await.unwrap();
+        (records.iter().map(|record| record.revision).collect(), rest)
+    }
+
+    #[tokio::test]
+    async fn page_ends_the_bucket_only_with_a_round_without_a_gap() {
+        assert_eq!(page(2, 99, |_| true).await, (vec![1, 2, 3], Some(0)));
+        assert_eq!(page(0, 99, |seq| *seq != 2).await, (vec![1, 3], Some(0)));
+        assert_eq!(page(2, 99, |seq| *seq != 2).await, (vec![1, 3, 4, 5], Some(0)));
+        assert_eq!(page(2, 1, |_| true).await, (vec![1], Some(2)));
+    }
+
+    #[tokio::test]
+    async fn page_leaves_constant_rewrites_and_stale_replicas_to_a_batch() {
+        for (most, last) in [(99, 21), (2, 11)] {
+            assert_eq!(page(2, most, |seq| seq % 2 == 1).await, ((1..=last).step_by(2).collect(), None));
+        }
+        assert_eq!(page(0, 99, |seq| *seq < 3).await, (vec![1, 2], None));
     }
 }

@@ -12,7 +12,7 @@ const OUTCOME_BYTES: u64 = 350;
 
 /// A broker's memory after a crash: without records, and for each record.
 const BROKER_MEMORY: u64 = 200_000_000;
-const RECORD_MEMORY: u64 = 400;
+const RECORD_MEMORY: u64 = 340;
 
 /// Disk and memory in bytes.
 fn predict(messages: Rate) -> [u64; 2] {

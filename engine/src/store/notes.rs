@@ -37,9 +37,6 @@ use crate::env::{Env, Instant};
 /// detected.
 const NOTED_MAX: usize = 1 << 14;
 
-/// At so many notes the table takes its final size, so that a process's memory does not grow with its age.
-const RESERVE_AT: usize = 1 << 9;
-
 /// How long a note is worth keeping: longer than a deposed leader answers.
 const NOTED_FOR: Duration = Duration::from_secs(60);
 
@@ -181,8 +178,6 @@ impl Notes {
             if revisions.len() >= NOTED_MAX {
                 revisions.clear();
             }
-        } else if revisions.len() == RESERVE_AT {
-            revisions.reserve(NOTED_MAX - RESERVE_AT);
         }
         let noted = revisions.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
         if noted.revision <= revision {
@@ -303,15 +298,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn notes_below_the_limit_stay_at_any_age_in_a_table_of_one_size() {
+    async fn notes_below_the_limit_stay_at_any_age() {
         let env = Env::seeded(1);
         let (notes, key) = (Notes::new(&env), |nth: usize| Key::parse(&format!("k{nth}")).unwrap());
-        let capacities = Vec::from_iter((0..NOTED_MAX).map(|nth| {
+        for nth in 0..NOTED_MAX {
             notes.saw(&key(nth), 1, env.now() + NOTED_FOR * nth as u32);
-            notes.revisions.lock().capacity()
-        }));
+        }
         assert_eq!(notes.revision(&key(0)), 1);
-        assert_eq!(capacities[RESERVE_AT], capacities[NOTED_MAX - 1]);
     }
 
     #[test]

@@ -20,7 +20,7 @@ const PERIODS: u32 = 12;
 /// A smaller factor is noise.
 const CPU_GROWTH_MAX: f64 = 1.1;
 
-/// Two caches may still fill: 2 MiB of SQLite's pages, and the fencing tokens of up to 50,000 locks.
+/// Caches may still fill: 2 MiB of SQLite's pages, the fencing tokens of 50,000 locks, and the revisions of 16,384 keys a bucket.
 const MEMORY_GROWTH_MAX_KIB: f64 = 3072.0;
 
 struct Asking;

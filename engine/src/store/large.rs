@@ -46,7 +46,7 @@ impl Position {
         self.is_complete && self.cursor.after >= head.stream.last_seq
     }
 
-    /// Begins the first reading in the store's fastest way. [`Position::advance`] continues it, and checks that it is complete.
+    /// Begins the first reading in the store's fastest way. [`Position::advance`] reads the rest, and checks the count.
     async fn begin(&mut self, bucket: &impl Bucket, head: &Head, mut take: impl FnMut(Key, Version) + Send) {
         self.cursor.counted = head.stream.records;
         let mut take_page = |page| {

@@ -346,7 +346,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         std::future::ready(Err(Unknown::settled("tail", self.name(), Cause::NoResponders)))
     }
 
-    /// As [`Bucket::tail`] of all keys, at a cost that does not grow with the bucket. A page may come from several members, and have
+    /// As [`Bucket::tail`] of all keys, but usually cheaper in a large bucket. A page may come from several members, and have
     /// a key twice. `most` is an estimate, and so is `pending` unless it is 0.
     ///
     /// # Errors

@@ -82,10 +82,11 @@ impl Hub {
     }
 }
 
-/// A connection whose requests wait long enough for a busy machine.
+/// A connection to the first server, whose requests wait long enough for a busy machine.
 async fn connect(domain: Option<&str>, urls: &[String]) -> Jetstream {
     let options = Options { request_timeout: SOON, connect_within: SOON, ..Options::named("test") };
-    Jetstream::connect_in(domain, Env::system(), urls, async_nats::ConnectOptions::new(), options).await.unwrap()
+    let in_order = async_nats::ConnectOptions::new().retain_servers_order();
+    Jetstream::connect_in(domain, Env::system(), urls, in_order, options).await.unwrap()
 }
 
 /// The file of a node in `dir/n1` that uses this server. `stream` has its further keys.

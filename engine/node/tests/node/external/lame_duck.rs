@@ -47,10 +47,6 @@ async fn warning_moves_the_connection_without_an_unknown() {
     link.create_stream(&config, link.deadline()).await.unwrap();
     link.info("KV_b", None, link.deadline()).await.unwrap().unwrap();
     let mut asked = link.serve("question").await.unwrap();
-    // The connected server answers this request with its name.
-    let own = link.ask("$SYS.REQ.USER.INFO", Bytes::new(), link.deadline()).await.unwrap();
-    let own: serde_json::Value = serde_json::from_slice(&own).unwrap();
-    let (used, other) = if own["server"]["name"] == "first" { (&first, &second) } else { (&second, &first) };
 
     let (rounds, ends, losses) = (Cell::new(0), Cell::new(false), || link.link().borrow().losses);
     let goes_on = async |more| {
@@ -59,12 +55,12 @@ async fn warning_moves_the_connection_without_an_unknown() {
     };
     let restart = async {
         goes_on(100).await;
-        used.announce_stop();
+        first.announce_stop();
         until(|| losses() == 1, || "the connection moves".to_owned()).await;
         goes_on(100).await;
         // Without another server, a move would only end the service early.
-        other.announce_stop();
-        other.logged("JetStream Shutdown").await;
+        second.announce_stop();
+        second.logged("JetStream Shutdown").await;
         goes_on(1_000).await;
         ends.set(true);
     };

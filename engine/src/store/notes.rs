@@ -62,6 +62,7 @@ pub struct Notes {
     ages: Mutex<(Option<Ages>, u64)>,
     /// By the key's hash.
     revisions: Mutex<HashMap<u64, Noted, Hasher>>,
+    opened: Instant,
     newest: AtomicU64,
     restarts: AtomicU64,
     writer: u64,
@@ -70,12 +71,22 @@ pub struct Notes {
 
 type Hasher = BuildHasherDefault<DefaultHasher>;
 
+/// An [`Instant`] would double its size, and a busy node has [`NOTED_MAX`] for each of several buckets.
 #[derive(Clone, Copy, Debug)]
 struct Noted {
     revision: u64,
-    at: Instant,
+    /// The time since the bucket was opened.
+    seconds: u32,
+    millis: u16,
     /// Whether this process purged it.
     erased: bool,
+}
+
+impl Noted {
+    /// `now` is the time since the bucket was opened.
+    fn age(self, now: Duration) -> Duration {
+        now.saturating_sub(Duration::from_millis(u64::from(self.seconds) * 1000 + u64::from(self.millis)))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -102,6 +113,7 @@ impl Notes {
             records: AtomicU64::new(0),
             ages: Mutex::default(),
             revisions: Mutex::default(),
+            opened: env.now(),
             newest: AtomicU64::new(0),
             restarts: AtomicU64::new(0),
             writer: drawn >> (u64::BITS - WRITER_BITS),
@@ -172,16 +184,17 @@ impl Notes {
     /// Records that a key has reached a revision.
     pub(super) fn saw(&self, key: &Key, revision: u64, at: Instant) {
         self.newest.fetch_max(revision, Ordering::AcqRel);
-        let mut revisions = self.revisions.lock();
+        let (at, mut revisions) = (at.since(self.opened), self.revisions.lock());
         if revisions.len() >= NOTED_MAX {
-            revisions.retain(|_, noted| at.since(noted.at) < NOTED_FOR);
+            revisions.retain(|_, noted| noted.age(at) < NOTED_FOR);
             if revisions.len() >= NOTED_MAX {
                 revisions.clear();
             }
         }
-        let noted = revisions.entry(hash(key)).or_insert(Noted { revision, at, erased: false });
+        let new = Noted { revision, seconds: at.as_secs() as u32, millis: at.subsec_millis() as u16, erased: false };
+        let noted = revisions.entry(hash(key)).or_insert(new);
         if noted.revision <= revision {
-            *noted = Noted { revision, at, erased: false };
+            *noted = new;
         }
     }
 
@@ -198,7 +211,7 @@ impl Notes {
     /// Whether a record that was seen may be gone: it has expired since, or this process purged it.
     pub(super) fn may_be_gone(&self, key: &Key, age: Option<Duration>, now: Instant) -> bool {
         let noted = self.noted(key);
-        noted.is_none_or(|noted| noted.erased || age.is_some_and(|age| now.since(noted.at) >= age))
+        noted.is_none_or(|noted| noted.erased || age.is_some_and(|age| noted.age(now.since(self.opened)) >= age))
     }
 
     /// Records that a key has no record any more. An older revision of it is still stale.
@@ -265,6 +278,7 @@ mod tests {
         let (notes, keys) = (Notes::new(&env), ["a", "b"].map(|key| Key::parse(key).unwrap()));
         let [a, b] = &keys;
         assert_eq!(notes.revision(a), 0);
+        env.sleep(Duration::from_millis(86_400_999)).await;
         for revision in [7, 3, 9] {
             notes.saw(a, revision, env.now());
         }
@@ -272,6 +286,7 @@ mod tests {
         let age = Duration::from_secs(45);
         assert!(!notes.may_be_gone(a, Some(age), env.now()) && !notes.may_be_gone(a, None, env.now() + age));
         assert!(notes.may_be_gone(a, Some(age), env.now() + age) && notes.may_be_gone(b, None, env.now()));
+        assert!(!notes.may_be_gone(a, Some(age + Duration::from_millis(1)), env.now() + age));
         notes.erased(b);
         notes.erased(a);
         assert!(notes.may_be_gone(a, None, env.now()));

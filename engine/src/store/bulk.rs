@@ -5,10 +5,11 @@
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{Tail, Version};
+use coordproto::listing::{Head, Tail, Version};
 use futures_util::future::join_all;
 use tokio::task::coop::unconstrained;
 
+use super::large::head_if_large;
 use super::{Bucket, Expect, Put, Write, back_off};
 use crate::env::Instant;
 
@@ -46,7 +47,7 @@ pub(super) async fn advance<B: Bucket>(
         return Err(unknown(Cause::Garbage("records that change faster than they are copied".into())));
     }
     let (mut entries, mut barrier, mut rounds, mut waits) = (Vec::new(), None, 0, 0);
-    let (mut has_hole, mut by) = (false, bucket.deadline());
+    let (mut has_hole, mut by, mut head) = (false, bucket.deadline(), None);
     loop {
         let tail = bucket.page_after(cursor.after, PAGE, bucket.deadline()).await?;
         let (before, is_end) = (cursor.after, tail.pending == 0);
@@ -69,9 +70,20 @@ pub(super) async fn advance<B: Bucket>(
             Some(_) if !has_hole || rounds == CLOSING_ROUNDS => break,
             Some(_) | None => {}
         }
+        if rounds + 1 == CLOSING_ROUNDS {
+            head = head_if_large(bucket).await?;
+        }
         // The replacement of every record that the copy has missed so far is below this barrier.
         barrier = Some(bucket.barrier(bucket.deadline()).await?.revision);
         (rounds, has_hole, by) = (rounds + 1, false, bucket.deadline());
+    }
+    // A large bucket's page ends at the leader's last sequence, and a deposed leader may lack the replacement for a hole.
+    if has_hole && let Some(head) = head {
+        let barrier = bucket.barrier(bucket.deadline()).await?;
+        let still_leads = |later: Head| later.origin == head.origin && later.stream.last_seq >= barrier.revision;
+        if !head_if_large(bucket).await?.is_some_and(still_leads) {
+            return Ok((entries, false));
+        }
     }
     let leader = bucket.standing(bucket.deadline()).await?;
     // The leader's records were read, or written since, or are the barrier.
@@ -160,6 +172,7 @@ pub async fn empty<B: Bucket>(bucket: &B, floor: u64, until: Instant) -> Result<
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::time::Duration;
 
     use bytes::Bytes;
     use coordproto::slot::{INBOX, Retention};
@@ -167,7 +180,10 @@ mod tests {
     use super::*;
     use crate::env::Env;
     use crate::slots::Settings;
+    use crate::store::faulty::{Fault, Verb};
+    use crate::store::large::LARGE;
     use crate::store::memory::{Memory, MemoryBucket};
+    use crate::store::scripted::Scripted;
 
     async fn filled(records: usize) -> MemoryBucket {
         let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
@@ -197,6 +213,29 @@ mod tests {
         let values = [5, 6, 7, 2000].map(|number| copy[&record(number, "").0].value.clone());
         assert_eq!(values, [Some("new"), None, Some("old"), Some("new")].map(|value| value.map(Bytes::from)));
         assert_eq!(copy.len(), 2500);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_copy_with_holes_in_all_closing_rounds_ends_only_under_one_leader() {
+        for has_elections in [false, true] {
+            let (b, step) = (Scripted::new().await, Duration::from_millis(1));
+            let records = Vec::from_iter((0..LARGE as usize).map(|number| record(number, "old")));
+            fill(&b.raw, &records, b.raw.deadline()).await.unwrap();
+            let mut cursor = Cursor::default();
+            (cursor.after, cursor.read) = (LARGE, b.faulty.standing(b.raw.deadline()).await.unwrap().records);
+            b.befalls(Verb::Drain, [Fault::Delay(step * 10); 4]);
+            let rewrites = async {
+                for _ in 0..100 {
+                    b.put(Write::Removal).await;
+                    if has_elections {
+                        b.store.elect(jiff::SignedDuration::ZERO);
+                    }
+                    b.raw.env().sleep(step).await;
+                }
+            };
+            let next = tokio::join!(page(&b.faulty, cursor), rewrites).0.unwrap().1;
+            assert_eq!(next.is_some(), has_elections);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,9 @@
 //!
 //! Uses the proofs of [`super`]. Tests: in this file.
 
+use std::ops::ControlFlow;
+use std::time::Duration;
+
 use coordproto::answer::Unknown;
 use coordproto::key::Filter;
 use coordproto::listing::{Collected, Index};
@@ -14,20 +17,35 @@ use crate::store::{Bucket, Listing, ReadConsistency};
 /// Keys in one batched direct get.
 pub(in crate::store) const KEYS: usize = 200;
 
-/// Gives the same answer as a listing with [`ReadConsistency::Leader`].
+const KEYS_PER_EXTRA_SECOND: u64 = 5000;
+
+/// The listing must still end before a request to a node's API does.
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(15);
+
+/// Gives the same answer as a listing with [`ReadConsistency::Leader`]. An index with many keys extends the deadline.
 pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
     if bucket.replicas() == 1 {
         // A single replica may have `allow_direct` off.
         return bucket.list(filter, &ReadConsistency::Leader, by).await;
     }
+    let begun = Box::pin(async {
+        Ok(match mirror::list(Request { bucket, filter, barrier: None, is_paced: true, by }).await {
+            Some(listing) => ControlFlow::Break(listing),
+            None => ControlFlow::Continue(bucket.paged_index(filter, by).await?),
+        })
+    });
+    let index = match within_deadline(bucket, filter, by, begun).await? {
+        ControlFlow::Break(listing) => return Ok(listing),
+        ControlFlow::Continue(index) => index,
+    };
+    let (now, keys) = (bucket.env().now(), index.len() as u64);
+    bucket.notes().mirrors.learn(filter, keys, index.stream());
+    // The rest of the deadline is a reserve for stale or silent members.
+    let target = now + by.since(now) / 3;
+    let by = by + Duration::from_secs(keys / KEYS_PER_EXTRA_SECOND).min(EXTRA_TIME_MAX);
     let listing = Box::pin(async {
-        if let Some(listing) = mirror::list(Request { bucket, filter, barrier: None, is_paced: true, by }).await {
-            return Ok(listing);
-        }
-        let index = bucket.paged_index(filter, by).await?;
-        bucket.notes().mirrors.learn(filter, index.len() as u64, index.stream());
         let collected = if index.len() > KEYS {
-            get_paced(bucket, &index, by).await?
+            get_paced(bucket, &index, target, by).await?
         } else {
             copy(bucket, filter, &index, by).await?
         };
@@ -37,10 +55,9 @@ pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) ->
     within_deadline(bucket, filter, by, listing).await
 }
 
-async fn get_paced<B: Bucket>(bucket: &B, index: &Index, by: Instant) -> Result<Collected, Unknown> {
+/// Pauses as long as the rest can end by `target`.
+async fn get_paced<B: Bucket>(bucket: &B, index: &Index, target: Instant, by: Instant) -> Result<Collected, Unknown> {
     let env = bucket.env();
-    // The rest of the deadline is a reserve for stale or silent members.
-    let target = env.now() + by.since(env.now()) / 3;
     let (names, proof) = (index.names().collect::<Vec<_>>(), Proof::Sequence(index.last_seq));
     let (mut rest, mut entries) = (&names[..], Vec::with_capacity(names.len()));
     while rest.len() > KEYS {
@@ -61,8 +78,6 @@ async fn get_paced<B: Bucket>(bucket: &B, index: &Index, by: Instant) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use coordproto::key::Key;
 
     use super::*;
@@ -92,6 +107,21 @@ mod tests {
             let expected = (requests as usize, ms(delay * requests + pauses));
             assert_eq!(listed(3, vec![Fault::Delay(ms(delay)); 6]).await, expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_keys_extend_the_deadline_only_after_the_index() {
+        let (b, second) = (Scripted::with_replicas(3).await, Duration::from_secs(1));
+        for number in 0..KEYS_PER_EXTRA_SECOND * 2 {
+            let key = Key::parse(&format!("k{number}")).unwrap();
+            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
+        }
+        let delayed = async |verb| {
+            b.befalls(verb, [Fault::Delay(second * 2)]);
+            list(&b.faulty, &Filter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
+        };
+        delayed(Verb::Index).await.unwrap_err();
+        assert_eq!(delayed(Verb::Copy).await, Ok(KEYS_PER_EXTRA_SECOND * 2));
     }
 
     #[tokio::test(start_paused = true)]

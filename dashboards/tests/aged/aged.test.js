@@ -18,6 +18,7 @@ const SECRET = "a secret of the shop";
 let empty, api, company, openapi;
 
 const read = (path) => readFileSync(path, "utf8");
+const sum = (values) => values.reduce((all, more) => all + more);
 const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
 const outcomes = async (node) => (await node.call("GET", "/store")).buckets.find(({ name }) => name === "ledger").records;
 const hasAll = (node) => until(`${node.id} has all outcomes`, async () => (await outcomes(node)) >= OUTCOMES, STORE_TIMEOUT);
@@ -86,7 +87,7 @@ test("an acquire and a message cost the brokers at most 1.3 times as much as on 
     await node.call("POST", `/seats/${seat}/messages`, { id, text: "hello" });
     assert.equal((await node.call("GET", `/seats/${seat}/messages/${id}?wait=30`)).outcome.end, "done");
   };
-  const ticks = (nodes) => nodes.flatMap((node) => ofBroker(node, "stat").split(" ").slice(13, 15)).reduce((sum, more) => sum + Number(more), 0);
+  const ticks = (nodes) => sum(nodes.flatMap((node) => ofBroker(node, "stat").split(" ").slice(13, 15)).map(Number));
   const cost = async (nodes, [work, operations], round) => {
     const began = ticks(nodes);
     await Promise.all(SEATS.map(async (seat) => {
@@ -95,11 +96,16 @@ test("an acquire and a message cost the brokers at most 1.3 times as much as on 
     return ticks(nodes) - began;
   };
   t.after(() => Promise.all(empty.map((node) => node.act("kill"))));
+  // A large broker collects its garbage rarely, and then for seconds. A median of the rounds would count all of that or none.
   for (const work of [[acquire, 2000], [message, 800]]) {
-    const ratios = [];
-    for (let round = 0; round < 5; round++) ratios.push((await cost(aged, work, round)) / (await cost(empty, work, round)));
-    t.diagnostic(`${work[0].name}: ${ratios.map((ratio) => ratio.toFixed(2))}`);
-    assert.ok(median(ratios) <= 1.3, work[0].name);
+    const [onAged, onEmpty] = [[], []];
+    for (let round = 0; round < 12; round++) {
+      onAged.push(await cost(aged, work, round));
+      onEmpty.push(await cost(empty, work, round));
+    }
+    const ratio = sum(onAged) / sum(onEmpty);
+    t.diagnostic(`${work[0].name}: ${ratio.toFixed(2)}; ticks: ${onAged} and ${onEmpty}`);
+    assert.ok(ratio <= 1.3, work[0].name);
   }
 });
 

@@ -20,9 +20,18 @@ fn predict(messages: Rate) -> [u64; 2] {
     [outcomes * (OUTCOME_BYTES + REPLY_BYTES), BROKER_MEMORY + outcomes * RECORD_MEMORY]
 }
 
+/// The alerts fire at 60 %, and a member needs more memory while it copies all records.
+fn with_headroom([disk, memory]: [u64; 2]) -> [u64; 2] {
+    [disk * 2, memory * 5 / 2]
+}
+
 pub(super) fn sentence(messages: Rate) -> String {
-    let ([disk, memory], kept) = (predict(messages).map(bytes), spoken(*LEDGER_RETENTION.end()));
-    format!(" With {kept} of replies of {REPLY_BYTES} bytes, each member needs {disk} of disk and {memory} of memory.")
+    let (used, kept) = (predict(messages), spoken(*LEDGER_RETENTION.end()));
+    let ([disk, memory], [planned_disk, planned_memory]) = (used.map(bytes), with_headroom(used).map(bytes));
+    format!(
+        " After {kept} of this load, with replies of {REPLY_BYTES} bytes, each member uses {disk} of disk and {memory} of memory: \
+         give it {planned_disk} and {planned_memory}."
+    )
 }
 
 #[cfg(test)]
@@ -34,5 +43,15 @@ mod tests {
         let [disk, memory] = predict("10000/5m".parse().unwrap()).map(|bytes| bytes / 1_000_000_000);
         let manual = std::fs::read_to_string("../docs/operating/store-size.md").unwrap();
         assert!(manual.contains(&format!("{disk} GB of disk and {memory} GB of memory")), "{disk} {memory}");
+    }
+
+    #[test]
+    fn manifest_has_headroom_for_the_load_that_it_names() {
+        let manifest = std::fs::read_to_string("../docs/deploy/kubernetes.yaml").unwrap();
+        let before = |words| manifest.split_once(words).unwrap().0.rsplit(' ').next().unwrap().replace(',', "");
+        let [disk, memory] = with_headroom(predict(format!("{}/24h", before(" messages a day")).parse().unwrap()));
+        let node_memory = 100_000_000;
+        assert!(manifest.contains("storage: 10Gi") && disk <= 10 << 30, "{disk}");
+        assert!(memory + node_memory <= before("Gi of memory").parse::<u64>().unwrap() << 30, "{memory}");
     }
 }

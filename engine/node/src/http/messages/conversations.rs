@@ -27,7 +27,7 @@ const PAGE_MAX: usize = 100;
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(in crate::http) struct Paging {
-    /// The length of the page, from 1 to 100. 100 by default.
+    /// The length of the page, from 1 to 100. 100 by default. Erased conversations make it shorter or empty: go on until `next` is null.
     #[serde(default, deserialize_with = "extract::count")]
     limit: Option<usize>,
     /// `next` of the page before, or any text that the keys must follow.

@@ -141,7 +141,12 @@ fn unknown_when(report: &Report) -> String {
     let first = windows().map(|window| window.first_ns).min();
     let last = windows().map(|window| window.last_ns).max();
     let Some((first, last)) = first.zip(last) else { return String::new() };
-    match report.faults.iter().filter(|fault| fault.t_ns <= first + NOTICED_WITHIN_NS).max_by_key(|fault| fault.t_ns) {
+    let earlier = report.faults.iter().filter(|fault| match fault.kind.as_str() {
+        // Unknowns that begin around a resumption come from the suspension.
+        "resume" => fault.t_ns + NOTICED_WITHIN_NS <= first,
+        _ => fault.t_ns <= first + NOTICED_WITHIN_NS,
+    });
+    match earlier.max_by_key(|fault| fault.t_ns) {
         Some(fault) => {
             format!(
                 " (all within {} after {} was {})",

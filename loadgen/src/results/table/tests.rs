@@ -66,8 +66,13 @@ fn the_unknown_are_placed_in_time() {
     report.faults.push(resumed.clone());
     assert!(second(&report).contains("37 unknown (all within 460 ms after n3 was resumed)"), "{}", second(&report));
     // Connections went silent shortly before the system reported the end.
-    report.faults = vec![Fault { t_ns: 12_103_000_000, ..resumed.clone() }];
-    assert!(second(&report).contains("37 unknown (all within 357 ms after n3 was resumed)"), "{}", second(&report));
+    let suspended = |t_ns| Fault { t_ns, kind: "suspend".into(), detail: "suspended".into(), ..resumed.clone() };
+    report.faults = vec![suspended(12_103_000_000)];
+    assert!(second(&report).contains("37 unknown (all within 357 ms after n3 was suspended)"), "{}", second(&report));
+    for t_ns in [12_097_000_000, 12_103_000_000] {
+        report.faults = vec![suspended(9_000_000_000), Fault { t_ns, ..resumed.clone() }];
+        assert!(second(&report).contains("(all within 3.46 s after n3 was suspended)"), "{}", second(&report));
+    }
     report.faults = vec![Fault { t_ns: 20_000_000_000, ..resumed }];
     assert!(second(&report).contains("37 unknown (from 12.1 s to 12.5 s)"), "{}", second(&report));
     report.measurements.ops.get_mut("renew").unwrap().unknown_window = None;

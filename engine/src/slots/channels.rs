@@ -150,9 +150,10 @@ impl<S: Store> Channels<S> {
     /// As [`Channels::aged`].
     pub async fn idle(&self, idle_for: Duration) -> Result<Vec<AgedChannel>, Unknown> {
         let listed = Box::pin(async {
-            let (entries, clock) = match self.open_entries().await? {
-                Some(open) => open,
-                None => entries_once(self).await?,
+            let (entries, clock) = match self.open_entries().await {
+                Ok(Some(open)) => open,
+                Err(unknown) if large::is_large(&self.bucket) => return Err(unknown),
+                Ok(None) | Err(_) => entries_once(self).await?,
             };
             let mut channels = aged_by_id(entries, clock)?;
             channels.retain(|channel| channel.row.record.is_open() && channel.unchanged_for >= idle_for);
@@ -164,7 +165,7 @@ impl<S: Store> Channels<S> {
     /// The open channels of a large bucket, and the broker's clock.
     async fn open_entries(&self) -> Result<Option<(Vec<Entry<Channel>>, Timestamp)>, Unknown> {
         let (bucket, filter) = (&self.bucket, Channel::filter());
-        if !large::is_large(bucket) {
+        if !large::has_pages(bucket) {
             return Ok(None);
         }
         let is_finished = |key: &Key, version: &Version| {
@@ -196,11 +197,12 @@ impl<S: Store> Channels<S> {
     }
 
     /// Deletes the channels that were closed at least `closed_for` ago by the broker's clock. Returns how many this call
-    /// deleted. A channel that was opened again under the same id stays.
+    /// deleted. A channel that was opened again under the same id stays. From 16,384 records on, a stale replica may leave
+    /// some for the next call.
     ///
     /// # Errors
-    /// As [`Channels::aged`], before any deletion. Also unknown when one deletion is, after all others. A retry does the
-    /// rest.
+    /// As [`Channels::aged`], before any deletion; younger records may stay unread. Also unknown when one deletion is, after all
+    /// others. A retry does the rest.
     pub async fn purge(&self, closed_for: Duration) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
             let (entries, clock) = Box::pin(oldest(self, closed_for)).await?;
@@ -243,17 +245,21 @@ fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<Aged
     Ok(channels)
 }
 
-/// A table's records, and the broker's clock. Of a large bucket, it reads only those of this age.
+/// A table's records, and the broker's clock. It may leave out those below this age.
 async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
-    let Some(head) = large::head_if_large(&table.bucket).await? else { return entries_once(table).await };
+    let Some(head) = large::head_if(&table.bucket, large::has_pages).await? else { return entries_once(table).await };
     let (filter, mut entries) = (R::filter(), Vec::new());
     let take = |key: Key, version| {
         if filter.selects(key.as_str()) {
             entries.extend(table.entry(key, version));
         }
     };
-    large::scan_old(&table.bucket, 0, (age, head.stream.clock), take).await?;
-    Ok((entries, head.stream.clock))
+    let scanned = large::scan_old(&table.bucket, 0, (age, head.stream.clock), take).await;
+    if large::needs_listing(&table.bucket, &scanned) {
+        drop(entries);
+        return entries_once(table).await;
+    }
+    scanned.map(|_| (entries, head.stream.clock))
 }
 
 /// Lists for the maintenance. A mirror would hold every closed channel until the next pass, which finds it too old.

@@ -9,7 +9,7 @@ use coordproto::listing::{Head, Tail, Version};
 use futures_util::future::join_all;
 use tokio::task::coop::unconstrained;
 
-use super::large::head_if_large;
+use super::large::{head_if, is_large};
 use super::{Bucket, Expect, Put, Write, back_off};
 use crate::env::Instant;
 
@@ -71,7 +71,7 @@ pub(super) async fn advance<B: Bucket>(
             Some(_) | None => {}
         }
         if rounds + 1 == CLOSING_ROUNDS {
-            head = head_if_large(bucket).await?;
+            head = head_if(bucket, is_large).await?;
         }
         // The replacement of every record that the copy has missed so far is below this barrier.
         barrier = Some(bucket.barrier(bucket.deadline()).await?.revision);
@@ -81,7 +81,7 @@ pub(super) async fn advance<B: Bucket>(
     if has_hole && let Some(head) = head {
         let barrier = bucket.barrier(bucket.deadline()).await?;
         let still_leads = |later: Head| later.origin == head.origin && later.stream.last_seq >= barrier.revision;
-        if !head_if_large(bucket).await?.is_some_and(still_leads) {
+        if !head_if(bucket, is_large).await?.is_some_and(still_leads) {
             return Ok((entries, false));
         }
     }

@@ -22,14 +22,22 @@ use crate::priority::Priority;
 /// From this many records on, a listing of all of them costs too much.
 pub(crate) const LARGE: u64 = 16_384;
 
+/// From this many records on, the maintenance reads by sequence. The allocator would keep the memory of its listings.
+const MAINTAINED_IN_PAGES: u64 = 2 * bulk::PAGE as u64;
+
+/// Whether the maintenance should read the bucket by sequence.
+pub(crate) fn has_pages(bucket: &impl Bucket) -> bool {
+    bucket.notes().records() >= MAINTAINED_IN_PAGES
+}
+
 /// Whether the bucket was large at the last look.
 pub(crate) fn is_large(bucket: &impl Bucket) -> bool {
     bucket.notes().records() >= LARGE
 }
 
-/// The state of a large bucket that can be read by sequence. Another bucket costs no request.
-pub(crate) async fn head_if_large(bucket: &impl Bucket) -> Result<Option<Head>, Unknown> {
-    if is_large(bucket) { Box::pin(bucket.head(bucket.deadline())).await } else { Ok(None) }
+/// The state of a bucket that has this size and can be read by sequence. Another bucket costs no request.
+pub(crate) async fn head_if<B: Bucket>(bucket: &B, has_size: fn(&B) -> bool) -> Result<Option<Head>, Unknown> {
+    if has_size(bucket) { Box::pin(bucket.head(bucket.deadline())).await } else { Ok(None) }
 }
 
 /// How far a reader has followed a bucket.
@@ -167,18 +175,22 @@ pub(crate) fn has_age(written: Timestamp, (age, clock): (Duration, Timestamp)) -
     Duration::try_from(written.duration_until(clock)).unwrap_or_default() >= age
 }
 
-/// Gives the records after a sequence that have this age to `take`. They come from any replica, and some may be missing.
+/// Gives the records after a sequence that have this age to `take`. They come from any replica.
+///
+/// Returns whether it came to a younger record. Otherwise the replica may be stale, and lack old ones.
 pub(crate) async fn scan_old(
     bucket: &impl Bucket,
     mut after: u64,
     (age, clock): (Duration, Timestamp),
     mut take: impl FnMut(Key, Version),
-) -> Result<(), Unknown> {
+) -> Result<bool, Unknown> {
+    let mut ends_young = false;
     loop {
         let tail = bucket.page_after(after, bulk::PAGE, bucket.deadline()).await?;
         let mut goes_on = false;
         for (key, version) in tail.entries {
             let is_old = has_age(version.written, (age, clock));
+            ends_young = !is_old;
             // Old records can follow those that a leader with a wrong clock has stamped.
             (after, goes_on) = (version.revision, goes_on || is_old || version.written > clock);
             if is_old && key != Key::barrier() {
@@ -186,9 +198,14 @@ pub(crate) async fn scan_old(
             }
         }
         if tail.pending == 0 || !goes_on {
-            return Ok(());
+            return Ok(ends_young);
         }
     }
+}
+
+/// Whether [`scan_old`] may have missed records of a bucket that is small enough to list.
+pub(crate) fn needs_listing(bucket: &impl Bucket, scanned: &Result<bool, Unknown>) -> bool {
+    *scanned != Ok(true) && !is_large(bucket)
 }
 
 #[cfg(test)]

@@ -77,17 +77,17 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     let begun = env.within(by, async {
         // Read the clock first: an early time makes markers look younger, never older.
         let clock = bucket.clock().await?;
-        let head = large::head_if_large(bucket).await?;
-        if head.is_some_and(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES) {
-            return Ok((clock, None));
-        }
-        Ok((clock, Some(bucket.pass(&Filter::every(), Values::Without, by).await?)))
+        let head = large::head_if(bucket, large::has_pages).await?;
+        Ok((clock, head.is_some_and(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES)))
     });
-    let begun = begun.await.unwrap_or_else(|_| Err(timeout()));
-    let (clock, pass) = begun.map_err(|unknown| unknown.during("sweep", bucket.name()))?;
-    let (markers, mut trouble) = match pass {
-        Some(pass) => markers(bucket, pass, clock, older_than, by).await,
-        None => Box::pin(unswept_markers(bucket, (older_than, clock), by)).await,
+    let during = |unknown: Unknown| unknown.during("sweep", bucket.name());
+    let (clock, is_paged) = begun.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
+    let paged = if is_paged { Box::pin(unswept_markers(bucket, (older_than, clock), by)).await } else { None };
+    let (markers, mut trouble) = if let Some(paged) = paged {
+        paged
+    } else {
+        let pass = env.within(by, bucket.pass(&Filter::every(), Values::Without, by)).await;
+        markers(bucket, pass.unwrap_or_else(|_| Err(timeout())).map_err(during)?, clock, older_than, by).await
     };
 
     let found = markers.len() as u64;
@@ -115,13 +115,18 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     Ok(Swept { found, removed, failed, trouble })
 }
 
-/// As [`markers`], without the records that earlier sweeps of this process have passed. No sweep passes a marker.
+/// As [`markers`], by sequence. `None` if the bucket needs a scan instead.
+///
+/// In a large bucket, it skips the records that earlier sweeps of this process have passed. No sweep passes a marker.
 async fn unswept_markers<B: Bucket>(
     bucket: &B,
     age: (Duration, Timestamp),
     by: Instant,
-) -> (Vec<(Key, u64)>, Option<Unknown>) {
+) -> Option<(Vec<(Key, u64)>, Option<Unknown>)> {
     let (swept, mut markers) = (&bucket.notes().swept, Vec::new());
+    if !large::is_large(bucket) {
+        swept.store(0, Ordering::Relaxed);
+    }
     let scan = large::scan_old(bucket, swept.load(Ordering::Relaxed), age, |key, version| {
         if version.value.is_none() {
             markers.push((key, version.revision));
@@ -130,7 +135,10 @@ async fn unswept_markers<B: Bucket>(
         }
     });
     let scanned = bucket.env().within(by, scan).await.unwrap_or_else(|_| Err(super::listing::timeout()));
-    (markers, scanned.err().map(|unknown| unknown.during("sweep", bucket.name())))
+    if large::needs_listing(bucket, &scanned) {
+        return None;
+    }
+    Some((markers, scanned.err().map(|unknown| unknown.during("sweep", bucket.name()))))
 }
 
 /// The markers that are old enough, each with its revision. Those found before an error are kept.

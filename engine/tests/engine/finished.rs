@@ -13,6 +13,7 @@ use engine::coordination::Options;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::store::counting::Counting;
+use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::store::sealing::Sealer;
 use engine::store::sweep::sweep;
@@ -22,19 +23,23 @@ use engine::{Acquire, Coordination, Lease};
 use crate::elections::{SECOND, TTL};
 
 const FINISHED: usize = 17_000;
+const CLOSED: usize = 2500;
 const HOUR: Duration = Duration::from_secs(3600);
 
 type Store = Buckets<Counting<Memory>>;
 
+fn options() -> Options {
+    Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL }
+}
+
 async fn open() -> (Env, Counting<Memory>, Coordination<Store>) {
     let env = Env::seeded(1);
     let counted = Counting::new(Memory::new(env.clone()));
-    let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL };
-    let fleet = Coordination::open(env.clone(), &counted, options).await.unwrap();
+    let fleet = Coordination::open(env.clone(), &counted, options()).await.unwrap();
     (env, counted, fleet)
 }
 
-fn bucket(fleet: &Coordination<Store>, name: &str) -> impl Bucket + use<> {
+fn bucket<S: engine::store::Store>(fleet: &Coordination<Buckets<S>>, name: &str) -> impl Bucket + use<S> {
     fleet.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1.clone()
 }
 
@@ -44,8 +49,8 @@ async fn hold(fleet: &Coordination<Store>, name: &str) -> Lease<Store> {
 }
 
 /// Stores a value under many keys.
-async fn fill(bucket: &impl Bucket, prefix: &str, value: bytes::Bytes) {
-    for number in 0..FINISHED {
+async fn fill(bucket: &impl Bucket, prefix: &str, keys: usize, value: bytes::Bytes) {
+    for number in 0..keys {
         let key = Key::parse(&format!("{prefix}{number}")).unwrap();
         let _stored = bucket.put(&key, Write::Value(value.clone()), Expect::Any).await.unwrap();
     }
@@ -58,9 +63,9 @@ async fn released_and_expired_locks_are_read_once_by_listings_and_watches() {
     let (duties, class) = (bucket(&fleet, "duties"), Class::parse("lock").unwrap());
     let record = async || duties.get(&Key::parse("lock.a").unwrap()).await.unwrap().unwrap().value.unwrap();
     let (early, lease) = (hold(&fleet, "lock:early").await, hold(&fleet, "lock:a").await);
-    fill(&duties, "lock.expired", record().await).await;
+    fill(&duties, "lock.expired", FINISHED, record().await).await;
     lease.release().await.unwrap();
-    fill(&duties, "lock.released", record().await).await;
+    fill(&duties, "lock.released", FINISHED, record().await).await;
     let names = async || {
         let by_quorum = fleet.delegated().list(&class).await.unwrap();
         assert_eq!(fleet.list("lock").await.unwrap(), by_quorum);
@@ -96,7 +101,7 @@ async fn closed_channels_are_read_once_by_the_maintenance() {
         channels.put(record).await.unwrap();
     }
     env.sleep(HOUR * 5).await;
-    fill(&raw, "c", closed.encode()).await;
+    fill(&raw, "c", FINISHED, closed.encode()).await;
     let maintain = async || {
         let _marker = raw.put(&Key::parse("removed").unwrap(), Write::Removal, Expect::Any).await.unwrap();
         env.sleep(HOUR).await;
@@ -112,6 +117,39 @@ async fn closed_channels_are_read_once_by_the_maintenance() {
     assert_ne!(read(), [0, 0]);
     assert_eq!(maintain().await, ("idle".to_owned(), 0));
     assert_eq!(read(), [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn maintenance_of_thousands_of_young_channels_lists_none() {
+    let (env, counted, fleet) = open().await;
+    let (channels, raw) = (fleet.channels(), bucket(&fleet, "channels"));
+    fill(&raw, "c", CLOSED, Channel::open("c", "ada", "bob", env.wall()).closed(env.wall()).unwrap().encode()).await;
+    for readings in [1, 0] {
+        assert_eq!(sweep(&raw, HOUR, raw.deadline()).await.unwrap().found, 0);
+        assert_eq!((channels.idle(HOUR).await, channels.purge(HOUR).await), (Ok(vec![]), Ok(0)));
+        assert_eq!([">", "c2200"].map(|class| counted.take_records_read(class)), [0, readings]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_or_lost() {
+    for fault in [Fault::Stale, Fault::DropRequest] {
+        let env = Env::seeded(1);
+        let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
+            if call.verb == Verb::Drain { fault } else { Fault::None }
+        });
+        let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();
+        let (channels, raw) = (fleet.channels(), bucket(&fleet, "channels"));
+        let channel = Channel::open("open", "ada", "bob", env.wall());
+        channels.put(&channel).await.unwrap();
+        let closed = channel.closed(env.wall()).unwrap().encode();
+        fill(&raw, "c", CLOSED, closed.clone()).await;
+        assert_eq!(channels.idle(Duration::ZERO).await.unwrap().len(), 1);
+        let _marker = raw.put(&Key::parse("removed").unwrap(), Write::Removal, Expect::Any).await.unwrap();
+        assert_eq!(sweep(&raw, Duration::ZERO, env.now() + HOUR).await.unwrap().removed, 1);
+        fill(&raw, "newest", 1, closed).await;
+        assert_eq!(channels.purge(Duration::ZERO).await, Ok(CLOSED as u64 + 1));
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +200,7 @@ impl Sealer for Reversing {
 #[tokio::test(start_paused = true)]
 async fn reseal_does_not_read_the_work_of_earlier_passes_again() {
     let (env, counted, fleet) = open().await;
-    fill(&bucket(&fleet, "histories"), "conversation.k", "{}".into()).await;
+    fill(&bucket(&fleet, "histories"), "conversation.k", FINISHED, "{}".into()).await;
     let (all, seen) = (fleet.conversations(), Cell::new(0));
     all.seal_with(&(Arc::new(Reversing) as Arc<dyn Sealer>));
     let first = all.reseal_histories(|_| seen.replace(seen.get() + 1) < 10_000, env.now() + HOUR).await.unwrap();

@@ -85,13 +85,17 @@ mod tests {
     use crate::store::scripted::Scripted;
     use crate::store::{Expect, Put, Write};
 
-    /// Lists six chunks, and checks that all keys are there. Returns the number of batched direct gets, and the time.
-    async fn listed(replicas: u8, faults: Vec<Fault>) -> (usize, Duration) {
-        let (b, keys) = (Scripted::with_replicas(replicas).await, KEYS * 6);
+    async fn fill(b: &Scripted, keys: usize) {
         for number in 0..keys {
             let key = Key::parse(&format!("k{number}")).unwrap();
             assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
         }
+    }
+
+    /// Lists six chunks, and checks that all keys are there. Returns the number of batched direct gets, and the time.
+    async fn listed(replicas: u8, faults: Vec<Fault>) -> (usize, Duration) {
+        let (b, keys) = (Scripted::with_replicas(replicas).await, KEYS * 6);
+        fill(&b, keys).await;
         b.befalls(Verb::Copy, faults);
         let began = b.raw.env().now();
         let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
@@ -112,10 +116,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn many_keys_extend_the_deadline_only_after_the_index() {
         let (b, second) = (Scripted::with_replicas(3).await, Duration::from_secs(1));
-        for number in 0..KEYS_PER_EXTRA_SECOND * 2 {
-            let key = Key::parse(&format!("k{number}")).unwrap();
-            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
-        }
+        fill(&b, KEYS_PER_EXTRA_SECOND as usize * 2).await;
         let delayed = async |verb| {
             b.befalls(verb, [Fault::Delay(second * 2)]);
             list(&b.faulty, &Filter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
@@ -133,10 +134,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn repeated_listing_loads_the_mirror_in_small_requests_and_then_needs_one() {
         let (b, delay) = (Scripted::with_replicas(3).await, Duration::from_millis(10));
-        for number in 0..KEYS * 6 {
-            let key = Key::parse(&format!("k{number}")).unwrap();
-            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
-        }
+        fill(&b, KEYS * 6).await;
         let listed = async || {
             b.calls.lock().clear();
             let began = b.raw.env().now();

@@ -4,6 +4,7 @@ import { execFileSync } from "node:child_process";
 import { createHmac } from "node:crypto";
 import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { VIEWS, launch, open, picture, shows, view } from "../browser/support/browser.js";
 import { TOKEN } from "../browser/support/fleet.js";
 import { killAll, until } from "../browser/support/processes.js";
@@ -12,6 +13,8 @@ import { CONVERSATIONS, OUTCOMES, PERCENT, aged, fleet, llm } from "./store.js";
 
 /** How long a member may take to read or copy its store, in milliseconds. */
 const STORE_TIMEOUT = 900_000;
+/** Go collects garbage this often even without work, in milliseconds. */
+const COLLECTION_PERIOD = 120_000;
 const SEATS = Array.from({ length: 100 }, (_, number) => `s${number}`);
 const SECRET = "a secret of the shop";
 
@@ -96,16 +99,29 @@ test("an acquire and a message cost the brokers at most 1.3 times as much as on 
     return ticks(nodes) - began;
   };
   t.after(() => Promise.all(empty.map((node) => node.act("kill"))));
+  /** Starts to count. The result gives each fleet's ticks a second since then. */
+  const meter = () => {
+    const [since, began] = [performance.now(), [aged, empty].map(ticks)];
+    return () => [aged, empty].map((nodes, index) => (1000 * (ticks(nodes) - began[index])) / (performance.now() - since));
+  };
+  const readIdle = meter();
+  await sleep(2 * COLLECTION_PERIOD);
+  const idle = readIdle();
+  t.diagnostic(`idle ticks a second: ${idle.map((rate) => rate.toFixed(1)).join(" and ")}`);
   // A large broker collects its garbage rarely, and then for seconds. A median of the rounds would count all of that or none.
   for (const work of [[acquire, 2000], [message, 800]]) {
     const [onAged, onEmpty] = [[], []];
+    const readBusy = meter();
     for (let round = 0; round < 12; round++) {
       onAged.push(await cost(aged, work, round));
       onEmpty.push(await cost(empty, work, round));
     }
     const ratio = sum(onAged) / sum(onEmpty);
-    t.diagnostic(`${work[0].name}: ${ratio.toFixed(2)}; ticks: ${onAged} and ${onEmpty}`);
-    assert.ok(ratio <= 1.3, work[0].name);
+    // A collection may also fall into a round of the other fleet.
+    const busy = readBusy();
+    const aboveIdle = (busy[0] - idle[0]) / (busy[1] - idle[1]);
+    t.diagnostic(`${work[0].name}: ${ratio.toFixed(2)}, above idle ${aboveIdle.toFixed(2)}; ticks: ${onAged} and ${onEmpty}`);
+    assert.ok(Math.max(ratio, aboveIdle) <= 1.3, work[0].name);
   }
 });
 

@@ -29,7 +29,7 @@ use crate::store::{Bucket, Listing, ReadConsistency, Store, large, operation};
 const PURGES_AT_ONCE: usize = 16;
 const READS_AT_ONCE: usize = 64;
 
-/// How long one call may read a large bucket. The next call goes on from there.
+/// How long one call may read by sequence. The next call goes on from there.
 const FIRST_READING_WITHIN: Duration = Duration::from_secs(300);
 
 /// The channels of a fleet.
@@ -144,7 +144,7 @@ impl<S: Store> Channels<S> {
         .await
     }
 
-    /// The open channels that have not changed for `idle_for`, by id. In a large bucket, only the first call reads the closed ones.
+    /// The open channels that have not changed for `idle_for`, by id. From 2,000 records on, only the first call reads the closed ones.
     ///
     /// # Errors
     /// As [`Channels::aged`].
@@ -162,7 +162,7 @@ impl<S: Store> Channels<S> {
         operation::list(&self.bucket, listed).await
     }
 
-    /// The open channels of a large bucket, and the broker's clock.
+    /// The open channels of a bucket that is read by sequence, and the broker's clock.
     async fn open_entries(&self) -> Result<Option<(Vec<Entry<Channel>>, Timestamp)>, Unknown> {
         let (bucket, filter) = (&self.bucket, Channel::filter());
         if !large::has_pages(bucket) {
@@ -183,7 +183,7 @@ impl<S: Store> Channels<S> {
         Ok(Some((current.into_iter().flatten().collect(), clock)))
     }
 
-    /// Chains that have not changed for `unchanged_for`, by the broker's clock. In a large bucket, some may be stale or missing.
+    /// Chains that have not changed for `unchanged_for`, by the broker's clock. From 2,000 records on, some may have changed since.
     ///
     /// # Errors
     /// As [`Channels::aged`].
@@ -254,12 +254,12 @@ async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Resul
             entries.extend(table.entry(key, version));
         }
     };
-    let scanned = large::scan_old(&table.bucket, 0, (age, head.stream.clock), take).await;
+    let scanned = large::scan_old(&table.bucket, 0, (age, &head), take).await;
     if large::needs_listing(&table.bucket, &scanned) {
         drop(entries);
         return entries_once(table).await;
     }
-    scanned.map(|_| (entries, head.stream.clock))
+    scanned.map(|()| (entries, head.stream.clock))
 }
 
 /// Lists for the maintenance. A mirror would hold every closed channel until the next pass, which finds it too old.

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{Head, Origin, Version};
+use coordproto::listing::{Head, Origin, StreamState, Version};
 use jiff::Timestamp;
 
 use super::listing::{LIST_WITHIN, describe, timeout};
-use super::{Bucket, Listing, ReadConsistency, bulk};
+use super::{Bucket, Listing, ReadConsistency, back_off, bulk};
 use crate::env::Instant;
 use crate::priority::Priority;
 
@@ -175,37 +175,46 @@ pub(crate) fn has_age(written: Timestamp, (age, clock): (Duration, Timestamp)) -
     Duration::try_from(written.duration_until(clock)).unwrap_or_default() >= age
 }
 
-/// Gives the records after a sequence that have this age to `take`. They come from any replica.
-///
-/// Returns whether it came to a younger record. Otherwise the replica may be stale, and lack old ones.
+/// Gives the records after a sequence that have this age to `take`. They come from any replica that has reached the leader's `head`.
 pub(crate) async fn scan_old(
     bucket: &impl Bucket,
     mut after: u64,
-    (age, clock): (Duration, Timestamp),
+    (age, head): (Duration, &Head),
     mut take: impl FnMut(Key, Version),
-) -> Result<bool, Unknown> {
-    let mut ends_young = false;
+) -> Result<(), Unknown> {
+    let (StreamState { clock, last_seq, .. }, mut stale_until, mut waits) = (head.stream, None, 0);
     loop {
         let tail = bucket.page_after(after, bulk::PAGE, bucket.deadline()).await?;
-        let mut goes_on = false;
+        let (is_empty, mut goes_on, mut ends_young) = (tail.entries.is_empty(), false, false);
         for (key, version) in tail.entries {
             let is_old = has_age(version.written, (age, clock));
-            ends_young = !is_old;
             // Old records can follow those that a leader with a wrong clock has stamped.
-            (after, goes_on) = (version.revision, goes_on || is_old || version.written > clock);
+            (after, ends_young, goes_on) = (version.revision, !is_old, goes_on || is_old || version.written > clock);
             if is_old && key != Key::barrier() {
                 take(key, version);
             }
         }
-        if tail.pending == 0 || !goes_on {
-            return Ok(ends_young);
+        if after >= last_seq || ends_young && (tail.pending == 0 || !goes_on) {
+            return Ok(());
         }
+        if tail.pending > 0 && !is_empty {
+            continue;
+        }
+        match stale_until {
+            // The last record may be purged, so only a new one can show that a replica has caught up.
+            None => stale_until = bucket.barrier(bucket.deadline()).await.map(|_| Some(bucket.deadline()))?,
+            Some(by) if bucket.env().now() < by => back_off(bucket.env(), waits, 0).await,
+            Some(_) => {
+                return Err(Unknown::settled("list", bucket.name(), Cause::Stale { answered: after, known: last_seq }));
+            }
+        }
+        waits += 1;
     }
 }
 
-/// Whether [`scan_old`] may have missed records of a bucket that is small enough to list.
-pub(crate) fn needs_listing(bucket: &impl Bucket, scanned: &Result<bool, Unknown>) -> bool {
-    *scanned != Ok(true) && !is_large(bucket)
+/// Whether [`scan_old`] has failed in a bucket that is small enough to list.
+pub(crate) fn needs_listing(bucket: &impl Bucket, scanned: &Result<(), Unknown>) -> bool {
+    scanned.is_err() && !is_large(bucket)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::key::{Filter, Key};
+use coordproto::listing::Head;
 use coordproto::slot::{DUTY_TTL_MAX, Slot};
 use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
@@ -78,11 +79,14 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
         // Read the clock first: an early time makes markers look younger, never older.
         let clock = bucket.clock().await?;
         let head = large::head_if(bucket, large::has_pages).await?;
-        Ok((clock, head.is_some_and(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES)))
+        Ok((clock, head.filter(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES)))
     });
     let during = |unknown: Unknown| unknown.during("sweep", bucket.name());
-    let (clock, is_paged) = begun.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
-    let paged = if is_paged { Box::pin(unswept_markers(bucket, (older_than, clock), by)).await } else { None };
+    let (clock, head) = begun.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
+    let paged = match &head {
+        Some(head) => Box::pin(unswept_markers(bucket, (older_than, head), by)).await,
+        None => None,
+    };
     let (markers, mut trouble) = if let Some(paged) = paged {
         paged
     } else {
@@ -120,7 +124,7 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
 /// In a large bucket, it skips the records that earlier sweeps of this process have passed. No sweep passes a marker.
 async fn unswept_markers<B: Bucket>(
     bucket: &B,
-    age: (Duration, Timestamp),
+    age: (Duration, &Head),
     by: Instant,
 ) -> Option<(Vec<(Key, u64)>, Option<Unknown>)> {
     let (swept, mut markers) = (&bucket.notes().swept, Vec::new());

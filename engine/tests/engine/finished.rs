@@ -153,6 +153,18 @@ async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_o
 }
 
 #[tokio::test(start_paused = true)]
+async fn purge_of_a_large_bucket_waits_for_a_stale_replica() {
+    let env = Env::seeded(1);
+    let stale =
+        |call: &engine::store::faulty::Call<'_>| if call.verb == Verb::Drain { Fault::Stale } else { Fault::None };
+    let store = Faulty::new(Memory::new(env.clone()), env.clone(), stale);
+    let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();
+    let closed = Channel::open("c", "ada", "bob", env.wall()).closed(env.wall()).unwrap().encode();
+    fill(&bucket(&fleet, "channels"), "c", FINISHED, closed).await;
+    assert_eq!(fleet.channels().purge(Duration::ZERO).await, Ok(FINISHED as u64));
+}
+
+#[tokio::test(start_paused = true)]
 async fn maintenance_of_few_channels_keeps_no_mirror() {
     let (env, counted, fleet) = open().await;
     let channels = fleet.channels();

@@ -46,6 +46,13 @@ impl Jetstream {
         walk(after, |read| read < most && self.env().now() < by, |after| self.next_one(stream, &subject, after)).await
     }
 
+    /// The first records after sequence `after`, with none left out. It asks for each sequence up to `last` at once.
+    pub(crate) async fn next_each(&self, stream: &str, after: u64, last: u64) -> Result<Vec<Record>, Unknown> {
+        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?;
+        let replies = Vec::from_iter((after..last).map(|after| self.next_one(stream, &subject, after)));
+        Ok(chain(after, try_join_all(replies).await?))
+    }
+
     async fn next_one(&self, stream: &str, subject: &Subject, after: u64) -> Result<Option<Record>, Unknown> {
         let payload = self.desk().carve(|into| requests::next_one(into, after));
         let call = Call {
@@ -73,6 +80,17 @@ impl Jetstream {
         };
         self.exchange(call, judge).await
     }
+}
+
+/// Links the replies for `after` and the following sequences. It ends where a stale replica has answered.
+fn chain(after: u64, replies: Vec<Option<Record>>) -> Vec<Record> {
+    let mut records: Vec<Record> = Vec::new();
+    for (asked, reply) in (after..).zip(replies) {
+        if records.last().map_or(after, |record| record.revision) == asked {
+            records.extend(reply);
+        }
+    }
+    records
 }
 
 fn bytes(records: &[Record]) -> usize {
@@ -197,5 +215,13 @@ mod tests {
             requests(&stored, 100, 317).await;
             requests(&stored[..300], 100, 3).await;
         }
+    }
+
+    #[test]
+    fn chain_passes_a_replaced_sequence_and_ends_at_a_stale_reply() {
+        let time = jiff::Timestamp::UNIX_EPOCH;
+        let record = |revision| Record { subject: "k".into(), revision, time, value: "v".into(), marker: None };
+        let replies = [Some(11), Some(13), Some(13), Some(14), None, Some(16)].map(|reply| reply.map(record));
+        assert_eq!(Vec::from_iter(chain(10, replies.into()).iter().map(|record| record.revision)), [11, 13, 14]);
     }
 }

@@ -355,6 +355,21 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         async move { self.tail(&Filter::every(), after, most, by).await }
     }
 
+    /// As [`Bucket::tail`] of all keys, for a reader that needs the sequences up to `last`. The records may come from several
+    /// members, and `pending` is an estimate.
+    ///
+    /// # Errors
+    /// As [`Bucket::tail`].
+    fn tail_through(
+        &self,
+        after: u64,
+        _last: u64,
+        most: usize,
+        by: Instant,
+    ) -> impl Future<Output = Result<Tail, Unknown>> + Send {
+        async move { self.tail(&Filter::every(), after, most, by).await }
+    }
+
     /// Gives the bucket's first pages to `take`, where that is faster than [`Bucket::page_after`]. It may stop after any page, or
     /// give none. `pending` is an estimate, so the caller always continues with `page_after`.
     fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) -> impl Future<Output = ()> + Send {

@@ -565,6 +565,10 @@ impl Bucket for NatsBucket {
         Ok(self.tail_of(records, pending))
     }
 
+    async fn tail_through(&self, after: u64, last: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+        self.read_changes(after, last, most, by).await
+    }
+
     async fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) {
         self.stream_pages(take, by).await;
     }

@@ -89,3 +89,31 @@ fn mirror_after_the_store_went_back_has_the_new_values() {
         reader.until_at_rest(brokers, "kept").await;
     });
 }
+
+#[test]
+fn few_changes_of_a_large_bucket_are_read_one_by_one() {
+    on_shared_brokers(async |brokers| {
+        let spec = BucketSpec { name: "few_changes".into(), ..spec(3) };
+        let bucket = brokers.store().await.open(&spec).await.expect("the bucket opens");
+        let put = async |number: usize, value: &'static str| {
+            let key = resource(&format!("seat:{number:04}")).key().clone();
+            let put = bucket.put(&key, Write::Value(value.into()), Expect::Any).await;
+            assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+        };
+        join_all((0..1200).map(|number| put(number, "old"))).await;
+        let listed = async || definite(brokers, async || list(&bucket, "seat").await).await;
+        let before = (listed().await, listed().await).1.last_seq;
+        for number in [7, 8, 7, 9, 10, 11] {
+            put(number, "new").await;
+        }
+        // A batch would also bring the records beyond `last`.
+        let read = || async {
+            let tail = bucket.tail_through(before, before + 4, 1000, bucket.deadline()).await.expect("an answer");
+            tail.entries.iter().map(|(_, version)| version.revision - before).eq(2..=4).then_some(())
+        };
+        eventually(&brokers.env, "all replicas answer in time", read).await;
+        let entries = listed().await.entries.into_iter().enumerate();
+        let changed = entries.filter(|(_, (_, version))| version.value.as_deref() == Some(b"new")).map(|(at, _)| at);
+        assert_eq!(Vec::from_iter(changed), [7, 8, 9, 10, 11]);
+    });
+}

@@ -56,9 +56,9 @@ impl<B: Bucket> Request<'_, B> {
         let mut stream = self.prove(mirror, origin, head).await?;
         if self.barrier.is_none() && mirror.has_marker(self.filter) {
             // A deposed leader may have confirmed an old marker. Like a listing by the index, ask two replicas and two leaders.
-            mirror.take(&self.tail(mirror).await?.entries);
+            mirror.take(&self.tail(mirror, None).await?.entries);
             stream = self.prove(mirror, origin, None).await?;
-            let tail = self.tail(mirror).await?;
+            let tail = self.tail(mirror, None).await?;
             mirror.take(&tail.entries);
             if tail.pending > 0 {
                 stream = self.prove(mirror, origin, None).await?;
@@ -131,7 +131,7 @@ impl<B: Bucket> Request<'_, B> {
             }
             catch_up(self.bucket, stale).await;
             let (sent, cursor) = (env.now(), mirror.cursor());
-            let tail = self.tail(mirror).await?;
+            let tail = self.tail(mirror, Some(last_seq)).await?;
             mirror.apply(round, &tail.entries);
             stale = if tail.pending > 0 && mirror.cursor() > cursor { 0 } else { stale + 1 };
             if self.is_paced && tail.pending > 0 && env.now() < pauses_until {
@@ -141,9 +141,12 @@ impl<B: Bucket> Request<'_, B> {
         Ok(())
     }
 
-    async fn tail(&self, mirror: &Mirror) -> Result<Tail, Failure> {
+    async fn tail(&self, mirror: &Mirror, last: Option<u64>) -> Result<Tail, Failure> {
         let most = if self.is_paced { paced::KEYS } else { COPY_KEYS };
-        let tail = self.bucket.tail(&Filter::every(), mirror.cursor(), most, self.by).await?;
+        let tail = match last {
+            Some(last) => self.bucket.tail_through(mirror.cursor(), last, most, self.by).await?,
+            None => self.bucket.tail(&Filter::every(), mirror.cursor(), most, self.by).await?,
+        };
         if tail.others > 0 {
             return Err(worthless("a record of another writer's format"));
         }

@@ -26,6 +26,15 @@ const VISIT_NANOS: u64 = 250;
 const WALK_WRITES: u32 = 10;
 const WALK_TIME_MIN: Duration = Duration::from_millis(100);
 
+/// The most changes that are read one by one. Their replies of up to 1 MiB must fit the broker's 64 MiB for a connection.
+const SINGLE_CHANGES_MAX: u64 = 48;
+
+/// One more request costs about as much as a batch's count of this many records.
+const COUNTED_PER_REQUEST: u64 = 200;
+
+/// Single requests reach all replicas. After this time one of them is slow, and a batch follows.
+const SINGLE_CHANGES_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// With a gap in the sequence, the broker visits all keys for each batch.
 fn has_gaps(Head { stream, first_seq, .. }: &Head) -> bool {
     stream.last_seq.saturating_sub(*first_seq) >= stream.records
@@ -86,6 +95,29 @@ impl NatsBucket {
                 };
                 records.extend(rest);
                 return Ok(self.tail_of(records, pending));
+            }
+            self.tail(&Filter::every(), after, most, by).await
+        })
+    }
+
+    /// Reads a few changes of a large bucket one by one, because the broker counts all records for a batch.
+    pub(super) fn read_changes(
+        &self,
+        after: u64,
+        last: u64,
+        most: usize,
+        by: Instant,
+    ) -> BoxFuture<'_, Result<Tail, Unknown>> {
+        Box::pin(async move {
+            let few = (self.notes().records() / COUNTED_PER_REQUEST).min(SINGLE_CHANGES_MAX).min(most as u64);
+            let slow_at = by.min(self.env().now() + self.jetstream.distance().allow(SINGLE_CHANGES_TIMEOUT, 1));
+            if self.has_tail
+                && (1..=few).contains(&last.saturating_sub(after))
+                && let Ok(Ok(records)) =
+                    self.env().within(slow_at, self.jetstream.next_each(&self.stream, after, last)).await
+            {
+                let reached = records.last().map_or(after, |record| record.revision);
+                return Ok(self.tail_of(records, last.saturating_sub(reached)));
             }
             self.tail(&Filter::every(), after, most, by).await
         })

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::Coordination;
 use crate::backoff::Backoff;
-use crate::store::Store;
+use crate::store::{Last, Store};
 use crate::{election, tasks};
 
 /// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
@@ -63,14 +63,15 @@ impl<S: Store> Coordination<S> {
     ) -> Result<Progress, E> {
         let (this, (reply, replied)) = (self.clone(), oneshot::channel());
         tasks::detach(election::wait(self.env(), async move {
-            let is_stored = match this.take_id(&id, &record).await {
+            let mut own = None;
+            let is_stored = match this.take_id(&id, &record, &mut own).await {
                 Ok(Some(earlier)) => return drop(reply.send(repeat(earlier, &record).map_err(E::from))),
                 Err(Error::BadArgument(error)) => return drop(reply.send(Err(IdError::from(error).into()))),
                 Err(Error::Unknown(unknown)) => {
                     // Without the record, nothing is known of earlier attempts.
                     drop(reply.send(Err(IdError::InDoubt(unknown.to_string()).into())));
                     record.progress = Progress::Void;
-                    unknown.landing == Landing::Settled || this.store_result(&id, &record).await
+                    unknown.landing == Landing::Settled || this.store_result(&id, &record, None).await
                 }
                 Ok(None) => {
                     let counted = election::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
@@ -80,7 +81,7 @@ impl<S: Store> Coordination<S> {
                         Err(_) => Progress::Void,
                     };
                     // The record comes first, so that a repeat after the reply finds the result.
-                    let is_stored = election::wait_until(None, this.store_result(&id, &record)).await;
+                    let is_stored = election::wait_until(None, this.store_result(&id, &record, own)).await;
                     drop(reply.send(counted));
                     is_stored
                 }
@@ -107,10 +108,15 @@ impl<S: Store> Coordination<S> {
     }
 
     /// Takes the id, or returns the record of an earlier attempt. It waits a moment for one that is under way.
-    async fn take_id(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
+    async fn take_id(
+        &self,
+        id: &str,
+        record: &ChargeRecord,
+        own: &mut Option<Last>,
+    ) -> Result<Option<ChargeRecord>, Error> {
         let until = self.env().now() + self.allow_for_distance(RESULT_WITHIN, 8);
         loop {
-            match Box::pin(self.ledger().note_charge(id, record)).await? {
+            match Box::pin(self.ledger().note_charge_over(id, record, own)).await? {
                 Some(earlier) if earlier.progress == Progress::Begun && self.env().now() < until => {}
                 found => return Ok(found),
             }
@@ -119,8 +125,8 @@ impl<S: Store> Coordination<S> {
     }
 
     /// Writes the end of an attempt. Returns whether the store has answered.
-    async fn store_result(&self, id: &str, record: &ChargeRecord) -> bool {
-        let Err(error) = Box::pin(self.ledger().note_charge(id, record)).await else { return true };
+    async fn store_result(&self, id: &str, record: &ChargeRecord, mut own: Option<Last>) -> bool {
+        let Err(error) = Box::pin(self.ledger().note_charge_over(id, record, &mut own)).await else { return true };
         tracing::debug!(%error, "charge_result_unanswered");
         false
     }
@@ -129,7 +135,7 @@ impl<S: Store> Coordination<S> {
         let (mut retry, until) = (Backoff::default(), self.env().now() + SETTLE_WITHIN);
         while self.env().now() < until {
             retry.wait(self.env()).await;
-            if self.store_result(id, record).await {
+            if self.store_result(id, record, None).await {
                 return;
             }
         }

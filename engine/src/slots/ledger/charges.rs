@@ -6,8 +6,8 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::record::charge::{ChargeRecord, Stage, key_of};
 
 use super::Ledger;
-use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, Store, Write, operation};
+use crate::store::modify::{Begin, Step, change};
+use crate::store::{Bucket, Last, Store, Write, operation};
 
 impl<S: Store> Ledger<S> {
     /// The record that a reservation with this id has left.
@@ -28,16 +28,29 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long id, before anything is sent. Unknown, also for a record that does not decode.
     pub async fn note_charge(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
+        self.note_charge_over(id, record, &mut None).await
+    }
+
+    /// As [`Ledger::note_charge`]. `own` keeps the attempt's last write, so that its next one needs no read.
+    pub(crate) async fn note_charge_over(
+        &self,
+        id: &str,
+        record: &ChargeRecord,
+        own: &mut Option<Last>,
+    ) -> Result<Option<ChargeRecord>, Error> {
         operation::write(&self.bucket, async {
             let (key, value) = (key_of(id, record.stage)?, record.encode());
-            let noted = modify(&self.bucket, &key, Begin::Writing, ("note charge", id), |found| {
-                Ok(match found.map(|found| ChargeRecord::decode(found)).transpose()? {
+            let noted = change(&self.bucket, &key, Begin::Found(own.take()), None, |found| {
+                let found = found.and_then(|version| version.value.as_deref());
+                Ok(match found.map(ChargeRecord::decode).transpose()? {
                     Some(found) if found == *record => Step::Keep(None),
                     Some(found) if !record.replaces(&found) => Step::Keep(Some(found)),
                     _ => Step::Put(Write::Value(value.clone()), None),
                 })
             });
-            noted.await
+            let (other, left) = noted.await.map_err(|error| error.during("note charge", id))?;
+            *own = left.last(&self.bucket).filter(|_| other.is_none());
+            Ok(other)
         })
         .no_if(Option::is_some)
         .await

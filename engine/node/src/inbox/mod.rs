@@ -32,7 +32,7 @@ use coordproto::wait::Reason;
 use engine::env::Env;
 use engine::{election, tasks};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use self::agent::Agent;
 pub(crate) use self::agent::Agents;
@@ -50,7 +50,7 @@ use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Ended, Stop};
+use crate::turn::{Attempt, Ended, Places, Stop};
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 pub(crate) const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
@@ -67,8 +67,7 @@ struct Shared {
     plane: Plane,
     runtime: Runtime,
     waits: Waits,
-    /// One permit for each turn that may run at once.
-    permits: Semaphore,
+    places: Places,
     /// Wakes the loops of this node's seats, by handle.
     seats: Mutex<BTreeMap<String, Weak<Wake>>>,
     first_look: FirstLook,
@@ -94,11 +93,11 @@ impl Inboxes {
         waits: Waits,
         skips: Option<Skips>,
     ) -> Inboxes {
-        let permits = Semaphore::new(max_concurrent);
+        let places = Places::new(max_concurrent);
         let (seats, first_look, listeners) = (Mutex::default(), FirstLook::default(), Listeners::default());
         let (wall, fleet) = (env.clone(), plane.clone());
         let clock = Box::new(move || fleet.time(&wall));
-        Inboxes(Arc::new(Shared { env, plane, runtime, waits, permits, seats, first_look, listeners, skips, clock }))
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, places, seats, first_look, listeners, skips, clock }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.

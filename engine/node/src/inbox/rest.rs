@@ -7,13 +7,14 @@ use coordproto::record::budget::Scope;
 use engine::backoff::Backoff;
 use engine::slots::budgets::Refused;
 use engine::tasks::Task;
-use tokio::sync::{SemaphorePermit, watch};
+use tokio::sync::watch;
 
 use super::{Shared, Wake, valve};
 use crate::plane::on;
 use crate::runtime::Applied;
 use crate::seats::Seat;
 use crate::support::race::unless;
+use crate::turn::Place;
 
 /// The longest wait between two looks at the wall clock, which an operator may set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
@@ -54,7 +55,7 @@ impl<'a> Rest<'a> {
     }
 
     /// Waits until the seat may start a turn. `None` when the node gives the seat up.
-    pub(super) async fn until_admitted(&mut self) -> Option<SemaphorePermit<'a>> {
+    pub(super) async fn until_admitted(&mut self) -> Option<Place<'a>> {
         let (shared, seat) = (self.shared, self.seat);
         let admitted = async {
             loop {
@@ -63,7 +64,7 @@ impl<'a> Rest<'a> {
                     // The sender lives as long as the seat.
                     drop(seat.watch().wait_for(|state| state.is_open()).await);
                 }
-                let permit = shared.permits.acquire().await.expect("it is never closed");
+                let permit = shared.places.take().await;
                 if seat.state().is_open() {
                     return permit;
                 }

@@ -14,7 +14,6 @@ use engine::slots::inbox::{Backlog, Front, Letter};
 use engine::slots::ledger::Worked;
 use engine::slots::table::Row;
 use futures_util::future::{FutureExt, join, try_join_all};
-use tokio::sync::SemaphorePermit;
 
 use super::Shared;
 use super::agent::Agent;
@@ -30,7 +29,7 @@ use crate::mail::channels;
 use crate::plane::on;
 use crate::seats::Seat;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Journal, Pace, Spent, Stop};
+use crate::turn::{Attempt, Journal, Pace, Place, Spent, Stop};
 
 /// The loop of one held seat.
 pub(super) struct Worker<'a> {
@@ -89,12 +88,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Reads the inbox, and runs one turn if something waits.
-    async fn step(
-        &mut self,
-        agent: &impl Agent,
-        journal: &mut Journal<'_>,
-        permit: SemaphorePermit<'_>,
-    ) -> Result<Next, Stop> {
+    async fn step(&mut self, agent: &impl Agent, journal: &mut Journal<'_>, permit: Place<'_>) -> Result<Next, Stop> {
         let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
 
         // 1. Read the oldest deliveries, keep those of the oldest one's conversation, and remove those that have an outcome.

@@ -156,6 +156,13 @@ pub(super) struct Unanswered<'a> {
     pub(super) tokens: u64,
 }
 
+impl Unanswered<'_> {
+    /// Leaves the charge to the caller.
+    pub(super) fn disarm(mut self) {
+        self.tokens = 0;
+    }
+}
+
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         let (tokens, seat) = (self.tokens, self.budget.seat.to_owned());

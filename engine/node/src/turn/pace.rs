@@ -3,17 +3,18 @@
 //! A mark is a record that outlives a crash. See "What rides in a burst" in `docs/internals/delivery.md`. Uses
 //! [`engine::bursts`]. Tests: in this file, and `turn/tests/costs.rs`.
 
+use super::Place;
 use crate::support::race::unless;
 use engine::bursts::Bursts;
 use parking_lot::Mutex;
-use tokio::sync::{SemaphorePermit, watch};
+use tokio::sync::watch;
 
 /// The pace of one attempt.
 pub(crate) struct Pace<'a> {
     bursts: Bursts,
     /// Whether the last answer's records wait for a burst.
     ends_in_burst: bool,
-    permit: Mutex<Option<SemaphorePermit<'a>>>,
+    place: Mutex<Option<Place<'a>>>,
     state: watch::Sender<State>,
 }
 
@@ -24,6 +25,8 @@ struct State {
     /// Whether the turn waits for them.
     is_urgent: bool,
     is_over: bool,
+    /// Whether the last answer's wait for a burst is over.
+    has_left: bool,
     is_in_burst: bool,
     /// Whether a read has found no pause of the seat, and the attempt has not waited since.
     is_unpaused: bool,
@@ -43,15 +46,10 @@ impl<'a> Pace<'a> {
         Pace::new(Bursts::none(), None, false, false)
     }
 
-    /// An attempt under `permit`. A `first` attempt may ask the provider before its marks are stored.
-    pub(crate) fn new(
-        bursts: Bursts,
-        permit: Option<SemaphorePermit<'a>>,
-        first: bool,
-        ends_in_burst: bool,
-    ) -> Pace<'a> {
+    /// An attempt in `place`. A `first` attempt may ask the provider before its marks are stored.
+    pub(crate) fn new(bursts: Bursts, place: Option<Place<'a>>, first: bool, ends_in_burst: bool) -> Pace<'a> {
         let state = watch::Sender::new(State { is_urgent: !first, ..State::default() });
-        Pace { bursts, ends_in_burst, permit: Mutex::new(permit), state }
+        Pace { bursts, ends_in_burst, place: Mutex::new(place), state }
     }
 
     /// Whether the marks must be stored before the turn goes on.
@@ -91,13 +89,26 @@ impl<'a> Pace<'a> {
         drop(self.state.subscribe().wait_for(|state| state.marks == 0).await);
     }
 
-    /// The model has given its last answer. Waits for the next burst. With `makes_room`, another seat may run meanwhile.
-    pub(super) async fn until_burst(&self, makes_room: bool) {
+    /// The model has given its last answer. Waits for the next burst.
+    pub(super) async fn until_burst(&self) {
         if self.ends_in_burst {
-            drop(self.permit.lock().take_if(|_| makes_room));
             self.bursts.next().await;
-            self.state.send_modify(|state| state.is_in_burst = self.bursts.is_busy());
         }
+        let is_in_burst = self.ends_in_burst && self.bursts.is_busy();
+        self.state.send_modify(|state| (state.has_left, state.is_in_burst) = (true, is_in_burst));
+    }
+
+    /// Runs the last charge with the burst of [`Pace::until_burst`], and frees the turn's place.
+    ///
+    /// Under a company's ceiling, the next seat must see this charge. It then comes first, and at once if a seat waits.
+    pub(super) async fn last_charge<T>(&self, has_ceiling: bool, charge: impl Future<Output = T>) -> T {
+        let place = self.place.lock().take_if(|_| self.ends_in_burst).filter(|_| has_ceiling);
+        let burst = async { drop(self.state.subscribe().wait_for(|state| state.has_left).await) };
+        match &place {
+            Some(place) => drop(unless(place.of.until_wanted(), burst).await),
+            None => burst.await,
+        }
+        charge.await
     }
 
     /// In a burst, waits until the other turns are ready for their next write too.
@@ -109,7 +120,7 @@ impl<'a> Pace<'a> {
 
     /// The attempt is over. A mark that was not sent is no longer needed.
     pub(crate) fn end(&self) {
-        drop(self.permit.lock().take());
+        drop(self.place.lock().take());
         self.state.send_modify(|state| state.is_over = true);
     }
 }
@@ -136,11 +147,13 @@ impl Drop for Mark<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use engine::bursts::TICK;
     use engine::env::Env;
     use futures_util::future::join;
-    use tokio::sync::Semaphore;
 
+    use super::super::Places;
     use super::*;
 
     /// Bursts of a node that is not quiet.
@@ -166,15 +179,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn last_answer_frees_its_permit_and_waits_for_the_burst_unless_more_deliveries_wait() {
-        let (env, permits) = (Env::seeded(1), Semaphore::new(1));
-        let (bursts, began) = (busy(&env).await, env.now());
-        Pace::new(bursts.clone(), None, true, false).until_burst(true).await;
-        let pace = Pace::new(bursts, Some(permits.acquire().await.unwrap()), true, true);
-        let next_seat = async { (permits.acquire().await.unwrap(), env.now()).1 };
-        assert_eq!((join(pace.until_burst(true), next_seat).await.1, env.now()), (began, began + TICK));
-        let pace = Pace::new(Bursts::none(), Some(permits.acquire().await.unwrap()), true, true);
-        pace.until_burst(false).await;
-        assert_eq!(permits.available_permits(), 0, "under a company's ceiling, the charge comes first");
+    async fn last_charge_waits_for_the_burst_unless_a_ceiling_makes_a_seat_wait_for_it() {
+        const CHARGE: Duration = Duration::from_millis(10);
+        // Whether there is a ceiling, when the next seat asks, when the charge ends, and when that seat has the place.
+        for (has_ceiling, asks, charged, placed) in
+            [(false, 0, 11, 0), (true, 0, 1, 1), (true, 3, 4, 4), (true, 20, 11, 20)]
+        {
+            let (env, places) = (Env::seeded(1), Places::new(1));
+            let (pace, began) = (Pace::new(busy(&env).await, Some(places.take().await), true, true), env.now());
+            let charge = pace.last_charge(has_ceiling, async { (env.sleep(CHARGE).await, env.now()).1 });
+            let next_seat = async { (env.sleep(CHARGE * asks).await, places.take().await, env.now()).2 };
+            let ((), times) = join(pace.until_burst(), join(charge, next_seat)).await;
+            assert_eq!(times, (began + CHARGE * charged, began + CHARGE * placed), "{has_ceiling} {asks}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_answer_waits_for_no_burst_if_more_deliveries_wait() {
+        let env = Env::seeded(1);
+        let (pace, began) = (Pace::new(busy(&env).await, None, true, false), env.now());
+        assert_eq!(join(pace.until_burst(), pace.last_charge(true, async { env.now() })).await.1, began);
     }
 }

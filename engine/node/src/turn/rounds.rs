@@ -15,6 +15,7 @@ use coordproto::wait::Reason;
 use coordproto::window::Zone;
 use engine::slots::budgets::Caps;
 use engine::slots::table::Row;
+use futures_util::future::join;
 use jiff::{SignedDuration, Timestamp};
 
 use super::budget::{Budget, READ_WITHIN, Unanswered};
@@ -74,25 +75,40 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         spent,
     };
     let (mut size, mut has_room) = (Size::default(), false);
-    let outcome = loop {
+    let ending = Ending { shared, seat, past: &past, turn: turn.as_deref(), deliveries, zone: &company.time_zone };
+    loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
             Next::Ask(round) => {
                 let is_last = round >= role.max_rounds;
                 let answer = requests.answer(journal.entries(), &mut tools, is_last).await?;
                 // The node may lose the seat before the charge.
-                let mut uncharged = Unanswered { budget: &budget, tokens: answer.tokens };
+                let uncharged = Unanswered { budget: &budget, tokens: answer.tokens };
                 is_held(seat)?;
                 let (tokens, missing) = (answer.tokens, tools.missing.iter().map(|missing| missing.server.clone()));
                 let mut round = Round::new(env.wall(), provider.name(), answer, is_last, missing.collect());
                 let has_calls = round.end.is_none();
-                if !has_calls {
-                    // The next seat's check of the company's ceiling must see this charge.
-                    pace.until_burst(company.budget == Ceilings::default()).await;
+                let charge = Box::pin(async {
+                    uncharged.disarm();
+                    budget.charge(tokens).await
+                });
+                let has_ceiling = company.budget != Ceilings::default();
+                if !has_calls && journal.turn().is_none() {
+                    // Without a journal, only the outcome depends on the charge.
+                    let end = async {
+                        pace.until_burst().await;
+                        round.at = env.wall();
+                        journal.add(Entry::Round(round)).await?;
+                        ending.remember(journal).await
+                    };
+                    let (outcome, _counts_anyway) = Box::pin(join(end, pace.last_charge(has_ceiling, charge))).await;
+                    return is_held(seat).and(outcome);
                 }
-                uncharged.tokens = 0;
                 // The charge comes first, so that a round in the journal is never charged again.
-                let charged = budget.charge(tokens).await;
+                let charged = match has_calls {
+                    true => charge.await,
+                    false => join(pace.until_burst(), pace.last_charge(has_ceiling, charge)).await.1,
+                };
                 round.at = env.wall();
                 if has_calls && journal.turn().is_none() {
                     pace.until_marked().await;
@@ -120,18 +136,12 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                 };
                 journal.add(entry).await?;
             }
-            Next::End(end, at) => break journal.outcome(end, at),
+            Next::End(..) => break,
             _ => unreachable!("this build knows every step"),
         }
-    };
-    pace.until_step().await;
-    // A filtered text would have every later request filtered.
-    if outcome.end != End::Filtered {
-        let (asked, replied) =
-            (heard(deliveries, &company.time_zone, journal.entries()), outcome.reply.clone().unwrap_or_default());
-        remember(shared, seat, journal, &past, (turn.as_deref(), &Exchange { at: outcome.at, asked, replied })).await?;
     }
-    Ok(outcome)
+    pace.until_step().await;
+    ending.remember(journal).await
 }
 
 /// Holds the turn back for a server that does not run. An old delivery does not wait for a server that has long been away.
@@ -211,20 +221,36 @@ fn heard(deliveries: &[Delivery], zone: &Zone, entries: &[Entry]) -> String {
     format!("{}{asks}", cut(&ask(deliveries, zone, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
 }
 
-/// Adds the turn to the seat's history. The outcome waits for that, so the agent knows every turn that has ended.
-async fn remember(
-    shared: &Shared,
-    seat: &Seat,
-    journal: &Journal<'_>,
-    past: &Row<Remembered>,
-    said: (Option<&str>, &Exchange),
-) -> Result<(), Stop> {
-    let append = || shared.histories.append(&shared.options.env, &shared.options.plane, seat, past.clone(), said);
-    match journal.until_answered(append).await {
-        Ok(true) => {}
-        Ok(false) => return Err(Stop::Fenced),
-        // The broker takes no record of this size, so a repetition would fail too.
-        Err(error) => tracing::warn!(seat = seat.handle(), %error, "seat_history_not_written"),
+/// What the end of a turn needs.
+struct Ending<'a> {
+    shared: &'a Shared,
+    seat: &'a Seat,
+    past: &'a Row<Remembered>,
+    turn: Option<&'a str>,
+    deliveries: &'a [Delivery],
+    zone: &'a Zone,
+}
+
+impl Ending<'_> {
+    /// Adds the turn to the seat's history, and returns its outcome. So the agent knows every turn that has ended.
+    async fn remember(&self, journal: &Journal<'_>) -> Result<Outcome, Stop> {
+        let Ending { shared: Shared { histories, options, .. }, seat, past, turn, deliveries, zone } = *self;
+        let Next::End(end, at) = journal::next(journal.entries()) else { unreachable!("the last round has ended") };
+        is_held(seat)?;
+        let outcome = journal.outcome(end, at);
+        // A filtered text would have every later request filtered.
+        if outcome.end == End::Filtered {
+            return Ok(outcome);
+        }
+        let (asked, replied) = (heard(deliveries, zone, journal.entries()), outcome.reply.clone().unwrap_or_default());
+        let said = Exchange { at: outcome.at, asked, replied };
+        let append = || histories.append(&options.env, &options.plane, seat, past.clone(), (turn, &said));
+        match journal.until_answered(append).await {
+            Ok(true) => {}
+            Ok(false) => return Err(Stop::Fenced),
+            // The broker takes no record of this size, so a repetition would fail too.
+            Err(error) => tracing::warn!(seat = seat.handle(), %error, "seat_history_not_written"),
+        }
+        Ok(outcome)
     }
-    Ok(())
 }

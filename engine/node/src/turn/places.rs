@@ -1,0 +1,38 @@
+//! The places under `node.max_concurrent`, and whether a seat waits for one. Tests: in `pace`.
+
+use tokio::sync::{Semaphore, SemaphorePermit, watch};
+
+pub(crate) struct Places {
+    pub(crate) permits: Semaphore,
+    /// Each seat that waits has a receiver.
+    wanted: watch::Sender<()>,
+    /// Signals each seat that begins to wait.
+    arrivals: watch::Sender<()>,
+}
+
+/// The place of one turn. Dropping it frees the place.
+pub(crate) struct Place<'a> {
+    pub(super) of: &'a Places,
+    _permit: SemaphorePermit<'a>,
+}
+
+impl Places {
+    pub(crate) fn new(count: usize) -> Places {
+        Places { permits: Semaphore::new(count), wanted: watch::Sender::new(()), arrivals: watch::Sender::new(()) }
+    }
+
+    /// Waits for a place, in the order of the calls.
+    pub(crate) async fn take(&self) -> Place<'_> {
+        if let Ok(permit) = self.permits.try_acquire() {
+            return Place { of: self, _permit: permit };
+        }
+        let _waits = self.wanted.subscribe();
+        self.arrivals.send_replace(());
+        Place { of: self, _permit: self.permits.acquire().await.expect("it is never closed") }
+    }
+
+    /// Waits until a seat waits for a place.
+    pub(super) async fn until_wanted(&self) {
+        drop(self.arrivals.subscribe().wait_for(|()| !self.wanted.is_closed()).await);
+    }
+}

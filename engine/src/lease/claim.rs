@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A seat's claim checks the protocol gate, and usually takes [two writes](super::two_writes). A lease with its own deadline
-//! reads the broker's clock. A claim that fails or is dropped takes its writes back; see [`rollback`](super::rollback).
+//! reads the broker's clock, and a client's takes [its token first](super::token_first).
+//! A claim that fails or is dropped takes its writes back; see [`rollback`](super::rollback).
 //!
 //! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: `claim/tests.rs`, `tests/src/cases/lease_claim.rs`.
 
@@ -103,23 +104,8 @@ impl<S: Store> Leases<S> {
         keeping: Keeping,
     ) -> impl Future<Output = Result<Claim, Error>> {
         self.counted(Family::Claim, async move {
-            let inner = &self.inner;
-            terms.check(inner.lease_ttl)?;
-            let resource = &terms.resource;
-            let record = inner.largest_record(terms);
-            // Check before anything is sent.
-            check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
-            let mut attempt = Attempt {
-                pending: Pending::new(inner, terms, record),
-                inner,
-                terms,
-                keeping,
-                passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
-                guess: Guess::Recorded,
-                own_claim: None,
-                found_own: false,
-                landing: Landing::Settled,
-            };
+            let (inner, resource) = (&self.inner, &terms.resource);
+            let mut attempt = Attempt::new(inner, terms, keeping)?;
             let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
             for tries in 0.. {
                 // A wrong guess is no sign of a rival.
@@ -187,15 +173,46 @@ pub(super) struct Attempt<'a, B: Bucket> {
     passage: Option<Passage>,
     /// What this round expected. Only the first round leaves out the record's read.
     pub(super) guess: Guess,
-    /// The revision of the same owner's other claim, and when it was first seen.
+    /// The revision of the claim that this one waits for, and when it was first seen.
     own_claim: Option<(u64, Instant)>,
-    /// Whether the last record found was the same owner's.
+    /// Whether the last record found was the same owner's, or this claim waits for another.
     found_own: bool,
     /// Whether a write may be stored although the claim did not accept its reply.
     landing: Landing,
 }
 
-impl<B: Bucket> Attempt<'_, B> {
+impl<'a, B: Bucket> Attempt<'a, B> {
+    /// Checks the terms and the record's size, before anything is sent.
+    pub(super) fn new(inner: &'a Arc<Inner<B>>, terms: &'a LeaseRequest, keeping: Keeping) -> Result<Self, Error> {
+        terms.check(inner.lease_ttl)?;
+        let (resource, record) = (&terms.resource, inner.largest_record(terms));
+        check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
+        Ok(Attempt {
+            pending: Pending::new(inner, terms, record),
+            inner,
+            terms,
+            keeping,
+            passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
+            guess: Guess::Recorded,
+            own_claim: None,
+            found_own: false,
+            landing: Landing::Settled,
+        })
+    }
+
+    /// How long another claim may take for its next write.
+    pub(super) fn patience(&self) -> Duration {
+        self.inner.leases.notes().distance.allow(OWN_CLAIM_TIMEOUT, 3)
+    }
+
+    /// Whether to wait longer for the unfinished claim that wrote this revision.
+    pub(super) fn waits_for(&mut self, revision: u64) -> bool {
+        let now = self.inner.env.now();
+        let since = self.own_claim.filter(|(seen, _)| *seen == revision).map_or(now, |(_, since)| since);
+        (self.own_claim, self.found_own) = (Some((revision, since)), true);
+        now.since(since) < self.patience()
+    }
+
     async fn round(&mut self, stands: Option<Version>) -> Result<Round, Error> {
         let (inner, resource) = (self.inner, &self.terms.resource);
         if let Keeping::Handover(epoch) = self.keeping {
@@ -204,7 +221,14 @@ impl<B: Bucket> Attempt<'_, B> {
                 return Ok(round);
             }
         }
-        let mut seen = self.look(stands).await?;
+        // A bump also stores the hint, which a refused claim must not change.
+        let is_token_first = self.keeping == Keeping::Delegated && self.terms.preferred.is_none();
+        let mut seen = if is_token_first {
+            let Some(seen) = Box::pin(self.look_beside_the_counter()).await? else { return Ok(Round::Again(None)) };
+            seen
+        } else {
+            self.look(stands).await?
+        };
         if let Some(found) = &mut seen.found {
             if resource.class() == "seat" {
                 inner.guesses.learn(Guess::Recorded);
@@ -239,10 +263,7 @@ impl<B: Bucket> Attempt<'_, B> {
             }
             Step::Extend { epoch } => return self.extend(seen.found, epoch).await,
             Step::ConcurrentOwnClaim => {
-                let (revision, now) = (found.map_or(0, |f| f.revision), inner.env.now());
-                let since = self.own_claim.filter(|(seen, _)| *seen == revision).map_or(now, |(_, since)| since);
-                self.own_claim = Some((revision, since));
-                if now.since(since) < self.inner.leases.notes().distance.allow(OWN_CLAIM_TIMEOUT, 3) {
+                if self.waits_for(found.map_or(0, |f| f.revision)) {
                     return Ok(Round::Again(None));
                 }
             }
@@ -264,7 +285,9 @@ impl<B: Bucket> Attempt<'_, B> {
         {
             return Ok(Round::Again(None));
         }
-        if self.passage == Some(Passage::TwoWrites) {
+        if let Some(counter) = seen.counter.take_if(|_| is_token_first) {
+            Box::pin(self.token_first(seen.found, counter)).await
+        } else if self.passage == Some(Passage::TwoWrites) {
             self.in_two_writes(seen).await
         } else {
             self.in_three_writes(seen).await

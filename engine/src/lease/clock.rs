@@ -27,9 +27,7 @@ impl BrokerClock {
     /// Whether the broker's clock is certainly before `deadline`.
     pub(super) fn is_before(&self, deadline: Timestamp, env: &Env) -> bool {
         let Some((clock, asked)) = *self.0.lock() else { return false };
-        // The monotonic clock stops while the machine sleeps.
-        let by_wall = Duration::try_from(asked.wall.duration_until(env.wall())).unwrap_or_default();
-        let passed = env.now().since(asked.at).max(by_wall);
+        let passed = asked.passed(env);
         clock.checked_add(passed + passed / DRIFT + SKEW).is_ok_and(|latest| latest < deadline)
     }
 }

@@ -32,6 +32,12 @@ pub(super) struct Crowded(Mutex<BTreeSet<String>>);
 
 type Changes<'a> = BoxStream<'a, Result<(Key, Version), Unknown>>;
 
+/// All records of a filter, and their changes on some replica.
+pub(super) async fn watch_all<'a>(bucket: &impl Bucket, filter: &Filter) -> Result<(Listing, Changes<'a>), Unknown> {
+    let Watch { listing, changes } = bucket.watch(filter, bucket.deadline()).await?;
+    Ok((listing, stream::unfold(changes, |mut changes| async { Some((changes.next().await, changes)) }).boxed()))
+}
+
 impl<B: Bucket> Inner<B> {
     /// The records of a crowded class in `duties` that may be live. `None` for another class.
     pub(super) async fn list_crowded(
@@ -78,9 +84,7 @@ impl<B: Bucket> Inner<B> {
     pub(super) async fn watch_duties<'a>(&'a self, filter: &'a Filter) -> Result<(Listing, Changes<'a>), Unknown> {
         let (bucket, by) = (&self.duties, self.env.now() + LIST_WITHIN);
         let Some(listing) = self.list_crowded(filter, &ReadConsistency::Leader, by).await? else {
-            let Watch { listing, changes } = bucket.watch(filter, bucket.deadline()).await?;
-            let changes = stream::unfold(changes, |mut changes| async { Some((changes.next().await, changes)) });
-            return Ok((listing, changes.boxed()));
+            return watch_all(bucket, filter).await;
         };
         let origin = bucket.head(by).await?.map(|head| head.origin).unwrap_or_default();
         let polls = stream::try_unfold((listing.last_seq, origin), move |(after, origin)| async move {

@@ -15,7 +15,7 @@ use coordproto::record::lease::LeaseRecord;
 use super::claim::Keeping;
 use super::held::{Sent, lasts};
 use super::operation::Family;
-use super::{Claim, Inner, LeaseView, Leases, ROUNDS, Refusal, contended};
+use super::{Claim, Inner, Lease, LeaseView, Leases, ROUNDS, Refusal, contended};
 use crate::env::Instant;
 use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
@@ -37,6 +37,17 @@ pub struct Grant {
     pub lasts: Duration,
 }
 
+impl Grant {
+    pub(super) fn of(lease: &Lease, terms: &LeaseRequest) -> Grant {
+        Grant {
+            owner: lease.owner().to_owned(),
+            epoch: lease.epoch(),
+            sent: lease.confirmed(),
+            lasts: lasts(terms.ttl),
+        }
+    }
+}
+
 /// Who has a resource in place of the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -49,7 +60,7 @@ pub struct Occupant {
 
 /// What a holder or an operator does with a tenure.
 #[derive(Clone, Copy, PartialEq)]
-enum Act {
+pub(super) enum Act {
     Renew,
     Release,
     Bar,
@@ -78,10 +89,7 @@ impl<S: Store> Delegated<'_, S> {
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(&terms.resource)?;
         Ok(match Box::pin(self.0.claim_as(terms, keeping)).await? {
-            Claim::Held(lease) => {
-                let owner = lease.owner().to_owned();
-                Ok(Grant { owner, epoch: lease.epoch(), sent: lease.confirmed(), lasts: lasts(terms.ttl) })
-            }
+            Claim::Held(lease) => Ok(Grant::of(&lease, terms)),
             Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
             Claim::Refused(Refusal::OlderProtocol { .. }) => unreachable!("the gate refuses only seats"),
         })
@@ -153,7 +161,7 @@ pub(super) fn check(resource: &Resource) -> Result<(), BadArgument> {
 }
 
 impl<B: Bucket> Inner<B> {
-    async fn act(
+    pub(super) async fn act(
         &self,
         act: Act,
         resource: &Resource,

@@ -1,4 +1,4 @@
-//! Claims a lease in one write after its release, with a fencing token that was issued during that release.
+//! Claims a lease in one write after its end, with a fencing token that was issued before.
 //!
 //! Proof: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
 
@@ -55,27 +55,18 @@ impl<S: Store> Delegated<'_, S> {
 }
 
 impl<B: Bucket> Attempt<'_, B> {
-    /// Commits `epoch` over a released record. `None`, without a write, if the claim must take its usual steps.
+    /// Commits `epoch` over a released or expired record. `None`, without a write, if the claim must take its usual steps.
     pub(super) async fn in_one_write(&mut self, epoch: u64) -> Result<Option<Round>, Error> {
         let (inner, resource) = (self.inner, &self.terms.resource);
-        let (version, counter) = try_join(inner.duties.get(resource.key()), inner.counter(resource)).await?;
+        let look = async { inner.judge(resource, inner.duties.get(resource.key()).await?, None).await };
+        let (found, counter) = try_join(look, inner.counter(resource)).await?;
         let counter = counter_of(resource, counter.as_ref().map(|last| &last.version));
         let counter = counter.map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
-        if counter.epoch != epoch {
+        let ended = found.as_ref().filter(|found| !found.live).and_then(|found| found.record.as_ref());
+        if counter.epoch != epoch || ended.and_then(|record| record.epoch).is_none_or(|last| last >= epoch) {
             return Ok(None);
         }
-        let found = inner.judge(resource, version, None).await?;
-        let released = found.as_ref().and_then(|found| found.record.as_ref()).filter(|record| record.owner.is_none());
-        if released.and_then(|record| record.epoch).is_none_or(|last| last >= epoch) {
-            return Ok(None);
-        }
-        let (stands, last) = self.prepare(found);
-        self.pending.arm(last, stands);
-        let round = self.commit(stands, epoch, counter.preferred).await;
-        if matches!(round, Err(Error::BadArgument(_))) {
-            // The record was too large, and was not sent.
-            self.pending.disarm();
-        }
-        round.map(Some)
+        let over = self.prepare(found);
+        self.commit_over(over, epoch, counter.preferred).await.map(Some)
     }
 }

@@ -70,6 +70,11 @@ impl Sent {
     pub(super) fn now(env: &Env) -> Sent {
         Sent { at: env.now(), wall: env.wall() }
     }
+
+    /// The time since then by the faster clock. The monotonic one stops while the machine sleeps.
+    pub(super) fn passed(self, env: &Env) -> Duration {
+        env.now().since(self.at).max(Duration::try_from(self.wall.duration_until(env.wall())).unwrap_or_default())
+    }
 }
 
 /// For how long after a write its holder may work.

@@ -26,6 +26,8 @@ mod operation;
 mod presences;
 mod renew;
 mod rollback;
+mod successor;
+mod token_first;
 mod two_writes;
 mod version_gate;
 
@@ -56,8 +58,10 @@ pub use coordproto::lease::LeaseRequest;
 pub use delegated::{Delegated, Grant, Occupant};
 pub use handover::NextToken;
 pub use held::{Lease, LeaseState};
+pub use observe::Follower;
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
+pub use successor::{Handover, Successor};
 
 /// The settings of a fleet's leases.
 #[derive(Clone, Debug)]

@@ -7,17 +7,21 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key, Resource};
-use coordproto::lease::Expiry;
+use coordproto::lease::{Expiry, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 use coordproto::slot::DUTY_TTL_MAX;
 use futures_util::StreamExt;
 use jiff::Timestamp;
+use tokio::sync::watch;
 
+use super::crowded::watch_all;
 use super::delegated::check;
 use super::operation::Family;
-use super::{Delegated, LeaseView};
-use crate::store::Store;
+use super::{Delegated, Inner, LeaseView};
+use crate::env::{Env, Instant};
+use crate::store::{Bucket, Store};
+use crate::tasks::{self, Task};
 
 impl<S: Store> Delegated<'_, S> {
     /// The live lease on a resource, certified by a quorum. It writes a barrier.
@@ -41,8 +45,73 @@ impl<S: Store> Delegated<'_, S> {
     ///
     /// A call is a hint from one replica, so read the leases after it. It returns when it may have missed a change.
     pub async fn follow(&self, filter: &Filter, changed: impl Fn(Timestamp)) -> Unknown {
-        let env = &self.0.inner.env;
-        let (listing, mut changes) = match Box::pin(self.0.inner.watch_duties(filter)).await {
+        self.0.inner.follow(filter, false, changed).await
+    }
+
+    /// Follows the leases of one class that `filter` selects, until the result is dropped. Seats and presences are allowed.
+    pub fn follower(&self, filter: Filter) -> Follower {
+        let (inner, (hint, hints)) = (self.0.inner.clone(), watch::channel(None));
+        let env = inner.env.clone();
+        let task = tasks::spawn(Box::pin(async move {
+            let by_age = filter.as_str().split('.').next().is_some_and(ends_by_age);
+            let changed = |clock| drop(hint.send_replace(Some(Ok((clock, inner.env.now())))));
+            hint.send_replace(Some(Err(inner.follow(&filter, by_age, changed).await)));
+        }));
+        Follower { env, hints, _task: task }
+    }
+}
+
+/// Tells a reader of leases when to read them again.
+pub struct Follower {
+    env: Env,
+    hints: watch::Receiver<Hint>,
+    _task: Task<()>,
+}
+
+/// The broker's time at the last change, and when that arrived. `None` until the consumer is open.
+type Hint = Option<Result<(Timestamp, Instant), Unknown>>;
+
+impl Follower {
+    /// Waits until it follows. A read that begins after this call covers all changes so far.
+    ///
+    /// # Errors
+    /// It may have missed a change, and has ended.
+    pub async fn until_open(&mut self) -> Result<(), Unknown> {
+        match self.hints.wait_for(Option::is_some).await.as_deref() {
+            Ok(hint) => hint.clone().transpose().map(drop),
+            Err(_) => Err(Unknown::settled("watch", "leases", Cause::Disconnected)),
+        }
+    }
+
+    /// When to repeat a read that `began` then and found `leases`: at most `interval` later.
+    pub fn next_read(&self, (began, leases): (Instant, &[LeaseView]), interval: Duration) -> Instant {
+        match *self.hints.borrow() {
+            // After an election, a lease can outlast its deadline. The pauses then double.
+            Some(Ok((clock, at))) if leases.iter().any(|lease| lease.deadline <= clock) => {
+                began + began.since(at).min(interval)
+            }
+            _ => began + interval,
+        }
+    }
+
+    /// Waits for a change, or until `by`. A replica that is cut off delivers no change, and no error.
+    ///
+    /// # Errors
+    /// As [`Follower::until_open`].
+    pub async fn until_changed(&mut self, by: Instant) -> Result<(), Unknown> {
+        match self.env.within(by, self.hints.changed()).await {
+            Ok(_) => self.until_open().await,
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+impl<B: Bucket> Inner<B> {
+    async fn follow(&self, filter: &Filter, by_age: bool, changed: impl Fn(Timestamp)) -> Unknown {
+        let env = &self.env;
+        let watch =
+            async { if by_age { watch_all(&self.leases, filter).await } else { self.watch_duties(filter).await } };
+        let (listing, mut changes) = match Box::pin(watch).await {
             Ok(watch) => watch,
             Err(unknown) => return unknown,
         };
@@ -83,9 +152,14 @@ impl<S: Store> Delegated<'_, S> {
     }
 }
 
-/// The fencing token and the deadline of a record with a holder.
+/// The fencing token and the deadline of a record with a holder. A new seat has no token there yet, and gets 0.
 fn tenure(version: &Version) -> Result<Option<(u64, Timestamp)>, Cause> {
     let record = version.value.as_deref().map(LeaseRecord::decode).transpose()?;
     let held = record.filter(|record| record.owner.is_some());
-    Ok(held.and_then(|record| Some((record.epoch?, record.deadline(version.written, Expiry::ByDeadline)))))
+    Ok(held.and_then(|record| {
+        Some((
+            record.epoch.or_else(|| record.awaits_epoch().then_some(0))?,
+            record.deadline(version.written, Expiry::ByDeadline),
+        ))
+    }))
 }

@@ -3,7 +3,7 @@
 //! A conflict does not end a lease, because another handle of the same tenure may have written. While the record belongs to
 //! this tenure, it is written again over the revision found.
 //!
-//! Tests: `tests/src/cases/lease_renew.rs`, `engine/node/src/seats/tests/scale.rs`.
+//! Tests: `tests/src/cases/lease_renew.rs`, `engine/tests/engine/renewals.rs`.
 
 use std::time::Duration;
 

@@ -114,7 +114,10 @@ impl Claim {
                 }
             }
             is_first = false;
-            env.sleep(RETRY / 2 + env.jitter(RETRY / 2)).await;
+            // A release between two waits goes to the next waiter.
+            if kind.is_some() || env.now().since(sent.at) < RETRY {
+                env.sleep(RETRY / 2 + env.jitter(RETRY / 2)).await;
+            }
         }
     }
 

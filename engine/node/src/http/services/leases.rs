@@ -4,6 +4,7 @@
 //!
 //! Uses [`engine::lease::Delegated`]. See decision 52. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
 
+mod line;
 mod observers;
 mod queue;
 #[cfg(test)]
@@ -17,14 +18,16 @@ use coordproto::key::Resource;
 use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
 use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
-use coordproto::waiters::Notice;
+use coordproto::waiters::{Notice, Tenure};
 use engine::env::{Env, Instant};
-use engine::lease::{Grant, Occupant};
+use engine::lease::{Grant, Handover, Occupant};
+use futures_util::FutureExt;
 use sha2::{Digest, Sha256};
 
+use self::line::Cue;
 use self::observers::Watches;
 pub(crate) use self::observers::{OBSERVERS_MAX, Snapshot, Target};
-use self::queue::{Cue, Queues, Waiter};
+use self::queue::{Queues, Waiter};
 use crate::plane::{Plane, on};
 
 /// The longest wait of one acquire. The rest of the request's time is for the last claim.
@@ -59,6 +62,9 @@ const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
 
 /// The longest pause between two claims of the first waiter. No message announces an expiry, or a release by the library.
 const CLAIM_AGAIN: Duration = Duration::from_millis(250);
+
+/// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should take a token.
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
 
 /// How often a node's first waiter checks, behind other nodes, whether an earlier attempt has won it the lease.
 const CHECK_OWNER_EVERY: Duration = Duration::from_secs(1);
@@ -199,63 +205,97 @@ impl Leases {
         until: Instant,
         is_stopping: impl Fn() -> bool,
     ) -> Result<Answer, LeaseError> {
-        let (env, request) = (&self.env, terms.request(name)?);
+        let answer = self.claim_or_wait(name, &terms.request(name)?, until, is_stopping).await?;
+        Ok(answer.inspect(|grant| self.queues.held_for(name.as_str(), grant.epoch, grant.lasts)))
+    }
+
+    async fn claim_or_wait(
+        &self,
+        name: &Name,
+        request: &LeaseRequest,
+        until: Instant,
+        is_stopping: impl Fn() -> bool,
+    ) -> Result<Answer, LeaseError> {
+        let (env, join) = (&self.env, || self.queues.join(name.as_str(), request.owner.clone()));
         // A repeat may find its own lease, so it does not line up behind those who wait for that.
         let lines_up =
-            env.now() < until && self.queues.has_waiters(name.as_str()) && !self.names_owner(&request).await?;
-        let waiter = if lines_up && let Ok(waiter) = self.queues.join(name.as_str()) {
+            env.now() < until && self.queues.has_waiters(name.as_str()) && !self.names_owner(request).await?;
+        let waiter = if lines_up && let Ok(waiter) = join() {
             waiter
         } else {
-            let first = self.claim(&request).await?;
+            let first = self.claim(request).await?;
             if first.is_ok() || env.now() >= until {
                 return Ok(first);
             }
-            self.queues.join(name.as_str())?
+            join()?
         };
-        Box::pin(self.wait_in_line(waiter, &request, until, is_stopping)).await
+        Box::pin(self.wait_in_line(waiter, request, until, is_stopping)).await
     }
 
     async fn wait_in_line(
         &self,
-        waiter: Waiter<'_>,
+        mut waiter: Waiter<'_>,
         request: &LeaseRequest,
         until: Instant,
         is_stopping: impl Fn() -> bool,
     ) -> Result<Answer, LeaseError> {
         let env = &self.env;
-        let _front = env.within(until, waiter.front()).await;
-        let mut checked = env.now();
-        while !is_stopping() {
-            let again = until.min(env.now() + CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2));
+        let (mut checked, mut pause) = (env.now(), self.plane.allow(FIRST_PAUSE, 1));
+        loop {
+            let _late = env.within(until, waiter.front()).await;
+            if is_stopping() {
+                return Err(LeaseError::Stopping);
+            }
             // A request whose time is over may not be the first, so it must not take the first one's cue.
-            let cue = if env.now() < until { waiter.cue(again).await } else { Some(Cue::Claim) };
-            let token = match cue {
+            let cue = if env.now() < until { waiter.cue(until.min(env.now() + pause)).await } else { None };
+            pause = match cue {
+                // If another claim came first, this one has prepared nothing yet.
+                Some(Cue::Released) => Duration::ZERO,
+                _ => CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2),
+            };
+            let answer = match cue {
+                Some(cue) => Box::pin(self.claim_as_first(&waiter, request, cue)).await?,
+                None if env.now() >= until => self.claim(request).await?,
                 None if env.now() < checked + CHECK_OWNER_EVERY => continue,
-                None if self.names_owner(request).await? => None,
+                None if self.names_owner(request).await? => self.claim(request).await?,
                 None => {
                     checked = env.now();
                     continue;
                 }
-                Some(Cue::Claim) => None,
-                Some(Cue::Prepare) => {
-                    let token = on!(&self.plane, store => store.delegated().next_token(request).await);
-                    while waiter.cue(again).await == Some(Cue::Prepare) {}
-                    token.ok()
-                }
             };
-            let answer = match token {
-                Some(token) => on!(&self.plane, store => store.delegated().claim_with(request, token).await)?,
-                None => self.claim(request).await?,
-            };
-            match &answer {
-                Ok(grant) => waiter.granted(grant.epoch),
-                Err(_) => waiter.stay(),
+            if let Ok(grant) = &answer {
+                waiter.granted(grant.epoch);
             }
             if answer.is_ok() || env.now() >= until {
                 return Ok(answer);
             }
         }
-        Err(LeaseError::Stopping)
+    }
+
+    /// One claim of the fleet's first waiter. After a refusal, it tells the holder's node what it has prepared.
+    async fn claim_as_first(&self, waiter: &Waiter<'_>, request: &LeaseRequest, cue: Cue) -> Result<Answer, Error> {
+        let (name, (mut successor, losses)) = (request.resource.name(), waiter.successor());
+        if let Cue::Offered(tenure) = &cue
+            && let Some(grant) =
+                on!(&self.plane, store => store.delegated().take_over(request, &mut successor, tenure).await)?
+        {
+            self.queues.tell(name, &Notice::Replaced(tenure.token)).await;
+            return Ok(Ok(grant));
+        }
+        let answer = match cue {
+            Cue::Released => {
+                on!(&self.plane, store => store.delegated().claim_prepared(request, &mut successor).await)?
+            }
+            _ => on!(&self.plane, store => store.delegated().claim_or_prepare(request, &mut successor).await)?,
+        };
+        if answer.is_err() {
+            let prepared = successor.tenure();
+            waiter.stay((successor, losses));
+            if let Some(tenure) = prepared {
+                self.queues.tell(name, &Notice::Prepared(tenure)).await;
+            }
+        }
+        Ok(answer)
     }
 
     async fn names_owner(&self, request: &LeaseRequest) -> Result<bool, Unknown> {
@@ -268,7 +308,8 @@ impl Leases {
 
     pub(crate) async fn renew(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        Ok(on!(&self.plane, store => store.delegated().renew(&name.0, token, name.is_holder(secret)).await)?)
+        let answer = on!(&self.plane, store => store.delegated().renew(&name.0, token, name.is_holder(secret)).await)?;
+        Ok(answer.inspect(|grant| self.queues.held_for(name.as_str(), grant.epoch, grant.lasts)))
     }
 
     /// Bars the renewals of any holder, and returns about how long its lease still lasts.
@@ -278,16 +319,32 @@ impl Leases {
 
     /// Releases for any holder, which may still work.
     pub(crate) async fn end(&self, name: &Name, token: u64) -> Result<Answer, LeaseError> {
-        self.hand_over(name, token, |_, _| true).await
+        self.write_release(name, token, |_, _| true).await
     }
 
     pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        self.hand_over(name, token, name.is_holder(secret)).await
+        let answer = self.offer_or_release(name, token, secret).await?;
+        Ok(answer.inspect(|_| self.queues.held_for(name.as_str(), token, Duration::ZERO)))
     }
 
-    /// Releases a lease. The first waiter gets its fencing token meanwhile.
-    async fn hand_over(
+    async fn offer_or_release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
+        let is_released =
+            |tenure: &Tenure| tenure.token == token && name.is_holder(secret)(&tenure.owner, tenure.ttl());
+        let Some((tenure, offer)) = self.queues.offer(name.as_str(), is_released) else {
+            return self.write_release(name, token, name.is_holder(secret)).await;
+        };
+        let mut handover = Handover::Unknown;
+        let offer = offer.inspect(|answer| handover = *answer).boxed();
+        let answer = on!(&self.plane, store => store.delegated().hand_over(&name.0, &tenure, offer).await)?;
+        if answer.is_ok() && handover != Handover::Stored {
+            self.queues.tell(name.as_str(), &Notice::Released(token)).await;
+        }
+        Ok(answer)
+    }
+
+    /// Releases a lease without an offer, and tells the waiters.
+    async fn write_release(
         &self,
         name: &Name,
         token: u64,

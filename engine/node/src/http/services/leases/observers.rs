@@ -12,13 +12,13 @@ use coordproto::key::{Class, Filter};
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::tasks::{self, Task};
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CLAIM_AGAIN, LeaseError, Leases, Name, check_class, check_length, hex};
 use crate::plane::{Plane, on};
+use crate::support::race::unless;
 
 /// The most requests that wait on a node for a change.
 pub(crate) const OBSERVERS_MAX: usize = 512;
@@ -91,8 +91,8 @@ struct Watch {
     last: watch::Sender<Last>,
     /// How many reads have begun.
     begun: AtomicU64,
-    /// Each send asks for a read. It has the broker's time at the last change, once the consumer is open.
-    wanted: watch::Sender<Option<(Timestamp, Instant)>>,
+    /// Each send asks for a read.
+    wanted: watch::Sender<()>,
 }
 
 /// The last read with its number and its start, or why the watch has ended.
@@ -133,7 +133,7 @@ impl Leases {
                     return Ok(snapshot);
                 }
                 if (found != holders || env.now() >= until) && watch.begun.load(Ordering::SeqCst) == number {
-                    watch.wanted.send_modify(|_| ());
+                    watch.wanted.send_replace(());
                 }
             }
             let again = env.now() + CLAIM_AGAIN;
@@ -164,14 +164,7 @@ impl Watch {
             let mut all = all.lock();
             (has_failed || self.last.is_closed()) && all.remove(filter.as_str()).is_some()
         };
-        let changed = |clock| self.wanted.send_modify(|last| *last = Some((clock, env.now())));
-        let follow = Box::pin(async { on!(&plane, store => store.delegated().follow(&filter, changed).await) });
-        let ended = tokio::select! {
-            biased;
-            unknown = follow => Err(unknown.into()),
-            ended = Box::pin(self.read_on(&env, &plane, &target, || close(false))) => ended,
-        };
-        if let Err(error) = ended {
+        if let Err(error) = Box::pin(self.read_on(&env, &plane, &target, || close(false))).await {
             self.last.send_replace(Some(Err(error)));
             env.sleep(REUSE_FOR).await;
             close(true);
@@ -181,12 +174,10 @@ impl Watch {
     /// Reads whenever a read is wanted or due, until the watch has been unused for a while and `close` succeeds.
     async fn read_on(&self, env: &Env, plane: &Plane, target: &Target, close: impl Fn() -> bool) -> Result<(), Error> {
         let (id, mut wanted, mut used) = (env.random(), self.wanted.subscribe(), env.now());
+        let mut follower = on!(plane, store => store.delegated().follower(target.filter()));
         loop {
-            let clock = *wanted.borrow_and_update();
-            let Some((clock, clock_at)) = clock else {
-                let _open = wanted.changed().await;
-                continue;
-            };
+            follower.until_open().await?;
+            wanted.mark_unchanged();
             let began = env.now();
             if !self.last.is_closed() {
                 used = began;
@@ -195,12 +186,10 @@ impl Watch {
             }
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
             let snapshot = target.read(plane, id).await?;
-            // After an election, a lease can outlast its deadline. The pauses then double.
-            let is_overdue = snapshot.leases.iter().any(|lease| lease.deadline <= clock);
-            let pause = if is_overdue { began.since(clock_at).min(CONFIRM_EVERY) } else { CONFIRM_EVERY };
+            let next = follower.next_read((began, &snapshot.leases), CONFIRM_EVERY);
             self.last.send_replace(Some(Ok((number, began, snapshot))));
             env.sleep(READ_PAUSE).await;
-            let _either = env.within(began + pause, wanted.changed()).await;
+            unless(wanted.changed(), follower.until_changed(next)).await.transpose()?;
         }
     }
 }

@@ -2,17 +2,19 @@
 //!
 //! Uses [`coordproto::waiters`] over the fleet's broadcast. See decision 52. Tests: `tests.rs`, `tests/waiting.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coordproto::waiters::Notice;
+use coordproto::waiters::{Notice, Tenure};
 use engine::env::{Env, Instant};
+use engine::lease::{Handover, Successor};
 use engine::tasks::{self, Task};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::{self, MutexGuard, Notify};
+use tokio::sync::{self, Notify};
 
+use super::line::{Cue, Line};
 use super::{LeaseError, WAITERS_MAX, WAITERS_OF_LEASE_MAX, hex};
 use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, on};
@@ -22,6 +24,12 @@ pub(super) const SILENCE: Duration = Duration::from_millis(750);
 
 /// How long an unused queue still listens. A client that loops then finds the waiters of other nodes.
 const LINGER: Duration = Duration::from_secs(10);
+
+/// The longest time that it listens for a holder's release, from each grant or renewal.
+const HELD_MAX: Duration = Duration::from_secs(60);
+
+/// How long a release waits for the first waiter's write. Then it makes its own.
+pub(super) const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// At this number of queues, a queue listens only while a request waits in it.
 const LINGERING_MAX: usize = 1024;
@@ -38,102 +46,23 @@ pub(super) struct Queues {
 }
 
 struct Queue {
-    /// Tokio's mutex is fair, so requests reach the front in the order of their arrival.
-    front: sync::Mutex<()>,
     line: Mutex<Line>,
-    /// Wakes the request at the front.
-    heard: Notify,
     /// Makes the queue's task send this node's place.
     announce: Notify,
-}
-
-/// A time of arrival, and a node.
-type Place = (i64, String);
-
-/// What one node knows of a lease's waiters.
-#[derive(Default)]
-struct Line {
-    node: String,
-    /// When the waiters of this node arrived.
-    own: BTreeSet<i64>,
-    /// The first waiter of each other node. It includes at least the one just ahead of this node.
-    others: BTreeSet<Place>,
-    /// Since when the first of `others` is silent, if it is the first of the fleet.
-    silent_since: Option<Instant>,
-    granted: u64,
-    /// When an acquire of this node last used the queue.
-    used: Option<Instant>,
-    /// The step of a release that no waiter of this node has acted on, with its fencing token.
-    release: Option<(Cue, u64)>,
-}
-
-/// What the first waiter does next.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Cue {
-    /// A release is under way.
-    Prepare,
-    Claim,
-}
-
-impl Line {
-    fn is_unused(&self, now: Instant, linger: Duration) -> bool {
-        self.own.is_empty() && self.used.is_none_or(|used| now >= used + linger)
-    }
-
-    fn is_ahead(&self, (since, node): &Place) -> bool {
-        self.own.first().is_none_or(|own| (since, node) < (own, &self.node))
-    }
-
-    fn first_ahead(&self) -> Option<&Place> {
-        self.others.first().filter(|place| self.is_ahead(place))
-    }
-
-    fn next_behind(&self) -> Option<&Place> {
-        self.others.iter().find(|place| !self.is_ahead(place))
-    }
-
-    /// Returns whether to answer with this node's place. One node answers, however many wait.
-    fn hear(&mut self, notice: Notice) -> bool {
-        match notice {
-            Notice::Waiting { node, since, granted } if node != self.node => {
-                let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
-                let (behind, was_first) = (self.next_behind().cloned(), is_first(self));
-                self.others.retain(|(_, other)| *other != node);
-                self.others.extend(since.map(|since| (since, node.clone())));
-                self.granted = self.granted.max(granted);
-                if was_first || is_first(self) {
-                    self.silent_since = None;
-                }
-                self.next_behind().is_some_and(|next| Some(next) != behind.as_ref())
-            }
-            // A repeated request must not hide a stored release.
-            Notice::Releasing(token) if !self.own.is_empty() && self.release.is_none_or(|(_, last)| last < token) => {
-                self.release = Some((Cue::Prepare, token));
-                self.first_ahead().is_none()
-            }
-            Notice::Released(token) => {
-                self.release = Some((Cue::Claim, token));
-                false
-            }
-            _ => false,
-        }
-    }
-
-    /// Removes a first node that is silent. Returns when to check again, if another node is still ahead.
-    fn skip_silent(&mut self, now: Instant, silence: Duration) -> Option<Instant> {
-        if self.silent_since.take_if(|since| now >= *since + silence).is_some() {
-            self.others.pop_first();
-        }
-        self.silent_since = self.first_ahead().map(|_| self.silent_since.unwrap_or(now));
-        self.silent_since.map(|since| since + silence)
-    }
+    /// What the node's waiters have prepared, and how often the connection was lost before. So a repeat needs no new token.
+    successor: Mutex<(Successor, u64)>,
 }
 
 /// A request in a queue. Dropping it leaves the queue.
 pub(super) struct Waiter<'a> {
-    env: &'a Env,
+    queues: &'a Queues,
     queue: Arc<Queue>,
     since: i64,
+    wake: Arc<Notify>,
+    /// Whose repeat gets this place. `None` after a grant.
+    owner: Option<Arc<str>>,
+    /// Whether it was the fleet's first when it last looked.
+    was_first: bool,
     _place: sync::SemaphorePermit<'a>,
 }
 
@@ -151,11 +80,11 @@ impl Queues {
         by_name.get(name).is_some_and(|(queue, _)| {
             let mut line = queue.line.lock();
             line.used = Some(self.env.now());
-            !line.own.is_empty() || !line.others.is_empty()
+            line.has_waiters()
         })
     }
 
-    pub(super) fn join(&self, name: &str) -> Result<Waiter<'_>, LeaseError> {
+    pub(super) fn join(&self, name: &str, owner: Arc<str>) -> Result<Waiter<'_>, LeaseError> {
         let place = self.places.try_acquire().map_err(|_| LeaseError::Busy { most: WAITERS_MAX, what: "any lease" })?;
         let now = self.plane.time(&self.env).as_microsecond();
         let mut by_name = self.by_name.lock();
@@ -164,14 +93,46 @@ impl Queues {
         if line.own.len() >= WAITERS_OF_LEASE_MAX {
             return Err(LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" });
         }
-        // A slow clock must not put a request ahead of a known one.
-        let last = line.own.last().max(line.others.last().map(|(since, _)| since));
-        let since = last.map_or(now, |last| now.max(last.saturating_add(1)));
-        if line.own.is_empty() {
+        let wake = Arc::<Notify>::default();
+        let since = line.join(&owner, wake.clone(), (now, self.env.now()));
+        if line.first_own() == Some(since) {
             queue.announce.notify_one();
         }
-        line.own.insert(since);
-        Ok(Waiter { env: &self.env, queue: queue.clone(), since, _place: place })
+        Ok(Waiter {
+            queues: self,
+            queue: queue.clone(),
+            since,
+            wake,
+            owner: Some(owner),
+            was_first: line.is_first(since),
+            _place: place,
+        })
+    }
+
+    /// Keeps an open queue listening while the holder may work, so that its release finds the first waiter.
+    pub(super) fn held_for(&self, name: &str, token: u64, time: Duration) {
+        if let Some((queue, _)) = self.by_name.lock().get(name) {
+            queue.line.lock().held_for(token, time.min(HELD_MAX), self.env.now());
+        }
+    }
+
+    /// The tenure that `is_released` accepts, if a waiter has prepared for it. The future offers it to that waiter.
+    pub(super) fn offer(
+        &self,
+        name: &str,
+        is_released: impl Fn(&Tenure) -> bool,
+    ) -> Option<(Tenure, impl Future<Output = Handover>)> {
+        let (env, queue) = (&self.env, self.by_name.lock().get(name)?.0.clone());
+        let is_recent = |heard| env.now() < heard + self.plane.allow(SILENCE, 7);
+        let (tenure, answered) = queue.line.lock().offer(|tenure, heard| is_recent(heard) && is_released(tenure))?;
+        let notice = Notice::Offered(tenure.clone());
+        Some((tenure, async move {
+            self.tell(name, &notice).await;
+            match env.within(env.now() + self.plane.allow(OFFER_TIMEOUT, 4), answered).await {
+                Ok(Ok(handover)) => handover,
+                Ok(Err(_)) | Err(_) => Handover::Unknown,
+            }
+        }))
     }
 
     /// Tells the waiters of all nodes. If the message is lost, the first waiter's next claim finds the release.
@@ -180,9 +141,8 @@ impl Queues {
     }
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
-        let line = Mutex::new(Line { node: on!(&self.plane, store => store.owner()).to_owned(), ..Line::default() });
-        let queue =
-            Arc::new(Queue { front: sync::Mutex::default(), line, heard: Notify::new(), announce: Notify::new() });
+        let line = Mutex::new(Line::new(on!(&self.plane, store => store.owner()).to_owned()));
+        let queue = Arc::new(Queue { line, announce: Notify::new(), successor: Mutex::default() });
         let run =
             queue.clone().run(self.env.clone(), self.plane.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, tasks::spawn(run))
@@ -211,19 +171,16 @@ impl Queue {
         let mut is_announced = false;
         loop {
             let check = self.line.lock().skip_silent(env.now(), plane.allow(SILENCE, 7));
-            self.heard.notify_one();
+            self.line.lock().wake_first();
             tokio::select! {
                 biased;
                 () = self.announce.notified() => {
-                    let notice = {
-                        let Line { node, own, granted, .. } = &*self.line.lock();
-                        is_announced = !own.is_empty();
-                        Notice::Waiting { node: node.clone(), since: own.first().copied(), granted: *granted }
-                    };
+                    let notice = self.line.lock().place();
+                    is_announced = matches!(notice, Notice::Waiting { since: Some(_), .. });
                     let _lost = plane.broadcast().send(&subject, json(&notice)).await;
                 }
                 Some(message) = listener.next() => {
-                    if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice)) {
+                    if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice, env.now())) {
                         self.announce.notify_one();
                     }
                 }
@@ -241,50 +198,60 @@ impl Queue {
 }
 
 impl Waiter<'_> {
-    /// Waits until the earlier requests of this node have left. This one is the first while it keeps the guard.
-    pub(super) async fn front(&self) -> MutexGuard<'_, ()> {
-        self.queue.front.lock().await
+    /// Waits until no earlier request of this node is left.
+    pub(super) async fn front(&self) {
+        while self.queue.line.lock().first_own() != Some(self.since) {
+            self.wake.notified().await;
+        }
     }
 
-    /// Waits for a step of a release, or until `again`. `None` if another node is still ahead then.
-    pub(super) async fn cue(&self, again: Instant) -> Option<Cue> {
+    /// Waits for a step of a release, for the first place, or until `again`. `None` if another request is ahead then.
+    pub(super) async fn cue(&mut self, again: Instant) -> Option<Cue> {
+        let env = &self.queues.env;
         loop {
-            let is_due = self.env.now() >= again;
+            let is_due = env.now() >= again;
             {
                 let mut line = self.queue.line.lock();
-                if line.first_ahead().is_none() {
-                    match line.release.take() {
-                        _ if is_due => return Some(Cue::Claim),
-                        Some((cue, token)) if token >= line.granted => return Some(cue),
-                        _ => {}
-                    }
+                let was_first = std::mem::replace(&mut self.was_first, line.is_first(self.since));
+                if self.was_first
+                    && let Some(cue) = line.take_cue().or_else(|| (is_due || !was_first).then_some(Cue::Due))
+                {
+                    return Some(cue);
                 }
             }
             if is_due {
                 return None;
             }
-            let _either = self.env.within(again, self.queue.heard.notified()).await;
+            let _either = env.within(again, self.wake.notified()).await;
         }
     }
 
-    /// Keeps this node's place after a refused claim.
-    pub(super) fn stay(&self) {
+    /// Takes what the node has prepared, for one claim.
+    pub(super) fn successor(&self) -> (Successor, u64) {
+        let (kept, losses) =
+            (std::mem::take(&mut *self.queue.successor.lock()), self.queues.plane.broadcast().losses());
+        if kept.1 == losses { kept } else { (Successor::default(), losses) }
+    }
+
+    /// Keeps this node's place after a refused claim, and what it has prepared.
+    pub(super) fn stay(&self, successor: (Successor, u64)) {
+        *self.queue.successor.lock() = successor;
         self.queue.announce.notify_one();
     }
 
     /// Spares the next waiter a claim for the release that this one has used.
-    pub(super) fn granted(&self, token: u64) {
-        self.queue.line.lock().granted = token;
+    pub(super) fn granted(&mut self, token: u64) {
+        (self.queue.line.lock().granted, self.owner) = (token, None);
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut line = self.queue.line.lock();
-        if line.own.first() == Some(&self.since) {
+        if line.first_own() == Some(self.since) {
             self.queue.announce.notify_one();
         }
-        line.own.remove(&self.since);
-        line.used = Some(self.env.now());
+        line.leave(self.since, self.owner.take(), self.queues.env.now());
+        line.wake_first();
     }
 }

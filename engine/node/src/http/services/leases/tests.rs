@@ -1,5 +1,7 @@
 //! Leases of clients through two nodes, over a store in memory with faults.
 
+mod acquiring;
+mod handover;
 mod operated;
 mod waiting;
 mod watching;
@@ -19,6 +21,7 @@ use crate::testing::{self};
 
 const TTL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
+const TRIP: Duration = Duration::from_millis(10);
 const ANN: &str = "the secret of ann";
 const BOB: &str = "the secret of bob";
 
@@ -324,6 +327,10 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
     for seed in 0..4 {
         let f = Fleet::with(seed, rates).await;
         let (last, tenures) = (Mutex::new((0, f.env.now())), Mutex::new(0));
+        for node in &f.nodes {
+            // A node offers a release only after it has read the broker's clock.
+            while on!(&node.plane, store => store.names("node").await).is_err() {}
+        }
         let node = || usize::from(f.env.below(2) == 0);
         let client = async |client: u32| {
             for round in 0..10 {
@@ -365,7 +372,7 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
 #[tokio::test(start_paused = true)]
 async fn acquire_with_full_queues_is_busy_only_if_it_must_wait() {
     let f = Fleet::new().await;
-    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].queues.join(name).unwrap()));
+    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].queues.join(name, "crowd".into()).unwrap()));
     let (_first, second) = (crowd("lock:a"), crowd("lock:b"));
     for _repeat in 0..2 {
         assert_eq!(tokens(f.wait(0, ANN, SECOND).await), Ok(1));

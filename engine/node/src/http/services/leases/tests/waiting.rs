@@ -1,9 +1,8 @@
 //! The order of waiters on different nodes, and the handover from a release to the next holder.
 
+use super::super::line::PLACE_KEPT_FOR;
 use super::super::queue::SILENCE;
 use super::*;
-
-const TRIP: Duration = Duration::from_millis(10);
 
 #[tokio::test(start_paused = true)]
 async fn waiter_beside_a_looping_worker_gets_the_next_release() {
@@ -54,7 +53,7 @@ async fn waiters_on_five_nodes_ask_as_one_and_are_served_in_order_of_arrival() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handover_to_another_node_takes_four_round_trips_with_its_release() {
+async fn handover_from_a_node_that_does_not_listen_takes_four_round_trips_with_its_release() {
     let f = Fleet::new().await;
     on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
     assert_eq!(f.acquire(0, ANN).await, Ok(1));
@@ -66,7 +65,7 @@ async fn handover_to_another_node_takes_four_round_trips_with_its_release() {
     };
     let (next, began) = join(f.wait(1, BOB, WAIT_MAX), release).await;
     let calls = f.counts.take();
-    assert_eq!((tokens(next), f.env.now().since(began), calls.put, calls.total()), (Ok(2), 4 * TRIP, 3, 7));
+    assert_eq!((tokens(next), f.env.now().since(began), calls.put, calls.total()), (Ok(2), 4 * TRIP, 2, 5));
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,4 +146,27 @@ async fn node_stops_listening_for_a_lease_that_only_other_nodes_use() {
         assert_eq!(f.release(node, token, &secret).await, Ok(token));
     }
     assert_eq!(f.nodes.each_ref().map(|node| node.queues.listens()), [false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_request_keeps_its_place_unless_it_comes_much_later() {
+    for (pause, order) in [(TRIP, [0, 1, 2, 3]), (PLACE_KEPT_FOR, [2, 3, 0, 1])] {
+        let (f, served) = (Fleet::new().await, Mutex::new(Vec::new()));
+        assert_eq!(f.acquire(0, ANN).await, Ok(1));
+        let waiter = async |at: u32| {
+            let (node, secret) = (at as usize % 2, format!("the secret of waiter {at}"));
+            f.env.sleep(at * TRIP).await;
+            f.env.set_forward(at * TRIP);
+            if at < 2 {
+                assert_eq!(tokens(f.wait(node, &secret, SECOND).await), Err(Some(1)));
+                f.env.sleep(pause).await;
+            }
+            let token = tokens(f.wait(node, &secret, WAIT_MAX).await).unwrap();
+            served.lock().push(at);
+            f.env.sleep(TRIP).await;
+            assert_eq!(f.release(node, token, &secret).await, Ok(token));
+        };
+        join_all((0..4).map(waiter)).await;
+        assert_eq!(*served.lock(), order);
+    }
 }

@@ -1,6 +1,6 @@
 //! When the keeper renews a lease.
 //!
-//! Uses [`crate::bursts`]. Tests: `tests/src/cases/coordination.rs` and `lease_bound.rs`.
+//! Uses [`crate::bursts`]. Tests: `tests/src/cases/coordination.rs`, `lease_bound.rs`, and `engine/tests/engine/renewals.rs`.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
@@ -19,16 +19,56 @@ const SHORT_BEAT: Duration = Duration::from_secs(3);
 /// How many bound seats of a process are renewed together.
 const BURST: u64 = 512;
 
+/// How many unbound seats fill a group, and the most groups. Each group's burst makes the keeper check all leases.
+const GROUP_SEATS: usize = 128;
+const GROUPS_MAX: usize = 32;
+
+/// How many of its unbound seats a [`Coordination`](super::Coordination) renews together, if it holds this many.
+pub fn seats_per_burst(seats: usize) -> usize {
+    seats.min(GROUP_SEATS).max(seats.div_ceil(GROUPS_MAX))
+}
+
+/// How many unbound seats each group has. A group is renewed in one burst.
+#[derive(Default)]
+pub(super) struct Groups([usize; GROUPS_MAX]);
+
+impl Groups {
+    /// Adds a seat to the first group with room, or else to the smallest.
+    pub(super) fn join(&mut self) -> u8 {
+        let (group, seats) =
+            (0..).zip(&mut self.0).min_by_key(|(_, seats)| (**seats).max(GROUP_SEATS - 1)).expect("there are groups");
+        *seats += 1;
+        group
+    }
+
+    pub(super) fn leave(&mut self, group: u8) {
+        self.0[usize::from(group)] -= 1;
+    }
+
+    /// Whether some seats have another beat than the presence.
+    pub(super) fn are_spread(&self) -> bool {
+        self.0[1..].iter().any(|seats| *seats > 0)
+    }
+}
+
 /// The beats of one process.
 pub(super) struct Beats {
     /// The first beat of every lease.
     pub(super) first: Instant,
     pub(super) bursts: Bursts,
+    /// Whether unbound seats form [`Groups`].
+    pub(super) has_groups: bool,
 }
 
 impl Beats {
-    /// The renewal of the lease with this number that follows a write at `sent`.
-    pub(super) fn next(&self, (id, lease): (u64, &Lease), ttl: Duration, sent: Instant, now: Instant) -> Instant {
+    /// The renewal of the lease with this number and group that follows a write at `sent`.
+    pub(super) fn next(
+        &self,
+        (id, group, lease): (u64, Option<u8>, &Lease),
+        ttl: Duration,
+        sent: Instant,
+        now: Instant,
+    ) -> Instant {
         if let Some(seat_ttl) = lease.seat_ttl() {
             // The owner is random, so the bursts of a fleet that started together still spread over the interval.
             let drawn = BuildHasherDefault::<DefaultHasher>::default().hash_one((lease.owner(), id / BURST));
@@ -39,7 +79,9 @@ impl Beats {
             let interval = if ttl < SHORT_TTL { SHORT_BEAT.min(ttl / BEATS) } else { ttl / BEATS };
             return now + self.bursts.align((sent + interval).since(now));
         }
-        after(self.first, ttl / BEATS, sent)
+        // Each further group halves one of the widest gaps.
+        let phase = ttl / BEATS * u32::from(group.unwrap_or(0).reverse_bits()) / 256;
+        after(self.first + phase, ttl / BEATS, sent)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Uses [`crate::lease`]. Tests: in this file, and `tests/src/cases/coordination.rs`.
 //!
-//! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in one burst. Every
+//! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in bursts. Every
 //! process starts its bursts at a random time, so that a fleet spreads them over the interval. `beats` has the times.
 
 use std::collections::{HashMap, HashSet};
@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use super::beats::Beats;
+pub use super::beats::seats_per_burst;
+use super::beats::{Beats, Groups};
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::Meter;
@@ -47,6 +48,7 @@ pub struct Burst {
 #[derive(Clone)]
 pub struct Due {
     id: u64,
+    group: Option<u8>,
     /// The lease.
     pub lease: Handle,
     /// When the renewal was due.
@@ -88,7 +90,7 @@ struct Shared<S: Store> {
     names: Mutex<HashSet<String>>,
     /// Wakes the task: a renewal is due earlier than planned.
     sooner: Notify,
-    observer: Option<mpsc::UnboundedSender<Burst>>,
+    observer: Mutex<Option<mpsc::UnboundedSender<Burst>>>,
 }
 
 #[derive(Default)]
@@ -101,6 +103,7 @@ struct Kept {
     abandoned: u64,
     /// How many leases ended before their holder released them.
     lost: ByClass,
+    groups: Groups,
 }
 
 impl Kept {
@@ -108,6 +111,7 @@ impl Kept {
     /// Returns whether this call ended it without a loss.
     fn end(&mut self, id: u64, is_loss: bool) -> bool {
         let Some(entry) = self.leases.remove(&id) else { return false };
+        entry.group.inspect(|group| self.groups.leave(*group));
         if is_loss {
             self.count_loss(&entry.handle);
         }
@@ -121,12 +125,27 @@ impl Kept {
         !is_loss
     }
 
+    /// Adds the presence to each group's burst. A placer offers a dead node's seats when its presence ends, so none may outlast it.
+    fn advance_presence(&mut self, now: Instant) {
+        let is_planned = |entry: &Entry| !entry.under_way && !entry.is_retry;
+        let is_due = |entry: &Entry| entry.group.is_some() && is_planned(entry) && entry.due <= now;
+        if self.groups.are_spread() && self.leases.values().any(is_due) {
+            let others = self.leases.values_mut().filter(|entry| entry.group.is_none() && is_planned(entry));
+            for presence in
+                others.filter(|entry| entry.handle.resource().class() == "node" && !entry.handle.has_seats())
+            {
+                presence.due = presence.due.min(now);
+            }
+        }
+    }
+
     fn count_loss(&mut self, handle: &Handle) {
         self.lost[class_index(handle.resource().class())] += 1;
     }
 }
 
 struct Entry {
+    group: Option<u8>,
     handle: Handle,
     ttl: Duration,
     due: Instant,
@@ -138,14 +157,14 @@ struct Entry {
 }
 
 impl<S: Store> Keeper<S> {
-    /// Starts to renew leases. The first burst is at `first`. An `observer` receives every burst.
+    /// Starts to renew leases, all with one TTL in one burst. The first is at `first`. An `observer` receives every burst.
     pub fn start(
         env: Env,
         leases: Leases<S>,
         first: Instant,
         observer: Option<mpsc::UnboundedSender<Burst>>,
     ) -> Keeper<S> {
-        Keeper::with(env, leases, Beats { first, bursts: Bursts::none() }, observer)
+        Keeper::with(env, leases, Beats { first, bursts: Bursts::none(), has_groups: false }, observer)
     }
 
     pub(super) fn with(
@@ -161,11 +180,17 @@ impl<S: Store> Keeper<S> {
             kept: Mutex::default(),
             names: Mutex::default(),
             sooner: Notify::new(),
-            observer,
+            observer: Mutex::new(observer),
         };
         let shared = Arc::new(shared);
         let task = tasks::spawn(run(shared.clone()));
         Keeper { shared, _task: Arc::new(task) }
+    }
+
+    pub(super) fn observe(&self) -> mpsc::UnboundedReceiver<Burst> {
+        let (observer, bursts) = mpsc::unbounded_channel();
+        *self.shared.observer.lock() = Some(observer);
+        bursts
     }
 
     /// Reserves a name for one task. The store sees the process as one owner, and would grant a second task the same lease.
@@ -195,10 +220,20 @@ impl<S: Store> Keeper<S> {
         let mut kept = self.shared.kept.lock();
         kept.last_id += 1;
         let id = kept.last_id;
-        let beat = self.shared.beats.next((id, &handle), ttl, handle.confirmed(), self.shared.env.now());
+        let is_seat = handle.resource().class() == "seat";
+        let group = (self.shared.beats.has_groups && is_seat).then(|| kept.groups.join());
+        let beat = self.shared.beats.next((id, group, &handle), ttl, handle.confirmed(), self.shared.env.now());
         let due = first.map_or(beat, |first| first.min(beat));
-        let entry =
-            Entry { handle: handle.clone(), ttl, due, is_retry: false, under_way: false, overdue_at: None, lost };
+        let entry = Entry {
+            group,
+            handle: handle.clone(),
+            ttl,
+            due,
+            is_retry: false,
+            under_way: false,
+            overdue_at: None,
+            lost,
+        };
         kept.leases.insert(id, entry);
         // A check reads every lease, so a burst of claims must not start one each.
         let is_sooner = kept.checks_at.is_some_and(|at| due < at);
@@ -214,7 +249,7 @@ impl<S: Store> Keeper<S> {
         let (due, _) = self.shared.due();
         {
             let mut kept = self.shared.kept.lock();
-            kept.abandoned = kept.last_id;
+            (kept.abandoned, kept.groups) = (kept.last_id, Groups::default());
             for (_, entry) in kept.leases.drain() {
                 entry.lost.send_replace(true);
             }
@@ -241,6 +276,7 @@ impl<S: Store> Shared<S> {
         let mut next = now + CLOCK_CHECK;
         let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
         let (seat_ttl, jumped, mut kept) = (self.leases.seat_ttl(), self.leases.clock_jumped(), self.kept.lock());
+        kept.advance_presence(now);
         for (id, entry) in &mut kept.leases {
             // The `lost` of a seat may wait for a later time than its presence has.
             let presence_ends = entry.handle.has_seats().then(|| entry.handle.good_until());
@@ -279,6 +315,7 @@ impl<S: Store> Shared<S> {
                 let Entry { ttl, is_retry, .. } = *entry;
                 due.push(Due {
                     id: *id,
+                    group: entry.group,
                     lease: entry.handle.clone(),
                     at: entry.due.min(now),
                     is_retry,
@@ -300,7 +337,7 @@ impl<S: Store> Shared<S> {
     /// Renews a burst, and plans the next renewal of each lease.
     async fn renew(&self, due: Vec<Due>) {
         let (sent, (answered, results)) = (self.env.now(), oneshot::channel());
-        if let Some(observer) = &self.observer {
+        if let Some(observer) = &*self.observer.lock() {
             let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
         }
         let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
@@ -312,7 +349,7 @@ impl<S: Store> Shared<S> {
         let mut kept = self.kept.lock();
         let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
             let next = match &renewal.answer {
-                Ok(Renew::Extended) => Some(self.beats.next((due.id, &due.lease), due.ttl, sent, now)),
+                Ok(Renew::Extended) => Some(self.beats.next((due.id, due.group, &due.lease), due.ttl, sent, now)),
                 Ok(Renew::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
@@ -331,6 +368,7 @@ impl<S: Store> Shared<S> {
                 (Some(at), Some(entry)) => {
                     (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false);
                     entry.overdue_at.take_if(|_| !entry.is_retry);
+                    entry.group.take_if(|_| due.lease.seat_ttl().is_some()).inspect(|group| kept.groups.leave(*group));
                 }
                 _ => _ = kept.end(due.id, true),
             }

@@ -228,7 +228,12 @@ impl<S: Store> Coordination<Buckets<S>> {
         let leases = Leases::open(env.clone(), &store, &config).await?;
         let slots = Box::pin(Slots::open(&store, &settings)).await?;
         let first = env.now() + env.jitter(leases.lease_ttl() / 3);
-        let keeper = Keeper::with(env.clone(), leases.clone(), beats::Beats { first, bursts: store.bursts() }, None);
+        let keeper = Keeper::with(
+            env.clone(),
+            leases.clone(),
+            beats::Beats { first, bursts: store.bursts(), has_groups: true },
+            None,
+        );
         // A restarted node is a new owner, and does not own its old leases.
         let owner = format!("{node}:{:016x}", env.random());
         Ok(Coordination(Arc::new(Inner {
@@ -494,8 +499,12 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// An invalid class.
     pub fn watch(&self, class: &str) -> Result<Watch<S>, Error> {
-        let (class, at) = (Class::parse(class)?, self.0.env.now());
-        Ok(Watch { coordination: self.clone(), class, seen: None, at })
+        Ok(Watch::new(self.clone(), Class::parse(class)?))
+    }
+
+    /// Reports each burst of renewals from now on. Keep receiving, or drop the result. A later call replaces the observer.
+    pub fn observe_renewals(&self) -> tokio::sync::mpsc::UnboundedReceiver<keeper::Burst> {
+        self.0.keeper.observe()
     }
 
     /// Messages to every node of the fleet that listens now.

@@ -13,3 +13,5 @@ mod examples;
 mod finished;
 mod jetstream;
 mod metrics;
+mod renewals;
+mod watch;

@@ -77,28 +77,6 @@ async fn releases_without_an_answer_do_not_wait_for_each_other() {
     assert!(largest_burst(&*releases.lock()) >= 1_500 - 512, "the others leave together after the first failure");
 }
 
-#[tokio::test(start_paused = true)]
-async fn large_burst_of_renewals_has_a_limited_number_under_way() {
-    let fleet = Fleet::new(2_500);
-    let n1 = fleet.start("n1").await;
-    fleet.shared(&[("n1", 2_500)], SWEEP).await;
-    fleet.env.sleep(3_000 * MS).await;
-    let renewals = record(&fleet, &n1, 10 * MS, writes_seat);
-    fleet.until("every seat is renewed", TTL / 2, || renewals.lock().len() >= 2_500).await;
-    assert_eq!(largest_burst(&*renewals.lock()), 2_048);
-
-    // Without replies, a burst ends after one deadline.
-    fleet.env.sleep(100 * MS).await;
-    let renewals = record(&fleet, &n1, 6_000 * MS, writes_seat);
-    fleet.until("the next burst begins", TTL / 2, || !renewals.lock().is_empty()).await;
-    fleet.env.sleep(6_100 * MS).await;
-    assert_eq!(renewals.lock().len(), 2_048);
-    let _answered = record(&fleet, &n1, Duration::ZERO, writes_seat);
-    fleet.env.sleep(TTL / 2).await;
-    assert_eq!(fleet.work.begun.load(Ordering::Relaxed), 2_500);
-    assert!(fleet.work.held.lock().values().all(|(_, seat)| seat.state().is_open()), "the others were sent again");
-}
-
 /// The mark on the second seat stays only if the host does not read that seat.
 #[tokio::test(start_paused = true)]
 async fn change_of_a_pause_reads_only_its_seat() {

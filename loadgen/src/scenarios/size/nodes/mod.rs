@@ -6,19 +6,17 @@
 mod messages;
 mod renewals;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crewlet::control::Control;
 use crewlet::plane::Plane;
+use engine::Coordination;
+use engine::coordination::keeper::seats_per_burst;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination};
-use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 
 use self::messages::Messages;
-use self::renewals::Marker;
 use super::Resize;
 use crate::harness::run::Run;
 use crate::harness::target::{Target, Unavailable};
@@ -59,8 +57,6 @@ pub(super) struct Nodes {
     controls: Vec<Control>,
     messages: Arc<Messages>,
     seats: usize,
-    /// How many markers ever had a name.
-    markers: usize,
     load: Option<Load>,
 }
 
@@ -69,7 +65,7 @@ struct Load {
     /// Its own end.
     run: Arc<Run>,
     sending: Task<()>,
-    _timing: Task<()>,
+    _timing: Vec<Task<()>>,
 }
 
 fn handle(seat: usize) -> String {
@@ -99,7 +95,7 @@ pub(super) async fn with<T>(
             Plane::Memory(_) => None,
         });
         run.traffic.watch(of_nodes.chain([(Source::Generator, observer.clone())]).collect());
-        let mut nodes = Nodes { run, options, observer, controls, messages, seats: 0, markers: 0, load: None };
+        let mut nodes = Nodes { run, options, observer, controls, messages, seats: 0, load: None };
         let done = work(&mut nodes).await;
         nodes.pause().await;
         nodes.run.traffic.watch(Vec::new());
@@ -126,38 +122,21 @@ impl Nodes {
         self.controls.iter().filter_map(held).sum()
     }
 
-    /// How many seats each owner holds, if the company's seats and no others have a holder.
-    async fn holders(&self) -> Result<Option<BTreeMap<String, usize>>, engine::Error> {
-        let (mut holders, mut is_beyond) = (BTreeMap::new(), false);
-        for lease in self.observer.list("seat").await? {
-            let seat = lease.resource.name().strip_prefix("seat:s").and_then(|seat| seat.parse::<usize>().ok());
-            if let Some(seat) = seat {
-                is_beyond |= seat >= self.seats;
-                *holders.entry(lease.owner).or_default() += 1;
-            }
-        }
-        Ok((!is_beyond && holders.values().sum::<usize>() == self.seats).then_some(holders))
+    /// Whether the company's seats and no others have a holder.
+    async fn are_all_held(&self) -> Result<bool, engine::Error> {
+        let leases = self.observer.list("seat").await?;
+        let numbers = leases.iter().filter_map(|lease| lease.resource.name().strip_prefix("seat:s")?.parse().ok());
+        let numbers: Vec<usize> = numbers.collect();
+        Ok(numbers.len() == self.seats && numbers.iter().all(|seat| *seat < self.seats))
     }
 
-    /// A new marker for each node, once all seats have a holder.
-    async fn markers(&mut self) -> Result<Option<Vec<Marker>>, engine::Error> {
-        let Some(holders) = self.holders().await? else { return Ok(None) };
-        let names = self.markers..;
-        self.markers += self.controls.len();
-        let marker = async |(control, name): (&Control, usize)| {
-            let Plane::Nats(node) = &control.deps().plane else { return Ok(None) };
-            let seats = holders.get(node.owner()).copied().unwrap_or_default();
-            Ok::<_, engine::Error>(match node.acquire(&format!("seat:marker-{name}"), node.lease_ttl()).await? {
-                Acquire::Held(lease) => Some(Marker::new(lease, seats)),
-                Acquire::Refused(_) => None,
-            })
+    fn start(&mut self) {
+        let (run, turns) = (self.run.part(), self.options.turns);
+        let time = |control: &Control| match &control.deps().plane {
+            Plane::Nats(node) => Some(tasks::spawn(renewals::time(run.clone(), node.observe_renewals()))),
+            Plane::Memory(_) => None,
         };
-        join_all(self.controls.iter().zip(names).map(marker)).await.into_iter().collect()
-    }
-
-    fn start(&mut self, markers: Vec<Marker>) {
-        let (run, Options { heartbeat, turns, .. }) = (self.run.part(), self.options);
-        let timing = tasks::spawn(renewals::time(run.clone(), heartbeat, markers));
+        let timing = self.controls.iter().filter_map(time).collect();
         let sending = tasks::spawn(self.messages.clone().send_all(run.clone(), self.seats, turns));
         self.load = Some(Load { run, sending, _timing: timing });
     }
@@ -169,7 +148,7 @@ impl Resize for Nodes {
     }
 
     fn burst(&self) -> usize {
-        self.seats.div_ceil(self.options.nodes)
+        seats_per_burst(self.seats.div_ceil(self.options.nodes))
     }
 
     fn up_within(&self) -> Duration {
@@ -193,12 +172,12 @@ impl Resize for Nodes {
             if self.held() != seats as u64 {
                 continue;
             }
-            match Box::pin(self.markers()).await {
-                Ok(Some(markers)) => {
-                    self.start(markers);
+            match Box::pin(self.are_all_held()).await {
+                Ok(true) => {
+                    self.start();
                     return Ok(true);
                 }
-                Ok(None) => {}
+                Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "seats_unknown"),
             }
             run.before(run.env.now() + LIST_AGAIN).await;

@@ -166,7 +166,8 @@ impl Net {
                 Ok(trail) => {
                     let entry = Entry { change: change.clone(), trail, written };
                     proposed.push_back(Proposal { entry, at, is_shared, reply: Some(reply.clone()) });
-                    self.at(self.hop() + Duration::from_millis(1), move |net| net.commit(group, member));
+                    let way_back = self.round_trip.map_or(Duration::from_millis(1), |both_ways| both_ways / 2);
+                    self.at(self.hop() + way_back, move |net| net.commit(group, member));
                     is_taken |= is_shared;
                 }
                 Err(refusal) => {
@@ -181,7 +182,8 @@ impl Net {
     }
 
     fn commit(&mut self, group: usize, leader: usize) {
-        while !self.groups[group].replicas[leader].proposed.is_empty()
+        let sent_by = self.now.saturating_sub(self.round_trip.unwrap_or_default());
+        while self.groups[group].replicas[leader].proposed.front().is_some_and(|first| first.at <= sent_by)
             && self.can_commit(group, leader)
             && let Some(Proposal { entry, at, reply, .. }) = self.groups[group].replicas[leader].proposed.pop_front()
         {

@@ -43,6 +43,8 @@ pub struct Net {
     pub traps: Vec<(String, Trap)>,
     /// Of 1,000 messages, how many are slow, and how many broadcasts are lost.
     pub noise: u64,
+    /// A fixed round trip of every link, in place of drawn times.
+    pub round_trip: Option<Duration>,
     /// Every request, reply and fault, if it is kept.
     pub trace: Option<String>,
     /// The commits that no check has taken yet. They are kept with the trace.
@@ -87,6 +89,7 @@ impl Net {
             served,
             traps,
             noise,
+            round_trip: None,
             trace,
             commits,
             reached,
@@ -184,7 +187,8 @@ impl Net {
 
     /// When a message that leaves now arrives.
     pub(super) fn hop(&self) -> Duration {
-        self.now + if self.is_noisy() { self.between(2, 200) } else { self.between(0, 1) }
+        let drawn = || if self.is_noisy() { self.between(2, 200) } else { self.between(0, 1) };
+        self.now + self.round_trip.map_or_else(drawn, |both_ways| both_ways / 2)
     }
 
     fn arrival(&mut self, wire: usize, way: usize) -> Duration {

@@ -19,7 +19,8 @@ const FAULTS_FOR: Duration = Duration::from_secs(180);
 const REST: Duration = Duration::from_secs(20);
 
 /// The writes that faults aim at: a slot, and the start of a key.
-const AIMS: [&str; 12] = [
+const AIMS: [&str; 13] = [
+    "duties lock",
     "leases seat",
     "leases",
     "epochs",
@@ -35,7 +36,7 @@ const AIMS: [&str; 12] = [
 ];
 
 /// The further buckets that lose their leaders.
-const OTHERS: [&str; 4] = ["config", "positions", "duties", "status"];
+const OTHERS: [&str; 3] = ["config", "positions", "status"];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -85,6 +86,7 @@ pub(super) async fn run(world: &World) {
     let noise = [0, 5, 30][world.below(3)];
     world.brokers.net().noise = noise;
     let clients = join(join_all((0..60 + world.below(60)).map(|number| sender(world, number))), operator(world, ends));
+    let clients = join(clients, super::locks::run(world, if world.below(3) == 0 { ends } else { Duration::ZERO }));
     let faults = async {
         faults(world, ends).await;
         heal(world).await

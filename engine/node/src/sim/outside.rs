@@ -21,6 +21,8 @@ pub(super) const ROUND: u64 = 7;
 #[derive(Default)]
 pub(super) struct Outside {
     pub(super) provider_down_until: Cell<Duration>,
+    /// How long each answer takes, in place of a drawn time.
+    pub(super) answer_time: Cell<Option<Duration>>,
     /// The next tool call ends its process. With `true`, the tool has got the call.
     pub(super) call_kills: Cell<Option<bool>>,
 }
@@ -46,7 +48,7 @@ pub(crate) async fn answer(request: Request) -> Response {
     let served = World::running().map(|(world, process)| {
         let takes = world.up_to(if world.below(20) == 0 { SECOND * 8 } else { SECOND });
         let reply = seat.map_or_else(|| tool(&world, &process, &body), |seat| provider(&world, &process, seat, &body));
-        (process.env.clone(), takes, reply)
+        (process.env.clone(), world.outside.answer_time.get().unwrap_or(takes), reply)
     });
     let Some((env, takes, (status, reply))) = served else { return std::future::pending().await };
     env.sleep(takes).await;

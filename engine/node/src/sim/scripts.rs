@@ -17,8 +17,9 @@ fn plan(_: &Env, replicas: u8) -> Plan {
     Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seat_ttl: None, seats: SEATS, date }
 }
 
-/// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function.
-fn play(test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
+/// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function, with its module
+/// if that is another one.
+pub(super) fn play(test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
     play_on(plan, test, script);
 }
 
@@ -28,7 +29,8 @@ fn play_on(plan: fn(&Env, u8) -> Plan, test: &str, script: impl AsyncFnOnce(&Wor
         script(world).await;
         world.finish(&[0, 1, 2]).await;
     });
-    let run = Run::of(&format!("sim::scripts::{test}"), 1, 3);
+    let (module, test) = test.split_once("::").unwrap_or(("scripts", test));
+    let run = Run::of(&format!("sim::{module}::{test}"), 1, 3);
     assert_eq!(run.failure, None, "{}", run.keep(test));
 }
 

@@ -145,7 +145,7 @@ impl World {
             (0..NODES).for_each(|host| self.supervise(host, now));
             let (step, commits) = {
                 let mut net = self.brokers.net();
-                let next = if net.advance(now) { Some(now) } else { net.next_event() };
+                let next = if net.advance(now) || net.round_trip.is_some() { Some(now) } else { net.next_event() };
                 let step = next.map_or(IDLE_STEP, |due| due.saturating_sub(now).clamp(MS, IDLE_STEP));
                 net.skip_to(now + step);
                 (step, std::mem::take(&mut net.commits))

@@ -380,12 +380,19 @@ async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
 #[test]
 fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
     let (mut paths, mut methods) = (vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/slots")], Vec::new());
+    let mut calls = BTreeSet::new();
     while let Some(path) = paths.pop() {
         if path.is_dir() {
             paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
             continue;
         }
-        for rest in std::fs::read_to_string(&path).unwrap().split("\n    pub async fn ").skip(1) {
+        let text = std::fs::read_to_string(&path).unwrap();
+        for rest in text.split("\n    pub(crate) async fn ").skip(1) {
+            if rest.split("\n    }\n").next().unwrap().contains("operation::") {
+                calls.insert(format!(".{}(", rest.split(['(', '<']).next().unwrap()));
+            }
+        }
+        for rest in text.split("\n    pub async fn ").skip(1) {
             let (name, body) = (rest.split(['(', '<']).next().unwrap(), rest.split("\n    }\n").next().unwrap());
             if !name.starts_with("open") {
                 methods.push((path.clone(), name.to_owned(), body.to_owned()));
@@ -393,7 +400,7 @@ fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
         }
     }
     let (counted, others): (Vec<_>, Vec<_>) = methods.iter().partition(|(.., body)| body.contains("operation::"));
-    let calls: BTreeSet<String> = counted.iter().map(|(_, name, _)| format!(".{name}(")).collect();
+    calls.extend(counted.iter().map(|(_, name, _)| format!(".{name}(")));
     assert!(counted.len() > 80, "only {} methods were found", counted.len());
     for (path, name, body) in others {
         let calls_one = body.matches(".await").count() == 1 && calls.iter().any(|call| body.contains(call));

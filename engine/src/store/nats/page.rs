@@ -35,6 +35,9 @@ const COUNTED_PER_REQUEST: u64 = 200;
 /// Single requests reach all replicas. After this time one of them is slow, and a batch follows.
 const SINGLE_CHANGES_TIMEOUT: Duration = Duration::from_millis(50);
 
+/// How often single requests go on after a stale reply. A batch needs only one current replica.
+const SINGLE_CHANGES_ROUNDS: usize = 3;
+
 /// With a gap in the sequence, the broker visits all keys for each batch.
 fn has_gaps(Head { stream, first_seq, .. }: &Head) -> bool {
     stream.last_seq.saturating_sub(*first_seq) >= stream.records
@@ -71,6 +74,22 @@ where
     }
     // A leader behind the page is deposed.
     Ok((page, (after == last).then_some(0)))
+}
+
+/// The records after `after` and up to `last` at least. `None` if a replica stays stale.
+async fn read_singly<F>([mut after, last]: [u64; 2], each: impl Fn(u64) -> F) -> Result<Option<Vec<Record>>, Unknown>
+where
+    F: Future<Output = Result<Vec<Record>, Unknown>>,
+{
+    let mut records = Vec::new();
+    for _ in 0..SINGLE_CHANGES_ROUNDS {
+        records.extend(each(after).await?);
+        after = records.last().map_or(after, |record| record.revision);
+        if after >= last {
+            return Ok(Some(records));
+        }
+    }
+    Ok(None)
 }
 
 impl NatsBucket {
@@ -113,11 +132,11 @@ impl NatsBucket {
             let slow_at = by.min(self.env().now() + self.jetstream.distance().allow(SINGLE_CHANGES_TIMEOUT, 1));
             if self.has_tail
                 && (1..=few).contains(&last.saturating_sub(after))
-                && let Ok(Ok(records)) =
-                    self.env().within(slow_at, self.jetstream.next_each(&self.stream, after, last)).await
+                && let each =
+                    read_singly([after, last], |after| self.jetstream.next_each(&self.stream, after, last).boxed())
+                && let Ok(Ok(Some(records))) = self.env().within(slow_at, each).await
             {
-                let reached = records.last().map_or(after, |record| record.revision);
-                return Ok(self.tail_of(records, last.saturating_sub(reached)));
+                return Ok(self.tail_of(records, 0));
             }
             self.tail(&Filter::every(), after, most, by).await
         })
@@ -202,5 +221,16 @@ mod tests {
             assert_eq!(page(2, most, |seq| seq % 2 == 1).await, ((1..=last).step_by(2).collect(), None));
         }
         assert_eq!(page(0, 99, |seq| *seq < 3).await, (vec![1, 2], None));
+    }
+
+    #[tokio::test]
+    async fn single_requests_give_up_if_stale_replies_keep_cutting_them_short() {
+        let time = jiff::Timestamp::UNIX_EPOCH;
+        let one = async |after: u64| {
+            Ok(vec![Record { subject: "k".into(), revision: after + 1, time, value: "v".into(), marker: None }])
+        };
+        for (last, read) in [(13, Some(3)), (14, None)] {
+            assert_eq!(read_singly([10, last], one).await.unwrap().map(|records| records.len()), read);
+        }
     }
 }

@@ -254,7 +254,7 @@ impl Leases {
                 _ => CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2),
             };
             let answer = match cue {
-                Some(cue) => Box::pin(self.claim_as_first(&waiter, request, cue)).await?,
+                Some(cue) => waiter.staying(Box::pin(self.claim_as_first(&waiter, request, cue))).await?,
                 None if env.now() >= until => self.claim(request).await?,
                 None if env.now() < checked + CHECK_OWNER_EVERY => continue,
                 None if self.names_owner(request).await? => self.claim(request).await?,

@@ -22,6 +22,9 @@ use crate::plane::{Plane, on};
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
 pub(super) const SILENCE: Duration = Duration::from_millis(750);
 
+/// For how long a slow claim keeps its node's place. A node that cannot reach the store must not block the others.
+pub(super) const SLOW_CLAIM_MAX: Duration = Duration::from_secs(3);
+
 /// How long an unused queue still listens. A client that loops then finds the waiters of other nodes.
 const LINGER: Duration = Duration::from_secs(10);
 
@@ -231,6 +234,19 @@ impl Waiter<'_> {
         let (kept, losses) =
             (std::mem::take(&mut *self.queue.successor.lock()), self.queues.plane.broadcast().losses());
         if kept.1 == losses { kept } else { (Successor::default(), losses) }
+    }
+
+    /// Repeats this node's place during a claim, so that a busy node does not look dead.
+    pub(super) async fn staying<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
+        let env = &self.queues.env;
+        let until = env.now() + SLOW_CLAIM_MAX;
+        while env.now() < until {
+            match env.within(env.now() + SILENCE / 3, &mut claim).await {
+                Ok(answer) => return answer,
+                Err(_) => self.queue.announce.notify_one(),
+            }
+        }
+        claim.await
     }
 
     /// Keeps this node's place after a refused claim, and what it has prepared.

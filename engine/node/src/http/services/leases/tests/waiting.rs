@@ -1,7 +1,7 @@
 //! The order of waiters on different nodes, and the handover from a release to the next holder.
 
 use super::super::line::PLACE_KEPT_FOR;
-use super::super::queue::SILENCE;
+use super::super::queue::{SILENCE, SLOW_CLAIM_MAX};
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -168,5 +168,29 @@ async fn repeated_request_keeps_its_place_unless_it_comes_much_later() {
         };
         join_all((0..4).map(waiter)).await;
         assert_eq!(*served.lock(), order);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_node_keeps_its_place_and_one_without_the_store_loses_it() {
+    for (delay, is_overtaken) in [(SILENCE + TRIP, false), (2 * SLOW_CLAIM_MAX, true)] {
+        let f = Fleet::new().await;
+        let (_, link, store) = f.join_apart(&f.env, "busy").await;
+        let busy = Leases::new(f.env.clone(), Plane::Faulty(store));
+        assert_eq!(f.acquire(0, ANN).await, Ok(1));
+        let terms = Terms { holder: "job", secret: BOB, ttl: TTL, value: None };
+        let second = async {
+            f.env.sleep(TRIP).await;
+            f.env.set_forward(TRIP);
+            f.wait(1, "the secret of cyd", TTL / 2).await
+        };
+        let release = async {
+            f.env.sleep(2 * TRIP).await;
+            link.choose(move |_| Fault::Delay(delay));
+            assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+        };
+        let (_first, (second, ())) =
+            join(busy.acquire(&f.name, &terms, f.env.now() + TTL, || false), join(second, release)).await;
+        assert_eq!(tokens(second).is_ok(), is_overtaken);
     }
 }

@@ -5,11 +5,14 @@
 use std::time::Duration;
 
 use coordproto::answer::{Error, Landing};
+use coordproto::backup::floor;
 use coordproto::key::Resource;
 use coordproto::lease::{Expiry, LeaseRequest};
 use coordproto::waiters::Tenure;
+use futures_util::future::join;
 
 use super::claim::{Attempt, Keeping, Round};
+use super::counter::counter_of;
 use super::delegated::{Act, check};
 use super::held::lasts;
 use super::operation::Family;
@@ -75,7 +78,8 @@ impl<S: Store> Delegated<'_, S> {
     ) -> Result<Result<Grant, Occupant>, Error> {
         let inner = &self.0.inner;
         self.check_successor(terms, successor)?;
-        let found = match Box::pin(Priority::Claim.run(inner.look(&terms.resource))).await {
+        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token));
+        let found = match Box::pin(Priority::Claim.run(look)).await.0 {
             Ok(found) => found.filter(|found| found.live),
             Err(unknown) => {
                 let failed = std::future::ready(Err(unknown.during("claim", terms.resource.name()).into()));
@@ -194,6 +198,18 @@ impl<S: Store> Delegated<'_, S> {
 
     fn restarts(&self) -> u64 {
         self.0.inner.epochs.notes().restarts() + self.0.inner.duties.notes().restarts()
+    }
+
+    /// Drops a token that its counter does not confirm. A restore can lift the counters under a connected process.
+    async fn confirm_token(&self, kept: &mut Option<Token>) {
+        let (inner, Some(token)) = (&self.0.inner, kept.take()) else { return };
+        let by = inner.env.now() + inner.epochs.notes().distance.allow(TOKEN_TIMEOUT, 1);
+        if let Ok(Ok(Some(counter))) = inner.env.within(by, inner.counter(&token.resource)).await
+            && floor::clears(token.epoch, counter.version.revision)
+            && matches!(counter_of(&token.resource, Some(&counter.version)), Ok(counter) if counter.epoch >= token.epoch)
+        {
+            *kept = Some(token);
+        }
     }
 
     async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {

@@ -2,6 +2,7 @@
 //!
 //! Every node and member is equally far from all others, so a read takes one round trip and a write two. Uses `scripts`.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -46,13 +47,21 @@ async fn leases(world: &World) {
     count(world, "renew a lock", "/leases/job/renew", lease.clone()).await;
     count(world, "release a lock", "/leases/job/release", lease).await;
     let lease = count(world, "acquire a released lock", acquire, json!({})).await;
-    let released = world.now() + SECOND * 2;
+    let released = Cell::new(Duration::ZERO);
     let waiter = async {
         post(world, 1, acquire, json!({})).await;
-        check(world, "from a release to the next holder", released);
+        check(world, "from a release to the next holder", released.get());
     };
     let release = async {
         world.sleep(SECOND * 2).await;
+        // The offer must arrive between two of the waiter's own reads, or it also waits for the rest of one.
+        let (seen, by) = (world.brokers.net().trace.as_ref().unwrap().len(), world.now() + SECOND);
+        let reads = || world.brokers.net().trace.as_ref().unwrap()[seen..].contains("read crewlet_duties lock.job");
+        while !reads() && world.now() < by {
+            world.sleep(MS).await;
+        }
+        world.sleep(ROUND_TRIP / 2).await;
+        released.set(world.now());
         post(world, 0, "/leases/job/release", lease).await
     };
     join(waiter, release).await;

@@ -103,3 +103,17 @@ async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
     };
     assert_eq!((tokens(with_waiter(&f, 1, late).await), f.env.now() >= expiry), (Ok(2), true));
 }
+
+#[tokio::test(start_paused = true)]
+async fn token_from_before_a_restore_is_not_handed_over() {
+    const FLOOR: u64 = 1 << 50;
+    let f = held().await;
+    let release = async {
+        let store = f.join("restores").await;
+        let (_, epochs) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").unwrap();
+        engine::store::bulk::empty(epochs, FLOOR, f.env.now() + TTL).await.unwrap();
+        f.env.sleep(2 * SECOND).await;
+        assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+    };
+    assert!(tokens(with_waiter(&f, 1, release).await).unwrap() > FLOOR);
+}

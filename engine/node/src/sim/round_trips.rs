@@ -55,7 +55,8 @@ async fn leases(world: &World) {
     let release = async {
         world.sleep(SECOND * 2).await;
         // The offer must arrive between two of the waiter's own reads, or it also waits for the rest of one.
-        let (seen, by) = (world.brokers.net().trace.as_ref().unwrap().len(), world.now() + SECOND);
+        let seen = world.brokers.net().trace.as_ref().unwrap().len();
+        let by = world.now() + SECOND;
         let reads = || world.brokers.net().trace.as_ref().unwrap()[seen..].contains("read crewlet_duties lock.job");
         while !reads() && world.now() < by {
             world.sleep(MS).await;

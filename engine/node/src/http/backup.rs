@@ -13,7 +13,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer;
-use coordproto::backup::{Cursor, Keys, Manifest, Restored};
+use coordproto::backup::{Cursor, Keys, Manifest, Restored, floor};
 
 use super::Api;
 use super::auth::{Copier, Operator};
@@ -170,6 +170,10 @@ pub(super) async fn finish(
     Ok(Json(restored))
 }
 
+/// The fencing token of an acquire, as an extension of its response.
+#[derive(Clone)]
+pub(super) struct GrantedToken(pub(super) u64);
+
 /// Refuses writes during a restore, and confirms none that a restore may replace.
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
@@ -191,7 +195,9 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         Err(error) => return ApiError::from(error).into_response(),
     };
     let response = next.run(request).await;
-    if !response.status().is_success() {
+    // Such a token was issued before any lift. A restore keeps its lease, and later tokens are above the floor.
+    let precedes_lift = response.extensions().get().is_some_and(|GrantedToken(token)| floor::token_at(*token) == 0);
+    if precedes_lift || !response.status().is_success() {
         return response;
     }
     match admitted.stands(&plane).await {

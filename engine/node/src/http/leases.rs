@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use coordproto::key::Class;
 use coordproto::lease::split_bar;
 use coordproto::record::lease::TenureValue;
@@ -17,6 +17,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::{Coordinator, Observer};
+use super::backup::GrantedToken;
 use super::doubt::{Failure, bounded};
 use super::extract::{self, JsonBody, Warnings};
 use super::lease_reads::Change;
@@ -101,7 +102,7 @@ pub(super) async fn acquire(
     let terms = Terms { holder: holder.as_deref().unwrap_or(&caller), secret: &secret, ttl, value: value.as_deref() };
     let acquired = leases.acquire(&name, &terms, arrived + wait.min(WAIT_MAX), || api.is_draining());
     let reply = match bounded(&api, true, Box::pin(acquired)).await? {
-        Ok(grant) => held(&name, &grant, secret, arrived),
+        Ok(grant) => (Extension(GrantedToken(grant.epoch)), held(&name, &grant, secret, arrived)).into_response(),
         Err(occupant) => refused("held", &name, &occupant),
     };
     Ok((warnings, reply).into_response())

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use serde_json::{Value, json};
 
-use super::scripts::play;
+use super::scripts::{plan, play, play_from_start};
 use super::world::World;
 use super::{MS, SECOND};
 
@@ -41,12 +41,13 @@ async fn count(world: &World, row: &str, path: &str, body: Value) -> Value {
     reply
 }
 
-async fn leases(world: &World) {
+/// `fleet` ends the names of the rows that depend on it.
+async fn leases(world: &World, fleet: &str) {
     let acquire = "/leases/job/acquire?wait=10";
-    let lease = count(world, "acquire a new lock", acquire, json!({})).await;
+    let lease = count(world, &format!("acquire a new lock{fleet}"), acquire, json!({})).await;
     count(world, "renew a lock", "/leases/job/renew", lease.clone()).await;
     count(world, "release a lock", "/leases/job/release", lease).await;
-    let lease = count(world, "acquire a released lock", acquire, json!({})).await;
+    let lease = count(world, &format!("acquire a released lock{fleet}"), acquire, json!({})).await;
     let released = Cell::new(Duration::ZERO);
     let waiter = async {
         post(world, 1, acquire, json!({})).await;
@@ -96,6 +97,16 @@ fn requests_take_the_round_trips_of_the_table() {
         // The nodes measure the distance with their renewals.
         world.sleep(world.plan.ttl).await;
         messages_and_charges(world).await;
-        leases(world).await;
+        leases(world, "").await;
+    });
+}
+
+#[test]
+fn leases_without_a_company_take_the_round_trips_of_the_table() {
+    play_from_start(plan, "round_trips::leases_without_a_company_take_the_round_trips_of_the_table", async |world| {
+        world.brokers.net().round_trip = Some(ROUND_TRIP);
+        world.sleep(world.plan.ttl).await;
+        leases(world, ", no company").await;
+        world.bring_up().await;
     });
 }

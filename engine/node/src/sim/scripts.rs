@@ -12,7 +12,7 @@ use super::world::{Plan, World};
 
 const SEATS: usize = 9;
 
-fn plan(_: &Env, replicas: u8) -> Plan {
+pub(super) fn plan(_: &Env, replicas: u8) -> Plan {
     let date = "2027-03-10T12:00:00Z".parse().unwrap();
     Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seat_ttl: None, seats: SEATS, date }
 }
@@ -24,8 +24,19 @@ pub(super) fn play(test: &str, script: impl AsyncFnOnce(&World) + Send + 'static
 }
 
 fn play_on(plan: fn(&Env, u8) -> Plan, test: &str, script: impl AsyncFnOnce(&World) + Send + 'static) {
-    batch::serve(plan, async |world| {
+    play_from_start(plan, test, async |world| {
         world.bring_up().await;
+        script(world).await;
+    });
+}
+
+/// The script begins without a company, and must bring the fleet up.
+pub(super) fn play_from_start(
+    plan: fn(&Env, u8) -> Plan,
+    test: &str,
+    script: impl AsyncFnOnce(&World) + Send + 'static,
+) {
+    batch::serve(plan, async |world| {
         script(world).await;
         world.finish(&[0, 1, 2]).await;
     });

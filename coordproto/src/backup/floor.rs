@@ -4,6 +4,8 @@
 //! In a lifted store, a fencing token follows the revisions of `epochs`. No bucket takes a write in each microsecond, so both
 //! stay below the clock. Tests: `tests.rs`.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 
 /// Only a restore brings a sequence this high. In microseconds it is the year 1978.
@@ -11,6 +13,9 @@ const LIFTED: u64 = 1 << 48;
 
 /// How far a token may be below the revision of the write that issues it. A sequence is lifted this far above the floor.
 pub const SLACK: u64 = 1 << 16;
+
+/// A waiter commits its token only this long after it has seen the counter, and a restore waits as long after its lift.
+pub const LIFT_GRACE: Duration = Duration::from_secs(1);
 
 /// The highest floor. It leaves 2^48 numbers below 2^53, up to which every reader of JSON is exact.
 const FLOOR_MAX: u64 = (1 << 53) - LIFTED;

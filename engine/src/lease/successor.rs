@@ -14,7 +14,7 @@ use futures_util::future::join;
 use super::claim::{Attempt, Keeping, Round};
 use super::counter::counter_of;
 use super::delegated::{Act, check};
-use super::held::lasts;
+use super::held::{Sent, lasts};
 use super::operation::Family;
 use super::{Claim, Delegated, Found, Grant, Occupant};
 use crate::metrics::answers::Answer;
@@ -23,6 +23,9 @@ use crate::store::{Bucket, Store};
 
 /// How long a refusal waits for the token.
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A refused claim confirms an older token, so that a handover need not.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What a waiter has prepared for one lease. Drop it after a lost connection, which may hide a restore.
 #[derive(Default)]
@@ -41,6 +44,8 @@ struct Token {
     preferred: Option<String>,
     /// How often the store had gone back to an older copy before it was issued.
     restarts: u64,
+    /// When the last request was sent that showed no lift of the counters.
+    confirmed: Sent,
 }
 
 /// What became of a release that was offered to a waiter.
@@ -78,7 +83,7 @@ impl<S: Store> Delegated<'_, S> {
     ) -> Result<Result<Grant, Occupant>, Error> {
         let inner = &self.0.inner;
         self.check_successor(terms, successor)?;
-        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token));
+        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token, CONFIRM_INTERVAL));
         let found = match Box::pin(Priority::Claim.run(look)).await.0 {
             Ok(found) => found.filter(|found| found.live),
             Err(unknown) => {
@@ -134,6 +139,7 @@ impl<S: Store> Delegated<'_, S> {
         if successor.tenure().as_ref() != Some(released) {
             return Ok(None);
         }
+        Box::pin(Priority::Claim.run(self.confirm_token(&mut successor.token, floor::LIFT_GRACE))).await;
         // A write in doubt uses the token up.
         let Successor { token: Some(token), held, .. } = std::mem::take(successor) else { return Ok(None) };
         let replace = Box::pin(async {
@@ -200,25 +206,30 @@ impl<S: Store> Delegated<'_, S> {
         self.0.inner.epochs.notes().restarts() + self.0.inner.duties.notes().restarts()
     }
 
-    /// Drops a token that its counter does not confirm. A restore can lift the counters under a connected process.
-    async fn confirm_token(&self, kept: &mut Option<Token>) {
-        let (inner, Some(token)) = (&self.0.inner, kept.take()) else { return };
-        let by = inner.env.now() + inner.epochs.notes().distance.allow(TOKEN_TIMEOUT, 1);
+    /// Drops a token of this age unless its counter confirms it. A restore can lift the counters under a connected process.
+    async fn confirm_token(&self, kept: &mut Option<Token>, age: Duration) {
+        let inner = &self.0.inner;
+        let Some(token) = kept.take_if(|token| token.confirmed.passed(&inner.env) >= age) else { return };
+        let confirmed = Sent::now(&inner.env);
+        let by = confirmed.at + inner.epochs.notes().distance.allow(TOKEN_TIMEOUT, 1);
         if let Ok(Ok(Some(counter))) = inner.env.within(by, inner.counter(&token.resource)).await
             && floor::clears(token.epoch, counter.version.revision)
             && matches!(counter_of(&token.resource, Some(&counter.version)), Ok(counter) if counter.epoch >= token.epoch)
         {
-            *kept = Some(token);
+            *kept = Some(Token { confirmed, ..token });
         }
     }
 
     async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {
         let (inner, resource) = (&self.0.inner, &terms.resource);
         let (notes, env) = (inner.epochs.notes(), &inner.env);
-        let (restarts, by) = (self.restarts(), env.now() + notes.distance.allow(TOKEN_TIMEOUT, 4));
+        let (restarts, confirmed) = (self.restarts(), Sent::now(env));
+        let by = confirmed.at + notes.distance.allow(TOKEN_TIMEOUT, 4);
         let mint = async { inner.mint(terms, inner.counter(resource).await?, Some(last)).await };
         match env.within(by, Priority::Claim.run(mint)).await {
-            Ok(Ok((epoch, preferred))) => Some(Token { resource: resource.clone(), epoch, preferred, restarts }),
+            Ok(Ok((epoch, preferred))) => {
+                Some(Token { resource: resource.clone(), epoch, preferred, restarts, confirmed })
+            }
             // The claim after the release issues its own token, and reports the error.
             Ok(Err(_)) | Err(_) => None,
         }

@@ -73,6 +73,7 @@ async fn begin_in<S: Store>(
     }
     tracing::info!(backup = manifest.checksum, taken_at = %manifest.began_at, "restore_begun");
     hold.lift().await?;
+    site.env.sleep(floor::LIFT_GRACE).await;
     let until = hold.renew().await?;
     let purged = BUCKETS
         .into_iter()

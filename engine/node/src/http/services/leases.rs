@@ -240,7 +240,7 @@ impl Leases {
         is_stopping: impl Fn() -> bool,
     ) -> Result<Answer, LeaseError> {
         let env = &self.env;
-        let (mut checked, mut pause, mut has_claimed) = (env.now(), self.plane.allow(FIRST_PAUSE, 1), false);
+        let (mut checked, mut pause) = (env.now(), self.plane.allow(FIRST_PAUSE, 1));
         loop {
             let _late = env.within(until, waiter.front()).await;
             if is_stopping() {
@@ -253,9 +253,6 @@ impl Leases {
                 Some(Cue::Released) => Duration::ZERO,
                 _ => CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2),
             };
-            // A restore may have ended since an earlier request confirmed the node's token.
-            let cue = cue.map(|cue| if has_claimed || matches!(cue, Cue::Released) { cue } else { Cue::Due });
-            has_claimed |= cue.is_some();
             let answer = match cue {
                 Some(cue) => waiter.staying(Box::pin(self.claim_as_first(&waiter, request, cue))).await?,
                 None if env.now() >= until => self.claim(request).await?,

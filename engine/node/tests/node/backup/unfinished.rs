@@ -45,8 +45,9 @@ async fn unfinished_restore_stops_nodes_until_another_backup_replaces_it() {
         assert_eq!(send(&node, method, path, body).await.0, 400, "{path}");
     }
     refused(&node, &["backup", text(&dir.path().join("third"))], 3, "is unfinished").await;
-    for path in ["/secrets/NEW", "/config"] {
-        let (status, told) = send(&node, Method::PUT, path, b"{}".to_vec()).await;
+    for (method, path) in [(Method::PUT, "/secrets/NEW"), (Method::PUT, "/config"), (Method::POST, "/leases/a/acquire")]
+    {
+        let (status, told) = send(&node, method, path, b"{}".to_vec()).await;
         assert!(status == 503 && told.contains("restore_unfinished"), "{path}: {told}");
     }
     node.until("it names the restore", ROUTED, is_named).await;
@@ -130,6 +131,31 @@ async fn restores_at_once_fill_the_store_once_and_lose_no_confirmed_write() {
             node.must(&["secrets", "set", "NEXT"], "the refused restore has left no marker").await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_from_before_a_restore_gets_a_token_above_the_floor() {
+    let dir = tempfile::tempdir().unwrap();
+    let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
+    configure(&source.node, "Acme", "http://127.0.0.1:1").await;
+    source.node.must(&["backup", text(&backup)], "").await;
+    drop(source);
+
+    let target = External::start(&dir.path().join("target")).await;
+    let acquire = async |letter: &str, wait: u32| {
+        let terms = json!({"secret": letter.repeat(16), "ttl_ms": 600_000}).to_string();
+        send(&target.node, Method::POST, &format!("/leases/a/acquire?wait={wait}"), terms.into_bytes()).await
+    };
+    // The second request leaves its prepared token on the node.
+    let (held, refused) = (acquire("a", 1).await, acquire("b", 1).await);
+    assert_eq!((held.0, refused.0), (200, 409));
+    let restore = async {
+        target.node.must(&["restore", text(&backup)], "").await;
+        assert_eq!(send(&target.node, Method::POST, "/leases/a/release", held.1.into_bytes()).await.0, 200);
+    };
+    join(acquire("b", 20), restore).await;
+    let repeat: Value = serde_json::from_str(&acquire("b", 20).await.1).unwrap();
+    assert!(repeat["token"].as_u64() > Some(1 << 48), "{repeat}");
 }
 
 /// A node freezes after it has renewed the marker, and goes on when another restore has filled the bucket.

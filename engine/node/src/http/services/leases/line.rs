@@ -65,7 +65,11 @@ impl Line {
 
     /// Notes a write of the holder through this node, after which it may work for `time`.
     pub(super) fn held_for(&mut self, token: u64, time: Duration, now: Instant) {
-        (self.granted, self.used, self.held_until) = (self.granted.max(token), Some(now), Some(now + time));
+        // The answer to a release can follow the next holder's grant.
+        if token >= self.granted {
+            (self.granted, self.held_until) = (token, Some(now + time));
+        }
+        self.used = Some(now);
         self.prepared.take_if(|(tenure, _)| tenure.token == token);
     }
 

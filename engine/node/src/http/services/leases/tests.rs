@@ -304,7 +304,7 @@ async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() 
         (f.counts.take().total(), f.env.now())
     };
     let (answers, (requests, stopped)) = join(join_all((0..100).map(waiter)), stop).await;
-    assert!((60..=120).contains(&requests), "{requests} requests in 5 s");
+    assert!((40..=80).contains(&requests), "{requests} requests in 5 s");
     assert!(answers.iter().all(|answer| *answer == Err(LeaseError::Stopping)));
     assert!(f.env.now().since(stopped) <= CLAIM_AGAIN && f.nodes[1].queues.is_empty());
 }

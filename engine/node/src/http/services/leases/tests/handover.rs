@@ -1,5 +1,8 @@
 //! The handover that the first waiter writes.
 
+use coordproto::backup::floor::LIFT_GRACE;
+use engine::lease::Successor;
+
 use super::super::queue::OFFER_TIMEOUT;
 use super::*;
 
@@ -104,16 +107,49 @@ async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
     assert_eq!((tokens(with_waiter(&f, 1, late).await), f.env.now() >= expiry), (Ok(2), true));
 }
 
+const FLOOR: u64 = 1 << 50;
+
+async fn lift(f: &Fleet) {
+    let store = f.join("restores").await;
+    let (_, epochs) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").unwrap();
+    engine::store::bulk::empty(epochs, FLOOR, f.env.now() + TTL).await.unwrap();
+}
+
 #[tokio::test(start_paused = true)]
 async fn token_from_before_a_restore_is_not_handed_over() {
-    const FLOOR: u64 = 1 << 50;
     let f = held().await;
     let release = async {
-        let store = f.join("restores").await;
-        let (_, epochs) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").unwrap();
-        engine::store::bulk::empty(epochs, FLOOR, f.env.now() + TTL).await.unwrap();
-        f.env.sleep(2 * SECOND).await;
+        lift(&f).await;
+        f.env.sleep(LIFT_GRACE).await;
         assert_eq!(f.release(0, 1, ANN).await, Ok(1));
     };
     assert!(tokens(with_waiter(&f, 1, release).await).unwrap() > FLOOR);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_that_has_not_polled_confirms_its_token_before_the_write() {
+    for is_restored in [false, true] {
+        let f = held().await;
+        let (store, mut successor) = (f.join("waits").await, Successor::default());
+        let request = LeaseRequest::new(f.name.0.clone(), "bob", TTL);
+        store.delegated().claim_or_prepare(&request, &mut successor).await.unwrap().unwrap_err();
+        let tenure = successor.tenure().unwrap();
+        if is_restored {
+            lift(&f).await;
+        }
+        f.env.sleep(LIFT_GRACE).await;
+        let grant = store.delegated().take_over(&request, &mut successor, &tenure).await.unwrap();
+        let expected = if is_restored { (None, vec![1]) } else { (Some(2), vec![2]) };
+        assert_eq!((grant.map(|grant| grant.epoch), f.listed().await), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_keeps_listening_for_the_holder_that_it_handed_over_to() {
+    let f = held().await;
+    let terms = Terms { holder: "bob", secret: BOB, ttl: 5 * TTL, value: None };
+    let release = async { (f.env.sleep(TRIP).await, f.release(0, 1, ANN).await).1 };
+    let (granted, released) = join(f.nodes[0].acquire(&f.name, &terms, f.env.now() + TTL, || false), release).await;
+    f.env.sleep(3 * TTL).await;
+    assert_eq!((tokens(granted), released, f.nodes[0].queues.listens()), (Ok(2), Ok(1), true));
 }

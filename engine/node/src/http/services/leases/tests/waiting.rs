@@ -49,7 +49,7 @@ async fn waiters_on_five_nodes_ask_as_one_and_are_served_in_order_of_arrival() {
     let began = f.env.now();
     let (served, requests) = join(join_all((0..).zip([3, 3, 1, 4, 0, 3, 2, 4]).map(waiter)), count).await;
     assert_eq!(served, [Some(2), Some(3), None, Some(4), Some(5), Some(6), Some(7), Some(8)]);
-    assert!(requests <= 120 && f.env.now().since(began) <= TTL + CLAIM_AGAIN + 7 * TRIP, "{requests}");
+    assert!(requests <= 80 && f.env.now().since(began) <= TTL + CLAIM_AGAIN + 7 * TRIP, "{requests}");
 }
 
 #[tokio::test(start_paused = true)]

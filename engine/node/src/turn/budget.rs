@@ -1,5 +1,6 @@
 //! What a turn asks of the budgets, and what it charges. Uses the slot `budgets`. Tests: in this file, and `turn/tests`.
 
+mod headroom;
 mod reserved;
 
 use std::collections::HashMap;
@@ -17,6 +18,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
+pub(super) use self::headroom::Headroom;
 use super::{Stop, waits};
 use crate::plane::{Plane, SETTLE_WITHIN, on};
 
@@ -57,6 +59,7 @@ pub(super) struct Budget<'a> {
     pub(super) seat: &'a str,
     pub(super) caps: Caps,
     pub(super) doubts: &'a Doubts,
+    pub(super) headroom: &'a Headroom,
     /// Whether this attempt's first read or last charge showed room under every ceiling.
     pub(super) left_room: AtomicBool,
     pub(super) reservation: Mutex<Option<Reservation>>,
@@ -88,13 +91,18 @@ impl Budget<'_> {
         }
     }
 
+    /// Whether a charge of these tokens may decide if the company has room for another seat's call.
+    pub(super) fn is_near_ceiling(&self, tokens: u64) -> bool {
+        !self.headroom.is_ample(self.caps.org, tokens, self.env.now())
+    }
+
     /// Counts the tokens of a round. Stops the turn if they were above a ceiling.
     pub(super) async fn charge(&self, tokens: u64) -> Result<(), Stop> {
         if self.reserves() {
             return self.settle(tokens).await;
         }
         let (windows, now) = self.windows()?;
-        let (plane, seat, caps) = (self.plane.clone(), self.seat.to_owned(), self.caps);
+        let (plane, seat, caps, sent) = (self.plane.clone(), self.seat.to_owned(), self.caps, self.env.now());
         let charge =
             async move { on!(&plane, store => store.budgets().charge(&seat, tokens, &windows, &caps, now).await) };
         let mut goes_on = GoesOn(Some(Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
@@ -108,6 +116,7 @@ impl Budget<'_> {
         let left_room = matches!(&round, Round::GoesOn(counters)
             if self.caps.org.has_room(&counters.org) && self.caps.seat.has_room(&counters.seat));
         self.left_room.store(left_room, Ordering::Relaxed);
+        self.headroom.note(if let Round::GoesOn(counters) = &round { Some(counters.org) } else { None }, sent);
         self.doubts.note(self.seat, !matches!(round, Round::Outage(_)), self.env.now());
         match round {
             Round::GoesOn(_) => Ok(()),

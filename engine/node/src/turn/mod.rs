@@ -159,6 +159,7 @@ struct Shared {
     tool_limits: ToolLimits,
     histories: Histories,
     budget_doubts: budget::Doubts,
+    headroom: budget::Headroom,
     late_events: Arc<Semaphore>,
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
@@ -205,7 +206,7 @@ impl Turns {
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
         let waits = Waits::new(options.env.clone());
-        let (refusals, histories, budget_doubts) = Default::default();
+        let (refusals, histories, budget_doubts, headroom) = Default::default();
         let late_events = Arc::new(Semaphore::new(LATE_EVENTS_MAX));
         Turns(Arc::new(Shared {
             options,
@@ -214,6 +215,7 @@ impl Turns {
             tool_limits: ToolLimits::default(),
             histories,
             budget_doubts,
+            headroom,
             late_events,
             waits,
             _pull: pull,

@@ -100,9 +100,9 @@ impl<'a> Pace<'a> {
 
     /// Runs the last charge with the burst of [`Pace::until_burst`], and frees the turn's place.
     ///
-    /// Under a company's ceiling, the next seat must see this charge. It then comes first, and at once if a seat waits.
-    pub(super) async fn last_charge<T>(&self, has_ceiling: bool, charge: impl Future<Output = T>) -> T {
-        let place = self.place.lock().take_if(|_| self.ends_in_burst).filter(|_| has_ceiling);
+    /// Near a company's ceiling, the next seat must see this charge. It then comes first, and at once if a seat waits.
+    pub(super) async fn last_charge<T>(&self, is_near_ceiling: bool, charge: impl Future<Output = T>) -> T {
+        let place = self.place.lock().take_if(|_| self.ends_in_burst).filter(|_| is_near_ceiling);
         let burst = async { drop(self.state.subscribe().wait_for(|state| state.has_left).await) };
         match &place {
             Some(place) => drop(unless(place.of.until_wanted(), burst).await),
@@ -181,16 +181,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn last_charge_waits_for_the_burst_unless_a_ceiling_makes_a_seat_wait_for_it() {
         const CHARGE: Duration = Duration::from_millis(10);
-        // Whether there is a ceiling, when the next seat asks, when the charge ends, and when that seat has the place.
-        for (has_ceiling, asks, charged, placed) in
+        // Whether a ceiling is near, when the next seat asks, when the charge ends, and when that seat has the place.
+        for (is_near_ceiling, asks, charged, placed) in
             [(false, 0, 11, 0), (true, 0, 1, 1), (true, 3, 4, 4), (true, 20, 11, 20)]
         {
             let (env, places) = (Env::seeded(1), Places::new(1));
             let (pace, began) = (Pace::new(busy(&env).await, Some(places.take().await), true, true), env.now());
-            let charge = pace.last_charge(has_ceiling, async { (env.sleep(CHARGE).await, env.now()).1 });
+            let charge = pace.last_charge(is_near_ceiling, async { (env.sleep(CHARGE).await, env.now()).1 });
             let next_seat = async { (env.sleep(CHARGE * asks).await, places.take().await, env.now()).2 };
             let ((), times) = join(pace.until_burst(), join(charge, next_seat)).await;
-            assert_eq!(times, (began + CHARGE * charged, began + CHARGE * placed), "{has_ceiling} {asks}");
+            assert_eq!(times, (began + CHARGE * charged, began + CHARGE * placed), "{is_near_ceiling} {asks}");
         }
     }
 

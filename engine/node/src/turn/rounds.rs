@@ -10,7 +10,6 @@ use coordproto::record::history::{Exchange, Remembered, TEXT_BYTES_MAX};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
 use coordproto::record::status::cut;
-use coordproto::tally::Ceilings;
 use coordproto::wait::Reason;
 use coordproto::window::Zone;
 use engine::slots::budgets::Caps;
@@ -51,6 +50,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         seat: handle,
         caps,
         doubts: &shared.budget_doubts,
+        headroom: &shared.headroom,
         left_room,
         reservation: None.into(),
     };
@@ -92,7 +92,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                     uncharged.disarm();
                     budget.charge(tokens).await
                 });
-                let has_ceiling = company.budget != Ceilings::default();
+                let is_near_ceiling = budget.is_near_ceiling(tokens);
                 if !has_calls && journal.turn().is_none() {
                     // Without a journal, only the outcome depends on the charge.
                     let end = async {
@@ -101,13 +101,14 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                         journal.add(Entry::Round(round)).await?;
                         ending.remember(journal).await
                     };
-                    let (outcome, _counts_anyway) = Box::pin(join(end, pace.last_charge(has_ceiling, charge))).await;
+                    let (outcome, _counts_anyway) =
+                        Box::pin(join(end, pace.last_charge(is_near_ceiling, charge))).await;
                     return is_held(seat).and(outcome);
                 }
                 // The charge comes first, so that a round in the journal is never charged again.
                 let charged = match has_calls {
                     true => charge.await,
-                    false => join(pace.until_burst(), pace.last_charge(has_ceiling, charge)).await.1,
+                    false => join(pace.until_burst(), pace.last_charge(is_near_ceiling, charge)).await.1,
                 };
                 round.at = env.wall();
                 if has_calls && journal.turn().is_none() {

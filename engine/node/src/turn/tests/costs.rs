@@ -199,3 +199,32 @@ async fn reserved_round_has_twice_the_writes_of_a_charged_one_and_no_read() {
         );
     }
 }
+
+#[tokio::test]
+async fn place_is_free_before_the_charge_only_far_below_the_companys_ceiling() {
+    let (fleet, provider, ada) = (Fleet::new(), model().await, seat("ada"));
+    let mut company = company(&provider.url);
+    company["budget"] = json!({"day": 1_000_000_000_000_u64});
+    let (node, places) = (fleet.node("n1", &company).await, Arc::new(Places::new(1)));
+    let free = Arc::new(Mutex::new(None));
+    let (noted, watched) = (free.clone(), places.clone());
+    fleet.store.choose(move |call| {
+        if call.verb == Verb::Put && call.bucket.ends_with("budgets") {
+            *noted.lock() = Some(watched.permits.available_permits());
+        }
+        Fault::None
+    });
+    let free_at_the_charge = async || {
+        let (mut head, deliveries, spent) = (None, &[delivery("say")], &mut Spent::default());
+        let journal = &mut Journal::new(&fleet.env, &node.plane, &node.turns.0.waits, &ada, &mut head);
+        let pace = &Pace::new(node.plane.bursts().clone(), Some(places.take().await), true, true);
+        let attempt = Attempt { seat: &ada, conversation: None, deliveries, journal, spent, pace };
+        assert!(Box::pin(node.turns.attempt(attempt)).await.is_ok());
+        free.lock().take().unwrap()
+    };
+    assert_eq!(free_at_the_charge().await, 0, "the node does not know the spend yet");
+    fleet.within(SOON).until("a place is free early", async || free_at_the_charge().await == 1).await;
+    company["budget"] = json!({"day": 9_000});
+    node.runtime.publish(applied(&company, ["sk-one", "sk-two"]));
+    assert_eq!(free_at_the_charge().await, 0);
+}

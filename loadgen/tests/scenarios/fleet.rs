@@ -113,12 +113,13 @@ fn a_broker_killed_on_the_way_costs_answers_and_no_correctness() {
 #[test]
 fn a_broker_suspended_on_the_way_is_told_of() {
     let args = SMALL.replace("--heartbeat 1s", "--heartbeat 8s");
-    let mut running = start(&format!("{args} --duration 15s"));
+    let mut running = start(&format!("{args} --duration 18s"));
     running.until(" quiet ");
     let server = running.servers()[0];
     send(server, Signal::STOP);
     running.until("broker_disconnected");
-    running.until(" anomalies");
+    // Every request can outlast a short suspension.
+    running.until_one(|line| line.contains(" in flight") && !line.contains(" 0 unknown"));
     send(server, Signal::CONT);
     let ended = running.end();
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);

@@ -11,6 +11,7 @@ mod cron;
 mod document;
 pub(crate) mod fields;
 pub(crate) mod format;
+mod ignore;
 mod limits;
 mod plan;
 mod preview;

@@ -10,6 +10,7 @@ use serde::de::{Deserializer, Error as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::ignore::IgnoreRule;
 use super::problem::Problem;
 use super::template::{Template, Unset};
 use crate::tally::Ceilings;
@@ -57,7 +58,10 @@ pub struct Company {
     events: BTreeMap<String, Vec<String>>,
     /// The integrations with `own_posts`.
     #[serde(skip)]
-    own_posts: BTreeSet<String>,
+    pub(super) own_posts: BTreeSet<String>,
+    /// Each `ignore`, by integration.
+    #[serde(skip)]
+    pub(super) ignore: BTreeMap<String, Vec<IgnoreRule>>,
     /// Each `conversation`, by integration.
     #[serde(skip)]
     key_sources: BTreeMap<String, KeySource>,
@@ -252,6 +256,14 @@ pub struct Agent {
     /// The most turns in each second. `None` means uncapped.
     #[serde(default, rename = "rate", deserialize_with = "per_second")]
     pub wakes_per_second: Option<u32>,
+    /// How many of its conversations run a turn at once. `None` stands for one.
+    pub concurrent_conversations: Option<usize>,
+    /// Whether a message needs a conversation key.
+    #[serde(default)]
+    pub require_conversation: bool,
+    /// Whether the shared history keeps tool calls too.
+    #[serde(default)]
+    pub remember_shared_calls: bool,
 }
 
 /// The nodes that may hold a seat. Every node may, by default.
@@ -310,6 +322,10 @@ impl Company {
             if integration["events"].is_array() {
                 company.events.insert(name.clone(), Vec::deserialize(&integration["events"])?);
             }
+            if let Some(rules) = integration["ignore"].as_array() {
+                let rules = rules.iter().filter_map(|rule| IgnoreRule::read(rule.as_str()?));
+                company.ignore.insert(name.clone(), rules.collect());
+            }
             if integration["own_posts"] == true {
                 company.own_posts.insert(name.clone());
             }
@@ -349,11 +365,6 @@ impl Company {
     /// The events that an integration takes. `None` if it names none, and takes all.
     pub fn events(&self, integration: &str) -> Option<&[String]> {
         self.events.get(integration).map(Vec::as_slice)
-    }
-
-    /// Whether a message of an integration's own Slack app starts a turn.
-    pub fn takes_own_posts(&self, integration: &str) -> bool {
-        self.own_posts.contains(integration)
     }
 
     /// The `conversation` of an integration.

@@ -126,6 +126,14 @@ const INTEGRATION: Shape = Shape::Fields(&[
         .most(ITEMS_MAX)
         .each(LINE_CHARS_MAX)
         .since(3),
+    field(
+        "ignore",
+        Shape::List(&Shape::Text(Format::IgnoreRule)),
+        "A webhook that matches one of these rules starts no turn, as with /sender/login = acme-bot.",
+    )
+    .most(ITEMS_MAX)
+    .each(LINE_CHARS_MAX)
+    .since(4),
     field("own_posts", Shape::Flag, "Whether a message of the Slack app itself starts a turn. false by default.")
         .since(4),
     field(
@@ -178,6 +186,20 @@ const ROLE: Shape = Shape::Fields(&[
     field("max_rounds", Shape::Count(1, 1000), "Calls of the provider in one turn. 20 by default."),
     field("budget", BUDGET, "Ceilings of this seat, in tokens."),
     field("rate", RATE, "How often the seat may be woken, in the whole fleet. Further deliveries wait.").since(2),
+    field(
+        "concurrent_conversations",
+        Shape::Count(1, 256),
+        "How many of its conversations run a turn at once, within node.max_concurrent. 1 by default.",
+    )
+    .since(4),
+    field("require_conversation", Shape::Flag, "Refuses a message without a conversation key. false by default.")
+        .since(4),
+    field(
+        "remember_shared_calls",
+        Shape::Flag,
+        "Keeps tool calls and their results in the history that all senders without a key share. false by default.",
+    )
+    .since(4),
     field("placement", PLACEMENT, "The nodes that may hold the seat. All by default."),
     field("schedules", Shape::Named(Format::Name, &SCHEDULE), "Messages to the seat at fixed times, by name.")
         .most(ITEMS_MAX),

@@ -3,6 +3,7 @@
 //! Each rule has a pattern for the schema, except where only a database or a parser knows. Tests: `company/tests.rs`.
 
 use super::document::KeySource;
+use super::ignore::IgnoreRule;
 use super::{cron, template};
 use crate::window::Zone;
 
@@ -40,6 +41,8 @@ pub(crate) enum Format {
     Tool,
     /// Where a webhook names its conversation.
     Conversation,
+    /// Conditions on the fields of a webhook.
+    IgnoreRule,
 }
 
 impl Format {
@@ -65,6 +68,10 @@ impl Format {
             Format::Conversation if KeySource::read(text).is_some() => return None,
             Format::Conversation => {
                 "slack_thread, github_issue, or JSON pointers with spaces between them, such as /ticket/id"
+            }
+            Format::IgnoreRule if IgnoreRule::read(text).is_some() => return None,
+            Format::IgnoreRule => {
+                "a rule such as /sender/login = acme-bot, or /action != opened and /user/name = \"Acme Bot\""
             }
             Format::TimeZone | Format::Instant if text.trim() != text => "without a space before or after it",
             Format::TimeZone => return Zone::parse("time_zone", text).err().map(|error| error.rule.to_string()),
@@ -102,6 +109,7 @@ impl Format {
             Format::Header => Some("^[A-Za-z0-9-]+$".to_owned()),
             Format::Tool => Some(r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}(?:/[\s\S]+)?$".to_owned()),
             Format::Conversation => Some("^(?:slack_thread|github_issue|/[^ ]+(?: /[^ ]+)*)$".to_owned()),
+            Format::IgnoreRule => Some(IgnoreRule::pattern()),
             Format::Url => Some(format!("^{URL}")),
             Format::Template => Some(TEMPLATE.to_owned()),
             Format::UrlTemplate => Some(format!(r"(?={TEMPLATE})(?:^\$\{{|^{URL})")),

@@ -36,7 +36,7 @@ pub struct Plan {
     pub own_children_outdated: Vec<String>,
     /// Ceilings that change.
     pub budgets: Vec<BudgetChange>,
-    /// Seats whose next turn has another `rate` or `budget.reserve`, other `tools`, `asks` or own MCP servers, or another `body` or `headers`, of the role or of its provider.
+    /// Seats whose next turn has another `rate` or `budget.reserve`, other settings of conversations, other `tools`, `asks` or own MCP servers, or another `body` or `headers`, of the role or of its provider.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub agents_changed: Vec<String>,
 }

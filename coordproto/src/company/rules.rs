@@ -68,6 +68,13 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
         if roles && !integration.seat.is_empty() {
             check_name(&mut found, &at.key("seat"), "seat in roles", &company.roles, &integration.seat);
         }
+        let at_key = at.key("conversation");
+        if company.agent(&integration.seat).require_conversation
+            && company.key_source(name).is_none()
+            && readable(&at_key.to_string())
+        {
+            found.push(at_key.problem("missing; its seat has require_conversation"));
+        }
         if integration.register.is_some() && company.public_url.is_none() && readable("public_url") {
             found.push(at.key("register").problem("needs public_url, which the sender has to call"));
         }

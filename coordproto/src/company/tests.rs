@@ -11,6 +11,7 @@ pub(crate) mod generated;
 mod limits;
 pub(crate) mod page;
 mod previews;
+mod senders;
 mod templates;
 mod warnings;
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::document::Company;
+use super::document::{Company, KeySource, Scheme};
 use super::fields::COMPANY;
 use super::format::Format;
 use super::problem::{At, Problem};
@@ -28,7 +28,9 @@ const NOT_RESOLVED: &str = "sent verbatim; a reference is not resolved here";
 pub(super) fn of(company: &Company, document: &Value) -> Vec<Problem> {
     let mut found = Found::default();
     seats(company, &mut found);
+    replaced_budgets(company, document, &mut found);
     servers_and_providers(company, &mut found);
+    integrations(company, document, &mut found);
     walk(&COMPANY, document, false, &At::Root, &mut found);
     for (count, last) in found.kinds.into_values().filter(|(count, _)| *count > PLACES_MAX) {
         found.named[last].rule += &format!(" (and at {} more places)", count - PLACES_MAX);
@@ -124,6 +126,59 @@ fn budget(ceilings: &Ceilings, company: Option<&Ceilings>, at: &At, found: &mut 
             continue;
         };
         found.add(&at.key(&period.to_string()), rule);
+    }
+}
+
+fn replaced_budgets(company: &Company, document: &Value, found: &mut Found) {
+    for (handle, template) in &company.template_names {
+        // An empty budget is the way to remove all ceilings.
+        let Some(own) = document["roles"][handle]["budget"].as_object().filter(|own| !own.is_empty()) else { continue };
+        let shared = &document["templates"][template]["budget"];
+        let ceilings = Period::ALL.into_iter().map(Period::name).filter(|name| shared[name].is_number());
+        let reserve = (shared["reserve"] == true && !company.reserves(None)).then_some("reserve");
+        let lost = Vec::from_iter(ceilings.chain(reserve).filter(|name| !own.contains_key(*name))).join(", ");
+        if !lost.is_empty() {
+            let rule = format!("replaces the template's whole budget. The seat loses what it does not repeat: {lost}");
+            found.add(&At::Root.key("roles").key(handle).key("budget"), &rule);
+        }
+    }
+}
+
+fn integrations(company: &Company, document: &Value, found: &mut Found) {
+    let (all, has_shared_tools) = (At::Root.key("integrations"), company.mcp_servers.values().any(|one| one.shared));
+    let has_git_tools = company.mcp_servers.keys().any(|name| name.starts_with("git"));
+    for (name, integration) in &company.integrations {
+        let (at, scheme, events) = (all.key(name), integration.scheme, company.events(name));
+        for (index, event) in events.into_iter().flatten().enumerate().filter(|(_, event)| *event != "*") {
+            if event.contains(['*', ',']) || (event.contains(' ') && !event.contains(" Hook")) {
+                let rule =
+                    "names one event, letter for letter. Give each event an item, in the spelling of the sender's API";
+                found.add(&at.key("events").item(index), rule);
+            }
+        }
+        let rule = match scheme {
+            Scheme::Github => "/sender/login = LOGIN",
+            Scheme::Gitlab => "/user/username = NAME",
+            Scheme::Jira => "/comment/author/accountId = ID",
+            _ => continue,
+        };
+        let is_comment = |event: &String| {
+            event == "*" || ["comment", "note", "review"].iter().any(|word| event.to_ascii_lowercase().contains(word))
+        };
+        // A sender of the operator's own has the default scheme too.
+        let is_known_sender = document["integrations"][name]["scheme"].is_string()
+            || company.key_source(name) == Some(&KeySource::GithubIssue)
+            || name.starts_with("git")
+            || has_git_tools;
+        let has_tools = match &company.agent(&integration.seat).tools {
+            Some(tools) => !tools.is_empty(),
+            None => has_shared_tools || !company.roles[&integration.seat].mcp_servers.is_empty(),
+        };
+        let gets_comments = events.map_or(is_known_sender, |events| events.iter().any(is_comment));
+        if has_tools && gets_comments && !company.ignore.contains_key(name) {
+            let advice = format!("Name its account with ignore: [\"{rule}\"], or write ignore: [] if it posts none");
+            found.add(&at, &format!("the agent would answer its own comments without end. {advice}"));
+        }
     }
 }
 

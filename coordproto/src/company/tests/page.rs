@@ -140,6 +140,7 @@ pub(crate) fn kind(shape: &Shape) -> String {
             Format::Cron => "cron pattern",
             Format::Instant => "instant",
             Format::Conversation => "`slack_thread`, `github_issue`, or JSON pointers",
+            Format::IgnoreRule => "[rule](../operating/webhooks.md#ignore-webhooks-by-a-field)",
             Format::Tool => "`SERVER` or `SERVER/TOOL`",
             Format::Url => "URL",
             Format::Template => "text with references",

@@ -38,3 +38,19 @@ fn template_that_no_seat_names_is_a_warning() {
     let company = Company::read(&with_templates(&json!({"desk": {}}), &json!({}))).unwrap();
     assert!(company.warnings().iter().any(|warning| warning.path == "templates.desk"));
 }
+
+#[test]
+fn budget_that_drops_a_part_of_the_templates_is_a_warning() {
+    let desk = json!({"desk": {"provider": "fast", "budget": {"day": 9, "month": 90, "reserve": true}}});
+    for (budget, lost) in [
+        (json!({"reserve": true}), Some("day, month")),
+        (json!({"day": 5}), Some("month, reserve")),
+        (json!({"day": 5, "month": 50, "reserve": false}), None),
+        (json!({}), None),
+    ] {
+        let roles = json!({"ada": {"template": "desk", "budget": budget, "body": {"max_tokens": 1}}});
+        let company = Company::read(&with_templates(&desk, &roles)).unwrap();
+        let warning = company.warnings().iter().find(|warning| warning.path == "roles.ada.budget");
+        assert_eq!(warning.and_then(|warning| warning.rule.rsplit(": ").next()), lost, "{budget}");
+    }
+}

@@ -1,4 +1,4 @@
-//! The webhooks that failed their verification. The node that verifies counts them in memory, and answers other nodes.
+//! The webhooks that failed their verification, or were filtered. The node that verifies counts them in memory, and answers other nodes.
 //!
 //! They are not stored, so a forged webhook causes no further write. Tests: in this file.
 
@@ -23,6 +23,10 @@ pub struct Dropped {
     pub last_at: Option<Timestamp>,
     /// Why the last one failed.
     pub why: Option<String>,
+    /// How many verified ones `events` or `ignore` kept from the seat. Null is unknown.
+    pub filtered: Option<u64>,
+    /// Why the last of those was filtered.
+    pub why_filtered: Option<String>,
 }
 
 /// The dropped webhooks of all integrations.
@@ -32,12 +36,14 @@ pub struct Tally {
     integrations: BTreeMap<String, Dropped>,
     /// Whether an integration found no room.
     is_partial: bool,
+    /// The count and the last reason, by integration. Release 0.3.0 does not count them.
+    filtered: Option<BTreeMap<String, (u64, String)>>,
 }
 
 impl Tally {
     /// Begins to count.
     pub fn new(since: Timestamp) -> Tally {
-        Tally { since, integrations: BTreeMap::new(), is_partial: false }
+        Tally { since, integrations: BTreeMap::new(), is_partial: false, filtered: Some(BTreeMap::new()) }
     }
 
     /// Counts one webhook.
@@ -47,13 +53,26 @@ impl Tally {
             return;
         }
         let one = self.integrations.entry(integration.to_owned()).or_default();
-        *one = Dropped { count: one.count + 1, since: self.since, last_at: Some(at), why: Some(why.to_owned()) };
+        (one.count, one.since, one.last_at, one.why) = (one.count + 1, self.since, Some(at), Some(why.to_owned()));
+    }
+
+    /// Counts one filtered webhook.
+    pub fn add_filtered(&mut self, integration: &str, why: String) {
+        if let Some(all) = self.filtered.as_mut().filter(|all| all.len() < COUNTED || all.contains_key(integration)) {
+            let one = all.entry(integration.to_owned()).or_default();
+            *one = (one.0 + 1, why);
+        }
     }
 
     /// The count of an integration. `None` is unknown.
     pub fn of(&self, integration: &str) -> Option<Dropped> {
         let zero = || (!self.is_partial).then(|| Dropped { since: self.since, ..Dropped::default() });
-        self.integrations.get(integration).cloned().or_else(zero)
+        let mut one = self.integrations.get(integration).cloned().or_else(zero)?;
+        if let Some(all) = &self.filtered {
+            let (count, why) = all.get(integration).cloned().unzip();
+            (one.filtered, one.why_filtered) = (count.or_else(|| (all.len() < COUNTED).then_some(0)), why);
+        }
+        Some(one)
     }
 }
 
@@ -62,9 +81,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn filtered_count_of_an_older_node_is_unknown() {
+        let released = r#"{"since":"1970-01-01T00:00:00Z","integrations":{},"is_partial":false}"#;
+        assert_eq!(serde_json::from_str::<Tally>(released).unwrap().of("a").unwrap().filtered, None);
+    }
+
+    #[test]
     fn integration_without_room_is_unknown_and_the_others_still_count() {
         let mut tally = Tally::new(Timestamp::UNIX_EPOCH);
-        assert_eq!(tally.of("0"), Some(Dropped::default()));
+        assert_eq!(tally.of("0"), Some(Dropped { filtered: Some(0), ..Dropped::default() }));
         for number in (0..=COUNTED).chain([0]) {
             tally.add(&number.to_string(), Timestamp::UNIX_EPOCH, "wrong");
         }

@@ -76,6 +76,11 @@ fn describe(IntegrationList { integrations }: &IntegrationList) -> String {
             let _infallible =
                 writeln!(text, "{name}: dropped webhooks: {count} since {since}, the last at {at}: {why}");
         }
+        if let Some(Dropped { filtered: Some(count), since, why_filtered: Some(why), .. }) = dropped {
+            let since = time(*since);
+            let _infallible =
+                writeln!(text, "{name}: filtered webhooks: {count} since {since}, the last because {why}");
+        }
         let asked = disconnect.iter().map(|asked| format!("{} asked to disconnect at {}", asked.by, time(asked.at)));
         for line in asked.chain(findings.iter().map(|finding| format!("{}: {}", finding.kind, finding.detail))) {
             let _infallible = writeln!(text, "{name}: {line}");

@@ -25,9 +25,8 @@ use self::retries::Judged;
 use super::{Duty, Parts, is_current};
 use crate::api::payload::{SkipReason, TriggerSkipped};
 use crate::inbox::intake::body::Body;
-use crate::inbox::intake::conversation;
-use crate::inbox::intake::filter::is_wanted;
 use crate::inbox::intake::proof::recipient;
+use crate::inbox::intake::{conversation, filter};
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
 use crate::observe::metrics::node::WEBHOOKS_REFUSED;
 use crate::plane::ask::{Topic, json};
@@ -53,6 +52,10 @@ struct Verified<'a> {
     seat: &'a str,
     /// Its body as text.
     text: String,
+    /// Why its integration does not take it.
+    filtered: Option<String>,
+    /// The Slack mention that it reports, unless it is filtered.
+    mention: Option<String>,
 }
 
 /// Verifies the fleet's webhooks while this node may, and no other one does.
@@ -143,8 +146,12 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
     let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
+        let mut filtered = None;
         let reason = match valid(hook, is_first)? {
-            Some(true) if !is_wanted(&applied.company, &row.record, &one.text) => Some(SkipReason::Filtered),
+            Some(true) if one.filtered.is_some() => {
+                filtered = one.filtered;
+                Some(SkipReason::Filtered)
+            }
             Some(true) => (valid(hook, deliver(plane, &applied.company, one).await)? == Some(false))
                 .then_some(SkipReason::Waiting),
             Some(false) => {
@@ -154,6 +161,9 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             None => None,
         };
         unnoted.map_or(Ok(()), Err)?;
+        if let Some(why) = filtered {
+            tally.lock().add_filtered(&hook.integration, why);
+        }
         let skipped = reason.map(|reason| {
             let (delivery, from) = (row.record.delivery_id(), sender(&row.record.hook));
             TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
@@ -195,11 +205,18 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
     };
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
-    Ok(Verified { row, seat, text: body.readable(row.record.is_form).into_owned() })
+    let text = body.readable(row.record.is_form).into_owned();
+    let filtered = filter::why_filtered(&applied.company, &row.record, &text);
+    let mention = filter::mention(&applied.company, &row.record, &text).filter(|_| filtered.is_none());
+    Ok(Verified { row, seat, text, filtered, mention })
 }
 
 /// Puts a verified webhook into the inbox of its seat.
-async fn deliver(plane: &Plane, company: &Company, Verified { row, seat, text }: Verified<'_>) -> Result<bool, Error> {
+async fn deliver(
+    plane: &Plane,
+    company: &Company,
+    Verified { row, seat, text, .. }: Verified<'_>,
+) -> Result<bool, Error> {
     let Posted { hook, event, .. } = &row.record;
     let conversation = conversation::of(company, &row.record, &text);
     let text = match event {

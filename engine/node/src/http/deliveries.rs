@@ -125,7 +125,7 @@ pub(super) async fn message(
     if api.is_draining() {
         return Err(draining());
     }
-    check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
+    let applied = check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (mut message, warnings) = super::messages::body::read(&headers, &body)?;
     // Without a body, `?text=` is the message, and would be lost.
     if message.text.is_empty() {
@@ -133,6 +133,13 @@ pub(super) async fn message(
     }
     if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
+    }
+    if message.conversation.is_none() && applied.company.agent(&handle).require_conversation {
+        check_current(&control, &applied)?;
+        let why = format!("the seat {handle} has `require_conversation`, and the message has no key");
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_argument")
+            .detail([vec![why], warnings.texts()].concat().join("; "))
+            .hint("add `conversation` to the JSON body, or `--conversation` to the command"));
     }
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
     let may_clash = message.conversation.as_ref().filter(|_| message.id.is_some());

@@ -7,7 +7,8 @@ pub(crate) mod body;
 mod builds;
 pub(crate) mod conversation;
 pub(crate) mod filter;
-mod form;
+pub(crate) mod form;
+pub(crate) mod loops;
 pub(crate) mod proof;
 mod senders;
 #[cfg(test)]

@@ -89,6 +89,36 @@ async fn dead_letter_is_listed_and_replayed() {
     assert_eq!(node.store.inbox().dead_letters().await.unwrap().len(), 1);
 }
 
+#[tokio::test]
+async fn concurrent_conversations_beside_an_older_node_is_refused_by_name() {
+    let node = Served::start().await;
+    let document = json!({"name": "acme", "roles": {"ada": {"concurrent_conversations": 32}}});
+    node._presence.describe(json!({ control::COMPANY_VERSION: 3 })).await.unwrap();
+    let (status, refused) = node.put(&document).await;
+    assert_eq!((status, &refused["error"]), (StatusCode::CONFLICT, &json!("older_nodes")));
+    assert!(["n1", "concurrent_conversations"].iter().all(|name| refused.to_string().contains(name)), "{refused}");
+    node._presence.describe(json!({ control::COMPANY_VERSION: 4 })).await.unwrap();
+    assert_eq!(node.put(&document).await.0, StatusCode::CREATED);
+}
+
+#[tokio::test]
+async fn seat_that_requires_a_conversation_refuses_a_message_without_a_key() {
+    let node = with_integrations().await;
+    let activated = node.put(&json!({"name": "acme", "roles": {"ada": {"require_conversation": true}}})).await.1;
+    node.until(|health| health["applied_epoch"] == activated["epoch"]).await;
+    let post = |query: &str, body: &'static str| {
+        let request = node.request(Method::POST, &format!("/seats/ada/messages{query}"));
+        answer(request.header("content-type", "application/x-www-form-urlencoded").body(body))
+    };
+    for (body, why) in [("hi", "require_conversation"), (r#"{"text": "5"", "conversation": "t1"}"#, "not valid JSON")] {
+        let (status, refused) = post("", body).await;
+        assert!(status == 400 && refused["detail"].to_string().contains(why), "{refused}");
+    }
+    assert_eq!(node.waiting("ada").await, []);
+    assert_eq!(post("", "text=hi&conversation=t1").await.0, 202);
+    assert_eq!(post("?conversation=t1", "hi").await.0, 202);
+}
+
 /// A node with the integrations `i` and `j` of GitHub and `chat` of Slack. All have the secret `s`. No node verifies.
 async fn with_integrations() -> Served {
     let node = Served::start().await;

@@ -1,6 +1,6 @@
 //! Tells a new webhook from a retry: by its sender's id, or without one by the newest body of its integration.
 //!
-//! Uses the claims on deliveries. Tests: `inbox/tests/webhooks.rs`.
+//! The second report of a Slack mention is a retry too. Uses the claims on deliveries. Tests: `inbox/tests/webhooks.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,9 +36,11 @@ pub(super) async fn judge(plane: &Plane, webhooks: &[Verified<'_>], now: Timesta
     let (mut with_id, mut without_id) = (Vec::new(), BTreeMap::<&str, Vec<_>>::new());
     for (index, one) in webhooks.iter().enumerate() {
         let hook = &one.row.record.hook;
-        match &hook.sender_id {
+        // The claim on a mention covers the retries of both its reports.
+        let mention = one.mention.as_ref().map(|mention| hex(&Sha256::digest(mention)));
+        match mention.or_else(|| hook.sender_id.clone()) {
             Some(id) => with_id
-                .push(async move { (index, Judged { is_first: by_id(plane, hook, id, now).await, unnoted: None }) }),
+                .push(async move { (index, Judged { is_first: by_id(plane, hook, &id, now).await, unnoted: None }) }),
             None => without_id.entry(&hook.integration).or_default().push((index, one)),
         }
     }

@@ -5,9 +5,8 @@
 use coordproto::company::{Company, KeySource};
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Posted;
-use serde_json::value::RawValue;
 
-use super::senders::Members;
+use super::senders::json_at;
 
 /// For each part of a key, the places that may have it. The first message of a thread has only `ts`.
 const SLACK_THREAD: [&[&str]; 2] = [
@@ -57,12 +56,7 @@ fn values(source: &KeySource, body: &str) -> Option<Vec<String>> {
 
 /// The text or number at a JSON pointer. A number keeps its digits, because rounding would join two ids.
 fn at(body: &str, pointer: &str) -> Option<String> {
-    let value = pointer.split('/').skip(1).try_fold(body.trim_start(), |json, name| match json.starts_with('[') {
-        true => {
-            serde_json::from_str::<Vec<&RawValue>>(json).ok()?.get(name.parse::<usize>().ok()?).map(|item| item.get())
-        }
-        false => Members::of(json).json(&name.replace("~1", "/").replace("~0", "~")),
-    })?;
+    let value = json_at(body, pointer)?;
     match value.starts_with(|first: char| first.is_ascii_digit() || first == '-') {
         true => Some(value.to_owned()),
         false => serde_json::from_str(value).ok().filter(|text: &String| !text.trim().is_empty()),

@@ -1,43 +1,109 @@
 //! Decides whether a verified webhook is worth a turn.
 //!
-//! Uses the integration's `events` and `own_posts`. Tests: `inbox/tests/senders.rs`.
+//! Uses the integration's `events` and `ignore`. Tests: in this file, and `inbox/tests/senders.rs`.
 
 use coordproto::company::{Company, Scheme};
 use coordproto::record::delivery::Posted;
 
-use super::senders::Members;
+use super::form;
+use super::senders::json_at;
 
-/// Whether the seat gets a webhook with this text.
-pub(crate) fn is_wanted(company: &Company, posted: &Posted, text: &str) -> bool {
+/// Why the seat does not get a webhook with this text.
+pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str) -> Option<String> {
     let (name, event) = (&posted.hook.integration, posted.event.as_deref());
-    let scheme = company.integrations.get(name).map(|integration| integration.scheme);
-    if scheme == Some(Scheme::Slack) && !company.takes_own_posts(name) && is_own_post(&Members::of(text)) {
-        return false;
-    }
-    let Some(events) = company.events(name) else { return (scheme, event) != (Some(Scheme::Github), Some("ping")) };
-    let Some(event) = event else { return false };
-    let body = Members::of(text);
-    let action = match scheme {
-        Some(Scheme::Slack) => body.object("event").text("subtype"),
-        Some(Scheme::Gitlab) => body.object("object_attributes").text("action"),
-        _ => body.text("action"),
+    let scheme = company.integrations.get(name)?.scheme;
+    let is_named = |wanted: &[String], event| spellings(scheme, event, text).iter().any(|name| wanted.contains(name));
+    let is_ping = (scheme, event) == (Scheme::Github, Some("ping"));
+    let is_taken = match company.events(name) {
+        Some(wanted) if event.is_some_and(|event| is_named(wanted, event)) => true,
+        wanted => !is_ping && wanted.is_none_or(|wanted| wanted.iter().any(|name| name == "*")),
     };
-    let with_action = action.map(|action| format!("{event}.{action}"));
-    events.iter().any(|wanted| wanted == event || Some(wanted) == with_action.as_ref())
+    if !is_taken {
+        return Some(
+            event.map_or("it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
+        );
+    }
+    let is_form = posted.is_form && !text.trim_start().starts_with(['{', '[']);
+    let form = is_form.then(|| form::fields(&posted.hook.body)).flatten();
+    let rule = company.ignoring_rule(name, |pointer| match &form {
+        Some(fields) => fields.get(&pointer[1..]).filter(|value| !value.is_empty()).cloned(),
+        None => field(text, pointer),
+    })?;
+    Some(format!("it matches {rule}"))
 }
 
-/// Whether Slack reports a message of the app itself, or a change of one. A reply to it would be reported too.
-fn is_own_post(body: &Members<'_>) -> bool {
-    let (app, event) = (body.text("api_app_id"), body.object("event"));
-    let bot = body
-        .first("authorizations")
-        .filter(|granted| granted.is_true("is_bot"))
-        .and_then(|granted| granted.text("user_id"));
-    let is_own = |post: &Members<'_>| {
-        post.text("app_id") == app
-            || post.object("bot_profile").text("app_id") == app
-            || (bot.is_some() && post.text("user") == bot)
+/// What identifies a Slack mention, or one edit of it. Slack reports it as `message` and as `app_mention`, with two ids.
+pub(crate) fn mention(company: &Company, posted: &Posted, text: &str) -> Option<String> {
+    let is_slack = company.integrations.get(&posted.hook.integration)?.scheme == Scheme::Slack;
+    let kind = posted.event.as_deref().filter(|kind| is_slack && ["message", "app_mention"].contains(kind))?;
+    let event = json_at(text, "/event")?;
+    let (post, edit) = match json_at(event, "/message") {
+        Some(changed) => (changed, field(changed, "/edited/ts")?),
+        None => (event, field(event, "/edited/ts").unwrap_or_default()),
     };
-    let is_post = matches!(event.text("type").as_deref(), Some("message" | "app_mention"));
-    is_post && app.is_some() && [event.object("message"), event.object("previous_message"), event].iter().any(is_own)
+    // Other messages have no second report, and cost no claim.
+    if kind == "message" && !post.contains("<@") && !field(post, "/text")?.contains("<@") {
+        return None;
+    }
+    Some(format!("{} {} {edit}", field(event, "/channel")?, field(post, "/ts")?))
+}
+
+/// The value at a JSON pointer. A text loses its quotes. Null and an empty text are no value.
+fn field(body: &str, pointer: &str) -> Option<String> {
+    let json = json_at(body, pointer).filter(|json| !["null", "\"\""].contains(json))?;
+    Some(serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()))
+}
+
+/// The entries of `events` that take this webhook. Some senders name a subscription otherwise than its event.
+fn spellings(scheme: Scheme, event: &str, body: &str) -> Vec<String> {
+    let mut names = vec![event.to_owned()];
+    let action = match scheme {
+        Scheme::Slack => {
+            let channel = field(body, "/event/channel_type").filter(|_| event == "message");
+            names.extend(channel.map(|kind| match &*kind {
+                "channel" | "group" => format!("message.{kind}s"),
+                _ => format!("message.{kind}"),
+            }));
+            "/event/subtype"
+        }
+        Scheme::Gitlab => {
+            let kind = event.trim_end_matches(" Hook").to_ascii_lowercase().replace(' ', "_");
+            names.extend([format!("{kind}_events"), format!("{kind}s_events"), kind]);
+            "/object_attributes/action"
+        }
+        Scheme::Shopify => {
+            names.push(event.to_ascii_uppercase().replace('/', "_"));
+            "/action"
+        }
+        _ => "/action",
+    };
+    if let Some(action) = field(body, action) {
+        names.extend(Vec::from_iter(names.iter().map(|name| format!("{name}.{action}"))));
+    }
+    names
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn event_has_the_name_of_its_subscription_and_no_other() {
+        let slack = |kind: &str| (Scheme::Slack, "message", json!({"event": {"channel_type": kind}}));
+        let gitlab = |event| (Scheme::Gitlab, event, json!({"object_attributes": {"action": "open"}}));
+        for ((scheme, event, body), own, other) in [
+            (slack("im"), "message.im", "message.mpim"),
+            (slack("channel"), "message.channels", "message.im"),
+            (slack("group"), "message.groups", "message.channels"),
+            (gitlab("Merge Request Hook"), "merge_request.open", "merge_request.close"),
+            (gitlab("Issue Hook"), "issues_events", "note_events"),
+            (gitlab("Tag Push Hook"), "tag_push_events", "push_events"),
+            ((Scheme::Shopify, "orders/create", json!({})), "ORDERS_CREATE", "ORDERS_PAID"),
+        ] {
+            let names = spellings(scheme, event, &body.to_string());
+            assert_eq!([event, own, other].map(|name| names.contains(&name.to_owned())), [true, true, false], "{own}");
+        }
+    }
 }

@@ -2,7 +2,24 @@
 //!
 //! Uses `percent_encoding`. Tests: `inbox/tests/senders.rs`.
 
+use std::collections::BTreeMap;
+
 use percent_encoding::percent_decode_str;
+
+/// The fields of a form by name. `None` for another text, and if a name is repeated.
+pub(crate) fn fields(text: &str) -> Option<BTreeMap<String, String>> {
+    let decode = |part: &str| {
+        // `curl -d` encodes nothing, and an encoder leaves no space.
+        if part.contains(' ') || is_signed_number(part) {
+            return Some(part.to_owned());
+        }
+        Some(percent_decode_str(&part.replace('+', " ")).decode_utf8().ok()?.into_owned())
+    };
+    text.split('&').try_fold(BTreeMap::new(), |mut fields, field| {
+        let (name, value) = field.split_once('=')?;
+        fields.insert(decode(name)?, decode(value)?).is_none().then_some(fields)
+    })
+}
 
 /// The value of an only field `payload`, or else a line for each field. `None` for another text: curl calls every body a form.
 pub(super) fn decoded(text: &str) -> Option<String> {

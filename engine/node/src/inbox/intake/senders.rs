@@ -174,6 +174,16 @@ fn missing(header: &str) -> Refusal {
     Refusal::Signature(format!("the integration's scheme needs the header {header}"))
 }
 
+/// The unparsed value at a JSON pointer.
+pub(super) fn json_at<'a>(body: &'a str, pointer: &str) -> Option<&'a str> {
+    pointer.split('/').skip(1).try_fold(body.trim_start(), |json, name| match json.starts_with('[') {
+        true => {
+            serde_json::from_str::<Vec<&RawValue>>(json).ok()?.get(name.parse::<usize>().ok()?).map(|item| item.get())
+        }
+        false => Members::of(json).json(&name.replace("~1", "/").replace("~0", "~")),
+    })
+}
+
 /// The members of a JSON object, unparsed. Parsed, a stranger's body of tiny values would take 80 times its size.
 #[derive(Default)]
 pub(super) struct Members<'a>(BTreeMap<String, &'a RawValue>);
@@ -189,16 +199,6 @@ impl<'a> Members<'a> {
 
     pub(super) fn json(&self, name: &str) -> Option<&'a str> {
         self.0.get(name).map(|value| value.get())
-    }
-
-    pub(super) fn is_true(&self, name: &str) -> bool {
-        self.0.get(name).is_some_and(|value| value.get() == "true")
-    }
-
-    /// The first object of a list.
-    pub(super) fn first(&self, name: &str) -> Option<Members<'a>> {
-        let items: Vec<&RawValue> = serde_json::from_str(self.0.get(name)?.get()).ok()?;
-        Some(Members::of(items.first()?.get()))
     }
 
     pub(super) fn object(&self, name: &str) -> Members<'a> {

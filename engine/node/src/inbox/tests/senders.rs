@@ -69,3 +69,53 @@ async fn post_of_the_slack_app_itself_starts_a_turn_only_with_own_posts() {
         assert_eq!(door.handled().await.len(), 1, "{event}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn webhook_that_matches_an_ignore_rule_gets_no_turn_and_is_counted() {
+    let door = Door::new().await;
+    let (fleet, control) = (&door.fleet, door.control.clone());
+    let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+    let kept = [r#"{"sender":{"login":"eve"}}"#, "user=8", "plain"];
+    let ignored = [r#"{"sender":{"login":"ada[bot]"}}"#, "payload=%7B%22user%22%3A7%7D", "text=a+b&user=7"];
+    for body in kept.iter().chain(&ignored) {
+        door.signed("picky", &[FORM], body.as_bytes()).await;
+    }
+    fleet.until("three are skipped", async || door.skipped().await.len() == 3).await;
+    let counted = crate::duties::ingress::dropped(&fleet.env, &fleet.plane).await.unwrap().of("picky").unwrap();
+    assert_eq!((counted.count, counted.filtered), (0, Some(3)));
+    assert_eq!(counted.why_filtered.as_deref(), Some("it matches `ignore[1]`"));
+    assert_eq!(door.handled().await, kept);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slack_mention_with_a_preview_is_one_turn_and_so_is_its_edit() {
+    let door = Door::new().await;
+    let post = |kind: &str, ts: &str| json!({"type": kind, "channel": "C1", "ts": ts, "text": "<@U9> see a.example"});
+    let edited =
+        |kind: &str| json!({"type": kind, "channel": "C1", "ts": "1.1", "text": "<@U9>", "edited": {"ts": "3"}});
+    let changed = |to: serde_json::Value| {
+        let from = post("message", "1.1");
+        json!({"type": "message", "subtype": "message_changed", "channel": "C1", "message": to, "previous_message": from})
+    };
+    let mut id = 0;
+    for (integration, events, turns) in [
+        ("chat", vec![post("message", "1.1"), post("app_mention", "1.1"), changed(post("message", "1.1"))], 1),
+        ("chat", vec![edited("app_mention"), changed(edited("message"))], 1),
+        ("chat", vec![post("app_mention", "2.2")], 1),
+        ("chat", vec![post("message", "2.2")], 0),
+        // A filtered report does not count as the first.
+        ("mentions", vec![post("message", "1.1"), post("app_mention", "1.1")], 1),
+        ("mentions", vec![changed(post("message", "1.1"))], 1),
+        ("mentions", vec![json!({"type": "message", "channel_type": "im"})], 1),
+    ] {
+        for event in &events {
+            id += 1;
+            let body = json!({"event_id": format!("Ev{id}"), "event": event}).to_string();
+            let time = door.fleet.env.wall().as_second().to_string();
+            let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
+            let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
+            door.post(integration, &headers, body.as_bytes()).await.unwrap();
+        }
+        assert_eq!(door.handled().await.len(), turns, "{events:?}");
+    }
+}

@@ -10,7 +10,7 @@ use crate::inbox::intake::{Received, Refusal, Request};
 /// A node whose integrations all have the secret `s` and the seat `ada`.
 pub(super) struct Door {
     pub(super) fleet: Fleet,
-    control: Control,
+    pub(super) control: Control,
     _dir: tempfile::TempDir,
 }
 
@@ -23,6 +23,10 @@ impl Door {
             json!({"a": with("github"), "b": with("github"), "chat": with("slack"), "few": with("github")});
         integrations["code"] = json!({"seat": "ada", "signing_secret": "s", "conversation": "github_issue"});
         integrations["alerts"] = json!({"seat": "ada", "signing_secret": "s", "scheme": "slack", "own_posts": true});
+        (integrations["picky"], integrations["mentions"]) = (with("github"), with("slack"));
+        integrations["picky"]["ignore"] = json!(["/sender/login = ada[bot]", "/user = 7"]);
+        integrations["picky"]["events"] = json!(["*"]);
+        integrations["mentions"]["events"] = json!(["app_mention", "message.im", "message.message_changed"]);
         integrations["few"]["events"] = json!(["ping", "push", "issues.opened"]);
         apply(&control, &json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await;
         Door { fleet, control, _dir: dir }

@@ -1,0 +1,117 @@
+//! The rules by which an integration ignores a webhook: those of its `ignore`, and the defaults of its sender.
+//!
+//! The caller reads the webhook's fields. Tests: `company/tests/senders.rs`.
+
+use std::sync::LazyLock;
+
+use super::document::{Company, Scheme};
+
+/// Slack reports each post of the app itself, and each change of one. A reply to it would be reported too.
+static SLACK_OWN_POSTS: LazyLock<Vec<IgnoreRule>> = LazyLock::new(|| {
+    let posts =
+        [("app_mention", ""), ("message", ""), ("message", "/message"), ("message", "/previous_message")].into_iter();
+    let authors = [
+        "/app_id same as /api_app_id",
+        "/bot_profile/app_id same as /api_app_id",
+        "/user same as /authorizations/0/user_id and /authorizations/0/is_bot = true",
+    ];
+    posts
+        .flat_map(|(kind, post)| {
+            authors.map(|author| built_in(&format!("/event/type = {kind} and /event{post}{author}")))
+        })
+        .collect()
+});
+
+/// Slack reports the preview of a link as a change of its message.
+static SLACK_PREVIEW: LazyLock<IgnoreRule> = LazyLock::new(|| {
+    built_in("/event/subtype = message_changed and /event/message/text same as /event/previous_message/text")
+});
+
+fn built_in(rule: &str) -> IgnoreRule {
+    IgnoreRule::read(rule).expect("a default rule is valid")
+}
+
+/// Conditions that must all hold, each on the field at a JSON pointer.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct IgnoreRule(Vec<(String, Condition)>);
+
+#[derive(Clone, Debug, PartialEq)]
+enum Condition {
+    /// The field has this value. `None` stands for no value.
+    Is(Option<String>),
+    IsNot(Option<String>),
+    /// The field has a value, and the field at this pointer has the same.
+    SameAs(String),
+}
+
+impl IgnoreRule {
+    /// The texts that [`IgnoreRule::read`] accepts, for the schema.
+    pub(super) fn pattern() -> String {
+        const CONDITION: &str = r#"/[^ ]+ (?:!?= (?:[^ "']+|"[^"]+")|same as /[^ ]+)"#;
+        format!("^{CONDITION}(?: and {CONDITION})*$")
+    }
+
+    pub(super) fn read(mut text: &str) -> Option<IgnoreRule> {
+        let mut conditions = Vec::new();
+        loop {
+            let (field, rest) = pointer(text)?;
+            let (condition, rest) = if let Some(rest) = rest.strip_prefix(" = ") {
+                value(rest).map(|(value, rest)| (Condition::Is(value), rest))?
+            } else if let Some(rest) = rest.strip_prefix(" != ") {
+                value(rest).map(|(value, rest)| (Condition::IsNot(value), rest))?
+            } else {
+                pointer(rest.strip_prefix(" same as ")?).map(|(other, rest)| (Condition::SameAs(other), rest))?
+            };
+            conditions.push((field, condition));
+            if rest.is_empty() {
+                return Some(IgnoreRule(conditions));
+            }
+            text = rest.strip_prefix(" and ")?;
+        }
+    }
+
+    fn matches(&self, field: &impl Fn(&str) -> Option<String>) -> bool {
+        self.0.iter().all(|(pointer, condition)| match (field(pointer), condition) {
+            (found, Condition::Is(value)) => found == *value,
+            (found, Condition::IsNot(value)) => found != *value,
+            (found, Condition::SameAs(other)) => found.is_some() && found == field(other),
+        })
+    }
+}
+
+fn word(text: &str) -> (&str, &str) {
+    text.split_at(text.find(' ').unwrap_or(text.len()))
+}
+
+fn pointer(text: &str) -> Option<(String, &str)> {
+    let (pointer, rest) = word(text);
+    (pointer.len() > 1 && pointer.starts_with('/')).then(|| (pointer.to_owned(), rest))
+}
+
+fn value(text: &str) -> Option<(Option<String>, &str)> {
+    let (value, rest) = match (text.strip_prefix('"'), word(text)) {
+        (Some(quoted), _) => quoted.split_once('"')?,
+        (None, ("null", rest)) => return Some((None, rest)),
+        (None, (bare, _)) if bare.contains(['"', '\'']) => return None,
+        (None, bare) => bare,
+    };
+    (!value.is_empty()).then(|| (Some(value.to_owned()), rest))
+}
+
+impl Company {
+    /// Names the rule by which an integration ignores a webhook. `field` returns the value at a JSON pointer, as a text.
+    pub fn ignoring_rule(&self, integration: &str, field: impl Fn(&str) -> Option<String>) -> Option<String> {
+        if let Some(index) = self.ignore.get(integration).into_iter().flatten().position(|rule| rule.matches(&field)) {
+            return Some(format!("`ignore[{index}]`"));
+        }
+        if self.integrations.get(integration)?.scheme != Scheme::Slack {
+            return None;
+        }
+        if !self.own_posts.contains(integration) && SLACK_OWN_POSTS.iter().any(|rule| rule.matches(&field)) {
+            return Some("the default for the app's own posts".to_owned());
+        }
+        let takes_changes =
+            self.events(integration).into_iter().flatten().any(|name| name == "message.message_changed");
+        (!takes_changes && SLACK_PREVIEW.matches(&field)).then(|| "the default for link previews".to_owned())
+    }
+}

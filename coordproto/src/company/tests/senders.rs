@@ -1,0 +1,106 @@
+//! An integration's `ignore` and `events`, and the fields of a seat about conversations.
+
+use super::*;
+
+/// A company whose seat has tools, with these further fields in its integration `i`.
+fn with(mut integration: Value) -> Value {
+    (integration["seat"], integration["signing_secret"]) = ("ada".into(), "${S}".into());
+    json!({
+        "name": "Acme",
+        "providers": {"p": {"base_url": "http://127.0.0.1", "model": "m"}},
+        "mcp_servers": {"s": {"command": "s"}},
+        "integrations": {"i": integration},
+        "roles": {"ada": {}},
+    })
+}
+
+fn warnings(document: &Value) -> String {
+    Company::read(document).unwrap().warnings().iter().map(Problem::to_string).collect()
+}
+
+#[test]
+fn ignore_rule_matches_when_all_its_conditions_hold() {
+    let body = json!({"a": "bot", "b": "bot", "c": "you and /me", "d": "/ask"});
+    for (rule, is_ignored) in [
+        ("/a = bot", true),
+        ("/a = Bot", false),
+        ("/a != bot", false),
+        ("/x != bot", true),
+        ("/x = null and /a != null", true),
+        (r#"/x = "null""#, false),
+        (r#"/c = "you and /me" and /d = /ask"#, true),
+        ("/a = bot and /b = ada", false),
+        ("/a same as /b", true),
+        ("/x same as /y", false),
+    ] {
+        let document = with(json!({"ignore": ["/a = never", rule]}));
+        let field = |pointer: &str| Some(body.pointer(pointer)?.as_str()?.to_owned());
+        let found = Company::read(&document).unwrap().ignoring_rule("i", field);
+        assert_eq!((found.as_deref(), version(&document)), (is_ignored.then_some("`ignore[1]`"), 4), "{rule}");
+    }
+}
+
+#[test]
+fn ignore_rule_in_another_syntax_is_refused_with_an_example() {
+    for rule in ["sender.login = bot", "/a=b", "/a == b", "/a = 'b'", "/a = b c", "/a = b or /a = c", "/a = ", "/a"] {
+        let found = problems(&with(json!({"ignore": [rule]})));
+        assert!(matches!(&found[..], [only] if only.contains("/sender/login = ")), "{rule}: {found:?}");
+    }
+}
+
+#[test]
+fn sender_that_reports_comments_gets_a_suggested_rule() {
+    for (integration, field) in [
+        (json!({"scheme": "github"}), "/sender/login"),
+        (json!({"conversation": "github_issue"}), "/sender/login"),
+        (json!({"events": ["issue_comment.created"]}), "/sender/login"),
+        (json!({"scheme": "gitlab", "events": ["Note Hook"]}), "/user/username"),
+        (json!({"scheme": "jira"}), "/comment/author/accountId"),
+    ] {
+        let mut document = with(integration);
+        assert!(warnings(&document).contains(field), "{document}");
+        document["roles"]["ada"]["tools"] = json!([]);
+        assert_eq!(warnings(&document), "");
+    }
+    for integration in [
+        json!({}),
+        json!({"scheme": "slack"}),
+        json!({"scheme": "github", "events": ["push"]}),
+        json!({"scheme": "github", "ignore": []}),
+    ] {
+        assert_eq!(warnings(&with(integration)), "");
+    }
+}
+
+#[test]
+fn event_that_no_webhook_has_is_a_warning() {
+    for event in ["charge.*", "push,issues", "Pull requests"] {
+        assert!(warnings(&with(json!({"events": [event]}))).starts_with("integrations.i.events[0]: "), "{event}");
+    }
+}
+
+#[test]
+fn seat_that_requires_a_conversation_refuses_an_integration_without_one() {
+    let mut document = with(json!({}));
+    document["roles"]["ada"]["require_conversation"] = true.into();
+    assert_eq!(problems(&document), ["integrations.i.conversation: missing; its seat has require_conversation"]);
+    document["integrations"]["i"]["conversation"] = "/ticket".into();
+    assert_eq!(problems(&document), [""; 0]);
+}
+
+#[test]
+fn fields_about_conversations_raise_the_version_and_show_in_the_plan() {
+    let from = Company::read(&acme()).unwrap();
+    for (name, value) in [
+        ("concurrent_conversations", json!(32)),
+        ("require_conversation", json!(true)),
+        ("remember_shared_calls", json!(true)),
+    ] {
+        let mut document = acme();
+        document["roles"]["bob"][name] = value;
+        assert!(version(&document) == 4 && jsonschema::is_valid(&schema(), &document), "{name}");
+        assert_eq!(plan(Some(&from), &Company::read(&document).unwrap()).agents_changed, ["bob"], "{name}");
+        document["roles"]["bob"][name] = 0.into();
+        assert_eq!(problems(&document).len(), 1, "{name}");
+    }
+}

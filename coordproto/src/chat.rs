@@ -36,7 +36,7 @@ pub enum Finish {
     /// It said all that it wanted to.
     #[default]
     Complete,
-    /// It reached a limit of tokens.
+    /// It reached a limit of tokens, or stopped inside its `<think>` block.
     Cut,
     /// A content filter stopped it.
     Filtered,

@@ -133,6 +133,7 @@ impl Answer {
         self.text =
             parts.iter().filter(is_text).filter_map(|part| part.as_str().or_else(|| part["text"].as_str())).collect();
         let reasoning = reasoning_bytes(&self.text);
+        let is_unclosed = reasoning > 0 && !self.text.contains("</think>");
         self.text.drain(..reasoning);
         let refusal: String = parts.iter().chain([message]).filter_map(|part| part["refusal"].as_str()).collect();
         if !refusal.is_empty() {
@@ -164,6 +165,9 @@ impl Answer {
             if reasoning > 0 || !parts.iter().all(|part| is_text(&part)) {
                 self.returned.insert("content".to_owned(), content.clone());
             }
+        } else if is_unclosed {
+            // Some servers report `stop` for a model that never got to its reply.
+            self.finish = Finish::Cut;
         }
     }
 

@@ -161,3 +161,17 @@ fn answer_that_ends_in_half_an_emoji_is_read() {
     let read = replied(200, r#"{"choices": [{"message": {"content": "Yes \ud83d"}}]}"#).unwrap();
     assert_eq!(read.answer.text, "Yes \u{fffd}");
 }
+
+#[test]
+fn answer_that_stops_inside_its_think_block_is_cut() {
+    for (content, reason, finish) in [
+        (json!("\n<think>Hm"), json!("stop"), Finish::Cut),
+        (json!([{"type": "text", "text": "<think>"}]), json!(null), Finish::Cut),
+        (json!("<think>Hm"), json!("content_filter"), Finish::Filtered),
+        (json!("<think>Nothing to say.</think>"), json!("stop"), Finish::Complete),
+        (json!("Write <think> first."), json!("stop"), Finish::Complete),
+    ] {
+        let read = answer(&json!({"message": {"content": content}, "finish_reason": reason}));
+        assert_eq!(read.finish, finish, "{content}");
+    }
+}

@@ -13,12 +13,13 @@ pub(super) fn text(result: &Value) -> String {
         _ => &[],
     };
     let mut texts: Vec<String> = parts.iter().map(part).collect();
-    let structure = result.get("structuredContent").filter(|structure| !is_repeated(structure, &texts));
+    let structure = result.get("structuredContent").filter(|it| !is_repeated(it, &texts) && !begins_as_copy(it, parts));
     texts.extend(structure.map(|whole| whole[BEGINNING].as_str().map_or_else(|| whole.to_string(), str::to_owned)));
     texts.join("\n")
 }
 
 /// Whether the texts already say what the structure has. Python's SDK puts a plain value or a list under the key `result`.
+/// The official filesystem server puts its text or its parts under `content`.
 fn is_repeated(structure: &Value, texts: &[String]) -> bool {
     let says = |text: &String, value: &Value| {
         // The model reads only the beginning of a long text, and its parsed form takes many times its size.
@@ -26,12 +27,27 @@ fn is_repeated(structure: &Value, texts: &[String]) -> bool {
             || text.len() > RESULT_BYTES_MAX
             || serde_json::from_str::<Value>(text).is_ok_and(|read| read == *value)
     };
-    let wrapped = structure.as_object().filter(|members| members.len() == 1).and_then(|members| members.get("result"));
+    let wrapped = structure.as_object().filter(|members| members.len() == 1);
+    let wrapped = wrapped.and_then(|members| members.get("result").or_else(|| members.get("content")));
     let items = wrapped.and_then(Value::as_array).filter(|items| !items.is_empty() && items.len() == texts.len());
     texts
         .iter()
         .any(|text| structure.is_null() || says(text, structure) || wrapped.is_some_and(|value| says(text, value)))
         || items.is_some_and(|items| texts.iter().zip(items).all(|(text, item)| says(text, item)))
+        || items.is_some_and(|items| {
+            structure["content"].is_array() && texts.iter().zip(items).all(|(text, item)| *text == part(item))
+        })
+}
+
+/// Whether a structure of which only the beginning was kept copies the only part. For an image, the rest is base64.
+fn begins_as_copy(structure: &Value, parts: &[Value]) -> bool {
+    let copy = structure[BEGINNING].as_str().and_then(|beginning| beginning.strip_prefix(r#"{"content":"#));
+    let (Some(copy), [only]) = (copy, parts) else { return false };
+    match only.get("text") {
+        // The cut may have split a character.
+        Some(text) => text.to_string().starts_with(copy.trim_end_matches(char::REPLACEMENT_CHARACTER)),
+        None => copy.starts_with(&format!(r#"[{{"type":{},"#, only["type"])),
+    }
 }
 
 fn part(part: &Value) -> String {

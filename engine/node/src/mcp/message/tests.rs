@@ -98,3 +98,18 @@ fn error_of_a_server_with_the_same_code_stands_for_no_limit() {
         assert_eq!(Excess::of_error(excess.code(), "too large"), None);
     }
 }
+
+#[test]
+fn result_of_the_filesystem_server_is_read_once() {
+    let read = |part: &str, copy: &str| {
+        content::text(&result(&format!(r#""content": [{part}], "structuredContent": {{"content": {copy}}}"#)))
+    };
+    // The escapes of the longer text exceed what is kept of a structure.
+    for lines in [1, 30_000] {
+        let text = "\"\n".repeat(lines);
+        assert!(read(&json!({"type": "text", "text": text}).to_string(), &json!(text).to_string()) == text, "{lines}");
+        let image = format!(r#"{{"type":"image","data":"{}","mimeType":"image/png"}}"#, "QUJD".repeat(lines));
+        assert_eq!(format!("{:.99}", read(&image, &format!("[{image}]"))), "[image left out: image/png]");
+    }
+    assert_eq!(read(r#"{"type":"text","text":"found"}"#, r#""more""#), "found\n{\"content\":\"more\"}");
+}

@@ -224,6 +224,11 @@ const TOKEN: Shape = Shape::Fields(&[
         Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "backup", "operate"])),
         "What the token may do. `operate` includes the others. All by default.",
     ),
+    field(
+        "seats",
+        Shape::List(&Shape::Text(Format::Name)),
+        "Limits the token to the routes whose path names one of these seats. No limit by default.",
+    ),
 ]);
 
 const LOGGING: Shape = Shape::Fields(&[

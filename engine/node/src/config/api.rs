@@ -2,10 +2,12 @@
 //!
 //! Uses [`crate::http`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/access.rs`.
 
+use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
 
 use coordproto::input::trimmed;
 use coordproto::node_file;
@@ -14,7 +16,7 @@ use serde::Deserialize;
 
 use super::{Api, Resolver, own_token_file};
 use crate::cluster::certificates::Files;
-use crate::http::auth::{Scope, Scopes, Tokens};
+use crate::http::auth::{Grant, Scope, Scopes, Tokens};
 use crate::http::tls::{BadPair, Certificate};
 
 #[derive(Deserialize)]
@@ -25,21 +27,22 @@ struct TlsFiles {
 
 impl Resolver<'_> {
     pub(super) fn api(&mut self, api: &node_file::Api) -> Api {
-        let mut tokens: Vec<(String, String, Scopes)> = Vec::new();
+        let mut tokens: Vec<(String, String, Grant)> = Vec::new();
         for (index, token) in api.auth.tokens.iter().enumerate() {
             let at = format!("api.auth.tokens[{index}].token");
             let text = self.secret(&at, token.token.as_ref(), token.token_file.as_deref());
-            let (text, scopes) = (self.sendable(&at, &text), self.scopes(index));
+            let text = self.sendable(&at, &text);
+            let grant = Grant { scopes: self.scopes(index), seats: self.token_seats(index) };
             match tokens.iter().enumerate().find(|(_, (_, other, _))| *other == text) {
-                Some((first, (.., others))) if *others != scopes => {
-                    self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes"));
+                Some((first, (.., others))) if *others != grant => {
+                    self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes or seats"));
                 }
                 Some((first, (id, ..))) if *id != token.id => {
                     self.warn(at, format!("the same as api.auth.tokens[{first}], whose id is never an author"));
                 }
                 Some(_) | None => {}
             }
-            tokens.push((token.id.clone(), text, scopes));
+            tokens.push((token.id.clone(), text, grant));
         }
         self.additions.certificate = self.certificate();
         let mut own_token = None;
@@ -47,13 +50,13 @@ impl Resolver<'_> {
             let path = own_token_file(&self.data("api.auth.tokens"));
             if self.will_start() {
                 match token(&path) {
-                    Ok(text) => tokens.push(("local".to_owned(), text, Scopes::ALL)),
+                    Ok(text) => tokens.push(("local".to_owned(), text, Grant::ALL)),
                     Err(error) => self.refuse("api.auth.tokens", format!("missing, and {}: {error}", path.display())),
                 }
                 own_token = Some(path);
             }
         }
-        let tokens = Tokens::scoped(tokens.iter().map(|(id, token, scopes)| (&**id, &**token, *scopes)));
+        let tokens = Tokens::scoped(tokens.iter().map(|(id, token, grant)| (&**id, &**token, grant.clone())));
         let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
         Api { host, port, tokens, anonymous_read, own_token }
     }
@@ -77,6 +80,17 @@ impl Resolver<'_> {
             self.refuse(key, "at least one of read, send and operate; leave the key out for all");
         }
         if is_written { Scopes::of(&scopes) } else { Scopes::ALL }
+    }
+
+    fn token_seats(&mut self, index: usize) -> Option<Arc<BTreeSet<String>>> {
+        // As with scopes, null must not grant everything.
+        self.value.pointer(&format!("/api/auth/tokens/{index}/seats"))?;
+        let key = format!("api.auth.tokens[{index}].seats");
+        let seats: BTreeSet<String> = self.added(&key).unwrap_or_default();
+        if seats.is_empty() {
+            self.refuse(key, "at least one handle; leave the key out for the whole fleet");
+        }
+        Some(Arc::new(seats))
     }
 
     fn certificate(&mut self) -> Option<Certificate> {

@@ -1,9 +1,12 @@
-//! Who sends a request, and what the sender may do: bearer tokens, compared in constant time, and their scopes.
+//! Who sends a request, and what the sender may do: bearer tokens, compared in constant time, with their scopes and seats.
 //!
 //! A wrong token is refused even where none is needed, so that a client notices it at once. A route's first extractor names
 //! its scope. Tests: in this file, `engine/node/tests/http/main.rs` and `engine/node/tests/node/access/scopes.rs`.
 
-use axum::extract::{FromRequestParts, Request, State};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, RawPathParams, Request, State};
 use axum::http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -64,11 +67,23 @@ impl Scopes {
     }
 }
 
+/// What a token may do, and to which seats.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Grant {
+    pub(crate) scopes: Scopes,
+    /// `None`: the whole fleet.
+    pub(crate) seats: Option<Arc<BTreeSet<String>>>,
+}
+
+impl Grant {
+    pub(crate) const ALL: Grant = Grant { scopes: Scopes::ALL, seats: None };
+}
+
 /// The owner of a valid token.
 #[derive(Clone)]
 struct Bearer {
     id: String,
-    scopes: Scopes,
+    grant: Grant,
 }
 
 /// The tokens of the API. Only their digests stay in memory.
@@ -78,13 +93,13 @@ pub struct Tokens(Vec<(Bearer, [u8; 32])>);
 impl Tokens {
     /// Tokens with every scope, each with its id, which is the author of what it writes.
     pub fn new<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str)>) -> Tokens {
-        Tokens::scoped(tokens.into_iter().map(|(id, token)| (id, token, Scopes::ALL)))
+        Tokens::scoped(tokens.into_iter().map(|(id, token)| (id, token, Grant::ALL)))
     }
 
-    /// As [`Tokens::new`], each with its scopes.
-    pub(crate) fn scoped<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str, Scopes)>) -> Tokens {
+    /// As [`Tokens::new`], each with its scopes and seats.
+    pub(crate) fn scoped<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str, Grant)>) -> Tokens {
         let digested =
-            |(id, token, scopes): (&str, &str, _)| (Bearer { id: id.to_owned(), scopes }, Sha256::digest(token).into());
+            |(id, token, grant): (&str, &str, _)| (Bearer { id: id.to_owned(), grant }, Sha256::digest(token).into());
         Tokens(tokens.into_iter().map(digested).collect())
     }
 
@@ -145,6 +160,15 @@ impl Reader {
             wait.why = "the cause is shown only with a token".to_owned();
         }
     }
+
+    /// Hides the id of a delivery from an anonymous reader, if it may begin with a conversation's key and a colon.
+    pub(super) fn redact_id(&self, id: &mut String) {
+        // The id of a scheduled run ends in its time, whose colons follow no key.
+        let scheduled = id.rsplit_once('@').filter(|(_, due)| due.parse::<jiff::Timestamp>().is_ok());
+        if !self.has_token && scheduled.map_or(id.as_str(), |(name, _)| name).contains(':') {
+            "<redacted>".clone_into(id);
+        }
+    }
 }
 
 /// Refuses a wrong token on every route.
@@ -178,13 +202,24 @@ fn refuse(error: &'static str) -> Response {
 pub(super) enum Denied {
     NoToken,
     NoScope { id: String, needed: &'static [Scope] },
+    OutsideSeats { id: String },
 }
 
 impl IntoResponse for Denied {
     fn into_response(self) -> Response {
-        let Denied::NoScope { id, needed } = self else { return refuse("missing_token") };
+        let forbidden = ApiError::new(StatusCode::FORBIDDEN, "missing_scope");
+        let (id, needed) = match self {
+            Denied::NoToken => return refuse("missing_token"),
+            Denied::NoScope { id, needed } => (id, needed),
+            Denied::OutsideSeats { id } => {
+                let error = forbidden
+                    .detail(format!("the token {id:?} is limited to its `seats`, and this path names none of them"))
+                    .hint("use another token, or change its `seats` in `api.auth.tokens`, and reload the node");
+                return ([(WWW_AUTHENTICATE, r#"Bearer error="insufficient_scope""#)], error).into_response();
+            }
+        };
         let scope = needed.iter().map(|scope| scope.name()).collect::<Vec<_>>().join("` or `");
-        let mut response = ApiError::new(StatusCode::FORBIDDEN, "missing_scope")
+        let mut response = forbidden
             .detail(format!("the token {id:?} lacks the scope `{scope}`"))
             .hint("use another token, or add the scope to its `scopes` in `api.auth.tokens`, and reload or restart the node")
             .into_response();
@@ -195,16 +230,24 @@ impl IntoResponse for Denied {
 }
 
 /// The id of the request's token, if it has one of these scopes.
-fn admit<'a>(parts: &'a Parts, needed: &'static [Scope]) -> Result<&'a str, Denied> {
-    let Bearer { id, scopes } = parts.extensions.get().ok_or(Denied::NoToken)?;
-    if needed.iter().any(|scope| scopes.has(*scope)) { Ok(id) } else { Err(Denied::NoScope { id: id.clone(), needed }) }
+///
+/// A token with seats passes only where the path's `{handle}` is one of them. A route with that parameter must keep to that seat.
+async fn admit(parts: &mut Parts, needed: &'static [Scope]) -> Result<String, Denied> {
+    let Bearer { id, grant } = parts.extensions.get().cloned().ok_or(Denied::NoToken)?;
+    if !needed.iter().any(|scope| grant.scopes.has(*scope)) {
+        return Err(Denied::NoScope { id, needed });
+    }
+    let Some(seats) = grant.seats else { return Ok(id) };
+    let path = RawPathParams::from_request_parts(parts, &()).await;
+    let is_own = path.iter().flatten().any(|(name, value)| name == "handle" && seats.contains(value));
+    if is_own { Ok(id) } else { Err(Denied::OutsideSeats { id }) }
 }
 
 impl FromRequestParts<Api> for Operator {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Operator, Denied> {
-        admit(parts, &[Scope::Operate]).map(|id| Operator(id.to_owned()))
+        admit(parts, &[Scope::Operate]).await.map(Operator)
     }
 }
 
@@ -212,7 +255,7 @@ impl FromRequestParts<Api> for Sender {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Sender, Denied> {
-        admit(parts, &[Scope::Send]).map(|id| Sender(id.to_owned()))
+        admit(parts, &[Scope::Send]).await.map(Sender)
     }
 }
 
@@ -220,7 +263,7 @@ impl FromRequestParts<Api> for Coordinator {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Coordinator, Denied> {
-        admit(parts, &[Scope::Coordinate]).map(|id| Coordinator(id.to_owned()))
+        admit(parts, &[Scope::Coordinate]).await.map(Coordinator)
     }
 }
 
@@ -228,7 +271,7 @@ impl FromRequestParts<Api> for Observer {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Observer, Denied> {
-        admit(parts, &[Scope::Coordinate, Scope::Read]).map(|_| Observer)
+        admit(parts, &[Scope::Coordinate, Scope::Read]).await.map(|_| Observer)
     }
 }
 
@@ -236,7 +279,7 @@ impl FromRequestParts<Api> for Copier {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Copier, Denied> {
-        admit(parts, &[Scope::Operate, Scope::Backup]).map(|_| Copier)
+        admit(parts, &[Scope::Operate, Scope::Backup]).await.map(|_| Copier)
     }
 }
 
@@ -244,7 +287,7 @@ impl FromRequestParts<Api> for Viewer {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Viewer, Denied> {
-        admit(parts, &[Scope::Read]).map(|_| Viewer)
+        admit(parts, &[Scope::Read]).await.map(|_| Viewer)
     }
 }
 
@@ -252,7 +295,7 @@ impl FromRequestParts<Api> for Follower {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Follower, Denied> {
-        admit(parts, &[Scope::Send, Scope::Read]).map(|_| Follower)
+        admit(parts, &[Scope::Send, Scope::Read]).await.map(|_| Follower)
     }
 }
 
@@ -260,7 +303,7 @@ impl FromRequestParts<Api> for Reader {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Reader, Denied> {
-        match admit(parts, &[Scope::Read]) {
+        match admit(parts, &[Scope::Read]).await {
             Ok(_) => Ok(Reader { has_token: true }),
             Err(_) if api.0.anonymous_read => Ok(Reader { has_token: false }),
             Err(denied) => Err(denied),
@@ -271,6 +314,16 @@ impl FromRequestParts<Api> for Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn id_is_hidden_only_if_it_may_begin_with_a_key() {
+        let ids = ["m1", "daily@2026-01-01T09:00:00Z", "a@b.c:m1", "t1:m@2026-01-01T09:00:00Z"];
+        let mut shown = ids.map(str::to_owned);
+        for id in &mut shown {
+            Reader::ANONYMOUS.redact_id(id);
+        }
+        assert_eq!(shown, [ids[0], ids[1], "<redacted>", "<redacted>"]);
+    }
 
     #[test]
     fn token_names_its_id() {

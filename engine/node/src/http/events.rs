@@ -6,6 +6,7 @@ use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use serde::Deserialize;
+use serde_json::Value;
 use utoipa::IntoParams;
 
 use super::Plane;
@@ -104,7 +105,20 @@ pub(super) async fn event(
     Path(id): Path<String>,
 ) -> Result<Json<Event>, ApiError> {
     let event = Box::pin(control.deps().events(control.node()).get(&id)).await?;
-    let event = event.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "no_such_event"))?;
+    let mut event = event.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "no_such_event"))?;
     super::audit::admit(&reader, Some(&event.row.kind))?;
+    for field in ["delivery", "deliveries"] {
+        if let Some(ids) = event.payload.get_mut(field) {
+            redact_ids(&reader, ids);
+        }
+    }
     Ok(Json(Event { row: event.row.into(), payload: event.payload }))
+}
+
+fn redact_ids(reader: &Reader, ids: &mut Value) {
+    match ids {
+        Value::String(id) => reader.redact_id(id),
+        Value::Array(ids) => ids.iter_mut().for_each(|id| redact_ids(reader, id)),
+        _ => {}
+    }
 }

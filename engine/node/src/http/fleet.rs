@@ -110,6 +110,12 @@ pub(super) fn redact_seat(reader: &Reader, seat: &mut SeatState) {
     if let Some(wait) = seat.work.as_mut().and_then(|work| work.wait.as_mut()) {
         reader.redact(wait);
     }
+    for id in seat.work.iter_mut().flat_map(|work| &mut work.running) {
+        reader.redact_id(id);
+    }
+    if let Some(work) = seat.work.as_mut().filter(|_| !reader.has_token()) {
+        work.aside.clear();
+    }
 }
 
 fn no_such_node() -> ApiError {

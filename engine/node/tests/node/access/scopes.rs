@@ -233,3 +233,45 @@ async fn scopes_that_are_empty_unknown_or_ambiguous_are_mistakes() {
         assert!(told.contains(words) && !told.contains("hush"), "{told}");
     }
 }
+
+#[tokio::test]
+async fn token_with_seats_passes_only_where_the_path_names_one_of_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = scoped(dir.path(), false);
+    // The further seats have the names that `ask` sends for other parameters.
+    fleet.files[0]["api"]["auth"]["tokens"].as_array_mut().unwrap().extend([
+        json!({"id": "desk", "token": "desk", "seats": ["ada", "id", "key", "name", "node"]}),
+        json!({"id": "shop", "token": "shop", "seats": ["ada"], "scopes": ["send"]}),
+    ]);
+    let node = started(&fleet, &[]).await;
+    for (needs, route) in ROUTES.iter().flat_map(|(needs, routes)| routes.iter().map(|route| (*needs, *route))) {
+        for (seat, is_own) in [("ada", true), ("%61da", true), ("adam", false), ("ada%2F..%2Fbob", false)] {
+            let (status, body) = ask(&node, &route.replace("{handle}", seat), Some("desk")).await;
+            if needs == Needs::Nothing || (is_own && route.contains("{handle}")) {
+                assert!(status != 401 && status != 403, "{route} of {seat}: {status} {body}");
+            } else {
+                assert!(status == 403 && body.contains("limited to its `seats`"), "{route} of {seat}: {status} {body}");
+            }
+        }
+    }
+    for route in ["GET /seats/ada/log", "GET /seats/bob/messages/m1"] {
+        assert_eq!(ask(&node, route, Some("shop")).await.0, 403, "{route}");
+    }
+}
+
+#[tokio::test]
+async fn seats_that_are_empty_misspelled_or_ambiguous_are_mistakes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::in_memory(dir.path());
+    for (seats, token, words) in [
+        (json!([]), "other", "tokens[1].seats: at least one"),
+        (json!(null), "other", "tokens[1].seats"),
+        (json!(["*"]), "other", "tokens[1].seats[0]"),
+        (json!(["ada"]), "hush", "which has other scopes or seats"),
+    ] {
+        let tokens = json!([{"id": "a", "token": "hush"}, {"id": "b", "token": token, "seats": seats}]);
+        fleet.files[0]["api"]["auth"]["tokens"] = tokens;
+        let told = fleet.start(0, &[]).fails_with(2).await;
+        assert!(told.contains(words), "{told}");
+    }
+}

@@ -105,6 +105,36 @@ async fn send_with_wait_prints_the_reply_and_has_a_status_for_each_end() {
 }
 
 #[tokio::test]
+async fn anonymous_reader_sees_no_conversation_key_in_the_id_of_a_delivery() {
+    const KEY: &str = "grace@example.com";
+    let (home, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".to_owned())).await);
+    // The turn of bob keeps running, because its provider never answers.
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut document = company(&provider, "m", json!({"ada": {"provider": "p"}, "bob": {"provider": "silent"}}));
+    document["providers"]["silent"] =
+        json!({"base_url": format!("http://{}", silent.local_addr().unwrap()), "model": "m"});
+    let node = start_alone(home.path(), json!({}), &document).await;
+    let message = json!({"id": format!("{KEY}:m1"), "conversation": KEY, "text": "hello"});
+    for seat in ["ada", "bob", "bob"] {
+        let request = node.http.post(format!("{}/seats/{seat}/messages", node.url)).bearer_auth(TOKEN);
+        assert_eq!(request.json(&message).send().await.unwrap().status(), 202);
+    }
+    let mut paths = vec!["/query/seats/bob/placement".to_owned()];
+    for kind in ["turn_ended", "turn_trigger_skipped"] {
+        let listed = node.shows(&format!("/query/events?type={kind}"), |it| it["events"][0].is_object()).await;
+        paths.push(format!("/events/{}", listed["events"][0]["id"].as_str().unwrap()));
+    }
+    for path in paths {
+        node.shows(&path, |with_token| with_token.to_string().contains(KEY)).await;
+        let shown = read_anonymously(&node, &path).await;
+        assert!(shown.contains("<redacted>") && !shown.contains(KEY), "{path}: {shown}");
+    }
+    for path in ["/query/events", "/query/fleet", "/query/changes", "/health", "/metrics"] {
+        assert!(!read_anonymously(&node, path).await.contains(KEY), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn unknown_model_holds_the_messages_and_every_node_shows_the_providers_words() {
     const WORDS: &str = "The model `typo` does not exist";
     let fleet = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();

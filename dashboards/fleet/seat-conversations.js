@@ -9,15 +9,20 @@ import { moment, plural } from "./words.js";
 
 /** @import { Page, SeatLog } from "./types.js" */
 /** @typedef {{ conversations: { conversation: string, exchanges: number, last_at: string }[], next: string | null }} Listed */
+/** @typedef {{ exchange: number, tool: string, arguments: string, result: string, text: string }} PastCall */
 
 const PAGE_LENGTH = 10;
 
 /** @type {(kind: string, label: string, text: string) => HTMLElement} */
 export const said = (kind, label, text) => h("div", { class: `said ${kind}` }, h("p", { class: "soft" }, label), h("p", { dir: "auto" }, text));
 
-/** @param {SeatLog["exchanges"]} all */
-export const exchangeList = (all) => all.map(({ at, asked, replied }) => h("div", { key: `exchange ${at}` },
+/** @type {(all: SeatLog["exchanges"], calls?: PastCall[]) => HTMLElement[]} */
+export const exchangeList = (all, calls = []) => all.map(({ at, asked, replied }, position) => h("div", { key: `exchange ${at}` },
   said("asked", "Asked", asked),
+  calls.filter((call) => call.exchange === position).flatMap((call) => [
+    said("called", `Called ${call.tool}`, call.arguments),
+    said("called", call.result === "error" ? "Error" : "Result", call.text),
+  ]),
   said("replied", `${replied ? "Replied" : "Ended without a reply"} at ${moment(at)}`, replied)));
 
 /** @type {(label: string, onclick: () => unknown) => HTMLElement} */
@@ -81,7 +86,7 @@ export function seatConversations(page) {
     const log = await ask("GET", `seats/${encodeURIComponent(seat)}/conversations/${encodeURIComponent(key)}`, "read");
     if (!log) return;
     patch(body,
-      h("div", { class: "history", role: "log", tabindex: 0, "aria-label": `Conversation ${key}` }, exchangeList(log.exchanges)),
+      h("div", { class: "history", role: "log", tabindex: 0, "aria-label": `Conversation ${key}` }, exchangeList(log.exchanges, log.calls)),
       h("div", { class: "bar" }, button("Erase at all seats", () => erase(key))));
   }
 
@@ -89,7 +94,7 @@ export function seatConversations(page) {
   async function erase(key) {
     if (!await confirmed({ title: "Erase this conversation?", text: `All seats forget “${key}”. This cannot be undone.`, action: "Erase" })) return;
     const erased = await ask("DELETE", `conversations/${encodeURIComponent(key)}`, "operate");
-    if (erased) patch(status, `Erased at ${plural(erased.seats.length, "seat", "seats")}. Waiting deliveries, dead letters and outcomes stay.`);
+    if (erased) patch(status, `Erased at ${plural(erased.seats.length, "seat", "seats")}. Waiting deliveries, dead letters and outcomes stay: “crewlet conversations erase --all” erases them too.`);
   }
 
   return {

@@ -1,11 +1,14 @@
 //! The record of a seat's last exchanges. The node that holds the seat next reads what was said. Tests: in this file.
 
+use std::borrow::Cow;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::conversation::ConversationKey;
 use super::delivery::Delivery;
 use super::keyed::{Keyed, key_of};
+use super::outcome::CallResult;
 use super::status::cut;
 use crate::answer::BadArgument;
 use crate::key::{Class, Filter, Key};
@@ -17,8 +20,27 @@ pub const EXCHANGES_MAX: usize = 20;
 /// How many bytes of text a history keeps. Written as JSON they can become six times as long, far below a record's limit.
 pub const BYTES_MAX: usize = 32 << 10;
 
-/// How many bytes of one text a history keeps. One long message then leaves room for the exchanges before it.
+/// How many bytes of one text [`History::push`] and open work keep.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
+
+/// How many tool calls of one turn a history keeps: the last ones.
+const CALLS_MAX: usize = 40;
+
+/// How many bytes of a call's result a history keeps.
+const RESULT_BYTES_MAX: usize = 2 << 10;
+
+/// The longest name of a tool that providers accept.
+const NAME_BYTES_MAX: usize = 64;
+
+/// What a call takes in the record beside its texts.
+const CALL_BYTES: usize = 64;
+
+/// What a long exchange keeps in a full history. One long message then leaves room for the exchanges before it.
+const NEWEST_BYTES_MIN: usize = BYTES_MAX / 2;
+const OLDER_BYTES_MIN: usize = BYTES_MAX / 4;
+
+/// Stands for the middle of a shortened text.
+const GAP: &str = " […] ";
 
 /// The class of the histories of conversations. The key of a shared history is only the handle.
 const CLASS: &str = "conversation";
@@ -44,6 +66,40 @@ pub struct Exchange {
     pub asked: String,
     /// The agent's reply.
     pub replied: String,
+}
+
+/// A tool call of an exchange.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct PastCall {
+    /// The position of its exchange in the history, from 0.
+    pub exchange: usize,
+    /// The tool's name, as the model wrote it.
+    pub tool: String,
+    /// The arguments, as the model wrote them. Shortened ones are no longer JSON.
+    pub arguments: String,
+    /// What is known of the call.
+    pub result: CallResult,
+    /// The text of the result. A long one lacks its middle.
+    pub text: String,
+}
+
+impl PastCall {
+    /// A call for [`Remembered::add_whole`], which gives it its position.
+    pub fn new(tool: &str, arguments: &str, result: CallResult, text: &str) -> PastCall {
+        let (tool, arguments) = (cut(tool, NAME_BYTES_MAX).into(), without_middle(arguments, BYTES_MAX).into());
+        PastCall { exchange: 0, tool, arguments, result, text: without_middle(text, RESULT_BYTES_MAX).into() }
+    }
+}
+
+/// The beginning and the end of a text, in `most` bytes. The mark between them always stays.
+pub fn without_middle(text: &str, most: usize) -> Cow<'_, str> {
+    if text.len() <= most {
+        return Cow::Borrowed(text);
+    }
+    let half = most.saturating_sub(GAP.len()) / 2;
+    [&text[..text.floor_char_boundary(half)], GAP, &text[text.ceil_char_boundary(text.len() - half)..]].concat().into()
 }
 
 impl History {
@@ -97,12 +153,20 @@ pub struct Remembered {
     pub conversation: Option<ConversationKey>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_turn: Option<String>,
+    /// The tool calls of its exchanges, in their order. Release 0.3.0 drops all of them when it writes the history.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<PastCall>,
 }
 
 impl Remembered {
     /// The history of a seat without a turn.
     pub fn new(handle: &str, conversation: Option<&ConversationKey>) -> Remembered {
-        Remembered { history: History::new(handle), conversation: conversation.cloned(), last_turn: None }
+        Remembered {
+            history: History::new(handle),
+            conversation: conversation.cloned(),
+            last_turn: None,
+            calls: Vec::new(),
+        }
     }
 
     /// Selects the histories of all conversations.
@@ -140,17 +204,80 @@ impl Remembered {
         }
     }
 
-    /// Adds the exchange of a turn. Returns `false` if it has this very answer already.
+    /// As [`Remembered::add_whole`], without calls, and with at most [`TEXT_BYTES_MAX`] of each text.
     pub fn add(&mut self, turn: Option<&str>, exchange: Exchange) -> bool {
-        let is_same =
-            |last: &Exchange| last.at == exchange.at && last.replied == cut(&exchange.replied, TEXT_BYTES_MAX);
-        if self.history.exchanges.last().is_some_and(is_same) {
+        let [asked, replied] = [&exchange.asked, &exchange.replied].map(|text| cut(text, TEXT_BYTES_MAX).into_owned());
+        self.add_whole(turn, Exchange { at: exchange.at, asked, replied }, &[])
+    }
+
+    /// Adds the exchange of a turn with its calls. Returns `false` if it has this very answer already.
+    ///
+    /// A full history first shortens its long exchanges, and then drops the oldest.
+    pub fn add_whole(&mut self, turn: Option<&str>, exchange: Exchange, calls: &[PastCall]) -> bool {
+        let is_reply = |kept: &str| {
+            kept == exchange.replied || kept.split_once(GAP).is_some_and(|(head, _)| exchange.replied.starts_with(head))
+        };
+        if self.history.exchanges.last().is_some_and(|last| last.at == exchange.at && is_reply(&last.replied)) {
             return false;
         }
-        self.history.exchanges.truncate(self.before(turn).len());
-        self.history.push(exchange);
+        let position = self.before(turn).len();
+        self.history.exchanges.truncate(position);
+        self.history.exchanges.push(exchange);
+        self.calls.retain(|call| call.exchange < position);
+        let last_calls = &calls[calls.len().saturating_sub(CALLS_MAX)..];
+        self.calls.extend(last_calls.iter().map(|call| PastCall { exchange: position, ..call.clone() }));
         self.last_turn = turn.map(str::to_owned);
+        self.make_room();
         true
+    }
+
+    /// How many bytes count towards [`BYTES_MAX`].
+    pub fn bytes(&self) -> usize {
+        (0..self.history.exchanges.len()).map(|position| self.bytes_of(position)).sum()
+    }
+
+    fn bytes_of(&self, position: usize) -> usize {
+        let Exchange { asked, replied, .. } = &self.history.exchanges[position];
+        let calls = self.calls.iter().filter(|call| call.exchange == position);
+        let calls = calls.map(|call| CALL_BYTES + call.tool.len() + call.arguments.len() + call.text.len());
+        asked.len() + replied.len() + calls.sum::<usize>()
+    }
+
+    fn make_room(&mut self) {
+        while self.history.exchanges.len() > EXCHANGES_MAX {
+            self.drop_oldest();
+        }
+        let count = self.history.exchanges.len();
+        for position in 0..count {
+            let excess @ 1.. = self.bytes().saturating_sub(BYTES_MAX) else { return };
+            let least = if position + 1 == count { NEWEST_BYTES_MIN } else { OLDER_BYTES_MIN };
+            self.shorten(position, excess.min(self.bytes_of(position).saturating_sub(least)));
+        }
+        while self.bytes() > BYTES_MAX {
+            self.drop_oldest();
+        }
+    }
+
+    /// Takes `excess` bytes from the longest texts of an exchange.
+    fn shorten(&mut self, position: usize, excess: usize) {
+        let Exchange { asked, replied, .. } = &mut self.history.exchanges[position];
+        let calls = self.calls.iter_mut().filter(|call| call.exchange == position);
+        let mut texts = vec![asked, replied];
+        texts.extend(calls.flat_map(|call| [&mut call.arguments, &mut call.text]));
+        texts.sort_by_key(|text| text.len());
+        let mut room = texts.iter().map(|text| text.len()).sum::<usize>().saturating_sub(excess);
+        for (left, text) in (1..=texts.len()).rev().zip(texts) {
+            if let Cow::Owned(shorter) = without_middle(text, room / left) {
+                *text = shorter;
+            }
+            room = room.saturating_sub(text.len());
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        self.history.exchanges.remove(0);
+        self.calls.retain(|call| call.exchange > 0);
+        self.calls.iter_mut().for_each(|call| call.exchange -= 1);
     }
 }
 
@@ -213,5 +340,41 @@ mod tests {
         let texts: usize = record.exchanges.iter().map(|one| one.asked.len() + one.replied.len()).sum();
         assert!(record.exchanges.len() > 1 && texts <= BYTES_MAX, "{texts} bytes");
         assert!(record.encode().len() < 256 << 10, "{} bytes", record.encode().len());
+    }
+
+    fn add(record: &mut Remembered, turn: usize, replied: &str, calls: &[PastCall]) -> bool {
+        let (at, asked) = (Timestamp::from_second(turn as i64).unwrap(), turn.to_string());
+        record.add_whole(Some(&turn.to_string()), Exchange { at, asked, replied: replied.to_owned() }, calls)
+    }
+
+    #[test]
+    fn recent_exchanges_stay_whole_with_their_own_calls() {
+        let (mut record, reply) = (Remembered::new("ada", None), "x".repeat(6000));
+        for turn in 0..30 {
+            let calls = [PastCall::new("post", &turn.to_string(), CallResult::Ok, "sent")];
+            assert!(add(&mut record, turn, "an attempt before a crash", &calls));
+            assert!(add(&mut record, turn, &reply, &calls));
+        }
+        let exchanges = &record.history.exchanges;
+        assert_eq!((exchanges.len(), record.calls.len()), (5, 5));
+        assert!(exchanges.iter().all(|exchange| exchange.replied == reply));
+        assert!(record.calls.iter().all(|call| call.arguments == exchanges[call.exchange].asked));
+        let key = History::key_of("ada").unwrap();
+        assert_eq!(History::decode(&key, &record.encode()).unwrap(), record.history);
+        assert_eq!(Remembered::decode(&key, &record.encode()).unwrap(), record);
+    }
+
+    #[test]
+    fn huge_turn_is_bounded_and_leaves_its_neighbours() {
+        let (mut record, huge) = (Remembered::new("ada", None), format!("first{}last", "\u{1}ü".repeat(50_000)));
+        let calls = vec![PastCall::new(&huge, &huge, CallResult::Ok, &huge); 2 * CALLS_MAX];
+        assert!(calls[0].text.len() <= RESULT_BYTES_MAX);
+        assert!(add(&mut record, 0, "before", &[]) && add(&mut record, 1, &huge, &calls));
+        assert!(!add(&mut record, 1, &huge, &calls), "it has this answer");
+        assert!(add(&mut record, 2, &"x".repeat(20_000), &[]));
+        let [before, long, after] = &record.history.exchanges[..] else { panic!("{record:?}") };
+        assert_eq!((&*before.replied, record.calls.len(), after.replied.len()), ("before", CALLS_MAX, 20_000));
+        assert!(long.replied.starts_with("first") && long.replied.ends_with("last"));
+        assert!(record.bytes() <= BYTES_MAX && record.encode().len() < 256 << 10);
     }
 }

@@ -40,9 +40,12 @@ pub enum End {
     DeadLetter,
     /// An operator removed the delivery.
     Dropped,
+    /// An operator erased its conversation, with the replies.
+    Erased = 8,
     /// An end that this build does not know.
+    // Serde needs it last, and it keeps its released number.
     #[serde(other)]
-    Other,
+    Other = 7,
 }
 
 impl End {
@@ -56,6 +59,7 @@ impl End {
             End::OutOfRounds => "out_of_rounds",
             End::DeadLetter => "dead_letter",
             End::Dropped => "dropped",
+            End::Erased => "erased",
             End::Other => "other",
         }
     }
@@ -164,6 +168,11 @@ impl Outcome {
             follows: Vec::new(),
             conversation: None,
         }
+    }
+
+    /// What an erasure leaves of a delivery, so that its id still prevents a repetition.
+    pub fn erased(conversation: &ConversationKey, at: Timestamp) -> Outcome {
+        Outcome { conversation: Some(conversation.clone()), ..Outcome::new(End::Erased, at) }
     }
 
     /// Sets the reply, up to [`REPLY_BYTES_MAX`].

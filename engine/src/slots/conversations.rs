@@ -5,11 +5,13 @@
 
 mod pass;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use coordproto::answer::{Error, Unknown};
+use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
-use coordproto::record::conversation::ConversationKey;
+use coordproto::record::conversation::{ConversationKey, split};
 use coordproto::record::history::Remembered;
 use coordproto::record::work::OpenWork;
 use coordproto::slot::{HISTORIES, INBOX, LEDGER};
@@ -19,7 +21,7 @@ use super::table::Table;
 use crate::env::Instant;
 use crate::store::remove::delete_current;
 use crate::store::sealing::{self, Sealer};
-use crate::store::{Bucket, OpenError, Store, operation};
+use crate::store::{Bucket, OpenError, Store, bulk, operation};
 use pass::{Action, Jobs, Pass};
 
 /// The buckets that hold conversations. Clones share them.
@@ -45,6 +47,16 @@ pub struct Revised {
     pub more: bool,
     /// The records that do not open.
     pub unopened: Vec<Unknown>,
+}
+
+/// The waiting deliveries and the dead letters of a conversation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ConversationLetters {
+    /// The seat and the id of each. Some may have left the inbox since.
+    pub names: BTreeSet<(String, String)>,
+    /// How many records of the inbox do not open, so that their conversation is unknown.
+    pub unopened: usize,
 }
 
 impl<S: Store> Conversations<S> {
@@ -93,6 +105,47 @@ impl<S: Store> Conversations<S> {
             let mut seats = Vec::from_iter(deleted.iter().filter_map(|key| key.segments().nth(1)));
             seats.sort_unstable();
             Ok(seats)
+        })
+        .await
+    }
+
+    /// Finds the waiting deliveries and dead letters of a conversation at all seats, by a full scan of the inbox.
+    ///
+    /// # Errors
+    /// Unknown, also without a quorum.
+    pub async fn letters(&self, conversation: &ConversationKey) -> Result<ConversationLetters, Unknown> {
+        operation::list(&self.inbox, async {
+            let (mut found, mut next) = (ConversationLetters::default(), Some(Cursor::default()));
+            while let Some(cursor) = next {
+                let (records, after) = bulk::page(&self.inbox, cursor).await?;
+                next = after;
+                for (key, value) in records.into_iter().filter_map(|(key, version)| Some((key, version.value?))) {
+                    // Only deliveries and dead letters have the wrapper.
+                    match sealing::open(&self.inbox, &key, &value).and_then(|value| Ok(split(&value)?.0)) {
+                        Ok(Some(own)) if own == *conversation => {
+                            found.names.extend(key.segments().nth(1).zip(key.segments().nth(2)))
+                        }
+                        Ok(_) => {}
+                        Err(_) => found.unopened += 1,
+                    }
+                }
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Replaces the outcomes of a conversation with the end `erased`, by a full scan of the ledger. It stops at `until`.
+    ///
+    /// # Errors
+    /// Unknown: call it again.
+    pub async fn erase_outcomes(&self, conversation: &ConversationKey, until: Instant) -> Result<Revised, Error> {
+        let (selected, action) = (|_: Option<&[u8]>| true, Action::EraseOutcomes(conversation));
+        let pass = Pass { selected, action, until, job: self.job.as_deref() };
+        operation::list(&self.ledger, async {
+            // After this write, the index of a deposed leader counts as stale.
+            self.ledger.barrier(self.ledger.deadline()).await?;
+            pass.run(&[&self.ledger], &self.jobs).await
         })
         .await
     }

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::key::Key;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::ledger::{self, LedgerRecord};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::slot::LEDGER;
@@ -161,7 +162,7 @@ impl<S: Store> Ledger<S> {
     pub async fn conclude(&self, seat: &str, id: &str, outcome: &Outcome) -> Result<bool, Error> {
         operation::write(&self.bucket, async {
             let key = ledger::key(seat, id)?;
-            let value = self.fitting(&key, outcome)?;
+            let value = fitting(&self.bucket, &key, outcome)?;
             let created = create(&self.bucket, &key, value.clone()).await;
             let Create::Exists(row) = created.map_err(|error| error.during("record", key.as_str()))? else {
                 return Ok(true);
@@ -176,25 +177,41 @@ impl<S: Store> Ledger<S> {
         .no_if(|is_done| !is_done)
         .await
     }
+}
 
-    /// Encodes and seals an outcome. A broker with a low `max_payload` gets a shorter one.
-    fn fitting(&self, key: &Key, outcome: &Outcome) -> Result<Bytes, Unknown> {
-        let plain_part = || LedgerRecord { detail: outcome.end.name().to_owned(), at: outcome.at }.encode();
-        let mut outcome = Cow::Borrowed(outcome);
-        loop {
-            let value = serde_json::to_vec(&outcome).expect("it has a JSON form");
-            let value = sealing::seal_behind(&self.bucket, key, plain_part, value.into())?;
-            let reply = outcome.reply.as_ref().map_or(0, String::len);
-            if value.len() <= self.bucket.value_bytes_max() || reply + outcome.calls.len() == 0 {
-                return Ok(value);
-            }
-            let shorter = outcome.to_mut();
-            if reply > 0 {
-                shorter.shorten_reply(reply / 2);
-            } else {
-                shorter.calls_left_out += shorter.calls.drain(shorter.calls.len() / 2..).count() as u64;
-            }
+/// Encodes and seals an outcome. A broker with a low `max_payload` gets a shorter one.
+fn fitting(bucket: &impl Bucket, key: &Key, outcome: &Outcome) -> Result<Bytes, Unknown> {
+    let plain_part = || LedgerRecord { detail: outcome.end.name().to_owned(), at: outcome.at }.encode();
+    let mut outcome = Cow::Borrowed(outcome);
+    loop {
+        let value = serde_json::to_vec(&outcome).expect("it has a JSON form");
+        let value = sealing::seal_behind(bucket, key, plain_part, value.into())?;
+        let reply = outcome.reply.as_ref().map_or(0, String::len);
+        if value.len() <= bucket.value_bytes_max() || reply + outcome.calls.len() == 0 {
+            return Ok(value);
         }
+        let shorter = outcome.to_mut();
+        if reply > 0 {
+            shorter.shorten_reply(reply / 2);
+        } else {
+            shorter.calls_left_out += shorter.calls.drain(shorter.calls.len() / 2..).count() as u64;
+        }
+    }
+}
+
+/// The value that replaces an opened record, if that is an outcome of this conversation and is not erased yet.
+pub(super) fn erased(
+    bucket: &impl Bucket,
+    key: &Key,
+    record: &[u8],
+    conversation: &ConversationKey,
+) -> Result<Option<Bytes>, Unknown> {
+    match decode(key, record) {
+        Ok(outcome) if outcome.conversation.as_ref() == Some(conversation) && outcome.end != End::Erased => {
+            fitting(bucket, key, &Outcome::erased(conversation, outcome.at)).map(Some)
+        }
+        // The bucket also has the records of charges.
+        Ok(_) | Err(_) => Ok(None),
     }
 }
 

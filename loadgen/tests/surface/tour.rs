@@ -179,6 +179,7 @@ impl Guide {
         for route in ["GET /seats/alpha/conversations", "GET /seats/alpha/conversations/c", "DELETE /conversations/c"] {
             self.call(route, Null, 200).await;
         }
+        self.call("DELETE /conversations/c?all=true", Null, 200).await;
         self.call("POST /seats/alpha/pause", json!({"why": "a tour"}), 200).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Again", "id": "m2"}), 202).await;

@@ -2,7 +2,7 @@
 
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::DeadLetter;
-use coordproto::record::history::Exchange;
+use coordproto::record::history::{Exchange, PastCall};
 use coordproto::record::outcome::{End, ToolCall};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -103,6 +103,9 @@ pub struct ConversationLog {
     pub conversation: String,
     /// The oldest first. Long texts are shortened.
     pub exchanges: Vec<Exchange>,
+    /// The tool calls of the exchanges. Only a token with the scope `operate` gets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<PastCall>,
 }
 
 /// What a request erased.
@@ -110,6 +113,23 @@ pub struct ConversationLog {
 pub struct Erased {
     /// The seats that had a history of the conversation.
     pub seats: Vec<String>,
+    /// What `all=true` erased beside the histories. A node of release 0.3.0 ignores that parameter, and omits this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub all: Option<ErasedWork>,
+}
+
+/// The waiting work and the replies that a request erased.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ErasedWork {
+    /// How many waiting deliveries and dead letters it erased.
+    pub deliveries: usize,
+    /// How many outcomes it erased.
+    pub outcomes: usize,
+    /// How many records the node cannot open. They stay, and may belong to the conversation.
+    pub unreadable: usize,
+    /// Whether work is left. Repeat the request at the same node.
+    pub more: bool,
 }
 
 /// What to drop.

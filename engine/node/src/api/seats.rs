@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::Exchange;
+use coordproto::record::history::{Exchange, PastCall};
 use coordproto::runs::Run;
 use coordproto::wait::SeatWork;
 use jiff::Timestamp;
@@ -76,6 +76,9 @@ pub struct SeatLog {
     pub seat: String,
     /// The seat's history, the oldest first. Long texts are shortened.
     pub exchanges: Vec<Exchange>,
+    /// The tool calls of the exchanges. Only a token with the scope `operate` gets them, and not in the stream.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<PastCall>,
     /// The oldest deliveries of its inbox.
     pub waiting: Vec<WaitingRow>,
     /// How many wait in all. Null for more than can be counted.

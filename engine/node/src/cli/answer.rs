@@ -123,6 +123,7 @@ fn judge(outcome: &OutcomeView, names: &str) -> Exit {
         End::Cut => (Exit::Cut, "the provider cut the reply off at its limit of tokens"),
         End::Filtered => (Exit::Filtered, "the provider's content filter withheld the reply"),
         End::Refused => (Exit::Declined, "the model declined the request"),
+        End::Erased => (Exit::Dropped, "an operator erased its conversation"),
         End::OutOfRounds => (Exit::OutOfRounds, "the model still called tools in the last of the seat's max_rounds"),
         End::DeadLetter => (Exit::DeadLetter, "the message is a dead letter"),
         End::Dropped => (Exit::Dropped, "the message was dropped"),

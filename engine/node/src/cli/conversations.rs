@@ -8,7 +8,7 @@ use reqwest::Method;
 
 use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment};
 use super::exit::Exit;
-use super::output::{Answer, print, print_text, table, tell, time};
+use super::output::{Answer, Output, print, print_text, table, tell, time};
 use super::seat_log::exchanges;
 use crate::api::messages::{ConversationLog, Conversations, Erased};
 
@@ -27,6 +27,9 @@ pub(crate) enum Command {
     Erase {
         /// The conversation's key
         key: ConversationKey,
+        /// Also erases its waiting deliveries, asks, dead letters and replies
+        #[arg(long)]
+        all: bool,
     },
 }
 
@@ -43,21 +46,57 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         }),
         Command::Show { seat, key } => {
             let log = client.get(&seat.path(&format!("conversations/{}", segment(key.as_str()))), &[]).await?;
-            print_text(output, &log, |log: &ConversationLog| exchanges(&log.exchanges));
+            print_text(output, &log, |log: &ConversationLog| exchanges(&log.exchanges, &log.calls));
         }
-        Command::Erase { key } => {
-            let path = format!("/conversations/{}", segment(key.as_str()));
-            let erased: Answer<Erased> = client.ask(Method::DELETE, &path, Request::default()).await?;
-            print(output, &erased, |erased| match erased.seats.is_empty() {
-                true => "No seat has a history of this conversation.\n".to_owned(),
-                false => format!("Erased at: {}\n", erased.seats.join(", ")),
-            });
-            tell!(
-                "Outcomes keep their replies for seven days by default. `crewlet seats log` names the key of each waiting delivery."
-            );
+        Command::Erase { key, all } => return erase(&client, output, &key, all).await,
+    }
+    Ok(Exit::Done)
+}
+
+async fn erase(client: &Client, output: Output, key: &ConversationKey, all: bool) -> CommandResult<Exit> {
+    let path = format!("/conversations/{}", segment(key.as_str()));
+    let query = Vec::from_iter(all.then(|| ("all", "true".to_owned())));
+    let ask = || client.ask::<Erased>(Method::DELETE, &path, Request { query: &query, ..Request::default() });
+    let mut erased = ask().await?;
+    while let Some(earlier) = erased.read.all.take_if(|work| work.more) {
+        let mut sum = ask().await?.read;
+        sum.seats.append(&mut erased.read.seats);
+        sum.seats.sort_unstable();
+        sum.seats.dedup();
+        if let Some(work) = &mut sum.all {
+            work.deliveries += earlier.deliveries;
+            work.outcomes += earlier.outcomes;
+        }
+        erased = Answer::from(sum);
+    }
+    print(output, &erased, describe);
+    match &erased.read.all {
+        None if all => {
+            tell!("This node's release lacks `--all`, so waiting work and replies stay. Ask an upgraded node.");
+            return Ok(Exit::Failed);
+        }
+        Some(work) if work.unreadable > 0 => {
+            tell!("The node cannot open {} records, which may belong to this conversation.", work.unreadable);
+            return Ok(Exit::Unknown);
+        }
+        Some(_) => {}
+        None => {
+            tell!("Waiting work stays, and outcomes keep their replies for seven days by default. `--all` erases both.")
         }
     }
     Ok(Exit::Done)
+}
+
+fn describe(Erased { seats, all }: &Erased) -> String {
+    let mut text = match seats.is_empty() {
+        true => "No seat has a history of this conversation.\n".to_owned(),
+        false => format!("Erased at: {}\n", seats.join(", ")),
+    };
+    if let Some(work) = all {
+        text +=
+            &format!("Erased deliveries and dead letters: {}\nErased outcomes: {}\n", work.deliveries, work.outcomes);
+    }
+    text
 }
 
 async fn all(client: &Client, seat: &SeatArg) -> CommandResult<Conversations> {

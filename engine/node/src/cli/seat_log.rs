@@ -3,7 +3,8 @@
 //! Uses `client`. Tests: `engine/node/tests/node/run/answers.rs`.
 
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::Exchange;
+use coordproto::record::history::{Exchange, PastCall};
+use coordproto::record::outcome::CallResult;
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
@@ -34,12 +35,19 @@ pub(super) async fn run(client: &Client, output: Output, LogArgs { seat, limit }
 }
 
 /// A history, for people.
-pub(super) fn exchanges(all: &[Exchange]) -> String {
+pub(super) fn exchanges(all: &[Exchange], calls: &[PastCall]) -> String {
     // Every line has its mark, so that a text cannot pass for another speaker.
     let marked = |mark: &str, text: &str| text.lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
-    all.iter()
-        .map(|one| format!("{}\n{}{}\n", time(one.at), marked(">", &one.asked), marked("<", &one.replied)))
-        .collect()
+    let mut text = String::new();
+    for (position, one) in all.iter().enumerate() {
+        text += &format!("{}\n{}", time(one.at), marked(">", &one.asked));
+        for call in calls.iter().filter(|call| call.exchange == position) {
+            text += &marked("  call:", &format!("{} {}", call.tool, call.arguments));
+            text += &marked(if call.result == CallResult::Error { "  error:" } else { "  result:" }, &call.text);
+        }
+        text += &format!("{}\n", marked("<", &one.replied));
+    }
+    text
 }
 
 fn with_key(text: &str, conversation: Option<&ConversationKey>) -> String {
@@ -47,7 +55,7 @@ fn with_key(text: &str, conversation: Option<&ConversationKey>) -> String {
 }
 
 fn describe(log: &SeatLog) -> String {
-    let mut text = exchanges(&log.exchanges);
+    let mut text = exchanges(&log.exchanges, &log.calls);
     if log.exchanges.is_empty() {
         text += &format!("{} has no conversation yet.\n", cell(&log.seat));
     }

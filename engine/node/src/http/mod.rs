@@ -353,7 +353,7 @@ impl Api {
             .routes(routes!(secrets::forget_key))
             .routes(routes!(dead_letters::dead_letters))
             .routes(routes!(deliveries::replay))
-            .routes(routes!(messages::log::log))
+            .routes(routes!(messages::log::show))
             .routes(routes!(messages::conversations::list))
             .routes(routes!(messages::conversations::show))
             .routes(routes!(messages::conversations::erase))

@@ -1,14 +1,23 @@
-//! How an operator drops a delivery. Any node can do it. Tests: `inbox/tests/outcomes.rs`.
+//! How an operator drops a delivery, or erases a conversation. Any node can do it.
+//!
+//! Tests: `inbox/tests/outcomes.rs` and `turn/tests/erasure.rs`.
+
+use std::time::Duration;
 
 use coordproto::answer::Error;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::journal::{self, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use engine::election;
 use engine::env::Env;
 
+use crate::api::messages::{Erased, ErasedWork};
 use crate::mail::channels;
-use crate::mail::post::{Found, announce, find, subject};
+use crate::mail::post::{Found, announce, find, is_erased, subject};
 use crate::plane::{Plane, on};
+
+/// How long one call of [`erase_all`] begins further work.
+const ERASE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
 pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
@@ -23,8 +32,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         (_, Some(dead)) => (dead.turn.clone(), true),
         (Some(waiting), None) => (waiting.turn.clone(), false),
     };
-    let head = on!(plane, store => store.inbox().journal(seat).await)?;
-    let open = head.record.turn.filter(|turn| turn.deliveries.iter().any(|other| other == id));
+    let open = open_turn(plane, seat, id).await?;
     let mut outcome = match (&open, dead, &parked) {
         (None, Some(dead), _) => dead.into_outcome(),
         (Some(turn), ..) | (None, None, Some(turn)) => {
@@ -34,6 +42,8 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         (None, None, None) => Outcome::new(End::Dropped, env.wall()),
     };
     (outcome.end, outcome.at) = (End::Dropped, env.wall());
+    // An erasure finds the outcome by its key.
+    outcome.conversation = outcome.conversation.or_else(|| waiting.as_ref()?.conversation.clone());
     outcome.set_error(&format!("{by} dropped it"));
     // The outcome goes first: it keeps every later attempt away, also after a replay at this moment.
     on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
@@ -49,6 +59,81 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         announce(plane, &subject(seat), None).await;
     }
     Ok(true)
+}
+
+/// Erases a conversation with its waiting work and its replies. After an unknown or with `more`, call it again.
+pub(crate) async fn erase_all(env: &Env, plane: &Plane, key: &ConversationKey) -> Result<Erased, Error> {
+    let (until, mut work) = (env.now() + ERASE_WITHIN, ErasedWork::default());
+    // A turn may ask or answer during a scan, so the last scan must find nothing.
+    while !work.more {
+        let letters = on!(plane, store => Box::pin(store.conversations().letters(key)).await)?;
+        work.unreadable = letters.unopened;
+        if letters.names.is_empty() {
+            break;
+        }
+        for (seat, id) in letters.names {
+            work.deliveries +=
+                usize::from(Box::pin(election::by_quorum(erase_one(env, plane, key, &seat, &id))).await?);
+            work.more = env.now() >= until;
+            if work.more {
+                break;
+            }
+        }
+    }
+    if !work.more {
+        let job = format!("erase {key}");
+        let revised =
+            on!(plane, store => Box::pin(store.conversations().for_job(job).erase_outcomes(key, until)).await)?;
+        (work.outcomes, work.more) = (revised.changed, revised.more);
+        work.unreadable += revised.unopened.len();
+    }
+    let seats = on!(plane, store => Box::pin(store.conversations().erase(key)).await)?;
+    Ok(Erased { seats, all: Some(work) })
+}
+
+/// Unlike a drop, it sends no answer to an asker, whose turn would begin a new history.
+async fn erase_one(env: &Env, plane: &Plane, key: &ConversationKey, seat: &str, id: &str) -> Result<bool, Error> {
+    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?;
+    let waiting = waiting.filter(|letter| letter.conversation.as_ref() == Some(key));
+    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    let dead = dead.filter(|letter| letter.conversation.as_ref() == Some(key));
+    let (delivery, parked) = match (&waiting, &dead) {
+        (None, None) => return Ok(false),
+        (_, Some(dead)) => (&dead.row.record.delivery, dead.turn.clone()),
+        (Some(waiting), None) => (&waiting.row.record.delivery, waiting.turn.clone()),
+    };
+    channels::close_chain(env, plane, delivery).await?;
+    // A running turn cannot replace this outcome.
+    on!(plane, store => store.ledger().conclude(seat, id, &Outcome::erased(key, env.wall())).await)?;
+    for turn in open_turn(plane, seat, id).await?.into_iter().chain(parked) {
+        remove_journal(plane, seat, &turn).await?;
+    }
+    if dead.is_some() {
+        on!(plane, store => store.inbox().delete_dead_letter(seat, id).await)?;
+    }
+    if let Some(waiting) = waiting {
+        on!(plane, store => store.inbox().remove(&waiting.row).await)?;
+        announce(plane, &subject(seat), None).await;
+    }
+    Ok(true)
+}
+
+/// Stores a turn's outcome. A turn that ran during an erasure has written its history back, so this deletes it again.
+pub(super) async fn conclude(plane: &Plane, seat: &str, id: &str, outcome: &Outcome) -> Result<(), Error> {
+    let is_stored = on!(plane, store => store.ledger().conclude(seat, id, outcome).await)?;
+    let Some(key) = outcome.conversation.as_ref().filter(|_| !is_stored) else { return Ok(()) };
+    Box::pin(async {
+        if is_erased(plane, seat, id).await? {
+            on!(plane, store => store.histories().remembered().delete_current((seat, Some(key))).await)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The turn with a journal that works this delivery.
+async fn open_turn(plane: &Plane, seat: &str, id: &str) -> Result<Option<Turn>, Error> {
+    Ok(on!(plane, store => store.inbox().journal(seat).await)?.record.turn_with(id).cloned())
 }
 
 /// Removes the journal of a turn that was given up, once all of its deliveries have an outcome.

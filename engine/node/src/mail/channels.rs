@@ -18,6 +18,7 @@ use coordproto::record::chain::{FROM_SEAT, MessageId};
 use coordproto::record::channel::Channel;
 use coordproto::record::delivery::Delivery;
 use engine::election::confirm_absence;
+use engine::env::Env;
 
 pub(crate) use self::answer::settle;
 pub(crate) use self::ask::Asker;
@@ -61,6 +62,17 @@ pub(crate) async fn refusal(plane: &Plane, seat: &str, delivery: &Delivery) -> R
         Some(channel) => (!channel.is_open()).then_some("its channel is closed"),
         None => Some("it has no channel"),
     })
+}
+
+/// Closes all channels in the chain of an ask or an answer. Neither a seat nor the repair answers them afterwards.
+pub(crate) async fn close_chain(env: &Env, plane: &Plane, delivery: &Delivery) -> Result<(), Error> {
+    let Some(message) = MessageId::of(delivery) else { return Ok(()) };
+    let asks = answer::chain(env, plane, &message).await?.asks.len();
+    for number in 1..=asks {
+        let id = MessageId::ask(&message.chain, number).to_string();
+        let _closed = on!(plane, store => store.channels().close(&id, env.wall()).await)?;
+    }
+    Ok(())
 }
 
 async fn channel(plane: &Plane, id: &str) -> Result<Option<Channel>, Error> {

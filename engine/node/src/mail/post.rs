@@ -5,7 +5,7 @@
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery};
-use coordproto::record::outcome::Outcome;
+use coordproto::record::outcome::{End, Outcome};
 use engine::election;
 
 use crate::plane::{Plane, on};
@@ -54,6 +54,12 @@ pub(crate) async fn find(plane: &Plane, seat: &str, id: &str) -> Result<Found, E
         }
     };
     Box::pin(election::by_quorum(again)).await
+}
+
+/// Whether an operator has erased a delivery with its conversation.
+pub(crate) async fn is_erased(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
+    let worked = on!(plane, store => store.ledger().worked(seat, &[id]).await)?;
+    Ok(worked.records().get(id).is_some_and(|record| record.detail == End::Erased.name()))
 }
 
 async fn in_inbox(plane: &Plane, seat: &str, id: &str) -> Result<Option<Found>, Error> {

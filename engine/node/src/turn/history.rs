@@ -1,11 +1,13 @@
 //! What was said in a seat's earlier turns, on any node. Uses the slot `histories`. Tests: in this file, and `turn/tests`.
 
+pub(super) mod words;
+
 use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::{Exchange, History, Remembered};
+use coordproto::record::history::{Exchange, PastCall, Remembered};
 use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
@@ -79,11 +81,11 @@ impl Histories {
         plane: &Plane,
         seat: &Seat,
         mut read: Row<Remembered>,
-        (turn, exchange): (Option<&str>, &Exchange),
+        (turn, exchange, calls): (Option<&str>, &Exchange, &[PastCall]),
     ) -> Result<bool, Error> {
         loop {
             let mut next = read.record;
-            if !next.add(turn, exchange.clone()) {
+            if !next.add_whole(turn, exchange.clone(), calls) {
                 return Ok(true);
             }
             next.history.token = seat.token();
@@ -105,7 +107,7 @@ impl Histories {
 
 impl Kept {
     fn remove(&mut self, seat: &str) -> Option<(Instant, Row<Remembered>)> {
-        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record.history))
+        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record))
     }
 
     fn keep(&mut self, now: Instant, row: Row<Remembered>) {
@@ -113,14 +115,13 @@ impl Kept {
         if self.bytes >= KEPT_BYTES_MAX {
             *self = Kept::default();
         }
-        self.bytes += bytes(&row.record.history);
+        self.bytes += bytes(&row.record);
         self.by_seat.insert(row.record.history.handle.clone(), (now, row));
     }
 }
 
-fn bytes(history: &History) -> usize {
-    let exchange = |exchange: &Exchange| size_of::<Exchange>() + exchange.asked.len() + exchange.replied.len();
-    size_of::<History>() + history.exchanges.iter().map(exchange).sum::<usize>()
+fn bytes(record: &Remembered) -> usize {
+    size_of::<Remembered>() + size_of_val(&record.history.exchanges[..]) + record.bytes()
 }
 
 fn empty(seat: &Seat, conversation: Option<&ConversationKey>) -> Row<Remembered> {
@@ -147,14 +148,17 @@ mod tests {
         };
         // Three holders have read the same empty history.
         let [first, second, third] = [(); 3].map(|()| empty(&seat(1), None));
-        assert!(histories.append(&fleet.env, &plane, &seat(1), first, (None, &said("one"))).await.unwrap());
-        assert!(histories.append(&fleet.env, &plane, &seat(2), second, (None, &said("two"))).await.unwrap());
-        assert!(!histories.append(&fleet.env, &plane, &seat(1), third, (None, &said("late"))).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(1), first, (None, &said("one"), &[])).await.unwrap());
+        assert!(histories.append(&fleet.env, &plane, &seat(2), second, (None, &said("two"), &[])).await.unwrap());
+        assert!(!histories.append(&fleet.env, &plane, &seat(1), third, (None, &said("late"), &[])).await.unwrap());
         assert_eq!(asked().await, ["one", "two"]);
         // The seat comes back after another node's turn.
         let elsewhere = read(&plane, &seat(3), None).await.unwrap();
         assert!(
-            Histories::default().append(&fleet.env, &plane, &seat(3), elsewhere, (None, &said("three"))).await.unwrap()
+            Histories::default()
+                .append(&fleet.env, &plane, &seat(3), elsewhere, (None, &said("three"), &[]))
+                .await
+                .unwrap()
         );
         assert_eq!(histories.take(&fleet.env, &plane, &seat(4), None).await.unwrap().record.history.exchanges.len(), 3);
     }
@@ -165,7 +169,9 @@ mod tests {
         let plane = fleet.plane("n1").await;
         let seat = |token| Seat::new("ada", token, []);
         let said = Exchange { at: Timestamp::UNIX_EPOCH, asked: "a".into(), replied: "b".into() };
-        assert!(histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4), None), (None, &said)).await.unwrap());
+        assert!(
+            histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4), None), (None, &said, &[])).await.unwrap()
+        );
         let take = async |token| histories.take(&fleet.env, &plane, &seat(token), None).await;
         assert!(matches!(take(1).await, Err(Stop::Fenced)));
         on!(&plane, store => {

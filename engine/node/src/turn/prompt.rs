@@ -1,11 +1,13 @@
 //! The messages of a request: the instructions, the history, the deliveries, and the turn's journal. Tests: `turn/tests`.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use coordproto::company::{Company, Role};
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::Exchange;
+use coordproto::record::history::{Exchange, PastCall, without_middle};
 use coordproto::record::journal::{self, Entry};
+use coordproto::record::outcome::CallResult;
 use coordproto::record::status::cut;
 use coordproto::record::work::OpenWork;
 use coordproto::window::Zone;
@@ -21,7 +23,8 @@ const NO_REPLY: &str = "(no reply)";
 /// What a turn tells its provider.
 pub(super) struct Prompt<'a> {
     instructions: String,
-    past: &'a [Exchange],
+    /// For each earlier exchange, the texts of the user and of the assistant.
+    past: Vec<[Cow<'a, str>; 2]>,
     deliveries: &'a [Delivery],
     /// What an answer belongs to.
     work: Option<&'a OpenWork>,
@@ -34,18 +37,27 @@ pub(super) struct Prompt<'a> {
 enum Cut {
     /// The results at these positions get this length.
     Results(Vec<usize>, usize),
-    History,
+    /// This many of the oldest exchanges leave.
+    Exchanges(usize),
+    /// The texts of the only exchange get this length.
+    LastExchange(usize),
     Work,
 }
 
 impl<'a> Prompt<'a> {
     pub(super) fn new(
         instructions: String,
-        past: &'a [Exchange],
+        (past, calls): (&'a [Exchange], &[PastCall]),
         deliveries: &'a [Delivery],
         work: Option<&'a OpenWork>,
         zone: &'a Zone,
     ) -> Prompt<'a> {
+        let texts = |(position, past): (usize, &'a Exchange)| {
+            let calls = calls.iter().filter(|call| call.exchange == position);
+            let asked = calls.fold(Cow::from(&past.asked), |all, call| all + Cow::from(described(call)));
+            [asked, Cow::from(if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied })]
+        };
+        let past = past.iter().enumerate().map(texts).collect();
         Prompt { instructions, past, deliveries, work, zone, lengths: BTreeMap::new() }
     }
 
@@ -53,7 +65,12 @@ impl<'a> Prompt<'a> {
     pub(super) fn shorten(&mut self, entries: &[Entry]) -> bool {
         match self.next_cut(entries) {
             Some(Cut::Results(positions, bytes)) => self.lengths.extend(positions.into_iter().map(|at| (at, bytes))),
-            Some(Cut::History) => self.past = &[],
+            Some(Cut::Exchanges(count)) => drop(self.past.drain(..count)),
+            Some(Cut::LastExchange(bytes)) => {
+                for text in &mut self.past[0] {
+                    *text = without_middle(text, bytes).into_owned().into();
+                }
+            }
             Some(Cut::Work) => self.work = None,
             None => return false,
         }
@@ -78,10 +95,18 @@ impl<'a> Prompt<'a> {
             (!long.is_empty()).then_some(Cut::Results(long, most))
         };
         older_half(SHORT_RESULT_BYTES)
-            .or_else(|| (!self.past.is_empty()).then_some(Cut::History))
+            .or_else(|| self.history_cut())
             .or_else(|| older_half(LEAST_RESULT_BYTES))
             .or_else(|| newest.map(|(at, bytes)| Cut::Results(vec![at], SHORT_RESULT_BYTES.max(bytes / 2))))
             .or_else(|| self.work.map(|_| Cut::Work))
+    }
+
+    fn history_cut(&self) -> Option<Cut> {
+        let [asked, replied] = self.past.last()?;
+        Some(match (self.past.len(), asked.len().max(replied.len())) {
+            (1, bytes) if bytes > SHORT_RESULT_BYTES => Cut::LastExchange(bytes / 2),
+            (count, _) => Cut::Exchanges(count.div_ceil(2)),
+        })
     }
 
     fn most(&self, position: usize) -> usize {
@@ -96,15 +121,15 @@ impl<'a> Prompt<'a> {
     /// The deliveries. An answer follows its question, and the earlier messages of its work that the history lacks.
     fn newest(&self) -> String {
         let (Some(work), [answer]) = (self.work, self.deliveries) else {
-            return ask(self.deliveries, self.zone, usize::MAX);
+            return ask(self.deliveries, self.zone, |delivery| Cow::from(&delivery.text));
         };
-        let whole = |delivery: &Delivery| ask(std::slice::from_ref(delivery), self.zone, usize::MAX);
+        let whole = |delivery: &Delivery| ask(std::slice::from_ref(delivery), self.zone, |one| Cow::from(&one.text));
         let after = |earlier: &str, delivery: &Delivery| {
             let question =
                 work.question(delivery).map(|question| quoted("Your question", question)).unwrap_or_default();
             whole(&Delivery { text: format!("{earlier}{question}{}", delivery.text), ..delivery.clone() })
         };
-        let is_known = |text: String| self.past.iter().any(|past| past.asked.contains(&text));
+        let is_known = |text: String| self.past.iter().any(|[asked, _]| asked.contains(&text));
         let lacked = work.heard.iter().filter(|heard| heard.id != answer.id && !is_known(whole(heard)));
         after(&String::from_iter(lacked.map(|heard| quoted("Earlier in this task", &after("", heard)))), answer)
     }
@@ -112,9 +137,8 @@ impl<'a> Prompt<'a> {
     /// The messages for the provider of this name.
     pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
         let mut messages = vec![message("system", self.instructions.clone())];
-        for past in self.past {
-            let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
-            messages.extend([message("user", past.asked.clone()), message("assistant", replied.to_owned())]);
+        for [asked, replied] in &self.past {
+            messages.extend([message("user", asked.to_string()), message("assistant", replied.to_string())]);
         }
         messages.push(message("user", self.newest()));
         for (position, round) in journal::rounds(entries) {
@@ -127,6 +151,15 @@ impl<'a> Prompt<'a> {
         }
         messages
     }
+}
+
+/// An earlier call, as a note in the user's message. A model imitates a note in its own reply, instead of calling the tool.
+///
+/// Some providers refuse `tool_calls` in a request without tools, or without the signatures of the model that made them.
+fn described(call: &PastCall) -> String {
+    let title = if call.result == CallResult::Error { "The tool's error" } else { "The tool's result" };
+    let called = quoted(&format!("Before your reply you called {} with", call.tool.escape_debug()), &call.arguments);
+    format!("\n\n{called}{}", quoted(title, &call.text).trim_end())
 }
 
 fn quoted(title: &str, text: &str) -> String {
@@ -146,12 +179,12 @@ pub(super) fn instructions(company: &Company, handle: &str, role: &Role) -> Stri
     company.instructions(handle).fold(about, |all, more| all + "\n\n" + more)
 }
 
-/// The deliveries as one message, with at most `bytes` of each text.
-pub(super) fn ask(deliveries: &[Delivery], zone: &Zone, bytes: usize) -> String {
+/// The deliveries as one message, each with the text that `text_of` gives it.
+pub(super) fn ask(deliveries: &[Delivery], zone: &Zone, text_of: impl Fn(&Delivery) -> Cow<'_, str>) -> String {
     let mut parts = Vec::new();
-    for Delivery { from, text, at, .. } in deliveries {
+    for delivery @ Delivery { from, at, .. } in deliveries {
         let gap = if parts.is_empty() { "" } else { "\n\n" };
-        parts.extend([format!("{gap}From {from}, {}:\n", zone.show(*at)).into(), cut(text, bytes)]);
+        parts.extend([format!("{gap}From {from}, {}:\n", zone.show(*at)).into(), text_of(delivery)]);
     }
     parts.concat()
 }

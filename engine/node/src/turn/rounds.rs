@@ -3,15 +3,16 @@
 //! The journal decides the next step, so a first attempt and a later one are the same loop. Uses [`super::journal`],
 //! [`super::requests`] and [`super::toolbox`]. Tests: `turn/tests`.
 
+use std::borrow::Cow;
+
 use coordproto::chat::Call;
+use coordproto::company::Company;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::{Exchange, Remembered, TEXT_BYTES_MAX};
+use coordproto::record::history::{BYTES_MAX, Exchange, PastCall, Remembered, without_middle};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
-use coordproto::record::status::cut;
 use coordproto::wait::Reason;
-use coordproto::window::Zone;
 use engine::slots::budgets::Caps;
 use engine::slots::table::Row;
 use futures_util::future::join;
@@ -19,6 +20,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::budget::{Budget, READ_WITHIN, Unanswered};
 use super::client::Provider;
+use super::history::words;
 use super::prompt::{Prompt, ask, instructions};
 use super::requests::Requests;
 use super::size::Size;
@@ -39,7 +41,12 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
     let caps = Caps { org: company.budget, seat: role.budget };
     let began = env.now();
-    let past = shared.histories.take(env, plane, seat, conversation).await?;
+    let mut past = shared.histories.take(env, plane, seat, conversation).await?;
+    // In the shared history, the results for one sender would reach the turns of all others.
+    let keeps_calls = conversation.is_some() || company.agent(handle).remember_shared_calls;
+    if !keeps_calls {
+        past.record.calls.clear();
+    }
     let work = work::of(plane, handle, conversation, deliveries).await?;
     let mut tools = Toolbox::of(&shared.options.servers, applied, handle).await;
     let left_room = (pace.has_room_under(applied.epoch) && env.now().since(began) < READ_WITHIN).into();
@@ -62,11 +69,10 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     }
     let turn = Remembered::turn_of(deliveries);
     let (told, before) = (instructions(company, handle, role) + &tools.advice, past.record.before(turn.as_deref()));
-    let prompt = Prompt::new(told, before, deliveries, work.as_ref(), &company.time_zone);
+    let prompt = Prompt::new(told, (before, &past.record.calls), deliveries, work.as_ref(), &company.time_zone);
     let mut requests = Requests {
         shared,
         seat,
-        conversation,
         deliveries,
         epoch: applied.epoch,
         budget: &budget,
@@ -75,7 +81,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         spent,
     };
     let (mut size, mut has_room) = (Size::default(), false);
-    let ending = Ending { shared, seat, past: &past, turn: turn.as_deref(), deliveries, zone: &company.time_zone };
+    let ending = Ending { shared, seat, past: &past, turn: turn.as_deref(), deliveries, company, keeps_calls };
     loop {
         is_held(seat)?;
         match journal::next(journal.entries()) {
@@ -133,6 +139,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                     let asker = Asker { env, plane, company, seat: handle, deliveries, conversation };
                     Box::pin(ask_seat(seat, &asker, journal, &call)).await?
                 } else {
+                    shared.loops.note_call(env, &shared.faults, handle, deliveries, &call.arguments);
                     call_once(seat, conversation, &tools, journal, &call).await?
                 };
                 journal.add(entry).await?;
@@ -216,10 +223,21 @@ fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
 }
 
 /// What the history keeps beside the reply: the deliveries, and the asks that the turn made.
-fn heard(deliveries: &[Delivery], zone: &Zone, entries: &[Entry]) -> String {
-    let asks = tool::remembered(entries);
-    let asks = cut(&asks, TEXT_BYTES_MAX * 3 / 4);
-    format!("{}{asks}", cut(&ask(deliveries, zone, TEXT_BYTES_MAX), TEXT_BYTES_MAX - asks.len()))
+fn heard(deliveries: &[Delivery], company: &Company, entries: &[Entry]) -> String {
+    let asked = ask(deliveries, &company.time_zone, |delivery| {
+        words::of(company, delivery).map_or_else(|| without_middle(&delivery.text, BYTES_MAX), Cow::Owned)
+    });
+    asked + &tool::remembered(entries)
+}
+
+/// The calls that a turn made, for its history.
+fn calls(entries: &[Entry]) -> Vec<PastCall> {
+    let all = journal::rounds(entries).flat_map(|(at, round)| round.answer.calls.iter().zip(&entries[at + 1..]));
+    let past = all.filter_map(|(call, entry)| match entry {
+        Entry::Called { result, text } => Some(PastCall::new(&call.name, &call.arguments, *result, text)),
+        _ => None,
+    });
+    past.collect()
 }
 
 /// What the end of a turn needs.
@@ -229,13 +247,15 @@ struct Ending<'a> {
     past: &'a Row<Remembered>,
     turn: Option<&'a str>,
     deliveries: &'a [Delivery],
-    zone: &'a Zone,
+    company: &'a Company,
+    keeps_calls: bool,
 }
 
 impl Ending<'_> {
     /// Adds the turn to the seat's history, and returns its outcome. So the agent knows every turn that has ended.
     async fn remember(&self, journal: &Journal<'_>) -> Result<Outcome, Stop> {
-        let Ending { shared: Shared { histories, options, .. }, seat, past, turn, deliveries, zone } = *self;
+        let Ending { shared: Shared { histories, options, .. }, seat, past, turn, deliveries, company, keeps_calls } =
+            *self;
         let Next::End(end, at) = journal::next(journal.entries()) else { unreachable!("the last round has ended") };
         is_held(seat)?;
         let outcome = journal.outcome(end, at);
@@ -243,9 +263,11 @@ impl Ending<'_> {
         if outcome.end == End::Filtered {
             return Ok(outcome);
         }
-        let (asked, replied) = (heard(deliveries, zone, journal.entries()), outcome.reply.clone().unwrap_or_default());
+        let (asked, replied) =
+            (heard(deliveries, company, journal.entries()), outcome.reply.clone().unwrap_or_default());
         let said = Exchange { at: outcome.at, asked, replied };
-        let append = || histories.append(&options.env, &options.plane, seat, past.clone(), (turn, &said));
+        let calls = if keeps_calls { calls(journal.entries()) } else { Vec::new() };
+        let append = || histories.append(&options.env, &options.plane, seat, past.clone(), (turn, &said, &calls));
         match journal.until_answered(append).await {
             Ok(true) => {}
             Ok(false) => return Err(Stop::Fenced),

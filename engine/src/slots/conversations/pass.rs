@@ -1,4 +1,4 @@
-//! Reseals or deletes the selected records of buckets, until a time. A job remembers where its last pass stopped.
+//! Reseals, erases or deletes the selected records of buckets, until a time. A job remembers where its last pass stopped.
 //!
 //! Uses [`crate::store::bulk`]. Tests: in this file, and `engine/tests/engine/finished.rs`.
 
@@ -11,11 +11,13 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Origin, Version};
+use coordproto::record::conversation::ConversationKey;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::Revised;
 use crate::env::Instant;
+use crate::slots::ledger;
 use crate::slots::table::{Change, Row};
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::{purge_revision, replace};
@@ -32,9 +34,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// What a pass does with the records that it selects.
 #[derive(Clone, Copy)]
-pub(super) enum Action {
+pub(super) enum Action<'a> {
     Reseal,
     Delete,
+    EraseOutcomes(&'a ConversationKey),
 }
 
 /// The unfinished jobs by name, each with the end of its last pass.
@@ -67,7 +70,7 @@ struct Place {
 
 pub(super) struct Pass<'a, F> {
     pub(super) selected: F,
-    pub(super) action: Action,
+    pub(super) action: Action<'a>,
     pub(super) until: Instant,
     pub(super) job: Option<&'a str>,
 }
@@ -169,7 +172,7 @@ impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
     }
 }
 
-async fn revise_one(bucket: &impl Bucket, action: Action, key: Key, row: Row<Bytes>) -> Result<Revised, Error> {
+async fn revise_one(bucket: &impl Bucket, action: Action<'_>, key: Key, row: Row<Bytes>) -> Result<Revised, Error> {
     let mut revised = Revised::default();
     if matches!(action, Action::Delete) {
         revised.changed = usize::from(purge_revision(bucket, &key, row.revision).await?);
@@ -177,7 +180,11 @@ async fn revise_one(bucket: &impl Bucket, action: Action, key: Key, row: Row<Byt
     }
     match sealing::open(bucket, &key, &row.record) {
         Ok(record) => {
-            let value = Write::Value(sealing::seal(bucket, &key, record)?);
+            let value = match action {
+                Action::EraseOutcomes(conversation) => ledger::erased(bucket, &key, &record, conversation)?,
+                Action::Reseal | Action::Delete => Some(sealing::seal(bucket, &key, record)?),
+            };
+            let Some(value) = value.map(Write::Value) else { return Ok(revised) };
             match replace(bucket, &key, value, row.revision).await? {
                 Change::Applied(_) => revised.changed = 1,
                 // The seat's holder wrote it, and the next pass looks at that value.

@@ -13,10 +13,11 @@ use utoipa::IntoParams;
 
 use super::{check_seat, refused};
 use crate::api::messages::{ConversationLog, ConversationRow, Conversations, Erased};
-use crate::http::auth::{Operator, Viewer};
+use crate::http::auth::{Denied, Operator, Viewer};
 use crate::http::extract::{self, Warnings};
 use crate::http::store::store_of;
 use crate::http::{Api, ApiError, Plane};
+use crate::inbox;
 use crate::plane::on;
 
 /// The most conversations of a page.
@@ -32,6 +33,15 @@ pub(in crate::http) struct Paging {
     limit: Option<usize>,
     /// `next` of the page before, or any text that the keys must follow.
     after: Option<String>,
+}
+
+/// Selects what to erase.
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(in crate::http) struct Extent {
+    /// Also erases its waiting deliveries, asks, dead letters and replies. Repeat the request while the answer says `more`.
+    #[serde(default)]
+    all: bool,
 }
 
 fn key(text: &str) -> Result<ConversationKey, ApiError> {
@@ -66,7 +76,7 @@ pub(in crate::http) async fn list(
     Ok((warnings, Json(Conversations { conversations, next: page.next })))
 }
 
-/// A seat's history of one conversation. It always needs a token.
+/// A seat's history of one conversation. It always needs a token, and its tool calls need the scope `operate`.
 #[utoipa::path(get, path = "/seats/{handle}/conversations/{key}", operation_id = "get_conversation", tag = "seats",
     security(("token" = ["read"])),
     params(
@@ -77,6 +87,7 @@ pub(in crate::http) async fn list(
 )]
 pub(in crate::http) async fn show(
     _viewer: Viewer,
+    operator: Result<Operator, Denied>,
     State(api): State<Api>,
     Plane(control): Plane,
     Path((seat, conversation)): Path<(String, String)>,
@@ -89,13 +100,14 @@ pub(in crate::http) async fn show(
             .detail(format!("the seat {seat} has no conversation {conversation:?}"))
             .hint("a history begins when its first turn ends, and expires 90 days after its last one"));
     };
-    Ok(Json(ConversationLog { seat, conversation, exchanges: row.record.history.exchanges }))
+    let calls = if operator.is_ok() { row.record.calls } else { Vec::new() };
+    Ok(Json(ConversationLog { seat, conversation, exchanges: row.record.history.exchanges, calls }))
 }
 
-/// Erases what all seats remember of a conversation. Its waiting deliveries, dead letters and outcomes stay.
+/// Erases what all seats remember of a conversation. Without `all`, its waiting deliveries, dead letters and outcomes stay.
 #[utoipa::path(delete, path = "/conversations/{key}", operation_id = "erase_conversation", tag = "seats",
     security(("token" = ["operate"])),
-    params(("key" = String, Path, description = "The conversation's key.")),
+    params(("key" = String, Path, description = "The conversation's key."), Extent),
     responses((status = 200, body = Erased))
 )]
 pub(in crate::http) async fn erase(
@@ -103,10 +115,16 @@ pub(in crate::http) async fn erase(
     State(api): State<Api>,
     _connected: Plane,
     Path(conversation): Path<String>,
+    Query(Extent { all }): Query<Extent>,
 ) -> Result<Json<Erased>, ApiError> {
     let (plane, key) = (store_of(&api)?, key(&conversation)?);
-    let erased = Box::pin(async { on!(&plane, store => store.conversations().erase(&key).await) });
-    let seats = election::wait(&api.0.env, erased).await.map_err(refused)?;
-    tracing::info!(by, seats = seats.len(), "conversation_erased");
-    Ok(Json(Erased { seats }))
+    let erased = if all {
+        api.while_connected(election::wait(&api.0.env, Box::pin(inbox::erase_all(&api.0.env, &plane, &key)))).await?
+    } else {
+        let seats = Box::pin(async { on!(&plane, store => store.conversations().erase(&key).await) });
+        election::wait(&api.0.env, seats).await.map(|seats| Erased { seats, all: None })
+    };
+    let erased = erased.map_err(refused)?;
+    tracing::info!(by, seats = erased.seats.len(), all, "conversation_erased");
+    Ok(Json(erased))
 }

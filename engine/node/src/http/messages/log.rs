@@ -15,7 +15,7 @@ use utoipa::IntoParams;
 use super::{check_seat, refused};
 use crate::api::seats::{DeadRow, SeatLog, SeatState, WaitingRow, Why};
 use crate::control::Control;
-use crate::http::auth::Viewer;
+use crate::http::auth::{Denied, Operator, Viewer};
 use crate::http::extract::{self, Warnings};
 use crate::http::{Api, ApiError, Plane};
 use crate::inbox::{self, Found};
@@ -43,8 +43,9 @@ pub(in crate::http) struct Limit {
     params(("handle" = String, Path, description = "The seat."), Limit),
     responses((status = 200, body = SeatLog), (status = 404, body = ApiError))
 )]
-pub(in crate::http) async fn log(
+pub(in crate::http) async fn show(
     _viewer: Viewer,
+    operator: Result<Operator, Denied>,
     State(api): State<Api>,
     Plane(control): Plane,
     Path(handle): Path<String>,
@@ -52,11 +53,25 @@ pub(in crate::http) async fn log(
 ) -> Result<(Warnings, Json<SeatLog>), ApiError> {
     let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(LISTED.0), 1..=LISTED.1);
-    let log = api.while_connected(Box::pin(read(&control, &handle, limit))).await?.map_err(refused)?;
+    let mut log = api.while_connected(Box::pin(read(&control, &handle, limit))).await?.map_err(refused)?;
+    if operator.is_err() {
+        log.calls.clear();
+    }
     if log.exchanges.is_empty() && log.waiting.is_empty() && log.dead_letter_count == 0 {
         check_seat(&control, &handle)?;
     }
     Ok((warnings, Json(log)))
+}
+
+/// As [`show`], without tool calls: readers of all scopes share the views of the stream.
+pub(in crate::http) async fn log(
+    viewer: Viewer,
+    api: State<Api>,
+    plane: Plane,
+    handle: Path<String>,
+    limit: Query<Limit>,
+) -> Result<(Warnings, Json<SeatLog>), ApiError> {
+    show(viewer, Err(Denied::NoToken), api, plane, handle, limit).await
 }
 
 async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {
@@ -74,7 +89,8 @@ async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Er
         };
         (rows.into_iter().map(|letter| row(letter.row.record.delivery, letter.conversation)).collect(), count)
     };
-    let history = on!(plane, store => store.histories().get(seat).await)?;
+    let history = on!(plane, store => store.histories().remembered().get((seat, None)).await)?;
+    let (exchanges, calls) = history.map(|row| (row.record.history.exchanges, row.record.calls)).unwrap_or_default();
     let mut dead = on!(plane, store => store.inbox().dead_ids(seat).await)?;
     let dead_letter_count = dead.len();
     dead.truncate(limit);
@@ -89,7 +105,8 @@ async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Er
     });
     Ok(SeatLog {
         seat: seat.to_owned(),
-        exchanges: history.map(|row| row.record.exchanges).unwrap_or_default(),
+        exchanges,
+        calls,
         waiting,
         waiting_count,
         dead_letters: try_join_all(letters).await?.into_iter().flatten().collect(),

@@ -50,6 +50,11 @@ impl Asker<'_> {
     pub(crate) async fn ask(&self, turn: &str, call: &str, arguments: &str) -> Result<Result<String, String>, Error> {
         let asked = async {
             let Arguments { seat: asked, message } = Arguments::read(arguments).map_err(NotAsked::Refused)?;
+            if let Some(first) = self.conversation.and(self.deliveries.first())
+                && post::is_erased(self.plane, self.seat, &first.id).await?
+            {
+                return Err(NotAsked::Refused("an operator has erased this conversation".to_owned()));
+            }
             let ask = self.number(turn, call, &asked).await?;
             let id = ask.to_string();
             self.deliver(&id, &asked, &message).await?;
@@ -93,6 +98,9 @@ impl Asker<'_> {
     }
 
     fn may_ask(&self, asked: &str) -> Result<(), String> {
+        if self.conversation.is_none() && self.company.agent(asked).require_conversation {
+            return Err(format!("{asked} takes only messages of a conversation, and this turn has none"));
+        }
         match &self.company.agent(self.seat).asks[..] {
             asks if asks.iter().any(|allowed| allowed == asked) => Ok(()),
             [] => Err("you may ask no seat".to_owned()),

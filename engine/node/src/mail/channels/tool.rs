@@ -73,7 +73,7 @@ pub(super) fn result(asked: &str, id: &str) -> String {
     format!("You asked {asked}, as {id}\nThe answer comes in a later turn.")
 }
 
-/// The asks of a turn, for its history. A history has no tool calls, and the later turn must know what an answer is about.
+/// The asks of a turn, for its history. A history may lack the calls, and the later turn must know what an answer is about.
 pub(crate) fn remembered(entries: &[Entry]) -> String {
     let line =
         |(asked, arguments): (&str, Arguments)| format!("\n\n[{asked}: {}]", cut(&arguments.message, REMEMBERED_BYTES));

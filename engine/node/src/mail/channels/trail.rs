@@ -55,7 +55,7 @@ impl<'a> Trail<'a> {
                 Found::Absent => return Ok(Stands::Absent(id)),
             };
             // A later reply must not hide a turn that was given up.
-            if matches!(outcome.end, End::DeadLetter | End::Dropped) {
+            if matches!(outcome.end, End::DeadLetter | End::Dropped | End::Erased) {
                 return Ok(Stands::Ended(id, outcome));
             }
             if outcome.follows.is_empty() && self.to_final {

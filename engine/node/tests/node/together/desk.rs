@@ -82,7 +82,7 @@ async fn commands_of_the_page_print_what_it_shows() {
             (line, shown) => assert_eq!(shell(&node, line).await, shown, "{line}"),
         }
     }
-    for text in ["\nticket-1 ", "\nticket-2 ", "> Refund order 1001?\n< Approved."] {
+    for text in ["\nticket-1 ", "\nticket-2 ", "> Refund order 1001?\n< Approved.", "Erased outcomes: 1"] {
         assert!(unshown.contains(text), "{text}: {unshown}");
     }
     for (args, status, text) in [
@@ -93,6 +93,28 @@ async fn commands_of_the_page_print_what_it_shows() {
     ] {
         let (exit, told) = node.crewlet(args, "").await;
         assert!(exit == status && told.contains(text), "{args:?}: {exit} {told}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_of_a_history_are_shown_only_with_the_scope_operate() {
+    let (provider, dir, reader) = (model().await, tempfile::tempdir().unwrap(), "the token of the reader");
+    let mut fleet = Fleet::in_memory(dir.path());
+    let tokens = fleet.files[0]["api"]["auth"]["tokens"].as_array_mut().unwrap();
+    tokens.push(json!({"id": "reader", "token": reader, "scopes": ["read"]}));
+    let node = start(&fleet, &provider).await.remove(0);
+    let company =
+        blocks("yaml").next().unwrap().replace("  support:\n", "  support:\n    remember_shared_calls: true\n");
+    node.succeeds(&["config", "apply", "-", "--wait"], &company).await;
+    for (key, command, route) in
+        [("--conversation t", "conversations show support t", "conversations/t"), ("", "seats log support", "log")]
+    {
+        shell(&node, &format!("crewlet seats send support 'A refund of order 7' {key} --wait")).await;
+        let shown = shell(&node, &format!("crewlet {command}")).await;
+        assert!(shown.contains("call: ask_seat {") && shown.contains("result: You asked billing"), "{shown}");
+        let reply = node.http.get(format!("{}/seats/support/{route}", node.url)).bearer_auth(reader).send().await;
+        let log: Value = reply.unwrap().json().await.unwrap();
+        assert!(log["exchanges"][0].is_object() && log.get("calls").is_none(), "{log}");
     }
 }
 

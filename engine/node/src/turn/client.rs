@@ -1,9 +1,8 @@
-//! Sends a request to a chat-completions provider. `inquiry` chooses the API keys, and tests their failures.
+//! Sends a request to a chat-completions provider. It keeps a circuit breaker for each API key and model.
 //!
 //! Uses [`coordproto::chat`] to read the reply, and [`super::cooling`]. Tests: `turn/tests/providers.rs`.
 
-mod inquiry;
-mod limits;
+mod breaker;
 mod provider;
 
 use std::collections::HashMap;
@@ -13,17 +12,15 @@ use std::time::Duration;
 use bytes::Bytes;
 pub(super) use coordproto::chat::estimate;
 use coordproto::chat::{self, Answer, Failure, Owner};
-use coordproto::record::cooldown::Credential;
+use coordproto::record::cooldown::{Credential, FLOOR};
 use engine::env::Env;
 use parking_lot::Mutex;
 use reqwest::StatusCode;
 use reqwest::header::HeaderMap;
 use reqwest::redirect::Policy;
 
-pub(super) use self::inquiry::{Inquiry, Test};
-use self::limits::Seen;
-use self::provider::Key;
-pub(super) use self::provider::{Provider, credentials};
+pub(super) use self::breaker::{Breaker, Gate};
+pub(super) use self::provider::{Key, PROBE_TOKENS_MAX, Provider, credentials};
 use super::cooling::Cooling;
 use crate::support::{json, outbound};
 
@@ -39,30 +36,38 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 /// A connection that breaks this soon, before a status, reached no model. A proxy before a stopped server does that.
 const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(2);
 
-/// Why there is no answer.
-#[derive(Debug)]
-pub(super) struct NoAnswer {
-    /// [`Owner::Key`] only when every key cools down.
+/// Why there is no answer. [`Failure`] explains its flags.
+#[derive(Clone, Debug)]
+pub(crate) struct NoAnswer {
     pub(super) owner: Owner,
-    /// One line with the provider's name and words, without secrets.
+    /// The status and the provider's words, in one line without secrets.
     pub(super) why: String,
     /// What the provider may bill all the same, as an estimate. 0 if it did not work on the request.
     pub(super) tokens: u64,
-    pub(super) test: Test,
-}
-
-/// A reply without an answer, which costs nothing.
-struct Refused {
-    status: u16,
-    failure: Failure,
-    /// The status and the provider's words.
-    words: String,
+    pub(super) status: Option<u16>,
+    pub(super) wait: Option<Duration>,
+    pub(super) is_too_long: bool,
+    pub(super) is_rate_limit: bool,
 }
 
 impl NoAnswer {
-    fn new(provider: &Provider, owner: Owner, why: &str, tokens: u64) -> NoAnswer {
-        let why = format!("the provider {}: {}", provider.name(), provider.shown(why));
-        NoAnswer { owner, why, tokens, test: Test::None }
+    pub(super) fn new(owner: Owner, why: String, tokens: u64) -> NoAnswer {
+        NoAnswer { owner, why, tokens, status: None, wait: None, is_too_long: false, is_rate_limit: false }
+    }
+
+    /// The same for a request that was not sent.
+    pub(super) fn free(&self) -> NoAnswer {
+        NoAnswer { tokens: 0, ..self.clone() }
+    }
+
+    /// Whether the same request could work later: the provider is busy, the balance is low, or an operator corrects a setting.
+    pub(super) fn may_pass(&self) -> bool {
+        self.owner != Owner::Request && (self.owner != Owner::Key || self.is_rate_limit || self.status == Some(402))
+    }
+
+    /// Whether it is worth a cooldown, which lasts for a minute at least.
+    pub(super) fn cools(&self) -> bool {
+        self.owner == Owner::Key && (!self.is_rate_limit || self.wait >= Some(FLOOR))
     }
 }
 
@@ -72,7 +77,7 @@ pub(super) struct Client {
     /// Fails on a machine without root certificates.
     http: Result<reqwest::Client, String>,
     pub(super) cooling: Cooling,
-    seen: Mutex<HashMap<Credential, Seen>>,
+    breakers: Mutex<HashMap<(Credential, u64), Breaker>>,
 }
 
 impl Client {
@@ -81,43 +86,44 @@ impl Client {
         let http =
             outbound::build(|| outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN));
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
-        Client { env, http, cooling, seen: Mutex::default() }
+        Client { env, http, cooling, breakers: Mutex::default() }
     }
 
-    /// Sends a request once. The outer error allows no test: the provider did not reply, or may bill the request.
-    async fn once(&self, provider: &Provider, key: &Key, request: &Bytes) -> Result<Result<Answer, Refused>, NoAnswer> {
+    /// Sends a request once. `reserved` bounds an answer without a count, because hidden reasoning is billed too.
+    pub(super) async fn once(
+        &self,
+        provider: &Provider,
+        key: &Key,
+        request: &Bytes,
+        reserved: Option<u64>,
+    ) -> Result<Answer, NoAnswer> {
         let (status, headers, body) = self.send(provider, key, request).await?;
         let header = |name: &str| headers.get(name)?.to_str().ok();
-        let mut failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
+        let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
             Ok(mut read) => {
-                // Hidden reasoning is billed too, so only the reservation bounds an answer without a count.
-                if let Some(reserved) = provider.reserved.filter(|_| read.is_estimated) {
-                    read.answer.tokens = read.answer.tokens.max(reserved.saturating_add(request.len() as u64));
-                }
+                read.answer.tokens = read.answer.tokens.max(reserved.filter(|_| read.is_estimated).unwrap_or(0));
                 if read.is_miscounted {
                     tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
                 }
-                self.with_seen(key, |seen| seen.served(request.len()));
-                return Ok(Ok(read.answer));
+                return Ok(read.answer);
             }
             Err(failure) => failure,
         };
-        let words = describe(status, &failure.words);
-        failure.owner = match failure.owner {
+        let Failure { wait, is_too_long, is_rate_limit, tokens, .. } = failure;
+        let owner = match failure.owner {
             // There is no key to blame: the provider needs one, or a header is wrong.
-            Owner::Key if key.header.is_none() && !failure.is_rate_limit => Owner::Configuration,
+            Owner::Key if key.header.is_none() && !is_rate_limit => Owner::Configuration,
             // The caller has to charge this attempt before the next one.
-            Owner::Key if failure.tokens > 0 => Owner::Outage,
+            Owner::Key if tokens > 0 => Owner::Outage,
             owner => owner,
         };
-        if failure.tokens > 0 {
-            return Err(NoAnswer::new(provider, failure.owner, &words, failure.tokens));
-        }
-        Ok(Err(Refused { status: status.as_u16(), failure, words }))
+        let (why, status) = (provider.shown(&describe(status, &failure.words)), Some(status.as_u16()));
+        let none = NoAnswer { owner, why, tokens, status, wait, is_too_long, is_rate_limit };
+        Err(NoAnswer { wait: wait.filter(|_| none.may_pass()), ..none })
     }
 
-    fn with_seen<T>(&self, key: &Key, work: impl FnOnce(&mut Seen) -> T) -> T {
-        work(self.seen.lock().entry(key.credential.clone()).or_default())
+    pub(super) fn breaker<T>(&self, provider: &Provider, key: &Key, work: impl FnOnce(&mut Breaker) -> T) -> T {
+        work(self.breakers.lock().entry((key.credential.clone(), provider.model)).or_default())
     }
 
     async fn send(
@@ -126,7 +132,7 @@ impl Client {
         key: &Key,
         request: &Bytes,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), NoAnswer> {
-        let none = |owner, why: &str, bytes| NoAnswer::new(provider, owner, why, estimate(bytes));
+        let none = |owner, why: &str, bytes| NoAnswer::new(owner, provider.shown(why), estimate(bytes));
         let http = self.http.as_ref().map_err(|why| none(Owner::Configuration, why, 0))?;
         let mut headers = provider.headers.clone();
         headers.extend(key.header.clone());

@@ -6,83 +6,73 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::chat::Owner;
-use coordproto::record::conversation::ConversationKey;
 use engine::env::Instant;
 use parking_lot::Mutex;
 
-use super::client::{NoAnswer, Test};
+use super::client::NoAnswer;
 
-/// After this many attempts without a test, the next one has a test. An outage then gets few further requests.
-const UNTESTED_MAX: u32 = 2;
+/// How long a message must fail alone if its failure could pass. The provider's own wait extends that up to an hour.
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
-/// How many tests must blame a request whose failure could also pass with time.
-const TESTS_MIN: u32 = 3;
+/// A message without an attempt for this long has left the node.
+const KEPT_FOR: Duration = Duration::from_secs(25 * 3600);
 
-/// For this long, a conversation gets no second patience. Its sender could otherwise hold the seat with each repetition.
-const PROVED_FOR: Duration = Duration::from_secs(3600);
-
-/// By seat, the failures since the provider's last answer.
+/// The messages whose requests have failed since their last answer, by seat and id.
 #[derive(Default)]
-pub(super) struct Refusals {
-    by_seat: Mutex<HashMap<String, Failing>>,
-    /// The conversations that have used up a patience lately, and when.
-    proved: Mutex<HashMap<ConversationKey, Instant>>,
+pub(super) struct Refusals(Mutex<HashMap<(String, String), (Instant, Suspicion)>>);
+
+#[derive(Clone, Default)]
+pub(super) struct Suspicion {
+    /// Without rate limits.
+    failures: u32,
+    /// Whether the seat's probe has had an answer between them.
+    pub(super) fails_alone: bool,
+    patient_until: Option<Instant>,
+    /// Whether it has failed right after such an answer, once the patience was over.
+    has_last_chance: bool,
 }
 
-#[derive(Default)]
-struct Failing {
-    delivery: String,
-    untested: u32,
-    /// When the patience with the request ends, and how many tests have blamed it. Every other failure halves that number.
-    blamed: Option<(Instant, u32)>,
+impl Suspicion {
+    /// Whether the seat's probe goes first. It may take the tokens that the request needs, so the last chance has none.
+    pub(super) fn needs_probe(&self, now: Instant) -> bool {
+        self.is_overdue(now) && !self.has_last_chance || self.failures >= 3 && !self.fails_alone
+    }
+
+    /// Notes a failure of the message's own request. Returns whether the message is at fault.
+    pub(super) fn blames(&mut self, none: &NoAnswer, is_probed: bool, least: Duration, now: Instant) -> bool {
+        let is_blamed = self.has_last_chance || is_probed && !none.may_pass();
+        (self.has_last_chance, self.fails_alone) = (is_probed && self.is_overdue(now), self.fails_alone || is_probed);
+        self.failures += u32::from(!none.is_rate_limit);
+        if is_probed || none.is_rate_limit {
+            self.patient_until.get_or_insert_with(|| now + none.wait.unwrap_or_default().clamp(least, PATIENCE_MAX));
+        }
+        is_blamed
+    }
+
+    /// Other requests fail too.
+    pub(super) fn excuse(&mut self) {
+        *self = Suspicion { failures: self.failures, ..Suspicion::default() };
+    }
+
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.patient_until.is_some_and(|until| now >= until)
+    }
 }
 
 impl Refusals {
-    /// Whether any failure of this delivery gets a test now.
-    pub(super) fn is_due(&self, seat: &str, delivery: &str) -> bool {
-        let is_due = |it: &Failing| it.delivery == delivery && (it.untested >= UNTESTED_MAX || it.blamed.is_some());
-        self.by_seat.lock().get(seat).is_some_and(is_due)
+    pub(super) fn with<T>(&self, message: (String, String), now: Instant, work: impl FnOnce(&mut Suspicion) -> T) -> T {
+        let mut all = self.0.lock();
+        if all.len() == all.capacity() {
+            all.retain(|_, (at, _)| now.since(*at) < KEPT_FOR);
+        }
+        let (at, suspicion) = all.entry(message).or_insert_with(|| (now, Suspicion::default()));
+        *at = now;
+        work(suspicion)
     }
 
-    /// Notes a failure. Returns its status once the request is proved to be the cause.
-    pub(super) fn add(
-        &self,
-        seat: &str,
-        conversation: Option<&ConversationKey>,
-        delivery: &str,
-        test: Test,
-        now: Instant,
-    ) -> Option<u16> {
-        let mut seats = self.by_seat.lock();
-        let failing = seats.entry(seat.to_owned()).or_default();
-        if failing.delivery != delivery {
-            *failing = Failing { delivery: delivery.to_owned(), ..Failing::default() };
-        }
-        match test {
-            Test::None | Test::AllFail => {
-                failing.untested = if test == Test::None { failing.untested.saturating_add(1) } else { 0 };
-                failing.blamed =
-                    failing.blamed.map(|(until, tests)| (until, tests / 2)).filter(|(_, tests)| *tests > 0);
-            }
-            Test::FailsAlone { status, patience: None } => return Some(status),
-            Test::FailsAlone { status, patience: Some(patience) } => {
-                let (until, tests) = failing.blamed.get_or_insert((now + patience, 0));
-                *tests += 1;
-                let mut proved = self.proved.lock();
-                proved.retain(|_, at| now.since(*at) < PROVED_FOR);
-                if *tests >= TESTS_MIN && (now >= *until || conversation.is_some_and(|key| proved.contains_key(key))) {
-                    proved.extend(conversation.map(|key| (key.clone(), now)));
-                    seats.remove(seat);
-                    return Some(status);
-                }
-            }
-        }
-        None
-    }
-
-    /// The provider has answered a request of the seat.
-    pub(super) fn clear(&self, seat: &str) {
-        self.by_seat.lock().remove(seat);
+    pub(super) fn clear(&self, message: &(String, String)) {
+        self.0.lock().remove(message);
     }
 }
 
@@ -106,25 +96,5 @@ impl ToolLimits {
 
     pub(super) fn has(&self, seat: &str, epoch: u64) -> bool {
         self.0.lock().get(seat) == Some(&epoch)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn conversation_gets_its_patience_once_in_an_hour() {
-        let (refusals, mut now, minute) =
-            (Refusals::default(), engine::env::Env::seeded(1).now(), Duration::from_secs(60));
-        let test = Test::FailsAlone { status: 500, patience: Some(minute * 10) };
-        let attempts = [("a", 0), ("a", 0), ("b", 0), ("a", 60)].map(|(key, later)| {
-            now = now + minute * later;
-            (1..20).find(|_| {
-                now = now + minute;
-                refusals.add("ada", Some(&key.parse().unwrap()), "m", test, now).is_some()
-            })
-        });
-        assert_eq!(attempts, [11, 3, 11, 11].map(Some));
     }
 }

@@ -2,27 +2,28 @@
 //!
 //! Uses [`super::client`] and [`super::refusals`]. Tests: `turn/tests/owners.rs` and `turn/tests/context.rs`.
 
+mod keys;
+
 use bytes::Bytes;
 use coordproto::chat::{Answer, Owner};
-use coordproto::record::conversation::ConversationKey;
+use coordproto::record::cooldown::FLOOR;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::Entry;
 use coordproto::wait::Reason;
-use parking_lot::Mutex;
 
-use super::budget::{Budget, Unanswered};
-use super::client::{Inquiry, NoAnswer, Provider, Test, estimate};
+use self::keys::{Asked, Missed, SHORT_WAIT_MAX};
+use super::budget::Budget;
+use super::client::{NoAnswer, Provider};
 use super::prompt::Prompt;
-use super::refusals::may_be_tool_limit;
+use super::refusals::{PATIENCE, Suspicion, may_be_tool_limit};
 use super::toolbox::Toolbox;
-use super::{Shared, Spent, Stop, is_held};
+use super::{Shared, Spent, Stop};
 use crate::seats::Seat;
 
 /// What an attempt asks its provider.
 pub(super) struct Requests<'a> {
     pub(super) shared: &'a Shared,
     pub(super) seat: &'a Seat,
-    pub(super) conversation: Option<&'a ConversationKey>,
     pub(super) deliveries: &'a [Delivery],
     pub(super) epoch: u64,
     pub(super) budget: &'a Budget<'a>,
@@ -44,41 +45,80 @@ impl Requests<'_> {
         loop {
             self.budget.has_room().await?;
             let request = self.fitting(entries, tools, is_last)?;
-            Box::pin(self.budget.reserve(request.len())).await?;
-            is_held(self.seat)?;
-            let earlier = refusal_of_all_tools.take();
-            let mut none = match self.ask(&request, entries, tools, is_last, proved).await {
+            let (earlier, now) = (refusal_of_all_tools.take(), options.env.now());
+            let needs_probe = self.suspicion(|it| it.needs_probe(now));
+            let mut asked = Asked { request, entries, tools, is_last, proved, needs_probe, is_probed: false };
+            let (none, stop) = match Box::pin(self.ask(&mut asked)).await {
                 Ok(answer) => {
-                    refusals.clear(seat);
+                    refusals.clear(&self.message());
                     if let Some(refusal) = &earlier {
                         tool_limits.add(seat, self.epoch, refusal);
                         tools.warn_of_limit(seat);
                     }
+                    self.spent.rounds += 1;
                     return Ok(answer);
                 }
-                Err(none) => none,
+                Err(missed) => self.judge(missed, &asked)?,
             };
+            proved = proved.or_else(|| {
+                none.status.filter(|_| (asked.is_probed || none.may_pass()) && matches!(stop, Stop::Refused(_)))
+            });
             if may_be_tool_limit(&none) && tools.shorten() {
                 refusal_of_all_tools = Some(none);
                 continue;
             }
-            if let Some(status) = refusals.add(seat, self.conversation, self.first(), none.test, options.env.now()) {
-                (none.owner, proved) = (Owner::Request, Some(status));
-            } else if matches!(none.test, Test::FailsAlone { .. }) && self.deliveries.len() > 1 && entries.is_empty() {
-                // After a failure each delivery runs alone, so only the one at fault needs the patience.
-                return Err(Stop::Failed { error: none.why, is_charged: false });
-            }
-            if none.owner != Owner::Request || none.tokens > 0 || !self.prompt.shorten(entries) {
-                if none.owner != Owner::Request && !entries.is_empty() {
+            if !matches!(stop, Stop::Refused(_)) || none.tokens > 0 || !self.prompt.shorten(entries) {
+                if !matches!(stop, Stop::Refused(_)) && !entries.is_empty() {
                     tracing::debug!(seat, why = none.why, "turn_waits_for_its_provider");
                 }
-                return Err(none.into());
+                return Err(stop);
             }
             if earlier.is_some() {
                 tools.restore();
             }
             tracing::warn!(seat, why = none.why, "conversation_shortened");
         }
+    }
+
+    /// A failure, and how the attempt stops unless a changed request helps.
+    fn judge(&self, missed: Missed, asked: &Asked<'_>) -> Result<(NoAnswer, Stop), Stop> {
+        let (name, now) = (self.provider.name(), self.shared.options.env.now());
+        let why = |none: &NoAnswer| format!("the provider {name}: {}", none.why);
+        let aside =
+            |reason, none: &NoAnswer| Stop::Aside(reason, why(none), none.wait.filter(|wait| *wait > SHORT_WAIT_MAX));
+        let (none, is_oversized) = match missed {
+            Missed::Stop(stop) => return Err(stop),
+            Missed::Limited(none) => return Err(aside(Reason::Outage, &none)),
+            Missed::Open(none) => {
+                self.suspicion(std::mem::take);
+                return Err(Stop::Waits(reason(&none), why(&none)));
+            }
+            Missed::Probe(none) => {
+                self.suspicion(Suspicion::excuse);
+                return Ok((none.free(), Stop::Waits(reason(&none), why(&none))));
+            }
+            Missed::Request(none, is_oversized) => (none, is_oversized),
+        };
+        // A limit of tokens passes within a minute.
+        let least = if is_oversized { FLOOR } else { PATIENCE };
+        let stop = if none.tokens > 0 && none.owner != Owner::Request {
+            Stop::Failed { error: why(&none), is_charged: true }
+        } else if none.owner == Owner::Request
+            || asked.is_proved(&none)
+            || self.suspicion(|it| it.blames(&none, asked.is_probed, least, now))
+        {
+            self.suspicion(std::mem::take);
+            Stop::Refused(why(&none))
+        } else if (asked.is_probed || is_oversized || none.cools())
+            && self.deliveries.len() > 1
+            && asked.entries.is_empty()
+        {
+            // After a failure each delivery runs alone, so only the one at fault needs the patience.
+            Stop::Failed { error: why(&none), is_charged: false }
+        } else {
+            aside(if self.suspicion(|it| it.fails_alone) { Reason::Outage } else { reason(&none) }, &none)
+        };
+        Ok((none, stop))
     }
 
     /// The next request, shortened until its reservation is below every ceiling.
@@ -100,61 +140,19 @@ impl Requests<'_> {
         }
     }
 
-    fn first(&self) -> &str {
-        self.deliveries.first().map_or("", |delivery| &delivery.id)
+    fn message(&self) -> (String, String) {
+        (self.seat.handle().to_owned(), self.deliveries.first().map(|first| first.id.clone()).unwrap_or_default())
     }
 
-    /// Sends one request with its tests. It charges the tests, and an answer that did not come.
-    async fn ask(
-        &mut self,
-        request: &Bytes,
-        entries: &[Entry],
-        tools: &Toolbox,
-        is_last: bool,
-        proved: Option<u16>,
-    ) -> Result<Answer, NoAnswer> {
-        let is_due = self.shared.refusals.is_due(self.seat.handle(), self.first());
-        let Requests { shared, budget, provider, prompt, spent, .. } = self;
-        let (budget, reserved) = (&**budget, budget.terms(request.len()).map(|terms| terms.tokens));
-        // The node may lose the seat while it waits.
-        let mut unanswered = Unanswered { budget, tokens: reserved.unwrap_or_else(|| estimate(request.len())) };
-        let tested = Mutex::new(0);
-        let inquiry = Inquiry {
-            short: &|| provider.request(&prompt.probe(), &tools.offered, is_last),
-            has_remedy: &|failure| tools.can_shorten() || failure.is_too_long && prompt.can_shorten(entries),
-            is_due,
-            proved,
-            charge: &|tokens| {
-                *tested.lock() += tokens;
-                Box::pin(async move {
-                    // A refusal or an outage stops the next round.
-                    let _charged = budget.charge(tokens).await;
-                    matches!(budget.reserve(request.len()).await, Ok(()))
-                })
-            },
-        };
-        let mut answer = shared.providers.ask(provider, request, inquiry).await;
-        if let (Err(NoAnswer { tokens: tokens @ 1.., .. }), Some(reserved)) = (&mut answer, reserved) {
-            *tokens = reserved.max(*tokens);
-        }
-        unanswered.tokens = answer.as_ref().map_or_else(|none| none.tokens, |answer| answer.tokens);
-        spent.tokens += unanswered.tokens + *tested.lock();
-        match &answer {
-            Ok(_) => (spent.rounds, unanswered.tokens) = (spent.rounds + 1, 0),
-            Err(none) => spent.estimated += none.tokens,
-        }
-        answer
+    fn suspicion<T>(&self, work: impl FnOnce(&mut Suspicion) -> T) -> T {
+        self.shared.refusals.with(self.message(), self.shared.options.env.now(), work)
     }
 }
 
-impl From<NoAnswer> for Stop {
-    fn from(NoAnswer { owner, why, tokens, .. }: NoAnswer) -> Stop {
-        match owner {
-            Owner::Request => Stop::Refused(why),
-            _ if tokens > 0 => Stop::Failed { error: why, is_charged: true },
-            Owner::Key => Stop::Waits(Reason::Keys, why),
-            Owner::Configuration => Stop::Waits(Reason::Configuration, why),
-            _ => Stop::Waits(Reason::Outage, why),
-        }
+fn reason(none: &NoAnswer) -> Reason {
+    match none.owner {
+        Owner::Key if !none.is_rate_limit => Reason::Keys,
+        Owner::Configuration | Owner::Request => Reason::Configuration,
+        _ => Reason::Outage,
     }
 }

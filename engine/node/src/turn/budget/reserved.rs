@@ -23,9 +23,14 @@ impl Budget<'_> {
     }
 
     /// What a request of this size reserves. No token of a text is shorter than a byte. `None` without the setting.
-    pub(in crate::turn) fn terms(&self, bytes: usize) -> Option<Terms> {
+    ///
+    /// `answer` replaces the seat's limit of an answer's tokens.
+    fn terms(&self, bytes: usize, answer: Option<u64>) -> Option<Terms> {
         let role = self.company.roles.get(self.seat).filter(|_| self.reserves())?;
-        let most = self.company.answer_tokens_max(self.seat).unwrap_or(u64::MAX).saturating_add(bytes as u64);
+        let most = answer
+            .or_else(|| self.company.answer_tokens_max(self.seat))
+            .unwrap_or(u64::MAX)
+            .saturating_add(bytes as u64);
         let mut terms = Terms::new(Some(self.seat), most, self.caps);
         terms.ttl = Duration::from_secs(self.company.provider(role)?.1.timeout_seconds) + SLACK;
         Some(terms)
@@ -33,12 +38,12 @@ impl Budget<'_> {
 
     /// The refusal of a request that is above a ceiling by itself.
     pub(in crate::turn) fn never_fits(&self, bytes: usize) -> Result<Option<NoRoom>, Stop> {
-        self.terms(bytes).map_or(Ok(None), |terms| Ok(terms.never_fits(&self.windows()?.0)))
+        self.terms(bytes, None).map_or(Ok(None), |terms| Ok(terms.never_fits(&self.windows()?.0)))
     }
 
-    /// Reserves for the next request, with the setting. A reservation that is still held was of a request that cost nothing.
-    pub(in crate::turn) async fn reserve(&self, bytes: usize) -> Result<(), Stop> {
-        let Some(terms) = self.terms(bytes) else { return Ok(()) };
+    /// Returns the tokens that it reserves, with the setting. A reservation that is still held was of a request that cost nothing.
+    pub(in crate::turn) async fn reserve(&self, bytes: usize, answer: Option<u64>) -> Result<Option<u64>, Stop> {
+        let Some(terms) = self.terms(bytes, answer) else { return Ok(None) };
         self.settle(0).await?;
         let (windows, now) = self.windows()?;
         let reserve = async { on!(self.plane, store => store.budgets().reserve(&terms, &windows, now).await) };
@@ -57,7 +62,7 @@ impl Budget<'_> {
             }
             Err(no_room) => return Err(waits(Reason::Budget, no_room)),
         }
-        Ok(())
+        Ok(Some(terms.tokens))
     }
 
     pub(super) async fn settle(&self, tokens: u64) -> Result<(), Stop> {

@@ -2,6 +2,7 @@
 //!
 //! Uses the applied company. Tests: `turn/tests/providers.rs`.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use coordproto::record::cooldown::Credential;
 use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::runtime::Applied;
@@ -18,6 +19,9 @@ use crate::support::redact::Secrets;
 
 /// The longest part of a provider's error that people read.
 const ERROR_BYTES_MAX: usize = 500;
+
+/// The longest answer to a probe. Some providers refuse a lower limit.
+pub(crate) const PROBE_TOKENS_MAX: u64 = 16;
 
 const PATH: &str = "/chat/completions";
 
@@ -27,15 +31,13 @@ const FOR_TOOLS: [&str; 2] = ["tool_choice", "parallel_tool_calls"];
 /// A provider as one seat uses it. It stays in memory, and has no printed form.
 pub(crate) struct Provider {
     name: String,
-    /// The seat that it was resolved for.
-    pub(super) seat: String,
+    /// A hash of the URL and the model.
+    pub(super) model: u64,
     pub(super) url: Zeroizing<String>,
     pub(super) headers: HeaderMap,
     /// At least one.
-    pub(super) keys: Vec<Key>,
+    pub(crate) keys: Vec<Key>,
     pub(super) answer_within: Duration,
-    /// The most tokens of an answer, if the seat reserves them.
-    pub(super) reserved: Option<u64>,
     /// The model, with the `body` of the provider and of the role.
     fields: Map<String, Value>,
     /// False where a `body` removes `tool_choice`.
@@ -43,8 +45,8 @@ pub(crate) struct Provider {
     secrets: Secrets,
 }
 
-pub(super) struct Key {
-    pub(super) credential: Credential,
+pub(crate) struct Key {
+    pub(crate) credential: Credential,
     /// `None` for a provider without API keys.
     pub(super) header: Option<(HeaderName, HeaderValue)>,
 }
@@ -113,14 +115,14 @@ impl Provider {
         merge(&mut fields, &stated.body);
         merge(&mut fields, &agent.body);
         let tool_choice = agent.body.get("tool_choice").or_else(|| stated.body.get("tool_choice"));
+        let url = endpoint(&resolve(&stated.base_url)?).ok_or_else(|| fault("base_url is not an HTTP URL"))?;
         Ok(Provider {
             name: name.to_owned(),
-            seat: handle.to_owned(),
-            url: endpoint(&resolve(&stated.base_url)?).ok_or_else(|| fault("base_url is not an HTTP URL"))?,
+            model: BuildHasherDefault::<DefaultHasher>::default().hash_one((&*url, fields.get("model"))),
+            url,
             headers,
             keys,
             answer_within: Duration::from_secs(stated.timeout_seconds),
-            reserved: applied.company.answer_tokens_max(handle).filter(|_| applied.company.reserves(Some(handle))),
             fields,
             takes_tool_choice: tool_choice != Some(&Value::Null),
             secrets: Secrets::new(secrets),
@@ -145,6 +147,18 @@ impl Provider {
         let mut request = Vec::with_capacity(texts + texts / 8 + 4096);
         serde_json::to_writer(&mut request, &Request { fields, messages, tools }).expect("it has a JSON form");
         request.into()
+    }
+
+    /// The cheapest request: without instructions or tools, and with a short answer. It names the seat that pays.
+    pub(crate) fn probe(&self, seat: &str) -> Bytes {
+        let mut fields = self.fields.clone();
+        fields.retain(|name, _| !FOR_TOOLS.contains(&name.as_str()) && name != "thinking");
+        for limit in ["max_tokens", "max_completion_tokens"] {
+            fields.entry(limit).and_modify(|tokens| *tokens = PROBE_TOKENS_MAX.into());
+        }
+        let messages = [("system", &*format!("Your handle is {seat}.")), ("user", "Reply with OK.")]
+            .map(|(role, content)| json!({"role": role, "content": content}));
+        serde_json::to_vec(&Request { fields, messages: &messages, tools: &[] }).expect("it has a JSON form").into()
     }
 
     /// A text of the provider as one short line without secrets.

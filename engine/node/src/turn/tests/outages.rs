@@ -31,15 +31,11 @@ async fn refused_key_rests_on_every_node() {
 
 #[tokio::test]
 async fn provider_that_is_away_defers_the_turn_and_a_silent_one_fails_it() {
-    let mut is_limited = false;
-    let provider = Provider::start(move |request| {
-        is_limited |= request.last().ends_with("limited");
-        match request.last().lines().last().unwrap() {
-            _ if is_limited => Reply::Limited("60"),
-            "busy" => Reply::Fails(503, "busy".to_owned()),
-            "late" => Reply::Fails(408, "late".to_owned()),
-            _ => Reply::Silent,
-        }
+    let provider = Provider::start(move |request| match request.last().lines().last().unwrap() {
+        "busy" => Reply::Fails(503, "busy".to_owned()),
+        "late" => Reply::Fails(408, "late".to_owned()),
+        "silent" => Reply::Silent,
+        _ => Reply::Limited("60"),
     })
     .await;
     let mut company = company(&provider.url);
@@ -64,7 +60,7 @@ async fn provider_that_is_away_defers_the_turn_and_a_silent_one_fails_it() {
         assert!(fleet.env.now() < by, "nothing is charged");
         fleet.env.sleep(Duration::from_millis(10)).await;
     }
-    assert_eq!((requests.len(), node.used("ada").await.org.month.spent), (7, silent));
+    assert_eq!((requests.len(), node.used("ada").await.org.month.spent), (5, silent));
     let event = &node.events().await[0];
     assert_eq!((&event["tokens"], &event["estimated_tokens"]), (&json!(silent), &json!(silent)));
 }

@@ -16,6 +16,8 @@ enum Cause {
     Outage(u64),
     /// The first request fails.
     Chance,
+    /// A bucket of tokens that is empty at first, and has room for a request after two attempts.
+    Tokens,
 }
 
 fn yes() -> Reply {
@@ -42,8 +44,10 @@ impl Node {
     }
 }
 
-async fn finds(cause: Cause, status: u16, words: String) {
-    let (case, mut requests) = (format!("{cause:?} behind {status} {words}"), 0);
+async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
+    let fleet = Fleet::new();
+    let (env, mut empty_at) = (fleet.env.clone(), fleet.env.now());
+    let (case, mut requests) = (format!("{cause:?} behind {status} {words}, reserves: {reserves}"), 0);
     let provider = Provider::start(move |request| {
         requests += 1;
         let fails = match cause {
@@ -52,11 +56,19 @@ async fn finds(cause: Cause, status: u16, words: String) {
             Cause::Model => request.body["model"] == "m1",
             Cause::Outage(length) => requests <= length,
             Cause::Chance => requests == 1,
+            Cause::Tokens => {
+                let refilled = empty_at + Duration::from_millis(150) * request.bytes as u32;
+                let is_short = env.now() < refilled;
+                empty_at = if is_short { empty_at } else { refilled };
+                is_short
+            }
         };
         if fails { Reply::Raw(status, vec![("retry-after-ms", "1")], words.clone()) } else { yes() }
     })
     .await;
-    let (fleet, mut company) = (Fleet::new(), company(&provider.url));
+    let mut company = company(&provider.url);
+    company["budget"] = json!({"month": 1_000_000_000, "reserve": reserves});
+    company["providers"]["main"]["body"] = json!({"max_tokens": 100_000});
     let node = fleet.node("n1", &company).await;
     // The attempts move the clock, and the month must stay.
     let month = node.used("ada").await.org.month.window;
@@ -64,7 +76,9 @@ async fn finds(cause: Cause, status: u16, words: String) {
     let ends_within = async |most| assert_eq!(node.attempts("suspect", most, async || {}).await, done("yes"), "{case}");
     match cause {
         Cause::Message => {
-            let ended = node.attempts("suspect", 24, async || node.serves_bob().await).await;
+            // Only its size can make a message the cause of a rate limit.
+            let text = "x".repeat(if status == 429 { 8000 } else { 0 }) + "suspect";
+            let ended = node.attempts(&text, 26, async || node.serves_bob().await).await;
             assert!(matches!(ended, Ended::Failed { .. }), "{case}: {ended:?}");
             assert_eq!(node.says(&seat("ada"), "next").await, done("yes"), "{case}");
         }
@@ -80,12 +94,13 @@ async fn finds(cause: Cause, status: u16, words: String) {
             ends_within(3).await;
         }
         Cause::Outage(length) => ends_within(length as usize + 3).await,
+        Cause::Tokens => ends_within(4).await,
         Cause::Chance => {
             ends_within(2).await;
             node.serves_bob().await;
         }
     }
-    assert_eq!(node.used("ada").await.org.month.spent, provider.tokens(), "{case}");
+    assert_eq!(super::reservations::settled(&fleet, &node).await, provider.tokens(), "{case}");
 }
 
 #[tokio::test]
@@ -93,16 +108,18 @@ async fn node_acts_rightly_for_each_hidden_cause_behind_any_status() {
     let draws = Env::seeded(std::env::var("PROPTEST_RNG_SEED").map_or(1, |seed| seed.parse().unwrap()));
     let drawn = [(); 4].map(|()| 400 + draws.below(200) as u16);
     for status in [400, 401, 402, 403, 404, 413, 429, 500].into_iter().chain(drawn) {
-        for cause in [Cause::Message, Cause::Key, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance] {
-            Box::pin(finds(cause, status, format!("{:x}", draws.random()))).await;
+        let causes = [Cause::Message, Cause::Key, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance];
+        // Behind a status that blames the request, a bucket cannot be told from a request that is too large.
+        for cause in causes.into_iter().chain([429, 500].contains(&status).then_some(Cause::Tokens)) {
+            Box::pin(finds(cause, status, format!("{:x}", draws.random()), draws.below(2) == 0)).await;
         }
     }
 }
 
 #[tokio::test]
 async fn message_that_a_filter_or_a_limit_always_refuses_ends_and_cools_no_key() {
-    // Three attempts take a minute.
-    for (status, bytes, attempts) in [(403, 200, 1), (429, 130_000, 3)] {
+    // Five attempts take two minutes.
+    for (status, bytes, attempts) in [(403, 200, 1), (429, 130_000, 5)] {
         let refusal = move || Reply::Raw(status, vec![("retry-after", "60")], "no".to_owned());
         let provider =
             Provider::start(move |request| if request.last().len() > bytes { refusal() } else { yes() }).await;
@@ -146,7 +163,10 @@ async fn failure_that_may_pass_ends_no_message_early_although_short_requests_wor
         let fleet = Fleet::new();
         let node = fleet.node("n1", &company(&provider.url)).await;
         assert!(matches!(node.attempts("work", attempts, async || {}).await, Ended::Deferred { .. }), "{statuses:?}");
-        assert!(matches!(node.attempts("work", 8, async || {}).await, Ended::Failed { .. }), "{statuses:?}");
+        assert!(
+            matches!(node.attempts("work", attempts + 10, async || {}).await, Ended::Failed { .. }),
+            "{statuses:?}"
+        );
     }
 }
 

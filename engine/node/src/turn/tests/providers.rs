@@ -1,38 +1,18 @@
 //! What a node sends to providers, and what it does with their refusals.
 
-use coordproto::chat::{Answer, Owner};
 use coordproto::record::cooldown::Credential;
 
-use super::super::client::{self, Client, Inquiry, NoAnswer};
-use super::super::cooling::Cooling;
+use super::super::client;
 use super::*;
 
-/// A node's client, for the seat `ada`.
-struct Asker {
-    client: Client,
-    provider: client::Provider,
-}
-
-impl Asker {
-    async fn new(fleet: &Fleet, company: &Value) -> Asker {
-        let cooling = Cooling::new(fleet.env.clone(), fleet.plane("n1").await);
-        Asker { client: Client::new(fleet.env.clone(), cooling), provider: resolved(company).unwrap() }
-    }
-
-    async fn ask(&self, text: &str) -> Result<Answer, NoAnswer> {
-        let request = |text| self.provider.request(&[json!({"role": "user", "content": text})], &[], false);
-        let inquiry = Inquiry {
-            short: &|| request("word"),
-            has_remedy: &|failure| failure.is_too_long,
-            is_due: false,
-            proved: None,
-            charge: &|_| Box::pin(async { true }),
-        };
-        self.client.ask(&self.provider, &request(text), inquiry).await
+impl Node {
+    async fn ask(&self, text: &str) -> Ended {
+        self.says(&seat("ada"), text).await
     }
 
     fn cooling(&self) -> [bool; 2] {
-        ["sk-one", "sk-two"].map(|key| self.client.cooling.has(&Credential::new("main", key.as_bytes()).unwrap()))
+        let cooling = &self.turns.0.providers.cooling;
+        ["sk-one", "sk-two"].map(|key| cooling.has(&Credential::new("main", key.as_bytes()).unwrap()))
     }
 }
 
@@ -76,11 +56,12 @@ async fn message_above_the_tokens_per_minute_fails_and_the_other_seat_is_served(
 
 #[tokio::test]
 async fn bare_limit_of_a_large_request_cools_no_key() {
-    let provider = Provider::start(|request| if request.last() == "word" { yes() } else { Reply::Limited("60") }).await;
-    let asker = Asker::new(&Fleet::new(), &company(&provider.url)).await;
-    assert_eq!(asker.ask(&"a".repeat(130_000)).await.unwrap_err().owner, Owner::Outage);
-    assert_eq!(asker.ask("word").await.unwrap().text, "yes");
-    assert_eq!(provider.keys(), ["sk-one", "sk-one", "sk-two", "sk-one"]);
+    let provider = Provider::start(|request| if request.bytes < 1000 { yes() } else { Reply::Limited("60") }).await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert!(matches!(node.ask(&"a".repeat(130_000)).await, Ended::Deferred { .. }));
+    assert_eq!(node.ask("word").await, done("yes"));
+    assert_eq!(provider.keys(), ["sk-one", "sk-two", "sk-one"]);
 }
 
 #[tokio::test]
@@ -120,13 +101,12 @@ async fn empty_answer_does_not_break_the_next_turn() {
 #[tokio::test]
 async fn azure_deployment_gets_its_url_and_its_key_header() {
     let provider = Provider::start(|_| yes()).await;
-    let fleet = Fleet::new();
     for path in ["/deployments/d", "/deployments/d/", "/deployments/d/chat/completions"] {
         let mut company = company(&format!("{}{path}?api-version=2024-10-21", provider.url));
         company["providers"]["main"]["api_key_header"] = "api-key".into();
         company["providers"]["main"]["headers"] = json!({"X-Team": "all", "X-Site": "${TWO}"});
         company["roles"]["ada"]["headers"] = json!({"x-team": "ada"});
-        Asker::new(&fleet, &company).await.ask("work").await.unwrap();
+        assert_eq!(Fleet::new().node("n1", &company).await.ask("work").await, done("yes"));
         let request = provider.requests().pop().unwrap();
         assert_eq!(request.uri, "/v1/deployments/d/chat/completions?api-version=2024-10-21");
         let values =
@@ -186,16 +166,21 @@ async fn unknown_model_holds_the_work_with_the_providers_words_and_no_secret() {
 async fn bad_key_behind_status_400_cools_and_the_second_key_is_used() {
     let body = r#"[{"error":{"code":400,"message":"API key not valid. Please pass a valid API key."}}]"#;
     let refusal = move || Reply::Raw(400, vec![], body.to_owned());
-    let provider = Provider::start(
-        move |request| if request.key == "sk-two" && request.last() == "one" { yes() } else { refusal() },
-    )
-    .await;
-    let asker = Asker::new(&Fleet::new(), &company(&provider.url)).await;
-    assert_eq!((&*asker.ask("one").await.unwrap().text, asker.cooling()), ("yes", [true, false]));
+    let provider =
+        Provider::start(
+            move |request| if request.key == "sk-two" && request.last().ends_with("one") { yes() } else { refusal() },
+        )
+        .await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert_eq!((node.ask("one").await, node.cooling()), (done("yes"), [true, false]));
     // The second time, the words are remembered.
     for _ in 0..2 {
-        let none = asker.ask("two").await.unwrap_err();
-        assert!(none.owner == Owner::Key && none.why.ends_with("Please pass a valid API key."), "{none:?}");
+        let ended = node.ask("two").await;
+        assert!(
+            matches!(&ended, Ended::Deferred { why } if why.ends_with("Please pass a valid API key.")),
+            "{ended:?}"
+        );
     }
     assert_eq!(provider.keys(), ["sk-one", "sk-one", "sk-two", "sk-two", "sk-two"]);
 }
@@ -203,56 +188,39 @@ async fn bad_key_behind_status_400_cools_and_the_second_key_is_used() {
 #[tokio::test]
 async fn provider_that_lacks_a_key_is_a_fault_of_the_configuration() {
     let provider = Provider::start(|_| Reply::Fails(401, "Invalid API Key".to_owned())).await;
-    let mut company = company(&provider.url);
+    let (fleet, mut company) = (Fleet::new(), company(&provider.url));
     company["providers"]["main"]["api_keys"] = json!([]);
-    let none = Asker::new(&Fleet::new(), &company).await.ask("work").await.unwrap_err();
-    assert_eq!(none.owner, Owner::Configuration);
+    fleet.send(&["work"]).await;
+    assert!(fleet.holder(1, &company).await.waits_for(&fleet, Reason::Configuration).await.why.contains("401"));
 }
 
 #[tokio::test]
 async fn short_limit_is_waited_on_the_node() {
     let mut replies = [briefly_limited(), yes(), briefly_limited(), yes()].into_iter();
-    let provider = Provider::start(move |_| replies.next().expect("a reply")).await;
-    let asker = Asker::new(&Fleet::new(), &with_one_key(&provider.url)).await;
+    let (fleet, provider) = (Fleet::new(), Provider::start(move |_| replies.next().expect("a reply")).await);
+    let node = fleet.node("n1", &with_one_key(&provider.url)).await;
     for _ in 0..2 {
-        assert_eq!((&*asker.ask("work").await.unwrap().text, asker.cooling()), ("yes", [false; 2]));
+        assert_eq!((node.ask("work").await, node.cooling()), (done("yes"), [false; 2]));
     }
-}
-
-#[tokio::test]
-async fn short_limit_that_lasts_cools_the_key_for_a_minute() {
-    let provider = Provider::start(|_| briefly_limited()).await;
-    let fleet = Fleet::new();
-    let asker = Asker::new(&fleet, &with_one_key(&provider.url)).await;
-    assert_eq!((asker.ask("work").await.unwrap_err().owner, provider.requests().len()), (Owner::Outage, 2));
-    super::tools::skip(Duration::from_secs(30)).await;
-    assert_eq!(asker.ask("work").await.unwrap_err().owner, Owner::Key);
-    fleet.env.set_forward(Duration::from_secs(30));
-    assert_eq!(asker.cooling(), [true, false]);
 }
 
 #[tokio::test]
 async fn key_that_rests_yields_to_the_next_one() {
     let provider = Provider::start(|request| if request.key == "sk-one" { Reply::Limited("10") } else { yes() }).await;
-    let asker = Asker::new(&Fleet::new(), &company(&provider.url)).await;
-    asker.ask("one").await.unwrap();
-    asker.ask("two").await.unwrap();
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert_eq!([node.ask("one").await, node.ask("two").await], [done("yes"), done("yes")]);
     assert_eq!(provider.keys(), ["sk-one", "sk-two", "sk-two"]);
-    assert_eq!(asker.cooling(), [false; 2]);
+    assert_eq!(node.cooling(), [false; 2]);
 }
 
 #[tokio::test]
-async fn oversized_answer_and_long_context_are_faults_of_the_request() {
-    let provider = Provider::start(|request| match request.last() {
-        "talk" => Reply::Raw(200, vec![], "a".repeat(9 << 20)),
-        _ => Reply::Fails(400, "This model's maximum context length is 8192 tokens.".to_owned()),
-    })
-    .await;
-    let asker = Asker::new(&Fleet::new(), &company(&provider.url)).await;
-    let large = asker.ask("talk").await.unwrap_err();
-    assert!(large.owner == Owner::Request && large.tokens > client::estimate(8 << 20), "{large:?}");
-    let long = asker.ask("listen").await.unwrap_err();
-    assert_eq!((long.owner, long.tokens, asker.cooling()), (Owner::Request, 0, [false; 2]));
+async fn oversized_answer_is_charged_and_is_a_fault_of_the_request() {
+    let (fleet, provider) = (Fleet::new(), Provider::start(|_| Reply::Raw(200, vec![], "a".repeat(9 << 20))).await);
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    assert!(matches!(node.ask("talk").await, Ended::Failed { error } if error.contains("too large")));
+    assert!(node.events().await[0]["tokens"].as_u64() > Some(client::estimate(8 << 20)));
+    assert_eq!((provider.requests().len(), node.cooling()), (1, [false; 2]));
 }
 
 #[test]

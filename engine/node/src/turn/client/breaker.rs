@@ -1,0 +1,148 @@
+//! The circuit breaker of one API key and model, on one node. Decision 32 has the reasons.
+//!
+//! The caller passes the time. Tests: `turn/tests/breaker.rs`.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coordproto::chat::Owner;
+use coordproto::record::cooldown::FLOOR;
+use engine::env::Instant;
+
+use super::NoAnswer;
+
+/// After this many failures in a row, an outage opens the breaker.
+const FAILURES_MAX: u32 = 3;
+
+/// The longest time between two probes. After one that may be billed, it is a minute.
+const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The wait after a rate limit that states none.
+const WAIT_UNSTATED: Duration = Duration::from_millis(500);
+
+/// The longest time between two requests that have waited for the same limit.
+const GAP_MAX: Duration = Duration::from_secs(1);
+
+/// A larger request may exceed a key's tokens per minute by itself.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Default)]
+pub(crate) struct Breaker {
+    /// The failures since the last answer, without rate limits, and the time of the last one.
+    failures: Option<(u32, Instant)>,
+    open: Option<Open>,
+    /// It lives while a probe is under way.
+    probe: Weak<()>,
+    limits: Vec<Limit>,
+    /// The first rate limit since the last answer.
+    limited_since: Option<Instant>,
+    /// The bytes of the largest request that was served.
+    pub(crate) largest: usize,
+}
+
+struct Open {
+    since: Instant,
+    probe_at: Instant,
+    failed_probes: u32,
+    cause: NoAnswer,
+}
+
+/// A stated wait for the requests of at least `bytes`. The largest request so far holds no smaller one.
+struct Limit {
+    bytes: usize,
+    /// When the next request may leave. They leave one by one until `ends`.
+    ready: Instant,
+    gap: Duration,
+    ends: Instant,
+    cause: NoAnswer,
+}
+
+/// What a request may do.
+pub(crate) enum Gate {
+    Closed,
+    /// It sends a probe, and keeps the guard until then. So many have failed.
+    Probe(Arc<()>, u32),
+    /// The first probe is under way.
+    Undecided(NoAnswer),
+    Open(NoAnswer),
+    Limited(Duration, NoAnswer),
+}
+
+impl Breaker {
+    pub(crate) fn admit(&mut self, bytes: usize, now: Instant) -> Gate {
+        if let Some(Open { probe_at, failed_probes, cause, .. }) = &self.open {
+            return match self.probe.strong_count() {
+                0 if now >= *probe_at => {
+                    let guard = Arc::new(());
+                    self.probe = Arc::downgrade(&guard);
+                    Gate::Probe(guard, *failed_probes)
+                }
+                1.. if *failed_probes == 0 => Gate::Undecided(NoAnswer { owner: Owner::Outage, ..cause.clone() }),
+                _ => Gate::Open(cause.clone()),
+            };
+        }
+        self.limits.retain(|limit| now < limit.ends);
+        match self.limits.iter_mut().filter(|limit| limit.bytes <= bytes).max_by_key(|limit| limit.ready) {
+            Some(limit) if now < limit.ready => return Gate::Limited(limit.ready.since(now), limit.cause.clone()),
+            Some(limit) => limit.ready = now + limit.gap,
+            None => {}
+        }
+        Gate::Closed
+    }
+
+    /// Any answer closes it.
+    pub(crate) fn served(&mut self, bytes: usize) {
+        (self.failures, self.open, self.limited_since, self.largest) = (None, None, None, self.largest.max(bytes));
+    }
+
+    /// Notes a failure. Returns whether it doubts the key: only a failed probe may cool that for the whole fleet.
+    pub(crate) fn failed(&mut self, none: &NoAnswer, bytes: usize, now: Instant) -> bool {
+        let failures = self.failures.map_or(1, |(count, _)| count.saturating_add(1));
+        let doubts_key = if none.is_rate_limit {
+            let lasts = now.since(*self.limited_since.get_or_insert(now)) >= FLOOR;
+            (lasts || none.cools() && self.limits.is_empty()) && !self.is_oversized(bytes)
+        } else {
+            self.failures = Some((failures, now));
+            none.cools()
+        };
+        if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then_some(WAIT_UNSTATED)) {
+            let (ready, gap, bytes) = (now + wait, GAP_MAX.min(wait / 8), if bytes > self.largest { bytes } else { 0 });
+            self.limits.push(Limit { bytes, ready, gap, ends: ready + wait.min(FLOOR), cause: none.free() });
+        }
+        if doubts_key || none.owner == Owner::Outage && failures >= FAILURES_MAX {
+            self.trip(none, now);
+        }
+        doubts_key
+    }
+
+    /// Lets no request pass before a probe has.
+    pub(crate) fn trip(&mut self, none: &NoAnswer, now: Instant) {
+        let probe_at = now + none.wait.filter(|_| none.owner == Owner::Outage).unwrap_or_default();
+        let open = self.open.get_or_insert_with(|| Open { since: now, probe_at, failed_probes: 0, cause: none.free() });
+        open.probe_at = open.probe_at.max(probe_at);
+    }
+
+    pub(crate) fn probe_failed(&mut self, none: &NoAnswer, now: Instant) {
+        self.failures = Some((FAILURES_MAX, now));
+        let Some(open) = &mut self.open else { return };
+        let pause = (now.since(open.since) / 4).min(if none.tokens > 0 { FLOOR } else { PROBE_INTERVAL_MAX });
+        open.probe_at = now + none.wait.unwrap_or_default().max(pause);
+        (open.failed_probes, open.cause) = (open.failed_probes.saturating_add(1), none.free());
+    }
+
+    pub(crate) fn cause(&self) -> Option<String> {
+        self.open.as_ref().map(|open| open.cause.why.clone())
+    }
+
+    /// Whether the size of a request may be the cause of a rate limit.
+    pub(crate) fn is_oversized(&self, bytes: usize) -> bool {
+        bytes > SMALL_BYTES_MAX.max(self.largest * 2)
+    }
+
+    /// A request takes the key with the lowest rank. One that keeps failing comes last for a minute.
+    pub(crate) fn rank(&self, bytes: usize, now: Instant) -> (Option<Instant>, Option<Instant>) {
+        let failed = self.failures.filter(|(count, at)| *count > 1 && now.since(*at) < FLOOR).map(|(_, at)| at);
+        let ready = self.limits.iter().filter(|limit| limit.bytes <= bytes).map(|limit| limit.ready).max();
+        (failed, ready.filter(|ready| *ready > now))
+    }
+}

@@ -1,0 +1,245 @@
+//! Sends a request with the first API key whose breaker lets it pass, and sends the probes.
+//!
+//! Decision 32 has the reasons. Tests: `turn/tests/breaker.rs` and `turn/tests/owners.rs`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::chat::{Answer, Owner};
+use coordproto::fault::Kind;
+use coordproto::record::cooldown::FLOOR;
+use coordproto::record::journal::Entry;
+use futures_util::future::BoxFuture;
+
+use super::Requests;
+use crate::observe::metrics::node::PROVIDER_FAULTS;
+use crate::turn::budget::Unanswered;
+use crate::turn::client::{Breaker, Gate, Key, NoAnswer, PROBE_TOKENS_MAX, estimate};
+use crate::turn::toolbox::Toolbox;
+use crate::turn::{Stop, is_held};
+
+/// The longest wait during which an attempt keeps its place.
+pub(super) const SHORT_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How often a request looks for the result of a probe. It also spreads the requests that wait for one limit.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How many keys may refuse one request.
+const KEYS_MAX: usize = 3;
+
+/// A later short answer does not show that the provider keeps the limit.
+const OVERRUN_SHOWN_FOR: Duration = Duration::from_secs(3600);
+
+pub(super) struct Asked<'a> {
+    pub(super) request: Bytes,
+    pub(super) entries: &'a [Entry],
+    pub(super) tools: &'a Toolbox,
+    pub(super) is_last: bool,
+    /// The status that a longer form of this request has caused.
+    pub(super) proved: Option<u16>,
+    /// Whether the seat's probe goes first, and whether it has had an answer.
+    pub(super) needs_probe: bool,
+    pub(super) is_probed: bool,
+}
+
+impl Asked<'_> {
+    pub(super) fn is_proved(&self, none: &NoAnswer) -> bool {
+        self.proved.is_some() && self.proved == none.status
+    }
+}
+
+/// Why a key gave no answer.
+pub(super) enum Missed {
+    Open(NoAnswer),
+    /// The seat's probe failed, so no message is at fault.
+    Probe(NoAnswer),
+    /// A stated wait holds the request, or a rate limit that its size does not explain.
+    Limited(NoAnswer),
+    /// The request failed. With `true`, its size may have caused a rate limit.
+    Request(NoAnswer, bool),
+    Stop(Stop),
+}
+
+impl Requests<'_> {
+    pub(super) async fn ask(&mut self, asked: &mut Asked<'_>) -> Result<Answer, Missed> {
+        let (cooling, all, now) = (&self.shared.providers.cooling, &self.provider.keys, self.shared.options.env.now());
+        let (mut keys, mut misses) =
+            (Vec::from_iter(all.iter().filter(|key| !cooling.has(&key.credential))), Vec::new());
+        keys.sort_by_cached_key(|key| self.breaker(key, |it| it.rank(asked.request.len(), now)));
+        for (nth, key) in keys.iter().enumerate() {
+            match self.ask_with(key, asked, nth + 1 == keys.len()).await {
+                Err(Missed::Request(none, large)) if none.tokens > 0 || !(asked.needs_probe || none.is_rate_limit) => {
+                    return Err(Missed::Request(none, large));
+                }
+                ended @ (Ok(_) | Err(Missed::Stop(_))) => return ended,
+                Err(missed) => misses.push(missed),
+            }
+            if misses.iter().filter(|missed| !matches!(missed, Missed::Open(_))).count() == KEYS_MAX {
+                break;
+            }
+        }
+        // One key with which the request may still work outweighs the others.
+        let missed = misses.into_iter().max_by_key(|missed| match missed {
+            Missed::Request(none, _) => 2 + 2 * u8::from(none.may_pass()),
+            Missed::Limited(_) => 3,
+            other => u8::from(matches!(other, Missed::Probe(_))),
+        });
+        Err(missed.filter(|_| all.iter().any(|key| !cooling.has(&key.credential))).unwrap_or_else(|| {
+            let words = all.iter().rev().find_map(|key| self.breaker(key, |it| it.cause()));
+            let words = words.as_deref().unwrap_or("another node reported it, in the log event credential_cools");
+            Missed::Open(NoAnswer::new(Owner::Key, format!("all API keys are in cooldown: {words}"), 0))
+        }))
+    }
+
+    /// A refusal that would end the message is repeated after the seat's probe, because an outage may have ended meanwhile.
+    async fn ask_with(&mut self, key: &Key, asked: &mut Asked<'_>, is_last_key: bool) -> Result<Answer, Missed> {
+        let mut has_waited = false;
+        loop {
+            self.pass(key, asked, asked.request.len()).await?;
+            let is_probe = asked.needs_probe && !asked.is_probed;
+            let request = if is_probe { self.seats_probe(asked) } else { asked.request.clone() };
+            let none = match self.send(key, &request, is_probe, None).await.map_err(Missed::Stop)? {
+                Ok(_) if is_probe => {
+                    (asked.is_probed, has_waited) = (true, false);
+                    continue;
+                }
+                Ok(answer) => return Ok(answer),
+                Err(none) => none,
+            };
+            let (bytes, now) = (request.len(), self.shared.options.env.now());
+            if none.tokens > 0 && none.owner != Owner::Request {
+                self.provider.keys.iter().for_each(|key| self.breaker(key, |it| it.trip(&none, now)));
+            }
+            if self.breaker(key, |it| it.failed(&none, bytes, now)) {
+                self.pass(key, asked, 0).await?;
+            }
+            let is_short = none.is_rate_limit && none.tokens == 0 && none.wait <= Some(SHORT_WAIT_MAX);
+            let has_remedy = asked.tools.can_shorten() || none.is_too_long && self.prompt.can_shorten(asked.entries);
+            let is_settled = none.tokens > 0 || asked.is_proved(&none) || none.owner == Owner::Request && has_remedy;
+            if is_short && (is_last_key || asked.needs_probe) && !has_waited {
+                has_waited = true;
+            } else if is_probe {
+                return Err(if none.tokens > 0 { Missed::Open(none) } else { Missed::Probe(none) });
+            } else if none.is_rate_limit && none.tokens == 0 && self.breaker(key, |it| bytes <= it.largest) {
+                return Err(Missed::Limited(none));
+            } else if is_settled || asked.is_probed || none.may_pass() {
+                let is_oversized = none.is_rate_limit && self.breaker(key, |it| it.is_oversized(bytes));
+                return Err(Missed::Request(none, is_oversized));
+            } else {
+                asked.needs_probe = true;
+            }
+        }
+    }
+
+    /// Waits briefly until the breaker lets a request of this size pass.
+    async fn pass(&mut self, key: &Key, asked: &Asked<'_>, bytes: usize) -> Result<(), Missed> {
+        let (env, mut left) = (&self.shared.options.env, SHORT_WAIT_MAX);
+        loop {
+            let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, env.now())) {
+                Gate::Closed => return Ok(()),
+                Gate::Open(none) => return Err(Missed::Open(none)),
+                Gate::Undecided(none) => (POLL_INTERVAL, Missed::Open(none)),
+                Gate::Limited(wait, none) => (wait, Missed::Limited(NoAnswer { wait: Some(wait), ..none })),
+                Gate::Probe(_guard, failed) => {
+                    self.probe(key, asked, failed).await?;
+                    continue;
+                }
+            };
+            left = left.checked_sub(wait).ok_or(missed)?;
+            env.sleep(wait + env.jitter(wait.min(POLL_INTERVAL))).await;
+        }
+    }
+
+    /// Closes the breaker, or keeps it open. The seat's probe follows if the provider may only dislike the cheap one.
+    async fn probe(&mut self, key: &Key, asked: &Asked<'_>, failed: u32) -> Result<(), Missed> {
+        let is_refusal = |none: &NoAnswer| matches!(none.owner, Owner::Request | Owner::Configuration);
+        let cheap = self.provider.probe(self.seat.handle());
+        let mut sent = self.send(key, &cheap, true, Some(PROBE_TOKENS_MAX)).await.map_err(Missed::Stop)?;
+        if matches!(&sent, Err(none) if is_refusal(none) || failed % 8 == 7 && none.tokens == 0 && none.wait.is_none())
+        {
+            sent = self.send(key, &self.seats_probe(asked), true, None).await.map_err(Missed::Stop)?;
+        }
+        let Err(none) = sent else { return Ok(()) };
+        if is_refusal(&none) {
+            // The provider is back, and another seat may have sound settings.
+            self.breaker(key, |it| it.served(0));
+            return Err(Missed::Probe(none));
+        }
+        self.breaker(key, |it| it.probe_failed(&none, self.shared.options.env.now()));
+        // These two statuses may be about one model, and a cooldown would stop the others too.
+        if none.cools() && !(matches!(none.status, Some(403 | 429)) && self.has_several_models()) {
+            let cooling = &self.shared.providers.cooling;
+            cooling.report(&key.credential, cooling.now() + none.wait.unwrap_or(FLOOR).max(FLOOR), &none.why).await;
+        }
+        Err(Missed::Open(none))
+    }
+
+    /// Reserves and sends once. It charges a probe, and an answer that did not come.
+    fn send<'s>(
+        &'s mut self,
+        key: &'s Key,
+        request: &'s Bytes,
+        is_probe: bool,
+        answer_tokens: Option<u64>,
+    ) -> BoxFuture<'s, Result<Result<Answer, NoAnswer>, Stop>> {
+        Box::pin(async move {
+            let Requests { shared, budget, provider, .. } = *self;
+            let reserved = Box::pin(budget.reserve(request.len(), answer_tokens)).await?;
+            is_held(self.seat)?;
+            // The node may lose the seat while it waits.
+            let mut unanswered = Unanswered { budget, tokens: reserved.unwrap_or_else(|| estimate(request.len())) };
+            let answer = match shared.providers.once(provider, key, request, reserved).await {
+                Ok(answer) => answer,
+                Err(none) => {
+                    if !is_probe || none.owner != Owner::Key {
+                        count(none.owner);
+                    }
+                    unanswered.tokens = if none.tokens > 0 { none.tokens.max(reserved.unwrap_or(0)) } else { 0 };
+                    self.spent.tokens += unanswered.tokens;
+                    self.spent.estimated += unanswered.tokens;
+                    return Ok(Err(none));
+                }
+            };
+            unanswered.disarm();
+            self.spent.tokens += answer.tokens;
+            self.breaker(key, |it| it.served(request.len()));
+            if let Some(reserved) = reserved.filter(|reserved| answer.tokens > *reserved) {
+                let detail = format!(
+                    "a call reserved {reserved} tokens and cost {}, so a ceiling can be passed. Check whether the provider reads \
+                     max_tokens or max_completion_tokens",
+                    answer.tokens
+                );
+                shared.faults.raise_for(OVERRUN_SHOWN_FOR, Kind::ProviderOverrun, provider.name(), detail);
+            }
+            if is_probe {
+                budget.charge(answer.tokens).await?;
+            }
+            Ok(Ok(answer))
+        })
+    }
+
+    fn seats_probe(&self, asked: &Asked<'_>) -> Bytes {
+        self.provider.request(&self.prompt.probe(), &asked.tools.offered, asked.is_last)
+    }
+
+    fn has_several_models(&self) -> bool {
+        let company = self.budget.company;
+        let mut own_models = company.roles.iter().filter(|(seat, _)| company.agent(seat).body.contains_key("model"));
+        own_models.any(|(_, role)| company.provider(role).is_some_and(|(name, _)| name == self.provider.name()))
+    }
+
+    fn breaker<T>(&self, key: &Key, work: impl FnOnce(&mut Breaker) -> T) -> T {
+        self.shared.providers.breaker(self.provider, key, work)
+    }
+}
+
+/// Counts a failed request, by the first guess.
+fn count(owner: Owner) {
+    let owner = match owner {
+        Owner::Key => "key",
+        Owner::Request => "request",
+        Owner::Configuration => "configuration",
+        _ => "outage",
+    };
+    PROVIDER_FAULTS.add(&[owner], 1);
+}

@@ -85,6 +85,10 @@ pub enum Kind {
     ReplicaDiffers = 25,
     /// A bucket of an embedded cluster has lost acknowledged records.
     RecordsLost = 26,
+    /// A seat seems to answer the webhooks that its own tool calls cause.
+    WebhookLoop = 27,
+    /// A provider has counted more tokens than its request allowed.
+    ProviderOverrun = 28,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -120,6 +124,8 @@ impl Kind {
         Kind::MemberSlow,
         Kind::ReplicaDiffers,
         Kind::RecordsLost,
+        Kind::WebhookLoop,
+        Kind::ProviderOverrun,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -151,6 +157,8 @@ impl Kind {
             Kind::MemberSlow => "member_slow",
             Kind::ReplicaDiffers => "replica_differs",
             Kind::RecordsLost => "records_lost",
+            Kind::WebhookLoop => "webhook_loop",
+            Kind::ProviderOverrun => "provider_overrun",
             Kind::Other => "other",
         }
     }

@@ -16,6 +16,7 @@
 //! - [`tally`]: counts a charge in a budget record, and admits or refuses it.
 //! - [`company`]: the company document, its rules, and the changes between two of them.
 //! - [`chat`]: what a provider answered, and whose fault its failure is.
+//! - [`lanes`]: which conversation of a seat runs next, and with which deliveries.
 //! - [`wait`]: why the deliveries of a seat wait.
 //! - [`input`]: texts, durations, counts and sizes as people save and type them.
 //! - [`node_file`]: the file that describes one node to itself.
@@ -48,6 +49,7 @@ pub mod fault;
 pub mod fitness;
 pub mod input;
 pub mod key;
+pub mod lanes;
 pub mod lease;
 pub mod listing;
 pub mod members;

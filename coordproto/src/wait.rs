@@ -1,5 +1,7 @@
 //! Why the deliveries of a seat wait. The seat's holder knows it, and tells the other nodes.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -119,11 +121,14 @@ impl Question {
 #[serde(default)]
 #[non_exhaustive]
 pub struct SeatWork {
-    /// The ids of the deliveries that its turn works. Empty: no turn runs.
+    /// The ids of the deliveries that its turns work. Empty: no turn runs.
     #[cfg_attr(feature = "openapi", schema(required = true))]
     pub running: Vec<String>,
     /// Why its deliveries wait.
     pub wait: Option<Wait>,
     /// Why the holder starts no turn of any seat.
     pub held_back: Option<String>,
+    /// The waits that hold only one conversation, by the id of its oldest delivery.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub aside: BTreeMap<String, Wait>,
 }

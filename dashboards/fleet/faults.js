@@ -78,6 +78,8 @@ export const FAULTS = {
     level: "bad", title: () => "A server of the external NATS is too old",
     advice: "Upgrade every server. An old one can lose acknowledged writes.",
   },
+  webhook_loop: { level: "warn", title: () => "An agent answers its own posts", advice: "Add its account to the integration's “ignore”.", commands: [crewlet("integrations")] },
+  provider_overrun: { level: "warn", title: () => "A provider exceeds its reservations", advice: "Check which limit of tokens it reads.", commands: [crewlet("budgets")] },
   integration_failing: {
     level: "warn", title: () => "A webhook cannot be registered or removed",
     advice: "Read the findings. Repair the integration's “register”, or its sender.",

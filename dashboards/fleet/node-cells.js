@@ -16,7 +16,7 @@ const SEEN = { member_unreachable: "unreachable", route_missing: "link missing",
 const OWN = { broker_down: "broker down", disk: "disk", store_damaged: "store damaged", no_quorum: "no quorum", write_refused: "writes refused", members_differ: "members differ" };
 
 /** The faults that a node reports about the rest of the fleet. */
-const ELSEWHERE = ["integration_failing", "node_silent", "role_missing"];
+const ELSEWHERE = ["integration_failing", "node_silent", "provider_overrun", "role_missing", "webhook_loop"];
 
 const none = () => h("span", { class: "soft" }, "none");
 

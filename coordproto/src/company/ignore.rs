@@ -22,9 +22,10 @@ static SLACK_OWN_POSTS: LazyLock<Vec<IgnoreRule>> = LazyLock::new(|| {
         .collect()
 });
 
-/// Slack reports the preview of a link as a change of its message.
+/// Slack reports the preview of a link as a change of its message. A bot may change only its attachments, with real news.
 static SLACK_PREVIEW: LazyLock<IgnoreRule> = LazyLock::new(|| {
-    built_in("/event/subtype = message_changed and /event/message/text same as /event/previous_message/text")
+    let keeps_text = "/event/message/text same as /event/previous_message/text";
+    built_in(&format!("/event/subtype = message_changed and {keeps_text} and /event/message/bot_id = null"))
 });
 
 fn built_in(rule: &str) -> IgnoreRule {

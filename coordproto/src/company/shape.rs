@@ -166,6 +166,7 @@ fn check_fields(
             let names = fields.iter().map(|field| field.name).filter(|_| problems.len() < 1_000);
             let hint = match nearest(key, names) {
                 Some(known) => format!("unknown key; did you mean {known}?"),
+                None if problems.len() >= 1_000 => "unknown key".to_owned(),
                 None => {
                     let known: Vec<_> = fields.iter().map(|field| field.name).collect();
                     format!("unknown key; known are {}", known.join(", "))

@@ -5,6 +5,7 @@
 mod announcement;
 mod backlog;
 pub mod dropped;
+mod failures;
 mod posted;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::announcement::Announcement;
 pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
+pub use self::failures::Failures;
 pub use self::posted::Posted;
 use super::keyed::{Keyed, checked, key_of};
 use crate::answer::{BadArgument, Cause};

@@ -3,20 +3,21 @@
 //! The head changes by compare-and-set, and an entry is created once. `docs/internals/delivery.md` has the protocol.
 //! Tests: `journal/tests.rs`.
 
+mod head;
 #[cfg(test)]
 mod tests;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+pub use self::head::Head;
 use super::delivery::Delivery;
-use super::keyed::{Keyed, key_of};
+use super::keyed::key_of;
 use super::outcome::{CallResult, End, Outcome, REPLY_BYTES_MAX, ToolCall};
 use super::status::cut;
 use crate::answer::BadArgument;
 use crate::chat::{Answer, Call, Finish};
-use crate::key::{Class, Filter, Key};
-use crate::slot::{INBOX, Slot};
+use crate::key::{Filter, Key};
 
 /// The name of the tool that asks another seat.
 pub const ASK_TOOL: &str = "ask_seat";
@@ -100,45 +101,6 @@ impl Turn {
 fn is_call_at(entries: &[Entry], position: Option<u64>, call: &Call) -> bool {
     let step = position.and_then(|position| entries.get(..usize::try_from(position).ok()?)).map(next);
     matches!(step, Some(Next::Call(other)) if (&other.name, &other.arguments) == (&call.name, &call.arguments))
-}
-
-/// The head of a seat's journal. It stays after the turn, so that it fences earlier holders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Head {
-    /// The seat's handle.
-    pub seat: String,
-    /// The fencing token of the holder that wrote it.
-    pub token: u64,
-    /// The turn that has not ended.
-    pub turn: Option<Turn>,
-    /// The id of the turn that just ended. Its entries are left if its node died then.
-    pub ended: Option<String>,
-}
-
-impl Head {
-    /// The head that a holder writes.
-    pub fn new(seat: &str, token: u64, turn: Option<Turn>) -> Head {
-        Head { seat: seat.to_owned(), token, turn, ended: None }
-    }
-}
-
-impl Keyed for Head {
-    const SLOT: &'static Slot = &INBOX;
-
-    type Name<'a> = &'a str;
-
-    fn name(&self) -> &str {
-        &self.seat
-    }
-
-    fn key_of(seat: &str) -> Result<Key, BadArgument> {
-        key_of(&[("class", "journal"), ("seat", seat)])
-    }
-
-    fn filter() -> Filter {
-        Class::parse("journal").expect("it is made of literal bytes").filter()
-    }
 }
 
 /// The key of the entry at a position of a turn's journal.

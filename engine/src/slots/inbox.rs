@@ -3,8 +3,10 @@
 //! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification. Decision 26 in
 //! `docs/decisions` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
 
+mod backlog;
 mod census;
 mod dead;
+mod failures;
 mod intake;
 mod journal;
 mod letters;
@@ -27,12 +29,13 @@ use coordproto::slot::INBOX;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+pub use self::backlog::Backlog;
 pub use self::census::{Census, DeadCensus};
 pub use self::dead::{DeadPage, Overdue};
 pub use self::intake::Offered;
 pub use self::letters::Letter;
-pub use self::queue::{Backlog, Front};
-use super::table::{Change, Create, Row, Table};
+pub use self::queue::Front;
+use super::table::{Create, Row, Table};
 use crate::env::Instant;
 use crate::slots::Settings;
 use crate::store::create::create;
@@ -59,7 +62,6 @@ const PARTS_MAX: usize = 10;
 pub struct Inbox<S: Store> {
     bucket: S::Bucket,
     dead_letters: Table<S, DeadLetter>,
-    failed: Table<S, FailedTurns>,
     /// The locks would take `UnwindSafe` from this type. A panic leaves only an estimate behind them.
     intake: Arc<AssertUnwindSafe<intake::Intake>>,
     /// Held during a read that may return many large deliveries.
@@ -74,8 +76,8 @@ impl<S: Store> Clone for Inbox<S> {
 
 impl<S: Store> Inbox<S> {
     fn on(bucket: S::Bucket) -> Inbox<S> {
-        let (dead_letters, failed) = (Table::on(bucket.clone()), Table::on(bucket.clone()));
-        Inbox { dead_letters, failed, bucket, intake: Arc::default(), large_read: Arc::default() }
+        let dead_letters = Table::on(bucket.clone());
+        Inbox { dead_letters, bucket, intake: Arc::default(), large_read: Arc::default() }
     }
 
     /// Opens the bucket. Creates it if it is missing.
@@ -244,52 +246,6 @@ impl<S: Store> Inbox<S> {
             removed.map(drop).map_err(|unknown| unknown.during("remove", key.as_str()).into())
         })
         .await
-    }
-
-    /// The failed turns of a seat, with revision 0 if no turn has failed.
-    ///
-    /// # Errors
-    /// An empty or too long handle, before anything is sent. Unknown.
-    pub async fn failed_turns(&self, seat: &str) -> Result<Row<FailedTurns>, Error> {
-        let none = || Row { record: FailedTurns::none(seat), revision: 0 };
-        Ok(self.failed.get(seat).await?.unwrap_or_else(none))
-    }
-
-    /// Counts a turn as failed before it begins, in one write. `turn` is a random number. Counting it again changes nothing.
-    ///
-    /// # Errors
-    /// Unknown. The turn must not begin.
-    pub async fn begin(&self, known: &Row<FailedTurns>, first: &str, turn: u64) -> Result<Row<FailedTurns>, Error> {
-        operation::write(&self.bucket, self.count(known, |failed| failed.begun(first, turn))).await
-    }
-
-    /// Takes back what [`Inbox::begin`] counted, because the turn did not fail by itself. A node that lost the seat calls this,
-    /// too.
-    ///
-    /// # Errors
-    /// Unknown: call it again.
-    pub async fn spare(&self, known: &Row<FailedTurns>, turn: u64) -> Result<Row<FailedTurns>, Error> {
-        operation::write(&self.bucket, self.count(known, |failed| failed.spared(turn))).await
-    }
-
-    async fn count(
-        &self,
-        known: &Row<FailedTurns>,
-        next: impl Fn(&FailedTurns) -> FailedTurns,
-    ) -> Result<Row<FailedTurns>, Error> {
-        let mut known = known.clone();
-        loop {
-            let record = next(&known.record);
-            if record == known.record {
-                return Ok(known);
-            }
-            known = match self.failed.upsert(&record, known.revision).await? {
-                Change::Applied(revision) => return Ok(Row { record, revision }),
-                // The seat's earlier holder took a turn back, or its next holder began one.
-                Change::Conflict(current) => current,
-                Change::Absent => Row { record: FailedTurns::none(&record.seat), revision: 0 },
-            };
-        }
     }
 
     /// Gives a delivery up: it becomes a dead letter. After an unknown, call it again. The dead letter is stored once, and

@@ -138,12 +138,17 @@ pub(crate) fn text(number: usize) -> String {
 impl Account {
     /// Adds a call of the provider.
     pub(crate) fn add(&mut self, call: Call) {
-        let Call { key: process, model, is_test, asked, results, calls_tools, bytes, from, to, tokens } = call;
-        let deliveries: Vec<usize> = numbers(&asked).filter(|number| *number < self.deliveries.len()).collect();
+        let Call { key: process, model, probe_of, asked, results, calls_tools, bytes, from, to, tokens } = call;
+        let mut deliveries: Vec<usize> = numbers(&asked).filter(|number| *number < self.deliveries.len()).collect();
         for number in &deliveries {
             if let Some(started) = self.deliveries[*number].started.take() {
                 started.finish(Outcome::Ok, from, 0);
             }
+        }
+        let is_test = probe_of.is_some();
+        if let Some(seat) = probe_of.filter(|_| deliveries.is_empty()) {
+            // Another seat's failures have opened the breaker, and this one pays for the probe.
+            deliveries.extend(self.deliveries.iter().rposition(|delivery| handle(delivery.seat) == seat));
         }
         self.results.extend(results);
         self.turns.push(Turn { process, model, is_test, deliveries, calls_tools, bytes, from, to, tokens });

@@ -3,7 +3,6 @@
 //! `loadgen company` runs the same provider inside. Uses [`testbed::provider`]. Tests: `loadgen/tests/scenarios/company.rs`.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -83,8 +82,8 @@ pub(crate) struct Call {
     /// The API key.
     pub(crate) key: String,
     pub(crate) model: String,
-    /// Whether a node tests a failure with it. `asked` is then that of the failed call.
-    pub(crate) is_test: bool,
+    /// The handle of the seat whose probe it is. `asked` is then that of the seat's failed call, if it has one.
+    pub(crate) probe_of: Option<String>,
     /// The user's last message.
     pub(crate) asked: String,
     /// The results of tools after that message.
@@ -103,8 +102,8 @@ pub(crate) struct Call {
 impl Call {
     /// A call without an answer that takes no time.
     pub(crate) fn unanswered(asked: String, at: Instant) -> Call {
-        let (key, model, is_test, results, calls_tools, bytes, tokens) = Default::default();
-        Call { key, model, is_test, asked, results, calls_tools, bytes, from: at, to: at, tokens }
+        let (key, model, probe_of, results, calls_tools, bytes, tokens) = Default::default();
+        Call { key, model, probe_of, asked, results, calls_tools, bytes, from: at, to: at, tokens }
     }
 }
 
@@ -117,8 +116,8 @@ struct LoadModel<F> {
     env: Env,
     answers: Answers,
     uses_tools: bool,
-    /// What the last failed call has asked, by the hash of its instructions.
-    failed: Mutex<HashMap<u64, String>>,
+    /// What the last failed call has asked, by seat, until its next answer.
+    failed: Mutex<HashMap<String, String>>,
     ended: F,
 }
 
@@ -136,8 +135,10 @@ pub(crate) async fn start(
     Provider::start(env, port, Pace { latency: answers.latency, tokens_per_minute }, Arc::new(model)).await
 }
 
-fn seat_of(request: &Request) -> u64 {
-    BuildHasherDefault::<DefaultHasher>::default().hash_one(&request.body["messages"][0])
+fn seat_of(request: &Request) -> String {
+    let instructions = request.body["messages"][0]["content"].as_str().unwrap_or_default();
+    let handle = instructions.split_once("Your handle is ").and_then(|(_, rest)| rest.split('.').next());
+    handle.unwrap_or_default().to_owned()
 }
 
 fn tool_of(request: &Request) -> Option<&str> {
@@ -152,12 +153,12 @@ impl<F> LoadModel<F> {
             &messages[messages.iter().rposition(|message| message["role"] == "user").unwrap_or(messages.len())..];
         let text = |message: &Value| message["content"].as_str().unwrap_or_default().to_owned();
         let asked = turn.first().map(text).unwrap_or_default();
-        let tested = (asked == TEST).then(|| self.failed.lock().get(&seat_of(request)).cloned()).flatten();
-        let (is_test, asked) = (tested.is_some(), tested.unwrap_or(asked));
+        let probe_of = (asked == TEST).then(|| seat_of(request));
+        let asked = probe_of.as_ref().and_then(|seat| self.failed.lock().get(seat).cloned()).unwrap_or(asked);
         let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
-        let calls_tools = tool_of(request).is_some() && self.uses_tools && results.is_empty() && !is_test;
+        let calls_tools = tool_of(request).is_some() && self.uses_tools && results.is_empty() && probe_of.is_none();
         let (key, model) = (key.clone(), body["model"].as_str().unwrap_or_default().to_owned());
-        Call { key, model, is_test, asked, results, calls_tools, bytes, from, to: self.env.now(), tokens: None }
+        Call { key, model, probe_of, asked, results, calls_tools, bytes, from, to: self.env.now(), tokens: None }
     }
 }
 
@@ -177,9 +178,13 @@ impl<F: Fn(Call) + Send + Sync + 'static> Model for LoadModel<F> {
     fn ended(&self, request: &Request, ending: Ending) {
         let mut call = self.call(request);
         match ending {
-            Ending::Answered(tokens) => call.tokens = Some(tokens),
-            Ending::Failed | Ending::Limited => drop(self.failed.lock().insert(seat_of(request), call.asked.clone())),
-            Ending::Abandoned => {}
+            Ending::Answered(tokens) => {
+                call.tokens = Some(tokens);
+                if call.probe_of.is_none() && !call.calls_tools {
+                    self.failed.lock().remove(&seat_of(request));
+                }
+            }
+            _ => drop(self.failed.lock().insert(seat_of(request), call.asked.clone())),
         }
         (self.ended)(call);
     }

@@ -1,6 +1,7 @@
 //! The steps and outcomes that follow from a journal's entries.
 
 use super::*;
+use crate::record::keyed::Keyed;
 
 const AT: Timestamp = Timestamp::UNIX_EPOCH;
 

@@ -62,6 +62,9 @@ fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
             if let Some(wait) = &work.wait {
                 text += &format!("It waits since {} ({}): {}\n", time(wait.since), wait.reason.name(), wait.why);
             }
+            for (id, wait) in &work.aside {
+                text += &format!("The wait of {id} ({}) holds only its conversation.\n", wait.reason.name());
+            }
         }
         None if answer.holder.is_some() => text += "What it does is unknown: its holder does not answer.\n",
         None => {}

@@ -163,9 +163,10 @@ impl Reader {
 
     /// Hides the id of a delivery from an anonymous reader, if it may begin with a conversation's key and a colon.
     pub(super) fn redact_id(&self, id: &mut String) {
-        // The id of a scheduled run ends in its time, whose colons follow no key.
+        // The id of a scheduled run ends in its time, whose colons follow no key. Neither do those of a webhook's id.
         let scheduled = id.rsplit_once('@').filter(|(_, due)| due.parse::<jiff::Timestamp>().is_ok());
-        if !self.has_token && scheduled.map_or(id.as_str(), |(name, _)| name).contains(':') {
+        if !self.has_token && !id.starts_with("hook:") && scheduled.map_or(id.as_str(), |(name, _)| name).contains(':')
+        {
             "<redacted>".clone_into(id);
         }
     }

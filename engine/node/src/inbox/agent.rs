@@ -17,6 +17,11 @@ use crate::turn::{Attempt, Stop, Turns};
 pub(crate) trait Agent {
     /// One attempt at a turn.
     async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop>;
+
+    /// Whether a process has ended during the seat's work, and no turn has ended since.
+    fn suspects(&self, _seat: &str) -> bool {
+        false
+    }
 }
 
 /// The agents of a node: a turn runs under the crash brake, and counts as the node's activity.
@@ -28,6 +33,10 @@ pub(crate) struct Agents {
 }
 
 impl Agent for Agents {
+    fn suspects(&self, seat: &str) -> bool {
+        self.brakes.suspects(seat)
+    }
+
     async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
         let Attempt { seat, pace, .. } = attempt;
         let (_running, mark) = (self.activity.turn(), pace.mark());

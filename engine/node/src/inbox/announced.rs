@@ -23,9 +23,9 @@ pub(super) const BYTES_MAX: usize = 256 << 10;
 /// If the requests take longer, only the delivery counts. An operator may have acted meanwhile.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(500);
 
-/// The oldest deliveries of a seat, and what is known about them.
-pub(super) struct Read {
-    pub(super) front: Front,
+/// What a read has learned beside the deliveries.
+#[derive(Clone, Default)]
+pub(super) struct Beside {
     /// Whether all arrived since this holder emptied the inbox. No attempt has had those.
     pub(super) is_first: bool,
     /// The ledger's answer about all of them, if it was asked.
@@ -37,7 +37,12 @@ pub(super) struct Read {
 }
 
 /// The deliveries after the revision `emptied`. `None` if the holder must read the index.
-pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard) -> Result<Option<Read>, Error> {
+pub(super) async fn read(
+    shared: &Shared,
+    seat: &str,
+    emptied: u64,
+    heard: Heard,
+) -> Result<Option<(Front, Beside)>, Error> {
     let Heard::Deliveries { first, last, bytes, only } = heard else { return Ok(None) };
     // An earlier revision may be new, if the store went back to an older copy.
     if first <= emptied || bytes > BYTES_MAX as u64 {
@@ -63,5 +68,5 @@ pub(super) async fn read(shared: &Shared, seat: &str, emptied: u64, heard: Heard
             // The holder asks again, and waits for a leader.
             Some((Err(_), _)) | None => (None, false),
         };
-    Ok(Some(Read { front, is_first: true, worked, is_unpaused, room_under }))
+    Ok(Some((front, Beside { is_first: true, worked, is_unpaused, room_under })))
 }

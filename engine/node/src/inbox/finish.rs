@@ -57,12 +57,17 @@ impl Removals {
             Backoff::default().retry(&env, || remove(&env, &plane, &rows), failed).await;
             drop(removes);
         });
-        self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
         self.0.push(Removal { _hold, removed });
         let _ended = stored.await;
         if !later {
             self.flush().await;
         }
+    }
+
+    /// Takes those of one turn.
+    pub(super) fn extend(&mut self, more: Removals) {
+        self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+        self.0.extend(more.0);
     }
 
     /// Sends the removals now, and waits for them.
@@ -76,7 +81,7 @@ impl Removals {
 
 async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
     let record = rows.iter().map(|Row { record, .. }| async move {
-        on!(plane, store => store.ledger().conclude(&record.seat, &record.delivery.id, outcome).await)
+        super::fate::conclude(plane, &record.seat, &record.delivery.id, outcome).await
     });
     try_join_all(record).await.map(drop)
 }

@@ -8,7 +8,6 @@ mod builds;
 pub(crate) mod conversation;
 pub(crate) mod filter;
 pub(crate) mod form;
-pub(crate) mod loops;
 pub(crate) mod proof;
 mod senders;
 #[cfg(test)]

@@ -6,10 +6,13 @@
 mod agent;
 mod announced;
 mod attempts;
+mod counts;
 mod fate;
 mod finish;
 mod first_look;
+mod held;
 pub(crate) mod intake;
+mod lane;
 mod listeners;
 mod released;
 mod rest;
@@ -29,15 +32,16 @@ use coordproto::answer::{Cause, Error};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
-use engine::env::Env;
-use engine::{election, tasks};
+use engine::election;
+use engine::env::{Env, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::agent::Agent;
 pub(crate) use self::agent::Agents;
-pub(crate) use self::fate::{discard, remove_journal};
+pub(crate) use self::fate::{discard, erase_all, remove_journal};
 use self::first_look::FirstLook;
+use self::held::Held;
 use self::listeners::Listeners;
 pub use self::released::{ingress, maintenance, schedule};
 pub(crate) use self::skips::Skips;
@@ -75,10 +79,12 @@ struct Shared {
     /// `None` for a caller of [`Inboxes::new`], which names no event log.
     skips: Option<Skips>,
     clock: valve::Clock,
+    /// The last answer of [`Held::may_overtake`], and its time.
+    has_no_older_node: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 impl Inboxes {
-    /// The inboxes of a node that holds no seat yet. At most `max_concurrent` seats run a turn at once, and the others wait.
+    /// The inboxes of a node that holds no seat yet. At most `max_concurrent` turns run at once, and the others wait.
     pub fn new(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize) -> Inboxes {
         let waits = Waits::new(env.clone());
         Inboxes::with_waits(env, plane, runtime, max_concurrent, waits, None)
@@ -94,10 +100,22 @@ impl Inboxes {
         skips: Option<Skips>,
     ) -> Inboxes {
         let places = Places::new(max_concurrent);
-        let (seats, first_look, listeners) = (Mutex::default(), FirstLook::default(), Listeners::default());
+        let (seats, first_look, listeners, has_no_older_node) = Default::default();
         let (wall, fleet) = (env.clone(), plane.clone());
         let clock = Box::new(move || fleet.time(&wall));
-        Inboxes(Arc::new(Shared { env, plane, runtime, waits, places, seats, first_look, listeners, skips, clock }))
+        Inboxes(Arc::new(Shared {
+            env,
+            plane,
+            runtime,
+            waits,
+            places,
+            seats,
+            first_look,
+            listeners,
+            skips,
+            clock,
+            has_no_older_node,
+        }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
@@ -113,20 +131,16 @@ impl Inboxes {
         let (wake, company) =
             (Arc::new(Wake::default()), runtime.current().map_or(0, |applied| applied.company.roles.len()));
         seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
-        let mut worker = Worker::new(&self.0, seat, &wake);
+        let held = Held::new(&self.0, seat);
+        let mut worker = Worker::new(&held, &wake);
         tokio::select! {
             biased;
             () = seat.fenced() => {}
             () = worker.run(agent) => {}
             () = listeners.listen(env, plane, seat.handle(), &wake, company) => {}
         }
-        waits.clear(seat.handle());
-        waits.clear_rate(seat.handle());
-        waits.run(seat.handle(), Vec::new());
-        if let Some(turn) = worker.attempts.cut_off() {
-            // The seat does not wait for this, because its lease may be over.
-            tasks::detach(attempts::spare_cut_off(env.clone(), plane.clone(), seat.handle().to_owned(), turn));
-        }
+        waits.forget(seat.handle());
+        held.counts.spare_cut_off(env);
     }
 
     /// Wakes the seats whose deliveries were not announced, because a message was lost. It costs the node at most two requests a

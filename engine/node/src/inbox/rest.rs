@@ -1,105 +1,105 @@
-//! What the loop of a seat waits for between two attempts. Tests: `inbox/tests.rs`.
+//! What a lane waits for between two attempts. Tests: `inbox/tests.rs` and `inbox/tests/lanes.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::record::budget::Scope;
+use coordproto::wait::Reason;
 use engine::backoff::Backoff;
 use engine::slots::budgets::Refused;
-use engine::tasks::Task;
 use tokio::sync::watch;
 
-use super::{Shared, Wake, valve};
-use crate::plane::on;
+use super::{Held, Shared};
 use crate::runtime::Applied;
 use crate::seats::Seat;
 use crate::support::race::unless;
-use crate::turn::Place;
+use crate::turn::Stop;
 
 /// The longest wait between two looks at the wall clock, which an operator may set.
 const CLOCK_CHECK: Duration = Duration::from_secs(60);
 /// Seats whose budget window ends at the same midnight begin at different times within this one.
 const SPREAD: Duration = Duration::from_secs(30);
-/// The shortest time between two looks at the inbox of a seat without a budget.
-const LOOK_AFTER: Duration = Duration::from_secs(5);
 
-/// When the loop reads the inbox again.
+/// Signals each company that the node applies.
+pub(super) type Companies = watch::Receiver<Option<Arc<Applied>>>;
+
+/// When a lane goes on.
 pub(super) enum Next {
     /// At once.
     Read,
-    /// After the next announcement.
-    Announced,
+    /// With its next delivery: it has worked all that it was given.
+    Idle,
     /// After a wait that grows, or when the node applies another company.
     Retry,
     /// After this time.
     After(Duration),
-    /// After this time, when the valve's next window begins, or when the node applies another company.
+    /// After this time, when a rate limit has room, or when the node applies another company.
     Window(Duration),
     /// When the budget may have room.
     Budget(Box<Refused>),
 }
 
-/// The waits of one seat's loop.
-pub(super) struct Rest<'a> {
-    shared: &'a Shared,
-    seat: &'a Seat,
-    wake: &'a Wake,
-    company: watch::Receiver<Option<Arc<Applied>>>,
-    retry: Backoff,
-    shows_cap: Option<Task<()>>,
-}
-
-impl<'a> Rest<'a> {
-    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Rest<'a> {
-        Rest { shared, seat, wake, company: shared.runtime.watch(), retry: Backoff::default(), shows_cap: None }
+impl Held<'_> {
+    /// Whether other deliveries may run although these have stopped. A smaller request may get its reservation.
+    pub(super) fn holds_only_its_lane(&self, stop: &Stop) -> bool {
+        matches!(stop, Stop::Aside(..) | Stop::Failed { .. }) || matches!(stop, Stop::NoBudget(_)) && self.reserves()
     }
 
-    /// Waits until the seat may start a turn. `None` when the node gives the seat up.
-    pub(super) async fn until_admitted(&mut self) -> Option<Place<'a>> {
-        let (shared, seat) = (self.shared, self.seat);
-        let admitted = async {
-            loop {
-                if !seat.state().is_open() {
-                    shared.waits.clear(seat.handle());
-                    // The sender lives as long as the seat.
-                    drop(seat.watch().wait_for(|state| state.is_open()).await);
-                }
-                let permit = shared.places.take().await;
-                if seat.state().is_open() {
-                    return permit;
-                }
+    /// Until when deliveries wait, and why. `charged_wait` follows a charged failure.
+    pub(super) fn wait_after(&self, stop: Stop, charged_wait: Option<Duration>) -> (Next, Option<(Reason, String)>) {
+        let seat = self.seat.handle();
+        let (next, reason, why) = match stop {
+            Stop::Waits(Reason::Store, error) => {
+                tracing::warn!(seat, error, "inbox_unavailable");
+                (Next::Retry, Reason::Store, error)
+            }
+            Stop::Waits(reason, why) | Stop::Aside(reason, why, None) => {
+                tracing::debug!(seat, why, "delivery_deferred");
+                (Next::Retry, reason, why)
+            }
+            Stop::Aside(reason, why, Some(wait)) => (Next::Window(wait), reason, why),
+            Stop::NoBudget(refused) => {
+                let (scope, window) = (&refused.scope, &refused.refusal.window);
+                tracing::info!(seat, %scope, window = %window.label, until = %window.end, "seat_without_budget");
+                let whose = if matches!(scope, Scope::Org) { "company" } else { "seat" };
+                let left = if self.reserves() { ", or has less left than this request reserves" } else { "" };
+                let why = format!("the {whose}'s budget is spent until {:.0}{left}", window.end);
+                (Next::Budget(refused), Reason::Budget, why)
+            }
+            Stop::Failed { error, is_charged } => {
+                (charged_wait.filter(|_| is_charged).map_or(Next::Retry, Next::After), Reason::Failure, error)
+            }
+            Stop::Refused(_) | Stop::Overtaken => return (Next::Read, None),
+            // The seat's end follows, unless the fleet's fencing counters went back.
+            Stop::Fenced if self.seat.is_fenced() => return (Next::Retry, None),
+            Stop::Fenced => {
+                (Next::Retry, Reason::Seat, "a holder with a higher fencing token wrote the seat's records".to_owned())
             }
         };
-        let permit = unless(ended(seat), admitted).await?;
-        self.company.mark_unchanged();
-        Some(permit)
+        (next, Some((reason, why)))
     }
 
     /// Waits for `next`, or until the node gives the seat up.
-    pub(super) async fn until(&mut self, next: Next) {
-        let (Shared { env, waits, .. }, seat) = (self.shared, self.seat);
+    pub(super) async fn rest(&self, next: &Next, retry: &mut Backoff, companies: &mut Companies) {
+        let env = &self.shared.env;
         // A closed valve says nothing about the cause of a retry.
         if !matches!(next, Next::Retry | Next::Window(_)) {
-            self.retry = Backoff::default();
+            *retry = Backoff::default();
         }
         let pause = async {
-            match &next {
-                Next::Read => {}
-                Next::Announced => self.wake.until_heard().await,
+            match next {
+                Next::Read | Next::Idle => {}
                 Next::After(wait) => env.sleep(*wait).await,
-                Next::Retry => drop(unless(self.company.changed(), self.retry.wait(env)).await),
-                Next::Window(wait) => {
-                    drop(self.shows_cap.replace(valve::show(env, waits, seat.handle(), *wait)));
-                    unless(self.company.changed(), env.sleep(*wait)).await;
-                }
-                Next::Budget(refused) => Box::pin(self.budget(refused)).await,
+                Next::Retry => drop(unless(companies.changed(), retry.wait(env)).await),
+                Next::Window(wait) => drop(unless(companies.changed(), env.sleep(*wait)).await),
+                Next::Budget(refused) => Box::pin(self.budget(refused, companies)).await,
             }
         };
-        unless(ended(seat), pause).await;
+        unless(ended(self.seat), pause).await;
     }
 
-    /// Waits until a budget may have room again, or until an operator has dropped all that waits.
-    async fn budget(&self, Refused { scope, refusal }: &Refused) {
+    /// Waits until a budget may have room again.
+    async fn budget(&self, Refused { scope, refusal }: &Refused, companies: &mut Companies) {
         let Shared { env, plane, runtime, .. } = self.shared;
         let has_room = |applied: &Option<Arc<Applied>>| {
             let Some(applied) = applied else { return false };
@@ -122,25 +122,17 @@ impl<'a> Rest<'a> {
             }
             env.sleep(env.jitter(SPREAD)).await;
         };
-        let emptied = async {
-            loop {
-                self.wake.notified().await;
-                env.sleep(LOOK_AFTER).await;
-                let count = on!(plane, store => store.inbox().waiting_count(self.seat.handle()).await);
-                if matches!(count, Ok(Some(0))) {
-                    return;
-                }
-            }
-        };
-        let (mut company, mut next) = (runtime.watch(), self.company.clone());
-        // Any new company may make the reservation smaller.
-        let reserves = runtime.current().is_some_and(|applied| applied.company.reserves(Some(self.seat.handle())));
+        let mut company = runtime.watch();
         tokio::select! {
             () = ends => {}
-            () = emptied => {}
-            _changed = next.changed(), if reserves => {}
+            // Any new company may make the reservation smaller.
+            _changed = companies.changed(), if self.reserves() => {}
             _raised = company.wait_for(has_room) => {}
         }
+    }
+
+    fn reserves(&self) -> bool {
+        self.shared.runtime.current().is_some_and(|applied| applied.company.reserves(Some(self.seat.handle())))
     }
 }
 

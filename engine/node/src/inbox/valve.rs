@@ -11,6 +11,7 @@ use engine::env::Env;
 use engine::slots::rate::Permit;
 use engine::tasks::{self, Task};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
@@ -24,34 +25,58 @@ pub(super) type Clock = Box<dyn Fn() -> Timestamp + Send + Sync>;
 /// What the holder of a seat knows beside the fleet's count.
 pub(super) struct Valve<'a> {
     clock: &'a Clock,
-    /// A window in which a turn may have run on the permit of an earlier one. A seat runs one turn at a time, so one at most.
-    carried_into: Timestamp,
-    /// The window that gave the running attempt its permit.
-    permitted_in: Option<Timestamp>,
+    /// The last turns of the earlier holder may have reached into this window.
+    taken_in: Timestamp,
+    carried: Mutex<Carried>,
+    shown: Mutex<Option<Task<()>>>,
+}
+
+/// An attempt that outlasts the window of its permit counts in the later ones too.
+#[derive(Default)]
+struct Carried {
+    /// The window of each permit that is in use, or asked for.
+    running: Vec<Timestamp>,
+    /// The last window in which such attempts ended, and their number.
+    ended: (Timestamp, usize),
 }
 
 /// The valve's answer.
 #[must_use = "a closed valve starts no turn"]
-pub(super) enum Flow {
-    Open,
+pub(super) enum Flow<'v> {
+    Open(Passage<'v>),
     /// The next window begins after this time.
     Closed(Duration),
 }
 
+/// Drop it when the attempt is over.
+pub(super) struct Passage<'v> {
+    valve: &'v Valve<'v>,
+    window: Timestamp,
+    is_permitted: bool,
+}
+
 impl<'a> Valve<'a> {
-    /// The valve of a seat that the node takes now. The last turn of the earlier holder may have reached into this window.
+    /// The valve of a seat that the node takes now.
     pub(super) fn new(clock: &'a Clock) -> Valve<'a> {
-        Valve { clock, carried_into: window(clock()), permitted_in: None }
+        Valve { clock, taken_in: window(clock()), carried: Mutex::default(), shown: Mutex::default() }
     }
 
-    /// Counts an attempt that begins now. After an error it must not begin, and its permit may be spent.
-    pub(super) async fn pass(&mut self, plane: &Plane, seat: &str, cap: u32) -> Result<Flow, Error> {
+    /// Counts an attempt of a seat that runs `most` at once. After an error it must not begin, and its permit may be spent.
+    pub(super) async fn pass(&self, plane: &Plane, seat: &str, cap: u32, most: usize) -> Result<Flow<'_>, Error> {
         let start = window((self.clock)());
-        let limit = cap.saturating_sub(u32::from(start == self.carried_into));
+        let carried = {
+            let Carried { running, ended } = &mut *self.carried.lock();
+            running.push(start);
+            let own =
+                running.iter().filter(|from| **from != start).count() + if ended.0 == start { ended.1 } else { 0 };
+            if start == self.taken_in { most } else { own }
+        };
+        let mut passage = Passage { valve: self, window: start, is_permitted: false };
+        let limit = cap.saturating_sub(carried as u32);
         Ok(match on!(plane, store => store.rate().allow(seat, limit, WINDOW, start).await)? {
             Permit::Allowed => {
-                self.permitted_in = Some(start);
-                Flow::Open
+                passage.is_permitted = true;
+                Flow::Open(passage)
             }
             Permit::Refused => {
                 // A clock that was set meanwhile has begun another window.
@@ -62,28 +87,36 @@ impl<'a> Valve<'a> {
         })
     }
 
-    /// The attempt is over. If it outlasted the window of its permit, it counts in this one too.
-    pub(super) fn end(&mut self) {
-        let now = window((self.clock)());
-        if self.permitted_in.take().is_some_and(|start| start != now) {
-            self.carried_into = now;
+    /// Says that the seat waits for its cap, until the end of the next window, which begins after `wait`.
+    ///
+    /// A seat that reaches its cap in every window thus shows one wait, which a sample of presence or of a gauge cannot miss.
+    pub(super) fn show(&self, env: &Env, waits: &Waits, seat: &str, wait: Duration) {
+        // An earlier reason holds the seat too, and keeps its time.
+        if waits.of(seat).is_none() {
+            waits.set(
+                seat,
+                Reason::Rate,
+                "the seat has reached the `rate` of its role, and goes on in the next second",
+            );
         }
+        let (env, waits, seat) = (env.clone(), waits.clone(), seat.to_owned());
+        *self.shown.lock() = Some(tasks::spawn(async move {
+            env.sleep(wait + WINDOW).await;
+            waits.clear_rate(&seat);
+        }));
     }
 }
 
-/// Says that a seat waits for its cap. The task ends that wait after the next window, which begins after `wait`.
-///
-/// A seat that reaches its cap in every window thus shows one wait, which a sample of presence or of a gauge cannot miss.
-pub(super) fn show(env: &Env, waits: &Waits, seat: &str, wait: Duration) -> Task<()> {
-    // An earlier reason holds the seat too, and keeps its time.
-    if waits.of(seat).is_none() {
-        waits.set(seat, Reason::Rate, "the seat has reached the `rate` of its role, and goes on in the next second");
+impl Drop for Passage<'_> {
+    fn drop(&mut self) {
+        let (now, Carried { running, ended }) = (window((self.valve.clock)()), &mut *self.valve.carried.lock());
+        if let Some(own) = running.iter().position(|from| *from == self.window) {
+            running.swap_remove(own);
+        }
+        if self.is_permitted && self.window != now {
+            *ended = (now, if ended.0 == now { ended.1 + 1 } else { 1 });
+        }
     }
-    let (env, waits, seat) = (env.clone(), waits.clone(), seat.to_owned());
-    tasks::spawn(async move {
-        env.sleep(wait + WINDOW).await;
-        waits.clear_rate(&seat);
-    })
 }
 
 fn window(now: Timestamp) -> Timestamp {

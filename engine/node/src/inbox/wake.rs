@@ -54,9 +54,13 @@ impl Wake {
 
     /// Waits for a message that no read has taken.
     pub(super) async fn until_heard(&self) {
-        while matches!(*self.heard.lock(), Heard::Nothing) {
+        while !self.has_heard() {
             self.notified().await;
         }
+    }
+
+    pub(super) fn has_heard(&self) -> bool {
+        !matches!(*self.heard.lock(), Heard::Nothing)
     }
 
     /// Takes the messages that the next read covers.

@@ -1,392 +1,261 @@
-//! The way of a delivery, from its seat's inbox to its outcome. [`Worker::step`] has it from top to bottom.
+//! The loop of one held seat: it reads the inbox, and gives the oldest deliveries of each conversation to a lane.
 //!
-//! `docs/internals/delivery.md` draws it. Uses [`super::agent`]. Tests: `inbox/tests.rs`.
+//! `docs/internals/delivery.md` draws it. Uses [`coordproto::lanes`] and [`super::lane`]. Tests: `inbox/tests.rs`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::delivery::{Delivery, Waiting};
-use coordproto::record::journal::{Head, Turn};
-use coordproto::record::outcome::{End, Outcome};
+use coordproto::lanes::{self, Lane};
+use coordproto::record::journal::Turn;
 use coordproto::wait::Reason;
-use engine::election;
-use engine::safe_default::OrSafeDefault;
-use engine::slots::inbox::{Backlog, Front, Letter};
-use engine::slots::ledger::Worked;
-use engine::slots::table::Row;
-use futures_util::future::{FutureExt, join, try_join_all};
+use engine::backoff::Backoff;
+use engine::slots::inbox::{Backlog, Front};
+use futures_util::future::pending;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::oneshot;
 
-use super::Shared;
 use super::agent::Agent;
-use super::announced::{self, BYTES_MAX, DELIVERIES_MAX, Read};
-use super::attempts::Attempts;
-use super::finish::{Removals, remove};
-use super::rest::{Next, Rest, ended};
-use super::skips::skipped;
-use super::valve::{Flow, Valve};
+use super::announced::{self, BYTES_MAX, Beside, DELIVERIES_MAX};
+use super::finish::Removals;
+use super::lane::{LaneRun, Report, Retries, Start};
+use super::rest::{Companies, Next, ended};
 use super::wake::Wake;
-use crate::api::payload::SkipReason;
-use crate::mail::channels;
+use super::{Held, Shared};
 use crate::plane::on;
-use crate::seats::Seat;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Journal, Pace, Place, Spent, Stop};
+use crate::turn::{Journal, Place, Stop};
+
+/// The shortest time between two looks at the inbox of a seat without a budget.
+const LOOK_AFTER: Duration = Duration::from_secs(5);
 
 /// The loop of one held seat.
 pub(super) struct Worker<'a> {
-    shared: &'a Shared,
-    seat: &'a Seat,
+    held: &'a Held<'a>,
     wake: &'a Wake,
     backlog: Backlog,
-    /// Set while the loop waits for an announcement.
-    emptied: Option<Emptied>,
+    /// Set while only an announcement or a report can bring more to do.
+    caught_up: Option<CaughtUp>,
     removals: Removals,
-    valve: Valve<'a>,
-    pub(super) attempts: Attempts,
+    /// The deliveries of each lane that runs or waits. Dropping the sender ends its wait.
+    given: Vec<(Lane, Vec<String>, oneshot::Sender<()>)>,
+    /// The lanes that go on with the next read.
+    retries: BTreeMap<Lane, Retries>,
+    companies: Companies,
 }
 
-/// The holder has worked every delivery up to a revision.
-struct Emptied {
+/// Every delivery up to a revision is worked, or belongs to a lane that has not reported.
+struct CaughtUp {
     through: u64,
     /// How often the connection was lost before that read. Each loss may hide announcements.
     losses: u64,
 }
 
 impl<'a> Worker<'a> {
-    pub(super) fn new(shared: &'a Shared, seat: &'a Seat, wake: &'a Wake) -> Worker<'a> {
-        let (backlog, removals, attempts) = Default::default();
-        Worker { shared, seat, wake, backlog, emptied: None, removals, valve: Valve::new(&shared.clock), attempts }
+    pub(super) fn new(held: &'a Held<'a>, wake: &'a Wake) -> Worker<'a> {
+        let (backlog, caught_up, removals, given, retries) = Default::default();
+        Worker { held, wake, backlog, caught_up, removals, given, retries, companies: held.shared.runtime.watch() }
     }
 
-    /// Runs turns until the seat ends.
+    /// Runs turns until the seat ends, and then waits for those that have begun.
     pub(super) async fn run(&mut self, agent: &impl Agent) {
-        let (Shared { env, plane, waits, first_look, .. }, seat) = (self.shared, self.seat);
-        let (mut rest, mut head) = (Rest::new(self.shared, seat, self.wake), None::<Row<Head>>);
-        // The first message says that the seat listens.
-        rest.until(Next::Announced).await;
-        let (_covered, losses) = (self.wake.take(), plane.broadcast().losses());
-        let empty_at = tokio::select! {
-            empty_at = first_look.empty_at(env, plane, seat.handle()) => empty_at,
-            () = self.wake.until_heard() => None,
-            () = ended(seat) => None,
-        };
-        if let Some(through) = empty_at {
-            self.emptied = Some(Emptied { through, losses });
-            rest.until(Next::Announced).await;
+        Box::pin(unless(ended(self.held.seat), self.look_first())).await;
+        let mut running = FuturesUnordered::new();
+        loop {
+            let attempts = async {
+                while running.next().await.is_some() {}
+                pending::<()>().await;
+            };
+            let Some(starts) = unless(attempts, self.next_starts(agent)).await.flatten() else { break };
+            for start in starts {
+                running.push(Box::pin(start.run(agent)));
+            }
         }
-        // Get the permit before reading the inbox. The turn then includes deliveries that arrived during the wait.
-        while let Some(permit) = rest.until_admitted().await {
-            let mut journal = Journal::new(env, plane, waits, seat, &mut head);
-            let stepped = Box::pin(self.step(agent, &mut journal, permit)).await;
-            self.valve.end();
-            let removed = journal.removed.take();
-            drop(journal);
-            self.skip(removed.as_slice(), SkipReason::DeadLetter).await;
-            waits.run(seat.handle(), Vec::new());
-            rest.until(stepped.unwrap_or_else(|stop| self.wait_after(stop))).await;
-        }
+        while running.next().await.is_some() {}
+        self.take_reports();
         self.removals.flush().await;
     }
 
-    /// Reads the inbox, and runs one turn if something waits.
-    async fn step(&mut self, agent: &impl Agent, journal: &mut Journal<'_>, permit: Place<'_>) -> Result<Next, Stop> {
-        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
-
-        // 1. Read the oldest deliveries, keep those of the oldest one's conversation, and remove those that have an outcome.
-        let losses = plane.broadcast().losses();
-        let Read { front, is_first, worked, is_unpaused, room_under } = self.read(losses).await?;
-        let Front { letters, is_all, through, .. } = front;
-        let Some((mut letters, has_others)) = self.oldest_conversation(letters, worked).await? else {
-            return Ok(Next::Read);
-        };
-        let is_all = is_all && !has_others;
-
-        // 2. Go on from a journal, or choose the deliveries of a new turn.
-        if let Some(turn) = journal.turn().cloned() {
-            letters = self.letters_of(&turn).await?;
-            if letters.is_empty() {
-                journal.close(0).await?;
-                return Ok(Next::Read);
-            }
-            journal.resume(turn).await?;
-        }
-        let Some(first) = letters.first() else {
-            waits.clear(seat);
-            return Ok(self.next(is_all.then_some(Emptied { through, losses })));
-        };
-        let last_begun = if is_first { 0 } else { self.attempts.last_begun(plane, seat).await? };
-        if !journal.is_read() && (first.row.revision < last_begun || first.turn.is_some()) {
-            // An earlier holder may have left a journal. The next step reads the inbox again, after the head.
-            journal.read().await?;
-            return Ok(Next::Read);
-        }
-        if let Some(turn) = first.turn.clone().filter(|_| journal.turn().is_none()) {
-            return self.replay_together(journal, turn).await;
-        }
-        let (id, conversation) = (first.row.record.delivery.id.clone(), first.conversation.clone());
-        let new = letters.iter().take_while(|letter| letter.turn.is_none());
-        let new = channels::together(new.map(|letter| &letter.row.record.delivery));
-        let count = journal.turn().map_or_else(|| self.attempts.together(&id, new), |_| letters.len());
-        let is_last = is_all && count == letters.len() && journal.turn().is_none();
-        let rows = letters.into_iter().take(count).map(|letter| (letter.row.record.delivery, letter.row.revision));
-        let (deliveries, revisions): (Vec<Delivery>, Vec<u64>) = rows.unzip();
-
-        // 3. Give up what would fail again, and drop an ask that no open channel allows.
-        if let Some(error) = self.attempts.verdict(&id, journal.turn()) {
-            self.give_up(journal, conversation, rows_of(seat, deliveries, revisions), &error).await?;
-            return Ok(Next::Read);
-        }
-        if let Some(why) = Box::pin(channels::refusal(plane, seat, &deliveries[0])).await? {
-            return Box::pin(self.refuse(journal, rows_of(seat, deliveries, revisions), why)).await;
-        }
-
-        // 4. Wait for the current company, and pass the valve. Run the turn, and count it as failed in case it ends this process.
-        let is_current = journal.turn().is_none() && self.shared.runtime.confirmed().now_or_never().is_some();
-        let Some(()) = unless(ended(self.seat), self.shared.runtime.confirmed()).await else { return Ok(Next::Read) };
-        journal.is_held()?;
-        let cap = self.shared.runtime.current().and_then(|applied| applied.company.agent(seat).wakes_per_second);
-        if let Some(cap) = cap {
-            let flow = unless(ended(self.seat), Box::pin(self.valve.pass(plane, seat, cap)));
-            let Some(flow) = flow.await.transpose()? else { return Ok(Next::Read) };
-            if let Flow::Closed(wait) = flow {
-                return Ok(Next::Window(wait));
-            }
-        }
-        let pace = Pace::new(plane.bursts().clone(), Some(permit), is_first, is_last);
-        if is_unpaused && is_current && cap.is_none() {
-            pace.saw_no_pause(room_under);
-        }
-        let ended = self.counted_attempt(agent, conversation.as_ref(), &deliveries, journal, &pace).await?;
-
-        // 5. Store the outcome and remove the deliveries, or keep them for the next attempt.
-        match ended {
-            Ok(mut outcome) => {
-                outcome.conversation = conversation;
-                self.attempts.end(&mut outcome);
-                let rows = rows_of(seat, deliveries, revisions);
-                self.forget(&rows);
-                // A journal is closed only after its deliveries have left.
-                let later = pace.is_in_burst() && journal.turn().is_none();
-                self.removals.finish(env, plane, rows, outcome, later).await;
-                waits.clear(seat);
-                journal.close(count).await?;
-                Ok(self.next(is_last.then_some(Emptied { through, losses })))
-            }
-            Err(stop) => {
-                if is_first && matches!(stop, Stop::Failed { .. } | Stop::Refused(_)) {
-                    self.attempts.begin_beside(self.shared, seat, &id, Pace::at_once().mark()).await;
-                }
-                // Deliveries that share a journal stay together: their tools ran for all of them.
-                let separable = if journal.turn().is_some() { 1 } else { deliveries.len() };
-                self.attempts.stop(env, plane, &id, separable, &stop).await;
-                Err(stop)
-            }
-        }
+    async fn look_first(&mut self) {
+        let Shared { env, plane, first_look, .. } = self.held.shared;
+        // The first message says that the seat listens.
+        self.wake.until_heard().await;
+        let (_covered, losses) = (self.wake.take(), plane.broadcast().losses());
+        let empty_at = unless(self.wake.until_heard(), first_look.empty_at(env, plane, self.held.seat.handle())).await;
+        self.caught_up = empty_at.flatten().map(|through| CaughtUp { through, losses });
     }
 
-    /// One attempt, counted as failed before it or beside it. The error says that it was not counted, and did not run.
-    async fn counted_attempt(
-        &mut self,
-        agent: &impl Agent,
-        conversation: Option<&ConversationKey>,
-        deliveries: &[Delivery],
-        journal: &mut Journal<'_>,
-        pace: &Pace<'_>,
-    ) -> Result<Result<Outcome, Stop>, Error> {
-        let (Shared { env, plane, waits, .. }, held) = (self.shared, self.seat);
-        let (seat, id, mut spent) = (held.handle(), &deliveries[0].id, Spent::default());
-        let attempt = async {
-            waits.run(seat, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
-            let ended = match held.state().is_open() {
-                true => {
-                    agent
-                        .attempt(Attempt { seat: held, conversation, deliveries, journal, spent: &mut spent, pace })
-                        .await
+    /// The next lanes that begin, maybe none. `None` when the node gives the seat up.
+    async fn next_starts(&mut self, agent: &impl Agent) -> Option<Vec<Start<'a>>> {
+        let (held, mut retry, mut has_failed) = (self.held, Backoff::default(), false);
+        loop {
+            // Get the place before reading the inbox. The turn then includes deliveries that arrived during the wait.
+            let place = unless(ended(held.seat), self.until_admitted(agent)).await?;
+            self.take_reports();
+            self.companies.mark_unchanged();
+            let next = match Box::pin(self.start(place, self.room(agent))).await {
+                Ok(Some(starts)) => {
+                    held.shared.waits.clear_if(held.seat.handle(), |reason| has_failed && reason == Reason::Store);
+                    return Some(starts);
                 }
-                false => Err(Stop::Waits(Reason::Seat, "the seat was held back".to_owned())),
+                Ok(None) => {
+                    Box::pin(unless(held.changed.notified(), held.rest(&Next::Retry, &mut retry, &mut self.companies)))
+                        .await;
+                    continue;
+                }
+                Err(stop) => {
+                    has_failed = true;
+                    let (next, why) = held.wait_after(stop, None);
+                    if let Some((reason, why)) = why {
+                        held.shared.waits.set(held.seat.handle(), reason, &why);
+                    }
+                    next
+                }
             };
-            // Another seat may run while this one records its turn.
-            pace.end();
-            ended
-        };
-        let ended = if pace.is_urgent() {
-            self.attempts.begin(env, plane, seat, id).await?;
-            attempt.await
-        } else {
-            join(self.attempts.begin_beside(self.shared, seat, id, pace.mark()), attempt).await.1
-        };
-        self.attempts.waste(id, spent.estimated);
-        Ok(ended)
+            Box::pin(held.rest(&next, &mut retry, &mut self.companies)).await;
+        }
     }
 
-    /// The oldest deliveries.
-    async fn read(&mut self, losses: u64) -> Result<Read, Error> {
-        let (plane, seat, heard) = (&self.shared.plane, self.seat.handle(), self.wake.take());
-        if let Some(emptied) = self.emptied.take().filter(|emptied| emptied.losses == losses)
-            && let Some(read) = announced::read(self.shared, seat, emptied.through, heard).await?
+    /// How many lanes may begin. After a crash they run one by one, so that a sound turn hides no other from the brake.
+    fn room(&self, agent: &impl Agent) -> usize {
+        let most = self
+            .held
+            .concurrency()
+            .filter(|_| !self.held.counts.has_suspects() && !agent.suspects(self.held.seat.handle()));
+        self.held.lanes.lock().room(most.unwrap_or(1))
+    }
+
+    /// Waits until a lane may begin, and the inbox may have something for it.
+    ///
+    /// A seat waits for one place at a time, so the seats of a full node take turns.
+    async fn until_admitted(&mut self, agent: &impl Agent) -> Place<'a> {
+        let Held { shared, seat, changed, .. } = self.held;
+        loop {
+            self.take_reports();
+            if self.room(agent) == 0 {
+                unless(changed.notified(), Box::pin(self.while_full())).await;
+            } else if self.caught_up.is_some() && !self.wake.has_heard() {
+                unless(changed.notified(), self.wake.until_heard()).await;
+            } else if seat.state().is_open() {
+                let place = Box::pin(shared.places.take()).await;
+                if seat.state().is_open() {
+                    return place;
+                }
+            } else {
+                shared.waits.clear(seat.handle());
+                // The sender lives as long as the seat.
+                let opens = async { drop(seat.watch().wait_for(|state| state.is_open()).await) };
+                unless(changed.notified(), Box::pin(opens)).await;
+            }
+        }
+    }
+
+    /// Waits for another company. Ends the waits for a budget when an operator has dropped all deliveries.
+    async fn while_full(&mut self) {
+        let (Shared { env, plane, waits, .. }, seat) = (self.held.shared, self.held.seat.handle());
+        let emptied = async {
+            while waits.of(seat).is_some_and(|wait| wait.reason == Reason::Budget) {
+                self.wake.notified().await;
+                env.sleep(LOOK_AFTER).await;
+                if matches!(on!(plane, store => store.inbox().waiting_count(seat).await), Ok(Some(0))) {
+                    self.given.clear();
+                }
+            }
+            pending::<()>().await;
+        };
+        unless(self.companies.changed(), emptied).await;
+    }
+
+    fn take_reports(&mut self) {
+        for Report { lane, retries, left, removals, is_idle } in std::mem::take(&mut *self.held.reports.lock()) {
+            left.iter().for_each(|id| self.backlog.forget(id));
+            self.removals.extend(removals);
+            self.held.lanes.lock().release(&lane);
+            self.given.retain(|(other, ..)| *other != lane);
+            self.caught_up.take_if(|_| !is_idle || !self.backlog.is_empty());
+            self.retries.extend((!is_idle).then_some((lane, retries)));
+        }
+    }
+
+    /// Step 1: reads the oldest deliveries of the lanes that neither run nor wait. `None` if those may not overtake.
+    async fn start(&mut self, place: Place<'a>, room: usize) -> Result<Option<Vec<Start<'a>>>, Stop> {
+        let held = self.held;
+        let Shared { env, plane, waits, places, .. } = held.shared;
+        let (journal, losses) = (Journal::new(env, plane, waits, held.seat, &held.head), plane.broadcast().losses());
+        let (skipped, gives_way) = held.lanes.lock().skip(room);
+        let (front, mut beside) = self.read(&skipped, losses).await?;
+        let abandoned = self.forget_absent(&front, journal.unattended());
+        beside.is_unpaused &= abandoned.is_empty();
+        Box::pin(journal.close_abandoned(abandoned)).await?;
+        let ready = lanes::split(front.letters, |letter| &letter.conversation);
+        if ready.is_empty() && held.lanes.lock().busy() == 0 {
+            waits.clear(held.seat.handle());
+        }
+        let unknown = |error: engine::Error| Stop::Waits(Reason::Store, error.to_string());
+        let overtakes = !skipped.is_empty() && ready.first().is_some_and(|(lane, _)| !self.retries.contains_key(lane));
+        if overtakes && !held.may_overtake().await.map_err(unknown)? {
+            return Ok(None);
+        }
+        let more = std::iter::from_fn(|| places.try_take());
+        let places = Vec::from_iter([place].into_iter().chain(more).take(room.min(ready.len())));
+        let is_last = front.is_all && !gives_way && places.len() == ready.len();
+        self.caught_up = is_last.then_some(CaughtUp { through: front.through, losses });
+        let mut starts = Vec::new();
+        for ((lane, letters), place) in ready.into_iter().zip(places) {
+            let (ids, (stays, dropped)) =
+                (letters.iter().map(|it| it.row.record.delivery.id.clone()), oneshot::channel());
+            held.lanes.lock().begin(&lane);
+            self.given.push((lane.clone(), ids.collect(), stays));
+            let report = Report { retries: self.retries.remove(&lane).unwrap_or_default(), lane, ..Report::default() };
+            let run = LaneRun { held, journal: journal.sibling(), beside: beside.clone(), is_last, report };
+            starts.push(Start { run, letters, place, companies: self.companies.clone(), dropped });
+        }
+        Ok(Some(starts))
+    }
+
+    async fn read(&mut self, skipped: &BTreeSet<Lane>, losses: u64) -> Result<(Front, Beside), Error> {
+        let (shared, seat, heard) = (self.held.shared, self.held.seat.handle(), self.wake.take());
+        if let Some(emptied) = self.caught_up.take().filter(|it| it.losses == losses && skipped.is_empty())
+            && let Some(read) = announced::read(shared, seat, emptied.through, heard).await?
         {
             return Ok(read);
         }
         self.removals.flush().await;
-        let front = on!(plane, store => store.inbox().front(seat, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await);
-        Ok(Read { front: front?, is_first: false, worked: None, is_unpaused: false, room_under: None })
-    }
-
-    fn next(&mut self, emptied: Option<Emptied>) -> Next {
-        self.emptied = emptied;
-        if self.emptied.is_some() { Next::Announced } else { Next::Read }
-    }
-
-    /// Says why the seat's deliveries wait, and until when.
-    fn wait_after(&self, stop: Stop) -> Next {
-        let (seat, waits) = (self.seat.handle(), &self.shared.waits);
-        match stop {
-            Stop::Waits(Reason::Store, error) => {
-                tracing::warn!(seat, error, "inbox_unavailable");
-                waits.set(seat, Reason::Store, &error);
-                Next::Retry
-            }
-            Stop::Waits(reason, why) => {
-                tracing::debug!(seat, why, "delivery_deferred");
-                waits.set(seat, reason, &why);
-                Next::Retry
-            }
-            Stop::NoBudget(refused) => {
-                let (scope, window) = (&refused.scope, &refused.refusal.window);
-                tracing::info!(seat, %scope, window = %window.label, until = %window.end, "seat_without_budget");
-                let whose = if matches!(scope, coordproto::record::budget::Scope::Org) { "company" } else { "seat" };
-                waits.set(seat, Reason::Budget, &format!("the {whose}'s budget is spent until {:.0}", window.end));
-                Next::Budget(refused)
-            }
-            Stop::Failed { error, is_charged } => {
-                waits.set(seat, Reason::Failure, &error);
-                self.attempts.charged_wait().filter(|_| is_charged).map_or(Next::Retry, Next::After)
-            }
-            Stop::Refused(_) | Stop::Overtaken => Next::Read,
-            // The seat's end follows, and drops this loop, unless the fleet's fencing counters went back.
-            Stop::Fenced => {
-                if !self.seat.is_fenced() {
-                    waits.set(seat, Reason::Seat, "a holder with a higher fencing token wrote the seat's records");
-                }
-                Next::Retry
-            }
-        }
-    }
-
-    /// The unworked deliveries of the oldest one's conversation, and whether others wait. `None` if one of those may now be the oldest.
-    async fn oldest_conversation(
-        &mut self,
-        mut letters: Vec<Letter<Waiting>>,
-        worked: Option<Worked>,
-    ) -> Result<Option<(Vec<Letter<Waiting>>, bool)>, Error> {
-        let (all, oldest) = (letters.len(), letters.first().and_then(|oldest| oldest.conversation.clone()));
-        letters.retain(|letter| letter.conversation == oldest);
-        let own = letters.len();
-        let open = self.without_worked(letters, worked).await?;
-        Ok((own == all || open.len() == own).then_some((open, own < all)))
-    }
-
-    /// Removes the deliveries that the ledger knows, and returns the others. `worked` is its answer, if it was asked.
-    async fn without_worked(
-        &mut self,
-        letters: Vec<Letter<Waiting>>,
-        worked: Option<Worked>,
-    ) -> Result<Vec<Letter<Waiting>>, Error> {
-        let (plane, seat) = (&self.shared.plane, self.seat.handle());
-        let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
-        let worked = match worked {
-            Some(worked) => worked,
-            None => {
-                let worked = async { on!(plane, store => store.ledger().worked(seat, &ids).await) };
-                election::wait(&self.shared.env, worked).await.or_safe_default()?
-            }
-        };
-        let (worked, open): (Vec<_>, Vec<_>) =
-            letters.into_iter().partition(|letter| worked.contains(&letter.row.record.delivery.id));
-        let worked: Vec<Row<Waiting>> = worked.into_iter().map(|letter| letter.row).collect();
-        remove(&self.shared.env, plane, &worked).await?;
-        self.forget(&worked);
-        let worked: Vec<Waiting> = worked.into_iter().map(|row| row.record).collect();
-        self.skip(&worked, SkipReason::Worked).await;
-        Ok(open)
-    }
-
-    /// Records that these deliveries have left the inbox without a turn.
-    async fn skip(&self, removed: &[Waiting], reason: SkipReason) {
-        if let Some(skips) = self.shared.skips.as_ref().filter(|_| !removed.is_empty()) {
-            Box::pin(skips.record(removed.iter().map(|one| skipped(&one.seat, &one.delivery, reason)).collect())).await;
-        }
-    }
-
-    /// The deliveries of a journal that still wait.
-    async fn letters_of(&mut self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
-        let (plane, seat) = (&self.shared.plane, self.seat.handle());
-        let read = turn.deliveries.iter().map(|id| {
-            election::confirm_absence(
-                move || async move { on!(plane, store => store.inbox().delivery(seat, id).await) },
-            )
+        let front = on!(&shared.plane, store => {
+            store.inbox().front_without(seat, skipped, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await
         });
-        let letters = try_join_all(read).await?.into_iter().flatten().collect();
-        self.without_worked(letters, None).await
+        Ok((front?, Beside::default()))
     }
 
-    /// Reopens the journal of a replayed dead letter, with the other deliveries of its turn.
-    async fn replay_together(&mut self, journal: &mut Journal<'_>, mut turn: Turn) -> Result<Next, Stop> {
-        for id in &turn.deliveries {
-            on!(&self.shared.plane, store => store.inbox().replay(self.seat.handle(), id).await)?;
+    /// Ends the waits and counts of deliveries that have left the inbox. Returns those of `turns` that seem to have none left.
+    fn forget_absent(&mut self, front: &Front, mut turns: Vec<Turn>) -> Vec<Turn> {
+        let (held, counted) = (self.held, self.held.counts.deliveries());
+        let given =
+            self.given.iter().flat_map(|(_, ids, _)| ids).chain(self.retries.values().flat_map(|it| &it.oldest));
+        let mut absent: BTreeSet<String> =
+            turns.iter().flat_map(|turn| &turn.deliveries).chain(given).chain(&counted).cloned().collect();
+        let mut empty: BTreeSet<Lane> = self.retries.keys().cloned().collect();
+        let read = front.letters.iter().map(|it| (it.row.record.delivery.id.clone(), Some(&it.conversation)));
+        for (id, lane) in read.chain(self.backlog.deliveries()) {
+            absent.remove(&id);
+            match lane {
+                Some(lane) => drop(empty.take(lane)),
+                None if absent.is_empty() => break,
+                None => {}
+            }
         }
-        self.attempts = Attempts::default();
-        turn.forget_interruptions();
-        journal.resume(turn).await?;
-        Ok(Next::Read)
-    }
-
-    /// Makes dead letters of a turn's deliveries. Its journal stays with them.
-    async fn give_up(
-        &mut self,
-        journal: &mut Journal<'_>,
-        conversation: Option<ConversationKey>,
-        rows: Vec<Row<Waiting>>,
-        error: &str,
-    ) -> Result<(), Stop> {
-        let (Shared { env, plane, waits, .. }, seat) = (self.shared, self.seat.handle());
-        let mut outcome = journal.outcome(End::DeadLetter, env.wall());
-        outcome.set_error(error);
-        outcome.conversation = conversation;
-        self.attempts.add_waste(&mut outcome);
-        // The first one has the count of failures, so it leaves last.
-        for row in rows.iter().rev() {
-            channels::settle(env, plane, seat, &row.record.delivery, Some(&outcome)).await?;
-            on!(plane, store => store.inbox().give_up_turn(row, &outcome, journal.turn()).await)?;
-            self.backlog.forget(&row.record.delivery.id);
-            tracing::error!(seat, id = row.record.delivery.id, error, "delivery_given_up");
+        for id in counted.iter().filter(|id| absent.contains(*id)) {
+            // A long backlog lacks what was replayed since its scan.
+            if front.is_all { held.counts.forget(id) } else { held.counts.trust(id) }
         }
-        self.attempts.give_up();
-        waits.clear(seat);
-        journal.park().await
+        empty.retain(|lane| self.retries[lane].oldest.as_ref().is_none_or(|id| absent.contains(id)));
+        self.given.retain(|(_, ids, _)| !ids.iter().any(|id| absent.contains(id)));
+        for lane in empty {
+            self.retries.remove(&lane);
+            held.lanes.lock().release(&lane);
+            held.shared.waits.end_lane(held.seat.handle(), &lane);
+        }
+        turns.retain(|turn| turn.deliveries.iter().all(|id| absent.contains(id)));
+        turns
     }
-
-    /// Ends an ask without a turn.
-    async fn refuse(&mut self, journal: &mut Journal<'_>, rows: Vec<Row<Waiting>>, why: &str) -> Result<Next, Stop> {
-        let (Shared { env, plane, waits, .. }, seat, count) = (self.shared, self.seat.handle(), rows.len());
-        tracing::warn!(seat, id = rows[0].record.delivery.id, why, "ask_dropped");
-        let mut outcome = journal.outcome(End::Dropped, env.wall());
-        outcome.set_error(why);
-        self.attempts.end(&mut outcome);
-        self.forget(&rows);
-        let refused: Vec<Waiting> = rows.iter().map(|row| row.record.clone()).collect();
-        self.removals.finish(env, plane, rows, outcome, false).await;
-        self.skip(&refused, SkipReason::NoChannel).await;
-        waits.clear(seat);
-        journal.close(count).await?;
-        Ok(Next::Read)
-    }
-
-    fn forget(&mut self, rows: &[Row<Waiting>]) {
-        rows.iter().for_each(|row| self.backlog.forget(&row.record.delivery.id));
-    }
-}
-
-fn rows_of(seat: &str, deliveries: Vec<Delivery>, revisions: Vec<u64>) -> Vec<Row<Waiting>> {
-    let row = |(delivery, revision)| Row { record: Waiting { seat: seat.to_owned(), delivery }, revision };
-    deliveries.into_iter().zip(revisions).map(row).collect()
 }

@@ -2,10 +2,14 @@
 //!
 //! Uses [`coordproto::fault`]. Tests: in this file.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coordproto::fault::{Fault, Kind};
 use engine::env::Env;
+use engine::tasks::{self, Task};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 /// How many faults of one kind a presence names. Every renewal writes them again.
@@ -30,17 +34,33 @@ pub(crate) struct Faults {
     all: watch::Sender<Vec<Fault>>,
     /// Signals each second in which messages to this node may have been lost, because a link is missing.
     pub(crate) lossy: Arc<Notify>,
+    timers: Arc<Mutex<Timers>>,
 }
+
+/// The tasks that end faults, by kind and subject.
+type Timers = BTreeMap<(Kind, String), Task<()>>;
 
 impl Faults {
     pub(crate) fn new(env: Env) -> Faults {
-        Faults { env, all: watch::Sender::default(), lossy: Arc::default() }
+        Faults { env, all: watch::Sender::default(), lossy: Arc::default(), timers: Arc::default() }
     }
 
     /// Names a fault. One that is already named keeps its beginning, and gets the new detail.
     pub(crate) fn raise(&self, kind: Kind, subject: impl Into<String>, detail: impl Into<String>) {
         let subject = subject.into();
         self.replace(&kind, |own| own == subject, vec![(subject.clone(), detail.into())]);
+    }
+
+    /// Names a fault whose end the node cannot see. It ends `time` after the last call.
+    pub(crate) fn raise_for(&self, time: Duration, kind: Kind, subject: &str, detail: String) {
+        let (faults, key) = (Faults { timers: Arc::default(), ..self.clone() }, (kind.clone(), subject.to_owned()));
+        let (ending, at) = (key.clone(), self.env.now() + time);
+        let timer = tasks::spawn(async move {
+            faults.env.sleep_until(at).await;
+            faults.clear(ending.0, &ending.1);
+        });
+        self.timers.lock().insert(key, timer);
+        self.raise(kind, subject, detail);
     }
 
     /// Ends a fault, if it is named.
@@ -97,8 +117,6 @@ impl Faults {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]

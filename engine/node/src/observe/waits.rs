@@ -10,6 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use coordproto::lanes::Lane;
 use coordproto::record::status::cut;
 use coordproto::wait::{Group, Reason, SeatWork, Wait};
 use engine::env::Env;
@@ -34,7 +35,11 @@ struct State {
     seats: BTreeMap<String, (Wait, Key)>,
     causes: Causes,
     running: BTreeMap<String, Vec<String>>,
+    /// By seat, the lanes that wait. One that holds no other lane has its oldest delivery.
+    lanes: BTreeMap<String, BTreeMap<Lane, LaneWait>>,
 }
+
+type LaneWait = (Option<String>, Wait);
 
 impl Waits {
     pub(crate) fn new(env: Env) -> Waits {
@@ -43,11 +48,44 @@ impl Waits {
 
     /// Says why a seat's deliveries wait. Each failed attempt says it again.
     pub(crate) fn set(&self, seat: &str, reason: Reason, why: &str) {
-        let why = &*cut(why, WHY_BYTES_MAX);
-        let (key, now) = (Key::of(seat, reason, why), self.env.now());
+        self.show(seat, self.after(self.of(seat), reason, why));
+    }
+
+    /// As [`Waits::set`], for one lane. The seat shows this wait whenever it has no other, until [`Waits::end_lane`].
+    pub(crate) fn set_lane(&self, seat: &str, lane: &Lane, oldest: Option<String>, reason: Reason, why: &str) {
+        let earlier = self.take_lane(seat, lane).or_else(|| self.of(seat).filter(|_| oldest.is_none()));
+        let wait = self.after(earlier, reason, why);
+        self.state.lock().lanes.entry(seat.to_owned()).or_default().insert(lane.clone(), (oldest, wait.clone()));
+        self.show(seat, wait);
+    }
+
+    /// Lets the seat's next progress end the wait of a lane.
+    pub(crate) fn take_lane(&self, seat: &str, lane: &Lane) -> Option<Wait> {
+        Some(self.state.lock().lanes.get_mut(seat)?.remove(lane)?.1)
+    }
+
+    pub(crate) fn end_lane(&self, seat: &str, lane: &Lane) {
+        if self.take_lane(seat, lane).is_some_and(|wait| self.of(seat) == Some(wait)) {
+            self.clear(seat);
+        }
+    }
+
+    /// The node has given the seat up.
+    pub(crate) fn forget(&self, seat: &str) {
+        self.state.lock().lanes.remove(seat);
+        self.clear_if(seat, |_| true);
+        self.run(seat, Vec::new());
+    }
+
+    /// A wait that keeps the beginning of an earlier one with its reason.
+    fn after(&self, earlier: Option<Wait>, reason: Reason, why: &str) -> Wait {
+        let since = earlier.filter(|wait| wait.reason == reason).map_or_else(|| self.env.wall(), |wait| wait.since);
+        Wait::new(reason, cut(why, WHY_BYTES_MAX).into_owned(), since)
+    }
+
+    fn show(&self, seat: &str, wait: Wait) {
+        let (key, now) = (Key::of(seat, wait.reason, &wait.why), self.env.now());
         let mut state = self.state.lock();
-        let since = state.seats.get(seat).filter(|(wait, _)| wait.reason == reason).map(|(wait, _)| wait.since);
-        let wait = Wait::new(reason, why.to_owned(), since.unwrap_or_else(|| self.env.wall()));
         match state.seats.insert(seat.to_owned(), (wait.clone(), key.clone())) {
             Some((_, before)) if before == key => return,
             Some((_, before)) => state.causes.remove(&before, seat, now),
@@ -57,7 +95,7 @@ impl Waits {
         self.changes.send_replace(());
         drop(state);
         if is_new {
-            log(seat, reason, why);
+            log(seat, wait.reason, &wait.why);
         }
     }
 
@@ -72,11 +110,16 @@ impl Waits {
         self.clear_if(seat, |reason| reason == Reason::Rate);
     }
 
-    fn clear_if(&self, seat: &str, ends: impl Fn(Reason) -> bool) {
+    pub(crate) fn clear_if(&self, seat: &str, ends: impl Fn(Reason) -> bool) {
         let mut state = self.state.lock();
-        if state.seats.get(seat).is_some_and(|(wait, _)| ends(wait.reason))
-            && let Some((_, key)) = state.seats.remove(seat)
-        {
+        if !state.seats.get(seat).is_some_and(|(wait, _)| ends(wait.reason)) {
+            return;
+        }
+        let lanes = state.lanes.get(seat).into_iter().flat_map(BTreeMap::values);
+        if let Some((_, wait)) = lanes.min_by_key(|(oldest, _)| oldest.is_some()).cloned() {
+            drop(state);
+            self.show(seat, wait);
+        } else if let Some((_, key)) = state.seats.remove(seat) {
             state.causes.remove(&key, seat, self.env.now());
             self.changes.send_replace(());
         }
@@ -87,7 +130,7 @@ impl Waits {
         self.state.lock().seats.get(seat).map(|(wait, _)| wait.clone())
     }
 
-    /// Says which deliveries the seat's turn works now. Empty: no turn runs.
+    /// Says which deliveries the seat's turns work now. Empty: no turn runs.
     pub(crate) fn run(&self, seat: &str, ids: Vec<String>) {
         let running = &mut self.state.lock().running;
         if ids.is_empty() {
@@ -118,6 +161,8 @@ impl Waits {
         let mut work = SeatWork::default();
         work.running = self.state.lock().running.get(seat).cloned().unwrap_or_default();
         work.wait = self.of(seat);
+        let lanes = self.state.lock().lanes.get(seat).cloned().unwrap_or_default();
+        work.aside = lanes.into_values().filter_map(|(oldest, wait)| Some((oldest?, wait))).collect();
         work
     }
 }

@@ -35,7 +35,10 @@ pub(super) fn worker(
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
     let (changes, status, cannot_read) = (control.changes().clone(), host.status(), host.cannot_read.clone());
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
-    let turns = Turns::new(turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() });
+    let turns = Turns::with_faults(
+        api.faults().clone(),
+        turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() },
+    );
     let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
     let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
     let looking: Task<()> = tasks::spawn(async move { looking.run_with(&lossy).await });

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::watch;
 
@@ -14,6 +15,8 @@ struct Inner {
     handle: String,
     token: u64,
     state: watch::Sender<State>,
+    /// How many turns run. It changes only under the lock of `state`.
+    turns: AtomicUsize,
 }
 
 /// Why no turn of a seat may start now. Each reason is lifted by what set it.
@@ -60,7 +63,12 @@ impl Seat {
     /// A seat that was just claimed. Its first renewal is due later, so only the `blocks` keep turns back.
     pub fn new(handle: impl Into<String>, token: u64, blocks: impl IntoIterator<Item = Block>) -> Seat {
         let state = State { blocks: blocks.into_iter().collect(), ..State::default() };
-        Seat(Arc::new(Inner { handle: handle.into(), token, state: watch::Sender::new(state) }))
+        Seat(Arc::new(Inner {
+            handle: handle.into(),
+            token,
+            state: watch::Sender::new(state),
+            turns: AtomicUsize::new(0),
+        }))
     }
 
     /// The seat's handle.
@@ -88,6 +96,7 @@ impl Seat {
         let begun = self.0.state.send_if_modified(|state| {
             let begins = state.is_open();
             state.has_turn |= begins;
+            self.0.turns.fetch_add(begins.into(), Ordering::Relaxed);
             begins
         });
         begun.then(|| RunningTurn(self.clone()))
@@ -129,7 +138,7 @@ pub struct RunningTurn(Seat);
 
 impl Drop for RunningTurn {
     fn drop(&mut self) {
-        self.0.0.state.send_modify(|state| state.has_turn = false);
+        self.0.0.state.send_modify(|state| state.has_turn = self.0.0.turns.fetch_sub(1, Ordering::Relaxed) > 1);
     }
 }
 
@@ -144,6 +153,7 @@ mod tests {
         assert!(!seat.state().is_open());
         seat.block(Block::Paused, false);
         let turn = seat.begin_turn().unwrap();
+        drop(seat.begin_turn().unwrap());
         seat.block(Block::Paused, true);
         assert!(seat.state().has_turn && seat.begin_turn().is_none());
         drop(turn);

@@ -17,7 +17,7 @@ use engine::sim::{Brokers, Change, Commit};
 use engine::store::Write;
 use engine::store::sealing::{self, Sealer};
 
-use super::outside::{ROUND, ids};
+use super::outside::{ROUND, conversation, ids};
 use super::process::Process;
 use super::world::NODES;
 use crate::seal::Keyring;
@@ -29,6 +29,8 @@ pub(super) const WRONG: &str = " WRONG ";
 pub(super) struct Checks {
     brokers: Brokers,
     keyring: Keyring,
+    /// What the running rounds of one seat can cost.
+    in_flight: u64,
     has_passed: bool,
     pub(super) seen: Seen,
 }
@@ -63,6 +65,8 @@ pub(super) struct OfSeat {
     /// The owner in its lease's record, and when that ends.
     lease: Option<(String, Duration)>,
     under: Option<Under>,
+    /// The ids of its senders' messages, in the order of their commits.
+    stored: Vec<String>,
     token: u64,
     pub(super) is_paused: bool,
     /// Under a confirmed pause: how many turns may still send their first request.
@@ -78,8 +82,14 @@ struct Bill {
 }
 
 impl Checks {
-    pub(super) fn new(brokers: &Brokers, keyring: Keyring) -> Checks {
-        Checks { brokers: brokers.clone(), keyring, has_passed: true, seen: Seen::default() }
+    pub(super) fn new(brokers: &Brokers, keyring: Keyring, lanes: u32) -> Checks {
+        Checks {
+            brokers: brokers.clone(),
+            keyring,
+            in_flight: ROUND * u64::from(lanes),
+            has_passed: true,
+            seen: Seen::default(),
+        }
     }
 
     pub(super) fn has_passed(&self) -> bool {
@@ -129,7 +139,8 @@ impl Checks {
                 let (_, id) = pair.split_once('|').unwrap();
                 self.outcome(id, &LedgerRecord::decode(sealing::split(value).0).unwrap().detail);
             }
-            ("inbox", [class, _, id], Some(_)) if class == "wait" => {
+            ("inbox", [class, seat, id], Some(_)) if class == "wait" => {
+                self.seat(seat).stored.extend(MessageId::parse(id).is_none().then(|| id.clone()));
                 let answer = MessageId::parse(id).map(|ask| ask.answer().to_string());
                 self.seen.accepted.extend([id.clone()].into_iter().chain(answer));
             }
@@ -220,6 +231,17 @@ impl Checks {
         self.expect(is_first, format_args!("calls: the call for {id} began twice"));
     }
 
+    /// A turn has each earlier message of its conversation that has not ended.
+    pub(super) fn in_order(&mut self, seat: &str, ids: &[&str]) {
+        let stored = self.seat(seat).stored.clone();
+        for (nth, id) in ids.iter().enumerate() {
+            let earlier = &stored[..stored.iter().position(|other| other == id).unwrap_or(0)];
+            let is_open = |other: &&String| !self.seen.ended.contains(*other) && !ids[..nth].contains(&other.as_str());
+            let passed = earlier.iter().filter(is_open).find(|other| conversation(other) == conversation(id));
+            self.expect(passed.is_none(), format_args!("order: {id} ran before {passed:?}"));
+        }
+    }
+
     pub(super) fn turn_began(&mut self, process: &Process, seat: &str) {
         let (left, now) = (self.seat(seat).turns_left, self.brokers.net().now());
         if !process.has_just_woken(now) {
@@ -234,7 +256,10 @@ impl Checks {
     }
 
     fn bill(&mut self, process: &Process, seat: &str) -> &mut Bill {
-        self.seen.bills.entry((process.name.clone(), seat.to_owned())).or_insert(Bill { tokens: 0, unsure: ROUND })
+        self.seen
+            .bills
+            .entry((process.name.clone(), seat.to_owned()))
+            .or_insert(Bill { tokens: 0, unsure: self.in_flight })
     }
 
     fn bills(&self, scope: &str) -> impl Iterator<Item = (&String, &Bill)> {
@@ -260,7 +285,7 @@ impl Checks {
                 bill.unsure += tokens;
             }
             // The next turn may begin while the charge of an interrupted one still waits.
-            "inbox_unavailable" | "seat_claimed" => self.bill(process, &fields["seat"]).unsure += ROUND,
+            "inbox_unavailable" | "seat_claimed" => self.bill(process, &fields["seat"]).unsure += self.in_flight,
             "node_draining" => process.drains.set(true),
             "seat_braked" => self.seat(&fields["seat"]).is_braked = true,
             _ => {}

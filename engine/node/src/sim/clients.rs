@@ -65,6 +65,9 @@ impl World {
             "mcp_servers": {"shop": {"url": "http://tool.invalid/mcp"}},
             "roles": Map::from_iter((0..self.plan.seats).map(role)),
         });
+        for role in company["roles"].as_object_mut().unwrap().values_mut().filter(|_| self.plan.lanes > 1) {
+            role["concurrent_conversations"] = self.plan.lanes.into();
+        }
         if let Some(cap) = &self.checks().seen.cap {
             company["budget"] = json!({"month": cap.ceiling, "reserve": true});
             company["providers"]["main"]["body"] = json!({"max_tokens": 100});
@@ -82,7 +85,7 @@ impl World {
         let (_, reply) =
             self.call_any(&format!("POST /seats/{seat}/pause"), json!({"why": "a test", "stop_turn": stop_turn})).await;
         if reply["confirmed"] == true && self.checks().seat(seat).is_paused {
-            self.checks().seat(seat).turns_left = Some((reply["has_turn"] == true).into());
+            self.checks().seat(seat).turns_left = Some(u32::from(reply["has_turn"] == true) * self.plan.lanes);
             self.brokers.net().reach("confirmed_pause");
         }
     }

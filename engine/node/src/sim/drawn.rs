@@ -71,6 +71,7 @@ pub(super) fn plan(draws: &Env, replicas: u8) -> Plan {
         seat_ttl: (draws.below(2) == 0)
             .then(|| (ttl * [4, 20][draws.below(2) as usize], 1 + u32::from(draws.below(4) == 0))),
         seats,
+        lanes: [1, 3][draws.below(2) as usize],
         date,
     }
 }

@@ -68,8 +68,9 @@ fn provider(world: &World, process: &Process, seat: &str, request: &Value) -> (u
     let keys = BTreeSet::from_iter(markers(&whole).map(conversation));
     world.checks().expect(keys.len() <= 1, format_args!("mixed: a request of {seat} has {keys:?}"));
     let about = Vec::from_iter(markers(last["content"].as_str().unwrap()));
-    if last["role"] == "user" {
+    if last["role"] == "user" && last["content"] != "Reply with OK." {
         world.checks().turn_began(process, seat);
+        world.checks().in_order(seat, &ids);
     }
     if world.now() < world.outside.provider_down_until.get() {
         return (503, json!({"error": {"message": "overloaded"}}));

@@ -14,7 +14,16 @@ const SEATS: usize = 9;
 
 pub(super) fn plan(_: &Env, replicas: u8) -> Plan {
     let date = "2027-03-10T12:00:00Z".parse().unwrap();
-    Plan { replicas, is_embedded: false, is_sealed: false, ttl: SECOND * 45, seat_ttl: None, seats: SEATS, date }
+    Plan {
+        replicas,
+        is_embedded: false,
+        is_sealed: false,
+        ttl: SECOND * 45,
+        seat_ttl: None,
+        seats: SEATS,
+        lanes: 1,
+        date,
+    }
 }
 
 /// Runs a script on a fleet that is up, and then the last checks. `test` is the name of the calling function, with its module
@@ -145,5 +154,42 @@ fn seats_and_clients_keep_a_ceiling_through_a_kill() {
         let billed = world.checks().seen.cap.as_ref().unwrap().billed;
         assert!(billed > 30_000, "{billed}");
         cap_at(1 << 40).await;
+    });
+}
+
+fn desk_of_32(draws: &Env, replicas: u8) -> Plan {
+    Plan { seats: 2, lanes: 32, is_embedded: true, ..plan(draws, replicas) }
+}
+
+#[test]
+fn last_of_fifty_customers_waits_at_most_three_calls() {
+    play_on(desk_of_32, "last_of_fifty_customers_waits_at_most_three_calls", async |world| {
+        const CALL: std::time::Duration = SECOND.saturating_mul(3);
+        world.outside.answer_time.set(Some(CALL));
+        world.brokers.net().round_trip = Some(super::MS * 30);
+        let all_ended = world.until("all have their reply", CALL * 3, async || world.checks().seen.ended.len() == 50);
+        tokio::join!(join_all((0..50).map(async |nth| world.send(0, &format!("p{nth}-c{nth}")).await)), all_ended);
+    });
+}
+
+#[test]
+fn fifty_customers_keep_order_calls_and_ceiling_through_a_kill() {
+    play_from_start(desk_of_32, "fifty_customers_keep_order_calls_and_ceiling_through_a_kill", async |world| {
+        world.cap_at(20_000);
+        world.bring_up().await;
+        let customer = async |nth| {
+            for (message, kind) in ["t", "p", "t"].into_iter().enumerate() {
+                world.send(0, &format!("{kind}{message}x{nth}-c{nth}")).await;
+                world.sleep(world.up_to(SECOND * 3)).await;
+            }
+        };
+        let kill = async {
+            world.until("tools run", SECOND * 30, async || world.checks().seen.calls.len() >= 20).await;
+            world.outside.call_kills.set(Some(true));
+            world.sleep(SECOND * 90).await;
+        };
+        tokio::join!(join_all((0..50).map(customer)), kill);
+        world.cap_at(1 << 40);
+        world.until("a company is active", SECOND * 60, async || world.activate(None).await).await;
     });
 }

@@ -38,6 +38,8 @@ pub(super) struct Plan {
     /// The TTL of bound seats, and the start of a node from which its file has that setting.
     pub(super) seat_ttl: Option<(Duration, u32)>,
     pub(super) seats: usize,
+    /// Each seat's `concurrent_conversations`.
+    pub(super) lanes: u32,
     pub(super) date: Timestamp,
 }
 
@@ -80,7 +82,7 @@ impl World {
         let hosts = [(); NODES].map(|()| Host { date: plan.date + MS * draws.below(300) as u32, ..Host::default() });
         brokers.net().dates.iter_mut().zip(&hosts).for_each(|(date, host)| *date = host.date);
         brokers.net().trace = Some(format!("0 {plan:?}\n"));
-        let (checks, dir) = (Checks::new(&brokers, keyring(&plan)).into(), tempfile::tempdir().unwrap());
+        let (checks, dir) = (Checks::new(&brokers, keyring(&plan), plan.lanes).into(), tempfile::tempdir().unwrap());
         Rc::new(World { plan, draws, brokers, hosts, outside: Outside::default(), dir, checks })
     }
 

@@ -44,7 +44,8 @@ pub(crate) struct NoAnswer {
     pub(super) why: String,
     /// What the provider may bill all the same, as an estimate. 0 if it did not work on the request.
     pub(super) tokens: u64,
-    pub(super) status: Option<u16>,
+    /// 0 without a reply.
+    pub(super) status: u16,
     pub(super) wait: Option<Duration>,
     pub(super) is_too_long: bool,
     pub(super) is_rate_limit: bool,
@@ -52,17 +53,12 @@ pub(crate) struct NoAnswer {
 
 impl NoAnswer {
     pub(super) fn new(owner: Owner, why: String, tokens: u64) -> NoAnswer {
-        NoAnswer { owner, why, tokens, status: None, wait: None, is_too_long: false, is_rate_limit: false }
-    }
-
-    /// The same for a request that was not sent.
-    pub(super) fn free(&self) -> NoAnswer {
-        NoAnswer { tokens: 0, ..self.clone() }
+        NoAnswer { owner, why, tokens, status: 0, wait: None, is_too_long: false, is_rate_limit: false }
     }
 
     /// Whether the same request could work later: the provider is busy, the balance is low, or an operator corrects a setting.
     pub(super) fn may_pass(&self) -> bool {
-        self.owner != Owner::Request && (self.owner != Owner::Key || self.is_rate_limit || self.status == Some(402))
+        self.owner != Owner::Request && (self.owner != Owner::Key || self.is_rate_limit || self.status == 402)
     }
 
     /// Whether it is worth a cooldown, which lasts for a minute at least.
@@ -117,7 +113,7 @@ impl Client {
             Owner::Key if tokens > 0 => Owner::Outage,
             owner => owner,
         };
-        let (why, status) = (provider.shown(&describe(status, &failure.words)), Some(status.as_u16()));
+        let (why, status) = (provider.shown(&describe(status, &failure.words)), status.as_u16());
         let none = NoAnswer { owner, why, tokens, status, wait, is_too_long, is_rate_limit };
         Err(NoAnswer { wait: wait.filter(|_| none.may_pass()), ..none })
     }

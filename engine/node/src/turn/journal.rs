@@ -1,19 +1,22 @@
-//! The journal of a seat's turn, as its holder reads and writes it. `docs/internals/delivery.md` has the protocol.
+//! The journal of one turn, as its holder reads and writes it. `docs/internals/delivery.md` has the protocol.
 //!
 //! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `inbox/tests/journal.rs`.
 
+mod head;
+
 use coordproto::answer::Error;
 use coordproto::record::delivery::{Delivery, Waiting};
-use coordproto::record::journal::{self, Entry, Head, Turn};
+use coordproto::record::journal::{self, Entry, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::backoff::Backoff;
+use engine::election::confirm_absence;
 use engine::env::Env;
 use engine::slots::inbox::Letter;
-use engine::slots::table::Row;
 use futures_util::future::{try_join, try_join_all};
 use jiff::Timestamp;
 
+pub(crate) use self::head::SharedHead;
 use super::Stop;
 use crate::mail::channels::tool;
 use crate::observe::waits::Waits;
@@ -23,14 +26,16 @@ use crate::seats::Seat;
 /// The turn of a delivery's dead letter, and its record in the inbox.
 type Place = (Option<Turn>, Option<Letter<Waiting>>);
 
-/// The journal of a held seat, during one attempt.
+/// The journal of a conversation, during one attempt.
 pub(crate) struct Journal<'a> {
     env: &'a Env,
     plane: &'a Plane,
     waits: &'a Waits,
     seat: &'a Seat,
-    /// The head as this holder knows it, across attempts. `None` until it is read.
-    head: &'a mut Option<Row<Head>>,
+    head: &'a SharedHead,
+    /// How often the holder had read the head before it read the deliveries.
+    reads: u64,
+    turn: Option<Turn>,
     entries: Vec<Entry>,
     /// The delivery that [`Journal::open`] removed, because it repeats a dead letter.
     pub(crate) removed: Option<Waiting>,
@@ -42,14 +47,38 @@ impl<'a> Journal<'a> {
         plane: &'a Plane,
         waits: &'a Waits,
         seat: &'a Seat,
-        head: &'a mut Option<Row<Head>>,
+        head: &'a SharedHead,
     ) -> Journal<'a> {
-        Journal { env, plane, waits, seat, head, entries: Vec::new(), removed: None }
+        let reads = head.known.lock().reads;
+        Journal { env, plane, waits, seat, head, reads, turn: None, entries: Vec::new(), removed: None }
+    }
+
+    /// The journal of another conversation from the same read of the inbox.
+    pub(crate) fn sibling(&self) -> Journal<'a> {
+        Journal { turn: None, entries: Vec::new(), removed: None, ..*self }
     }
 
     /// The turn that has not ended.
     pub(crate) fn turn(&self) -> Option<&Turn> {
-        self.head.as_ref()?.record.turn.as_ref()
+        self.turn.as_ref()
+    }
+
+    /// Takes the open turn that has one of these deliveries, if the head was read.
+    pub(crate) fn find<'d>(&mut self, deliveries: impl IntoIterator<Item = &'d Delivery>) {
+        let known = self.head.known.lock();
+        let head = known.head.as_ref().filter(|_| known.reads == self.reads);
+        let turn = deliveries.into_iter().find_map(|delivery| head?.record.turn_with(&delivery.id)).cloned();
+        drop(known);
+        self.attach(turn);
+    }
+
+    fn attach(&mut self, turn: Option<Turn>) {
+        let attached = &mut self.head.known.lock().attached;
+        if let Some(own) = self.turn().and_then(|turn| attached.iter().position(|id| *id == turn.id)) {
+            attached.swap_remove(own);
+        }
+        attached.extend(turn.as_ref().map(|turn| turn.id.clone()));
+        self.turn = turn;
     }
 
     pub(super) fn entries(&self) -> &[Entry] {
@@ -68,37 +97,56 @@ impl<'a> Journal<'a> {
         self.waits.of(self.seat.handle()).filter(|wait| wait.reason == reason).map(|wait| wait.since)
     }
 
-    /// Whether the head was read.
+    /// Whether the holder knew the head before it read the deliveries.
     pub(crate) fn is_read(&self) -> bool {
-        self.head.is_some()
+        let known = self.head.known.lock();
+        known.head.is_some() && known.reads == self.reads
     }
 
     /// Stops a holder that has seen the token of a later one.
     pub(crate) fn is_held(&self) -> Result<(), Stop> {
-        let is_lost = self.head.as_ref().is_some_and(|head| head.record.token > self.seat.token());
+        let is_lost = self.head.known.lock().head.as_ref().is_some_and(|head| head.record.token > self.seat.token());
         if is_lost { Err(Stop::Fenced) } else { Ok(()) }
-    }
-
-    /// Reads the head, and removes the entries that a dead process left.
-    pub(crate) async fn read(&mut self) -> Result<(), Stop> {
-        let seat = self.seat.handle();
-        let head = on!(self.plane, store => store.inbox().journal(seat).await)?;
-        if let Some(ended) = &head.record.ended {
-            on!(self.plane, store => store.inbox().remove_entries(seat, ended).await)?;
-        }
-        *self.head = Some(head);
-        Ok(())
     }
 
     /// Goes on with a turn: reads its entries, and writes this holder's token.
     pub(crate) async fn resume(&mut self, mut turn: Turn) -> Result<(), Stop> {
         self.entries = on!(self.plane, store => store.inbox().entries(self.seat.handle(), &turn.id).await)?;
-        let is_own = self.head.as_ref().is_some_and(|head| head.record.token == self.seat.token());
-        if is_own && self.turn() == Some(&turn) {
+        if !self.is_read() {
+            return Err(Stop::Overtaken);
+        }
+        if !self.head.known.lock().inherited.remove(&turn.id) && self.turn() == Some(&turn) {
             return Ok(());
         }
         turn.take_over(&self.entries);
-        self.write(Some(turn), None).await
+        self.store(turn).await
+    }
+
+    /// The open turns without a running attempt.
+    pub(crate) fn unattended(&self) -> Vec<Turn> {
+        let known = self.head.known.lock();
+        known.turns().filter(|turn| !known.attached.contains(&turn.id)).cloned().collect()
+    }
+
+    /// Ends each of these turns whose deliveries have all left the inbox: its node died then, or an operator dropped them.
+    pub(crate) async fn close_abandoned(&self, turns: Vec<Turn>) -> Result<(), Stop> {
+        for turn in turns {
+            if self.letters_of(&turn).await?.is_empty() && self.unattended().contains(&turn) {
+                let mut abandoned = self.sibling();
+                abandoned.attach(Some(turn));
+                abandoned.close(0).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The deliveries of a turn that still wait.
+    pub(crate) async fn letters_of(&self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
+        let (plane, seat) = (self.plane, self.seat.handle());
+        let read = turn.deliveries.iter().map(|id| {
+            confirm_absence(move || async move { on!(plane, store => store.inbox().delivery(seat, id).await) })
+        });
+        Ok(try_join_all(read).await?.into_iter().flatten().collect())
     }
 
     /// Opens the journal before a turn's first call.
@@ -107,11 +155,11 @@ impl<'a> Journal<'a> {
         let was_read = self.is_read();
         if !was_read {
             self.read().await?;
-            let earlier = self.turn().map(|turn| turn.deliveries.clone()).unwrap_or_default();
-            if self.places(&earlier).await?.iter().any(|(_, waiting)| waiting.is_some()) {
+            self.find(deliveries);
+            if self.turn.is_some() {
                 return Err(Stop::Overtaken);
             }
-            self.close(0).await?;
+            self.close_abandoned(self.unattended()).await?;
         }
         let (seat, ids) = (self.seat.handle(), Vec::from_iter(turn.deliveries.iter().map(String::as_str)));
         // The read before the turn may have failed open, or a deposed leader may have answered it.
@@ -137,14 +185,14 @@ impl<'a> Journal<'a> {
                 None | Some(_) => {}
             }
         }
-        self.write(Some(turn), None).await
+        self.store(turn).await
     }
 
     /// Marks the next call as begun. The call may start once this returns.
     pub(super) async fn begin_call(&mut self) -> Result<(), Stop> {
         let mut turn = self.turn().ok_or(Stop::Overtaken)?.clone();
         turn.begun = turn.begun.max(Some(self.entries.len() as u64));
-        self.write(Some(turn), None).await
+        self.store(turn).await
     }
 
     /// Adds an entry. One that an earlier holder stored at its position comes first. Without a journal it stores nothing.
@@ -182,34 +230,35 @@ impl<'a> Journal<'a> {
             }
         }
         // The head goes first: a new holder that took the journal needs the entries.
-        self.write(None, Some(id.clone())).await?;
-        let (seat, closed) = (self.seat.handle(), self.head.as_ref().map_or(0, |head| head.revision));
+        let closed = self
+            .write(|head| {
+                head.set_turn(&id, None);
+                head.set_ended(&id, true);
+            })
+            .await?;
+        self.attach(None);
+        let seat = self.seat.handle();
         let remove =
             || async { on!(self.plane, store => store.inbox().remove_entries_before(seat, &id, closed).await) };
-        Ok(self.until_answered(remove).await?)
+        self.until_answered(remove).await?;
+        if let Some(head) = &mut self.head.known.lock().head {
+            head.record.set_ended(&id, false);
+        }
+        Ok(())
     }
 
     /// Ends the journal and keeps its entries, for a replay of its dead letters.
     pub(crate) async fn park(&mut self) -> Result<(), Stop> {
-        if self.turn().is_some() { self.write(None, None).await } else { Ok(()) }
+        if let Some(turn) = self.turn() {
+            self.write(|head| head.set_turn(&turn.id, None)).await?;
+        }
+        self.attach(None);
+        Ok(())
     }
 
-    /// Replaces the head that this holder knows.
-    async fn write(&mut self, turn: Option<Turn>, ended: Option<String>) -> Result<(), Stop> {
-        self.is_held()?;
-        let known = self.head.as_ref().ok_or(Stop::Overtaken)?;
-        let (mut head, revision) = (Head::new(self.seat.handle(), self.seat.token(), turn), known.revision);
-        head.ended = ended;
-        let set = || async { on!(self.plane, store => store.inbox().set_journal(&head, revision).await) };
-        // After an unknown, the head that came first may be this very write.
-        let stands = self.until_answered(set).await?;
-        let result = match &stands.record {
-            stands if *stands == head => Ok(()),
-            stands if stands.token > head.token => Err(Stop::Fenced),
-            _ => Err(Stop::Overtaken),
-        };
-        *self.head = Some(stands);
-        result
+    async fn store(&mut self, turn: Turn) -> Result<(), Stop> {
+        self.attach(Some(turn.clone()));
+        self.write(|head| head.set_turn(&turn.id.clone(), Some(turn))).await.map(drop)
     }
 
     /// Where these deliveries are. A replay stores the delivery before it deletes the dead letter, so this order sees one.
@@ -238,5 +287,11 @@ impl<'a> Journal<'a> {
             }
             retry.wait(self.env).await;
         }
+    }
+}
+
+impl Drop for Journal<'_> {
+    fn drop(&mut self) {
+        self.attach(None);
     }
 }

@@ -8,6 +8,7 @@ mod client;
 mod cooling;
 mod history;
 mod journal;
+mod loops;
 mod pace;
 mod places;
 mod prompt;
@@ -21,6 +22,7 @@ mod toolbox;
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
@@ -40,13 +42,15 @@ pub(crate) use self::budget::shows_room;
 use self::client::Client;
 use self::cooling::Cooling;
 use self::history::Histories;
-pub(crate) use self::journal::Journal;
+pub(crate) use self::journal::{Journal, SharedHead};
+use self::loops::Loops;
 pub(crate) use self::pace::{Mark, Pace};
 pub(crate) use self::places::{Place, Places};
 use self::refusals::{Refusals, ToolLimits};
 use crate::api::payload::{Payload, TurnEnded};
 use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
+use crate::observe::faults::Faults;
 use crate::observe::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};
 use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
@@ -86,6 +90,8 @@ pub enum Ended {
 pub(crate) enum Stop {
     /// Something that the turn needs is away. The deliveries wait, at no cost.
     Waits(Reason, String),
+    /// The same, but these deliveries may be the cause, so other conversations go on. It has a long wait that the provider stated.
+    Aside(Reason, String, Option<Duration>),
     /// A budget is spent.
     NoBudget(Box<Refused>),
     /// The provider refuses this request, and would refuse it again.
@@ -101,7 +107,7 @@ pub(crate) enum Stop {
 impl Stop {
     fn name(&self) -> &'static str {
         match self {
-            Stop::Waits(..) | Stop::Overtaken => "deferred",
+            Stop::Waits(..) | Stop::Aside(..) | Stop::Overtaken => "deferred",
             Stop::NoBudget(_) => "no_budget",
             Stop::Refused(_) | Stop::Failed { .. } => "failed",
             Stop::Fenced => "fenced",
@@ -110,7 +116,7 @@ impl Stop {
 
     fn into_ended(self) -> Ended {
         match self {
-            Stop::Waits(_, why) => Ended::Deferred { why },
+            Stop::Waits(_, why) | Stop::Aside(_, why, _) => Ended::Deferred { why },
             Stop::Overtaken => Ended::Deferred { why: "an earlier holder wrote the seat's journal".to_owned() },
             Stop::NoBudget(refused) => Ended::NoBudget(refused),
             Stop::Refused(error) | Stop::Failed { error, .. } => Ended::Failed { error },
@@ -156,6 +162,8 @@ struct Shared {
     options: Options,
     providers: Client,
     refusals: Refusals,
+    faults: Faults,
+    loops: Loops,
     tool_limits: ToolLimits,
     histories: Histories,
     budget_doubts: budget::Doubts,
@@ -202,6 +210,10 @@ impl Drop for Counted<'_> {
 impl Turns {
     /// Starts to follow the credentials that other nodes report.
     pub fn new(options: Options) -> Turns {
+        Turns::with_faults(Faults::new(options.env.clone()), options)
+    }
+
+    pub(crate) fn with_faults(faults: Faults, options: Options) -> Turns {
         let cooling = Cooling::new(options.env.clone(), options.plane.clone());
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling);
@@ -212,6 +224,8 @@ impl Turns {
             options,
             providers,
             refusals,
+            faults,
+            loops: Loops::default(),
             tool_limits: ToolLimits::default(),
             histories,
             budget_doubts,
@@ -227,15 +241,14 @@ impl Turns {
     /// If an earlier call with one of them stopped after a tool call, this one goes on from its journal.
     /// The turn runs in the conversation that the inbox has for the first of them.
     pub async fn run(&self, seat: &Seat, deliveries: &[Delivery]) -> Ended {
-        let (Shared { options, waits, .. }, mut head) = (&*self.0, None);
-        let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &mut head);
+        let (Shared { options, waits, .. }, head) = (&*self.0, SharedHead::default());
+        let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &head);
         let run = async {
             journal.read().await?;
-            match journal.turn().cloned() {
-                Some(turn) if deliveries.iter().any(|delivery| turn.deliveries.contains(&delivery.id)) => {
-                    journal.resume(turn).await?;
-                }
-                Some(_) | None => journal.close(0).await?,
+            journal.find(deliveries);
+            journal.close_abandoned(journal.unattended()).await?;
+            if let Some(turn) = journal.turn().cloned() {
+                journal.resume(turn).await?;
             }
             journal.is_held()?;
             let stored = conversation_of(&options.plane, seat.handle(), deliveries).await?;

@@ -21,10 +21,15 @@ impl Places {
         Places { permits: Semaphore::new(count), wanted: watch::Sender::new(()), arrivals: watch::Sender::new(()) }
     }
 
+    /// A place that no seat waits for.
+    pub(crate) fn try_take(&self) -> Option<Place<'_>> {
+        Some(Place { of: self, _permit: self.permits.try_acquire().ok()? })
+    }
+
     /// Waits for a place, in the order of the calls.
     pub(crate) async fn take(&self) -> Place<'_> {
-        if let Ok(permit) = self.permits.try_acquire() {
-            return Place { of: self, _permit: permit };
+        if let Some(place) = self.try_take() {
+            return place;
         }
         let _waits = self.wanted.subscribe();
         self.arrivals.send_replace(());

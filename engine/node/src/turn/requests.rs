@@ -60,15 +60,14 @@ impl Requests<'_> {
                 }
                 Err(missed) => self.judge(missed, &asked)?,
             };
-            proved = proved.or_else(|| {
-                none.status.filter(|_| (asked.is_probed || none.may_pass()) && matches!(stop, Stop::Refused(_)))
-            });
+            let is_refused = matches!(stop, Stop::Refused(_));
+            proved = if is_refused && (asked.is_probed || none.may_pass()) { Some(none.status) } else { proved };
             if may_be_tool_limit(&none) && tools.shorten() {
                 refusal_of_all_tools = Some(none);
                 continue;
             }
-            if !matches!(stop, Stop::Refused(_)) || none.tokens > 0 || !self.prompt.shorten(entries) {
-                if !matches!(stop, Stop::Refused(_)) && !entries.is_empty() {
+            if !is_refused || none.tokens > 0 || !self.prompt.shorten(entries) {
+                if !is_refused && !entries.is_empty() {
                     tracing::debug!(seat, why = none.why, "turn_waits_for_its_provider");
                 }
                 return Err(stop);
@@ -95,24 +94,22 @@ impl Requests<'_> {
             }
             Missed::Probe(none) => {
                 self.suspicion(Suspicion::excuse);
-                return Ok((none.free(), Stop::Waits(reason(&none), why(&none))));
+                return Ok((none.clone(), Stop::Waits(reason(&none), why(&none))));
             }
             Missed::Request(none, is_oversized) => (none, is_oversized),
         };
         // A limit of tokens passes within a minute.
         let least = if is_oversized { FLOOR } else { PATIENCE };
+        let is_separable = self.deliveries.len() > 1 && asked.entries.is_empty();
         let stop = if none.tokens > 0 && none.owner != Owner::Request {
             Stop::Failed { error: why(&none), is_charged: true }
         } else if none.owner == Owner::Request
-            || asked.is_proved(&none)
+            || asked.proved == Some(none.status)
             || self.suspicion(|it| it.blames(&none, asked.is_probed, least, now))
         {
             self.suspicion(std::mem::take);
             Stop::Refused(why(&none))
-        } else if (asked.is_probed || is_oversized || none.cools())
-            && self.deliveries.len() > 1
-            && asked.entries.is_empty()
-        {
+        } else if is_separable && (asked.is_probed || is_oversized || none.cools()) {
             // After a failure each delivery runs alone, so only the one at fault needs the patience.
             Stop::Failed { error: why(&none), is_charged: false }
         } else {

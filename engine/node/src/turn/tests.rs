@@ -1,14 +1,18 @@
 //! Turns against a scripted provider over HTTP, on a store in memory.
 
 mod asks;
+mod breaker;
 mod context;
 mod conversations;
 mod costs;
 mod elections;
 mod ends;
+mod erasure;
 mod fences;
 mod held;
 mod journal;
+mod lanes;
+mod memory;
 mod open_work;
 mod outages;
 mod owners;

@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod channels;
+mod crowd;
 mod custody;
 mod desk;
 mod examples;

@@ -162,7 +162,7 @@ impl<S: Store> Inbox<S> {
                 return Ok(false);
             };
             // Its old failures would make it a dead letter again at once.
-            let _count = self.failed.delete_if(seat, |failed| failed.first == id).await?;
+            self.change_failures(&self.failures(seat).await?, |failures| failures.forget(id)).await?;
             // The old delivery is still there while `give_up` runs, which then removes it. So the new one needs a later revision.
             let key = Waiting::key_of((seat, id))?;
             let waiting = Waiting { seat: seat.to_owned(), delivery: dead.record.delivery };

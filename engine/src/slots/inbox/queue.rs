@@ -6,16 +6,17 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashSet, VecDeque};
-use std::ops::Range;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
+use coordproto::lanes::Lane;
 use coordproto::listing::{Index, Version};
-use coordproto::record::delivery::{DeadLetter, FailedTurns, Waiting};
+use coordproto::record::delivery::{DeadLetter, Failures, Waiting};
 use coordproto::record::keyed::Keyed;
 
+use super::backlog::{Backlog, Queued, id_of, next_read};
 use super::{Inbox, Letter, UNSIZED_AT_ONCE};
 use crate::env::Instant;
 use crate::slots::table::Row;
@@ -30,51 +31,6 @@ const UNORDERED_BYTES_MAX: usize = 2 << 20;
 
 /// How long a scan waits for its next key.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-
-/// The order of an inbox that needs several turns, as the seat's holder remembers it.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Backlog {
-    /// Each with the size of its record, once it was read.
-    keys: VecDeque<(Key, Option<usize>)>,
-    /// A sequence of the stream at which all of them were stored.
-    seq: u64,
-}
-
-impl Backlog {
-    /// Forgets a delivery that left the inbox.
-    pub fn forget(&mut self, id: &str) {
-        if let Some(position) = self.keys.iter().position(|(key, _)| id_of(key).is_some_and(|known| known == id)) {
-            self.keys.remove(position);
-        }
-        if self.keys.is_empty() {
-            *self = Backlog::default();
-        }
-    }
-
-    /// The keys at these positions that may still fit into `bytes` after `read`, and how many of them have no known size.
-    fn next_read(&self, positions: Range<usize>, mut read: usize, bytes: usize) -> (Vec<Key>, usize) {
-        let (mut keys, mut without_size) = (Vec::new(), 0);
-        for (key, size) in self.keys.iter().take(positions.end).skip(positions.start) {
-            let is_first = read == 0;
-            read += size.unwrap_or(1);
-            if (read > bytes && !is_first) || without_size == UNSIZED_AT_ONCE {
-                break;
-            }
-            without_size += usize::from(size.is_none());
-            keys.push(key.clone());
-        }
-        (keys, without_size)
-    }
-
-    /// Replaces the first `asked` keys by those that a read found.
-    fn learn(&mut self, asked: usize, found: &[(Key, Row)]) {
-        self.keys.drain(..asked);
-        for (key, row) in found.iter().rev() {
-            self.keys.push_front((key.clone(), Some(row.record.len())));
-        }
-    }
-}
 
 /// The oldest deliveries of a seat.
 #[derive(Debug)]
@@ -94,36 +50,44 @@ impl<S: Store> Inbox<S> {
     /// # Errors
     /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
     pub async fn front(&self, seat: &str, backlog: &mut Backlog, limit: usize, bytes: usize) -> Result<Front, Error> {
+        self.front_without(seat, &BTreeSet::new(), backlog, limit, bytes).await
+    }
+
+    /// As [`Inbox::front`], without some conversations. It reads each of their deliveries once, so call it again after an
+    /// empty result without [`Front::is_all`].
+    ///
+    /// # Errors
+    /// As [`Inbox::front`].
+    pub async fn front_without(
+        &self,
+        seat: &str,
+        skipped: &BTreeSet<Lane>,
+        backlog: &mut Backlog,
+        limit: usize,
+        bytes: usize,
+    ) -> Result<Front, Error> {
         operation::list(&self.bucket, async {
             let (filter, by) = (Waiting::of(seat)?, self.bucket.env().now() + LIST_WITHIN);
             let read = async {
-                if backlog.keys.is_empty() {
-                    let index = self.index_if_short(&filter, by).await?;
-                    if let Some(index) = index.as_ref().filter(|index| index.len() <= limit)
-                        && let Some(found) = self.read_short(&filter, index, by).await?
-                    {
-                        let letters = self.fitting(&found, bytes)?;
-                        let is_all = letters.len() == found.len();
-                        if !is_all {
-                            backlog.seq = index.last_seq;
-                            backlog.learn(0, &found);
-                        }
-                        return Ok(Front { letters, is_all, through: index.last_seq });
-                    }
-                    *backlog = self.order(&filter, index.as_ref(), by).await?;
+                let known = backlog.queue.iter().filter(|it| !it.is_in(skipped)).take(limit).count();
+                if (known == 0 || backlog.is_short && known < limit)
+                    && let Some(front) = self.refresh(&filter, skipped, backlog, (limit, bytes), by).await?
+                {
+                    return Ok(front);
                 }
+                let open = Vec::from_iter(backlog.queue.iter().filter(|it| !it.is_in(skipped)).take(limit));
                 let (mut found, mut asked) = (Vec::new(), 0);
                 loop {
-                    let (keys, without_size) = backlog.next_read(asked..limit, bytes_of(&found), bytes);
+                    let (keys, without_size) = next_read(&open[asked..], bytes_of(&found), bytes);
                     if keys.is_empty() {
                         break;
                     }
                     found.extend(self.read_rows(&filter, &keys, without_size, backlog.seq, by).await?);
                     asked += keys.len();
                 }
-                found.sort_unstable_by_key(|(_, row)| row.revision);
-                backlog.learn(asked, &found);
-                Ok(Front { letters: self.fitting(&found, bytes)?, is_all: false, through: 0 })
+                let (letters, learned) = self.fitting(found, skipped, bytes)?;
+                backlog.learn(skipped, asked, learned);
+                Ok(Front { letters, is_all: false, through: 0 })
             };
             let front: Result<Front, Unknown> = read.await;
             if front.is_err() && self.bucket.may_be_lost(backlog.seq) {
@@ -152,7 +116,7 @@ impl<S: Store> Inbox<S> {
         operation::list(&self.bucket, async {
             let filter = Waiting::of(seat)?;
             let told = |unknown: Unknown| unknown.during("waiting", filter.as_str());
-            let failed = FailedTurns::key_of(seat)?;
+            let failed = Failures::key_of(seat)?;
             let copy =
                 self.bucket.copy(&[filter.as_str(), failed.as_str()], self.bucket.deadline()).await.map_err(told)?;
             let Copy::Whole(copy) = copy else { return Ok(None) };
@@ -160,8 +124,11 @@ impl<S: Store> Inbox<S> {
             let (counted, mut found): (Vec<(Key, Row)>, Vec<_>) = live.partition(|(key, _)| *key == failed);
             found.retain(|(_, row)| row.revision > after);
             if let Some((key, row)) = counted.first() {
-                let Ok(FailedTurns { first, .. }) = FailedTurns::decode(key, &row.record) else { return Ok(None) };
-                if found.iter().any(|(key, _)| id_of(key).is_some_and(|id| id == first)) {
+                let Ok(failures) = Failures::decode(key, &row.record) else { return Ok(None) };
+                if found
+                    .iter()
+                    .any(|(key, _)| id_of(key).is_some_and(|id| failures.deliveries().any(|first| first == id)))
+                {
                     return Ok(None);
                 }
             }
@@ -235,21 +202,62 @@ impl<S: Store> Inbox<S> {
         }
     }
 
-    /// All deliveries of a short queue, the oldest first. `None` if they are too large to read together.
+    /// Asks the leader which deliveries wait. Returns the front of a short queue, and only orders a long one.
+    async fn refresh(
+        &self,
+        filter: &Filter,
+        skipped: &BTreeSet<Lane>,
+        backlog: &mut Backlog,
+        (limit, bytes): (usize, usize),
+        by: Instant,
+    ) -> Result<Option<Front>, Unknown> {
+        let index = self.index_if_short(filter, by).await?;
+        let mut kept = Vec::from_iter(backlog.queue.iter().filter(|it| it.is_in(skipped)).cloned());
+        if let Some(index) = index.as_ref().filter(|index| index.len() <= limit.saturating_add(kept.len())) {
+            let mut others: BTreeSet<Key> = index.keys().collect();
+            kept.retain(|it| others.remove(&it.key));
+            if others.len() <= limit
+                && let Some(found) = self.read_short(filter, &Vec::from_iter(others), index, by).await?
+            {
+                let (letters, learned) = self.fitting(found, skipped, bytes)?;
+                let is_all = learned.iter().all(|it| it.lane.is_some());
+                let queue = kept.into_iter().chain(learned).collect();
+                *backlog = Backlog { queue, seq: index.last_seq, is_short: is_all };
+                return Ok(Some(Front { letters, is_all, through: index.last_seq }));
+            }
+        }
+        let (keys, seq) = self.order(filter, index.as_ref(), by).await?;
+        let kept: HashMap<&Key, &Queued> = backlog.queue.iter().map(|it| (&it.key, it)).collect();
+        let (mut queue, mut new) = (Vec::new(), Vec::new());
+        for key in keys {
+            match kept.get(&key) {
+                Some(known) => queue.push(Queued::clone(known)),
+                None => new.push(Queued { key, size: None, lane: None }),
+            }
+        }
+        if new.is_empty() && queue.iter().all(|it| it.is_in(skipped)) {
+            // A queue that is too long for an index may also have nothing new.
+            return Err(Unknown::settled("read", filter.as_str(), Cause::Stale { answered: 0, known: seq }));
+        }
+        *backlog = Backlog { queue: queue.into_iter().chain(new).collect(), seq, is_short: false };
+        Ok(None)
+    }
+
+    /// A few deliveries of an index. `None` if they are too large to read together.
     async fn read_short(
         &self,
         filter: &Filter,
+        keys: &[Key],
         index: &Index,
         by: Instant,
     ) -> Result<Option<Vec<(Key, Row)>>, Unknown> {
-        let (keys, mut found): (Vec<Key>, _) = (index.keys().collect(), Vec::new());
+        let mut found = Vec::new();
         for keys in keys.chunks(UNSIZED_AT_ONCE) {
             if bytes_of(&found) > UNORDERED_BYTES_MAX {
                 return Ok(None);
             }
             found.extend(self.read_rows(filter, keys, keys.len(), index.last_seq, by).await?);
         }
-        found.sort_unstable_by_key(|(_, row)| row.revision);
         Ok(Some(found))
     }
 
@@ -272,30 +280,37 @@ impl<S: Store> Inbox<S> {
         Ok(found.filter_map(|(key, version)| Some((key, Row::live(Some(version))?))).collect())
     }
 
-    /// The first of `found`, and those after it that fit into `bytes`.
-    fn fitting(&self, found: &[(Key, Row)], bytes: usize) -> Result<Vec<Letter<Waiting>>, Unknown> {
-        let (mut letters, mut read) = (Vec::new(), 0);
+    /// The oldest of `found` outside of `skipped`, and those after it that fit into `bytes`. Also returns all, in their order.
+    fn fitting(
+        &self,
+        mut found: Vec<(Key, Row)>,
+        skipped: &BTreeSet<Lane>,
+        bytes: usize,
+    ) -> Result<(Vec<Letter<Waiting>>, Vec<Queued>), Unknown> {
+        found.sort_unstable_by_key(|(_, row)| row.revision);
+        let (mut letters, mut learned, mut read) = (Vec::new(), Vec::new(), 0);
         for (key, row) in found {
-            read += row.record.len();
+            let (size, mut lane) = (row.record.len(), None);
+            read += size;
             if read <= bytes || letters.is_empty() {
-                letters.push(Letter::decode(&self.bucket, key, row.clone())?);
+                let letter = Letter::decode(&self.bucket, &key, row)?;
+                lane = Some(letter.conversation.clone());
+                if skipped.contains(&letter.conversation) { read -= size } else { letters.push(letter) }
             }
+            learned.push(Queued { key, size: Some(size), lane });
         }
-        Ok(letters)
+        Ok((letters, learned))
     }
 
     /// Orders a long queue. What a stale replica lacks is found after the others have left.
-    async fn order(&self, filter: &Filter, index: Option<&Index>, by: Instant) -> Result<Backlog, Unknown> {
+    async fn order(&self, filter: &Filter, index: Option<&Index>, by: Instant) -> Result<(Vec<Key>, u64), Unknown> {
         let mut found = self.scan(filter, index.is_some(), by).await?;
         if let Some(index) = index {
             keep_named(&mut found, index);
         }
         let known = index.map_or(0, |index| index.last_seq);
-        let Some((_, last)) = found.last() else {
-            return Err(Unknown::settled("read", filter.as_str(), Cause::Stale { answered: 0, known }));
-        };
-        let seq = known.max(last.revision);
-        Ok(Backlog { keys: found.into_iter().map(|(key, _)| (key, None)).collect(), seq })
+        let seq = found.last().map_or(known, |(_, last)| known.max(last.revision));
+        Ok((found.into_iter().map(|(key, _)| key).collect(), seq))
     }
 
     /// The keys that one member has, without values, in the order of their revisions. With `may_end_early`, the
@@ -334,8 +349,4 @@ fn keep_named(found: &mut Vec<(Key, Version)>, index: &Index) {
 
 fn bytes_of(found: &[(Key, Row)]) -> usize {
     found.iter().map(|(_, row)| row.record.len()).sum()
-}
-
-fn id_of(key: &Key) -> Option<String> {
-    key.segments().nth(2)
 }

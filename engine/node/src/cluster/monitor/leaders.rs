@@ -51,7 +51,16 @@ impl Watch {
         own: &Own,
         all: &Candidates,
     ) -> BTreeMap<String, String> {
-        let is_harmless = |kind| matches!(kind, Kind::CertificateExpiring | Kind::BackupFailing | Kind::MemberSlow);
+        let is_harmless = |kind| {
+            matches!(
+                kind,
+                Kind::CertificateExpiring
+                    | Kind::BackupFailing
+                    | Kind::MemberSlow
+                    | Kind::WebhookLoop
+                    | Kind::ProviderOverrun
+            )
+        };
         let due = self.due(all, faults.all().into_iter().all(|fault| is_harmless(fault.kind)), env.now());
         // A slow broker may not answer. Its successor then asks for the buckets.
         if (due.gathers || !due.unfit.is_empty())

@@ -2,7 +2,7 @@
 //!
 //! Uses [`crate::observe::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
-use coordproto::wait::SeatWork;
+use coordproto::wait::{SeatWork, Wait};
 
 use crate::api::seats::{SeatPlacement, SeatState, Why};
 use crate::control::Control;
@@ -42,8 +42,13 @@ impl SeatState {
         let SeatPlacement { holder, paused, braked, nodes, .. } = &self.placement;
         let node = holder.as_deref().unwrap_or_default();
         let work = self.work.as_ref();
-        if let Some(work) = work.filter(|work| work.running.iter().any(|running| running == id)) {
-            let before = work.wait.as_ref().map(|wait| format!("; before that it waited: {}", wait.why));
+        let wait = work.and_then(|work| {
+            // While turns run, a wait of one conversation may not be this delivery's.
+            let applies = |wait: &&Wait| work.running.is_empty() || !work.aside.values().any(|aside| aside == *wait);
+            work.aside.get(id).or_else(|| work.wait.as_ref().filter(applies))
+        });
+        if work.is_some_and(|work| work.running.iter().any(|running| running == id)) {
+            let before = wait.map(|wait| format!("; before that it waited: {}", wait.why));
             return Why::new(RUNNING, format!("a turn on {node} works it{}", before.unwrap_or_default()));
         }
         if let Some(pause) = paused {
@@ -56,13 +61,15 @@ impl SeatState {
             let (ended, until) = (brake.ended.join(", "), brake.until);
             return Why::new("braked", format!("the seat ended {ended}, and waits until {until:.0}"));
         }
+        if let Some(wait) = wait {
+            let mut others = work.iter().filter(|work| !work.aside.contains_key(id)).flat_map(|work| &work.aside);
+            let of = others.find(|(_, aside)| *aside == wait).map_or("", |_| " (for an earlier message)");
+            return Why { since: Some(wait.since), ..Why::new(wait.reason.name(), wait.why.clone() + of) };
+        }
         match work {
             None if holder.is_some() => Why::new("unknown", format!("{node} holds the seat, and does not answer")),
             None if nodes.iter().any(|node| node.may_hold) => Why::new("no_holder", "no node holds the seat yet"),
             None => Why::new("no_holder", "no live node may hold the seat"),
-            Some(SeatWork { wait: Some(wait), .. }) => {
-                Why { since: Some(wait.since), ..Why::new(wait.reason.name(), &*wait.why) }
-            }
             Some(work) if !work.running.is_empty() => {
                 Why::new("behind", format!("a turn on {node} works earlier deliveries"))
             }
@@ -87,7 +94,10 @@ mod tests {
         let braked = json!({"seat": "a", "until": at, "ended": ["n2"]});
         let wait = json!({"reason": "keys", "why": "bad key", "since": at});
         let eligible = json!([{"node": "n1", "may_hold": true, "why": ""}]);
-        let cases: [(Value, &str, &str); 11] = [
+        let cases: [(Value, &str, &str); 14] = [
+            (json!({"work": {"wait": wait, "aside": {"x": wait}}}), "keys", "earlier message"),
+            (json!({"work": {"running": ["other"], "aside": {"m": wait}}}), "keys", "bad key"),
+            (json!({"work": {"running": ["other"], "wait": wait, "aside": {"x": wait}}}), "behind", "earlier"),
             (json!({"paused": paused, "work": {"running": ["m"]}}), "running", "n1"),
             (json!({"work": {"running": ["m"], "wait": wait}}), "running", "bad key"),
             (json!({"paused": paused, "work": {"wait": wait}}), "paused", "a test"),

@@ -20,7 +20,8 @@ pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str) -> Op
     };
     if !is_taken {
         return Some(
-            event.map_or("it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
+            event
+                .map_or_else(|| "it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
         );
     }
     let is_form = posted.is_form && !text.trim_start().starts_with(['{', '[']);
@@ -69,6 +70,7 @@ fn spellings(scheme: Scheme, event: &str, body: &str) -> Vec<String> {
         Scheme::Gitlab => {
             let kind = event.trim_end_matches(" Hook").to_ascii_lowercase().replace(' ', "_");
             names.extend([format!("{kind}_events"), format!("{kind}s_events"), kind]);
+            names.extend(field(body, "/object_kind").filter(|_| event == "Job Hook"));
             "/object_attributes/action"
         }
         Scheme::Shopify => {
@@ -98,6 +100,7 @@ mod tests {
             (slack("channel"), "message.channels", "message.im"),
             (slack("group"), "message.groups", "message.channels"),
             (gitlab("Merge Request Hook"), "merge_request.open", "merge_request.close"),
+            ((Scheme::Gitlab, "Job Hook", json!({"object_kind": "build"})), "build", "pipeline"),
             (gitlab("Issue Hook"), "issues_events", "note_events"),
             (gitlab("Tag Push Hook"), "tag_push_events", "push_events"),
             ((Scheme::Shopify, "orders/create", json!({})), "ORDERS_CREATE", "ORDERS_PAID"),

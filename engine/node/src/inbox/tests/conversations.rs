@@ -7,7 +7,7 @@ use crate::mail::post;
 use crate::plane::NAMES_WITHIN;
 
 impl Fleet {
-    async fn send_in(&self, key: &str, id: &str) {
+    pub(super) async fn send_in(&self, key: &str, id: &str) {
         assert_eq!(post::send(&self.plane, "ada", Some(&key.parse().unwrap()), &delivery(id)).await, Ok(true));
     }
 }

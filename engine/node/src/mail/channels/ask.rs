@@ -50,7 +50,7 @@ impl Asker<'_> {
     pub(crate) async fn ask(&self, turn: &str, call: &str, arguments: &str) -> Result<Result<String, String>, Error> {
         let asked = async {
             let Arguments { seat: asked, message } = Arguments::read(arguments).map_err(NotAsked::Refused)?;
-            if let Some(first) = self.conversation.and(self.deliveries.first())
+            if let Some(first) = self.conversation.and_then(|_| self.deliveries.first())
                 && post::is_erased(self.plane, self.seat, &first.id).await?
             {
                 return Err(NotAsked::Refused("an operator has erased this conversation".to_owned()));

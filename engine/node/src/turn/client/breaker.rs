@@ -2,12 +2,13 @@
 //!
 //! The caller passes the time. Tests: `turn/tests/breaker.rs`.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::chat::Owner;
 use coordproto::record::cooldown::FLOOR;
 use engine::env::Instant;
+use jiff::Timestamp;
 
 use super::NoAnswer;
 
@@ -31,8 +32,8 @@ pub(crate) struct Breaker {
     /// The failures since the last answer, without rate limits, and the time of the last one.
     failures: Option<(u32, Instant)>,
     open: Option<Open>,
-    /// It lives while a probe is under way.
-    probe: Weak<()>,
+    /// It has a clone while a probe is under way.
+    probe: Arc<()>,
     limits: Vec<Limit>,
     /// The first rate limit since the last answer.
     limited_since: Option<Instant>,
@@ -54,6 +55,8 @@ struct Limit {
     ready: Instant,
     gap: Duration,
     ends: Instant,
+    /// When the oldest held message was sent. It leaves one gap before the others.
+    oldest: Option<Timestamp>,
     cause: NoAnswer,
 }
 
@@ -69,23 +72,22 @@ pub(crate) enum Gate {
 }
 
 impl Breaker {
-    pub(crate) fn admit(&mut self, bytes: usize, now: Instant) -> Gate {
+    pub(crate) fn admit(&mut self, bytes: usize, sent: Timestamp, now: Instant) -> Gate {
         if let Some(Open { probe_at, failed_probes, cause, .. }) = &self.open {
-            return match self.probe.strong_count() {
-                0 if now >= *probe_at => {
-                    let guard = Arc::new(());
-                    self.probe = Arc::downgrade(&guard);
-                    Gate::Probe(guard, *failed_probes)
-                }
-                1.. if *failed_probes == 0 => Gate::Undecided(NoAnswer { owner: Owner::Outage, ..cause.clone() }),
+            return match Arc::strong_count(&self.probe) {
+                1 if now >= *probe_at => Gate::Probe(self.probe.clone(), *failed_probes),
+                2.. if *failed_probes == 0 => Gate::Undecided(NoAnswer { owner: Owner::Outage, ..cause.clone() }),
                 _ => Gate::Open(cause.clone()),
             };
         }
         self.limits.retain(|limit| now < limit.ends);
-        match self.limits.iter_mut().filter(|limit| limit.bytes <= bytes).max_by_key(|limit| limit.ready) {
-            Some(limit) if now < limit.ready => return Gate::Limited(limit.ready.since(now), limit.cause.clone()),
-            Some(limit) => limit.ready = now + limit.gap,
-            None => {}
+        if let Some(limit) = self.limits.iter_mut().filter(|it| it.bytes <= bytes).max_by_key(|it| it.ready) {
+            let oldest = *limit.oldest.insert(limit.oldest.unwrap_or(sent).min(sent));
+            let ready = if sent > oldest { limit.ready + limit.gap } else { limit.ready };
+            if now < ready {
+                return Gate::Limited(ready.since(now), limit.cause.clone());
+            }
+            (limit.ready, limit.oldest) = (now + limit.gap, None);
         }
         Gate::Closed
     }
@@ -106,8 +108,9 @@ impl Breaker {
             none.cools()
         };
         if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then_some(WAIT_UNSTATED)) {
-            let (ready, gap, bytes) = (now + wait, GAP_MAX.min(wait / 8), if bytes > self.largest { bytes } else { 0 });
-            self.limits.push(Limit { bytes, ready, gap, ends: ready + wait.min(FLOOR), cause: none.free() });
+            let (ready, ends) = (now + wait, now + wait + wait.min(FLOOR));
+            let (gap, bytes) = (GAP_MAX.min(wait / 8), if bytes > self.largest { bytes } else { 0 });
+            self.limits.push(Limit { bytes, ready, gap, ends, oldest: None, cause: none.clone() });
         }
         if doubts_key || none.owner == Owner::Outage && failures >= FAILURES_MAX {
             self.trip(none, now);
@@ -118,7 +121,8 @@ impl Breaker {
     /// Lets no request pass before a probe has.
     pub(crate) fn trip(&mut self, none: &NoAnswer, now: Instant) {
         let probe_at = now + none.wait.filter(|_| none.owner == Owner::Outage).unwrap_or_default();
-        let open = self.open.get_or_insert_with(|| Open { since: now, probe_at, failed_probes: 0, cause: none.free() });
+        let open =
+            self.open.get_or_insert_with(|| Open { since: now, probe_at, failed_probes: 0, cause: none.clone() });
         open.probe_at = open.probe_at.max(probe_at);
     }
 
@@ -127,7 +131,7 @@ impl Breaker {
         let Some(open) = &mut self.open else { return };
         let pause = (now.since(open.since) / 4).min(if none.tokens > 0 { FLOOR } else { PROBE_INTERVAL_MAX });
         open.probe_at = now + none.wait.unwrap_or_default().max(pause);
-        (open.failed_probes, open.cause) = (open.failed_probes.saturating_add(1), none.free());
+        (open.failed_probes, open.cause) = (open.failed_probes.saturating_add(1), none.clone());
     }
 
     pub(crate) fn cause(&self) -> Option<String> {

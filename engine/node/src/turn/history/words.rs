@@ -24,7 +24,9 @@ const SLACK: Fields = Fields {
         "/event/thread_ts",
         "/event/ts",
         "/event/user",
+        "/event/bot_id",
         "/event/message/ts",
+        "/event/message/thread_ts",
         "/event/message/user",
         "/event/files/0/id",
         "/event/files/0/name",
@@ -47,8 +49,10 @@ const GITHUB: Fields = Fields {
         "/discussion/title",
         "/label/name",
         "/assignee/login",
+        "/requested_reviewer/login",
         "/review/state",
         "/comment/id",
+        "/comment/in_reply_to_id",
         "/comment/path",
         "/comment/line",
     ],
@@ -64,6 +68,8 @@ const GITLAB: Fields = Fields {
         "/merge_request/title",
         "/object_attributes/action",
         "/object_attributes/url",
+        "/object_attributes/iid",
+        "/object_attributes/discussion_id",
         "/object_attributes/title",
     ],
     words: &["/object_attributes/note", "/object_attributes/description"],
@@ -76,6 +82,7 @@ const JIRA: Fields = Fields {
         "/issue/fields/summary",
         "/issue/fields/status/name",
         "/user/displayName",
+        "/changelog/items",
         "/comment/author/displayName",
     ],
     words: &["/comment/body", "/issue/fields/description"],
@@ -83,7 +90,14 @@ const JIRA: Fields = Fields {
 
 /// The words of a webhook, with one field on each line. `None` for any other delivery, and for an event without words.
 pub(in crate::turn) fn of(company: &Company, delivery: &Delivery) -> Option<String> {
-    read(company.integrations.get(delivery.from.strip_prefix("webhook:")?)?.scheme, &delivery.text)
+    let scheme = company.integrations.get(delivery.from.strip_prefix("webhook:")?)?.scheme;
+    let (event, body) = split(&delivery.text);
+    Some(format!("{event}{}", read(scheme, body)?))
+}
+
+/// The line that names a webhook's event, if its text has one, and its body.
+pub(in crate::turn) fn split(text: &str) -> (&str, &str) {
+    text.split_at(text.find('\n').filter(|_| text.starts_with("Event: ")).map_or(0, |end| end + 1))
 }
 
 fn read(scheme: Scheme, body: &str) -> Option<String> {

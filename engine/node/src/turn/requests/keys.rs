@@ -9,7 +9,6 @@ use coordproto::chat::{Answer, Owner};
 use coordproto::fault::Kind;
 use coordproto::record::cooldown::FLOOR;
 use coordproto::record::journal::Entry;
-use futures_util::future::BoxFuture;
 
 use super::Requests;
 use crate::observe::metrics::node::PROVIDER_FAULTS;
@@ -30,6 +29,8 @@ const KEYS_MAX: usize = 3;
 /// A later short answer does not show that the provider keeps the limit.
 const OVERRUN_SHOWN_FOR: Duration = Duration::from_secs(3600);
 
+type Sent = Result<Answer, NoAnswer>;
+
 pub(super) struct Asked<'a> {
     pub(super) request: Bytes,
     pub(super) entries: &'a [Entry],
@@ -40,12 +41,6 @@ pub(super) struct Asked<'a> {
     /// Whether the seat's probe goes first, and whether it has had an answer.
     pub(super) needs_probe: bool,
     pub(super) is_probed: bool,
-}
-
-impl Asked<'_> {
-    pub(super) fn is_proved(&self, none: &NoAnswer) -> bool {
-        self.proved.is_some() && self.proved == none.status
-    }
 }
 
 /// Why a key gave no answer.
@@ -115,7 +110,8 @@ impl Requests<'_> {
             }
             let is_short = none.is_rate_limit && none.tokens == 0 && none.wait <= Some(SHORT_WAIT_MAX);
             let has_remedy = asked.tools.can_shorten() || none.is_too_long && self.prompt.can_shorten(asked.entries);
-            let is_settled = none.tokens > 0 || asked.is_proved(&none) || none.owner == Owner::Request && has_remedy;
+            let is_settled =
+                none.tokens > 0 || asked.proved == Some(none.status) || none.owner == Owner::Request && has_remedy;
             if is_short && (is_last_key || asked.needs_probe) && !has_waited {
                 has_waited = true;
             } else if is_probe {
@@ -134,8 +130,9 @@ impl Requests<'_> {
     /// Waits briefly until the breaker lets a request of this size pass.
     async fn pass(&mut self, key: &Key, asked: &Asked<'_>, bytes: usize) -> Result<(), Missed> {
         let (env, mut left) = (&self.shared.options.env, SHORT_WAIT_MAX);
+        let sent = self.deliveries.first().map(|first| first.at).unwrap_or_default();
         loop {
-            let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, env.now())) {
+            let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, sent, env.now())) {
                 Gate::Closed => return Ok(()),
                 Gate::Open(none) => return Err(Missed::Open(none)),
                 Gate::Undecided(none) => (POLL_INTERVAL, Missed::Open(none)),
@@ -167,55 +164,53 @@ impl Requests<'_> {
         }
         self.breaker(key, |it| it.probe_failed(&none, self.shared.options.env.now()));
         // These two statuses may be about one model, and a cooldown would stop the others too.
-        if none.cools() && !(matches!(none.status, Some(403 | 429)) && self.has_several_models()) {
+        if none.cools() && !(matches!(none.status, 403 | 429) && self.has_several_models()) {
             let cooling = &self.shared.providers.cooling;
             cooling.report(&key.credential, cooling.now() + none.wait.unwrap_or(FLOOR).max(FLOOR), &none.why).await;
         }
         Err(Missed::Open(none))
     }
 
-    /// Reserves and sends once. It charges a probe, and an answer that did not come.
-    fn send<'s>(
-        &'s mut self,
-        key: &'s Key,
-        request: &'s Bytes,
-        is_probe: bool,
-        answer_tokens: Option<u64>,
-    ) -> BoxFuture<'s, Result<Result<Answer, NoAnswer>, Stop>> {
-        Box::pin(async move {
-            let Requests { shared, budget, provider, .. } = *self;
-            let reserved = Box::pin(budget.reserve(request.len(), answer_tokens)).await?;
-            is_held(self.seat)?;
-            // The node may lose the seat while it waits.
-            let mut unanswered = Unanswered { budget, tokens: reserved.unwrap_or_else(|| estimate(request.len())) };
-            let answer = match shared.providers.once(provider, key, request, reserved).await {
-                Ok(answer) => answer,
-                Err(none) => {
-                    if !is_probe || none.owner != Owner::Key {
-                        count(none.owner);
-                    }
-                    unanswered.tokens = if none.tokens > 0 { none.tokens.max(reserved.unwrap_or(0)) } else { 0 };
-                    self.spent.tokens += unanswered.tokens;
-                    self.spent.estimated += unanswered.tokens;
-                    return Ok(Err(none));
+    /// Reserves for an answer of `most` tokens, and sends once. It charges a probe, and an answer that did not come.
+    async fn send(&mut self, key: &Key, request: &Bytes, is_probe: bool, most: Option<u64>) -> Result<Sent, Stop> {
+        let Requests { shared, budget, provider, .. } = *self;
+        let reserved = Box::pin(budget.reserve(request.len(), most)).await?;
+        is_held(self.seat)?;
+        // The node may lose the seat while it waits.
+        let mut unanswered = Unanswered { budget, tokens: reserved.unwrap_or_else(|| estimate(request.len())) };
+        let answer = match shared.providers.once(provider, key, request, reserved).await {
+            Ok(answer) => answer,
+            Err(none) => {
+                if !is_probe || none.owner != Owner::Key {
+                    let guess = match none.owner {
+                        Owner::Key => "key",
+                        Owner::Request => "request",
+                        Owner::Configuration => "configuration",
+                        _ => "outage",
+                    };
+                    PROVIDER_FAULTS.add(&[guess], 1);
                 }
-            };
-            unanswered.disarm();
-            self.spent.tokens += answer.tokens;
-            self.breaker(key, |it| it.served(request.len()));
-            if let Some(reserved) = reserved.filter(|reserved| answer.tokens > *reserved) {
-                let detail = format!(
-                    "a call reserved {reserved} tokens and cost {}, so a ceiling can be passed. Check whether the provider reads \
+                unanswered.tokens = if none.tokens > 0 { none.tokens.max(reserved.unwrap_or(0)) } else { 0 };
+                self.spent.tokens += unanswered.tokens;
+                self.spent.estimated += unanswered.tokens;
+                return Ok(Err(none));
+            }
+        };
+        unanswered.disarm();
+        self.spent.tokens += answer.tokens;
+        self.breaker(key, |it| it.served(request.len()));
+        if let Some(reserved) = reserved.filter(|reserved| answer.tokens > *reserved) {
+            let detail = format!(
+                "a call reserved {reserved} tokens and cost {}, so a ceiling can be passed. Check whether the provider reads \
                      max_tokens or max_completion_tokens",
-                    answer.tokens
-                );
-                shared.faults.raise_for(OVERRUN_SHOWN_FOR, Kind::ProviderOverrun, provider.name(), detail);
-            }
-            if is_probe {
-                budget.charge(answer.tokens).await?;
-            }
-            Ok(Ok(answer))
-        })
+                answer.tokens
+            );
+            shared.faults.raise_for(OVERRUN_SHOWN_FOR, Kind::ProviderOverrun, provider.name(), detail);
+        }
+        if is_probe {
+            budget.charge(answer.tokens).await?;
+        }
+        Ok(Ok(answer))
     }
 
     fn seats_probe(&self, asked: &Asked<'_>) -> Bytes {
@@ -231,15 +226,4 @@ impl Requests<'_> {
     fn breaker<T>(&self, key: &Key, work: impl FnOnce(&mut Breaker) -> T) -> T {
         self.shared.providers.breaker(self.provider, key, work)
     }
-}
-
-/// Counts a failed request, by the first guess.
-fn count(owner: Owner) {
-    let owner = match owner {
-        Owner::Key => "key",
-        Owner::Request => "request",
-        Owner::Configuration => "configuration",
-        _ => "outage",
-    };
-    PROVIDER_FAULTS.add(&[owner], 1);
 }

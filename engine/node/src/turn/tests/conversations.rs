@@ -10,7 +10,7 @@ use crate::inbox;
 /// For each request, the texts of its deliveries. A bar ends those of an earlier turn.
 fn prompts(provider: &Provider) -> Vec<String> {
     let texts = |message: &Value| {
-        let lines = message["content"].as_str().unwrap().lines();
+        let lines = message["content"].as_str().unwrap().lines().take_while(|line| !line.starts_with("[Before"));
         Vec::from_iter(lines.filter(|line| !line.is_empty() && !line.starts_with("From "))).join(" ")
     };
     let prompt = |request: &provider::Request| {
@@ -83,4 +83,30 @@ async fn turn_of_a_library_program_runs_in_the_stored_conversation_and_is_fenced
         assert_eq!(node.turns.run(&Seat::new("ada", token, []), &deliveries).await, ended);
     }
     assert_eq!(prompts(&provider), ["a1", "b1"]);
+}
+
+#[tokio::test]
+async fn seat_that_requires_a_conversation_gets_only_asks_with_a_key() {
+    let (provider, fleet) = (bob_does(|_| says("seven")).await, Fleet::new());
+    let mut company = colleagues(&provider.url);
+    company["roles"]["bob"]["require_conversation"] = true.into();
+    let _node = fleet.holding(1, &["ada"], &company).await;
+    for (key, id, asks) in [(None, "x1", 0), (Some("a"), "a1", 1)] {
+        fleet.send_in(key, id).await;
+        assert_eq!(fleet.outcome(id).await.follows.len(), asks);
+    }
+}
+
+#[tokio::test]
+async fn agent_that_keeps_answering_its_own_comments_raises_a_fault() {
+    let comment = || Reply::Calls("comment", json!({"body": "Thank you."}));
+    let (provider, fleet) =
+        (Provider::start(move |it| if has_result(it) { says("yes") } else { comment() }).await, Fleet::new());
+    let node = fleet.node("n1", &company(&provider.url)).await;
+    for nth in 0..6 {
+        let text = json!({"comment": {"body": if nth == 0 { "A question." } else { "Thank you." }}}).to_string();
+        let webhook = Delivery { id: nth.to_string(), from: "webhook:code".to_owned(), ..delivery(&text) };
+        assert_eq!(node.turns.run(&seat("ada"), &[webhook]).await, done("yes"));
+        assert_eq!(node.turns.0.faults.all().len(), usize::from(nth == 5));
+    }
 }

@@ -3,24 +3,25 @@
 use std::collections::BTreeSet;
 
 use coordproto::chat::{Answer, Call};
-use coordproto::record::journal::{Entry, Head, Round};
+use coordproto::record::journal::{Entry, Round};
 use coordproto::record::outcome::CallResult;
-use engine::slots::table::Row;
 use engine::store::faulty::Verb;
 
 use super::*;
 
 /// What one holder needs for its journal.
-struct Holder(Env, Plane, Waits, Seat, Option<Row<Head>>);
+struct Holder(Env, Plane, Waits, Seat, SharedHead);
 
 impl Holder {
     async fn new(fleet: &Fleet, token: u64) -> Holder {
         let env = fleet.env.clone();
-        Holder(env.clone(), fleet.plane("n").await, Waits::new(env), Seat::new("ada", token, []), None)
+        Holder(env.clone(), fleet.plane("n").await, Waits::new(env), Seat::new("ada", token, []), SharedHead::default())
     }
 
     fn journal(&mut self) -> Journal<'_> {
-        Journal::new(&self.0, &self.1, &self.2, &self.3, &mut self.4)
+        let mut journal = Journal::new(&self.0, &self.1, &self.2, &self.3, &self.4);
+        journal.find(&deliveries());
+        journal
     }
 }
 
@@ -34,12 +35,17 @@ fn called(result: CallResult) -> Entry {
     Entry::Called { result, text: String::new() }
 }
 
+fn deliveries() -> [Delivery; 1] {
+    [Delivery { id: "a".into(), ..delivery("a") }]
+}
+
 async fn open(journal: &mut Journal<'_>) -> Result<(), Stop> {
-    journal.open(&[Delivery { id: "a".into(), ..delivery("a") }]).await
+    journal.open(&deliveries()).await
 }
 
 async fn resume(journal: &mut Journal<'_>) {
     journal.read().await.unwrap();
+    journal.find(&deliveries());
     let turn = journal.turn().unwrap().clone();
     journal.resume(turn).await.unwrap();
 }

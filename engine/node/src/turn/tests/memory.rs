@@ -13,12 +13,17 @@ async fn next_turn_reads_a_long_reply_whole_and_an_event_as_its_words() {
     let mut company = company(&provider.url);
     company["integrations"] = json!({"chat": {"seat": "ada", "scheme": "slack", "signing_secret": "${ONE}"}});
     let node = fleet.node("n1", &company).await;
-    let event = json!({"blocks": "noise", "event": {"type": "message", "text": "Hi"}}).to_string();
+    let event = format!("Event: message\n{}", json!({"blocks": "noise", "event": {"type": "message", "text": "Hi"}}));
     node.turns.run(&seat("ada"), &[Delivery { from: "webhook:chat".to_owned(), ..delivery(&event) }]).await;
     assert!(provider.requests()[0].last().ends_with(&event));
     node.says(&seat("ada"), "How did it end?").await;
     let prompt = last_prompt(&provider);
-    assert!(prompt[1]["content"].as_str().unwrap().ends_with(":\nevent.type: \"message\"\nevent.text: \"Hi\""));
+    assert!(
+        prompt[1]["content"]
+            .as_str()
+            .unwrap()
+            .ends_with(":\nEvent: message\nevent.type: \"message\"\nevent.text: \"Hi\"")
+    );
     assert_eq!(prompt[2]["content"], "x".repeat(6000));
 }
 

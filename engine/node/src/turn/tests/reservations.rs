@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn reserving(provider: &Provider, ceiling: u64) -> Value {
+pub(super) fn reserving(provider: &Provider, ceiling: u64) -> Value {
     let mut company = company(&provider.url);
     (company["budget"], company["providers"]["main"]["body"]) =
         (json!({"month": ceiling, "reserve": true}), json!({"max_tokens": 500}));
@@ -10,7 +10,7 @@ fn reserving(provider: &Provider, ceiling: u64) -> Value {
 }
 
 /// Waits until nothing is reserved, and returns the company's spend.
-async fn settled(fleet: &Fleet, node: &Node) -> u64 {
+pub(super) async fn settled(fleet: &Fleet, node: &Node) -> u64 {
     let now = fleet.env.wall();
     let windows = Windows::at(now, &company_of(&node.runtime).company.time_zone).unwrap();
     let meter = async || on!(&node.plane, store => store.budgets().meter(None, &windows, now).await).unwrap();
@@ -73,4 +73,18 @@ async fn answer_without_a_count_costs_its_whole_reservation() {
     let node = fleet.node("n1", &reserving(&provider, 9000)).await;
     assert_eq!(node.says(&seat("ada"), "one").await, done("yes"));
     assert_eq!(settled(&fleet, &node).await, 500 + provider.requests()[0].body.to_string().len() as u64);
+}
+
+#[tokio::test]
+async fn answer_above_its_reservation_raises_a_fault_for_an_hour() {
+    let mut counts = [500, 9000].into_iter();
+    let body = |tokens| json!({"choices": [{"message": {"content": "yes"}}], "usage": {"total_tokens": tokens}});
+    let provider = Provider::start(move |_| Reply::Raw(200, Vec::new(), body(counts.next()).to_string())).await;
+    let fleet = Fleet::new();
+    let node = fleet.node("n1", &reserving(&provider, 2000)).await;
+    let faults = || Vec::from_iter(node.turns.0.faults.all().iter().map(|fault| fault.kind.name()));
+    assert_eq!((node.says(&seat("ada"), "one").await, faults()), (done("yes"), vec![]));
+    assert_eq!((node.says(&seat("ada"), "two").await, faults()), (done("yes"), vec!["provider_overrun"]));
+    super::tools::skip(Duration::from_secs(3600)).await;
+    fleet.until("the fault ends", || faults().is_empty()).await;
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use coordproto::fault::Kind;
 use coordproto::record::delivery::Delivery;
 use engine::env::Env;
-use engine::tasks::{self, Task};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -44,8 +43,6 @@ struct Post {
 #[derive(Default)]
 pub(crate) struct Loops {
     posts: Mutex<VecDeque<Post>>,
-    /// The task that clears the fault, by integration.
-    timers: Mutex<BTreeMap<String, Task<()>>>,
 }
 
 impl Loops {
@@ -53,13 +50,7 @@ impl Loops {
     pub(crate) fn note_call(&self, env: &Env, faults: &Faults, seat: &str, deliveries: &[Delivery], arguments: &str) {
         let Some(integration) = self.looping(seat, deliveries, arguments, env.wall()) else { return };
         let detail = format!("the seat {seat} answers its own posts. Add their author to the integration's `ignore`");
-        let (env, later, subject) = (env.clone(), faults.clone(), integration.to_owned());
-        let timer = tasks::spawn(async move {
-            env.sleep(LOOP_WINDOW).await;
-            later.clear(Kind::WebhookLoop, &subject);
-        });
-        self.timers.lock().insert(integration.to_owned(), timer);
-        faults.raise(Kind::WebhookLoop, integration, detail);
+        faults.raise_for(LOOP_WINDOW, Kind::WebhookLoop, integration, detail);
     }
 
     /// Remembers the posts of a call. Returns the integration whose loop the call continues.
@@ -69,8 +60,7 @@ impl Loops {
         let written = Some(posts_in(seat, arguments)).filter(|written| !written.is_empty())?;
         let mut heard = BTreeMap::new();
         for (integration, Delivery { text, .. }) in webhooks {
-            let body = text.strip_prefix("Event: ").and_then(|rest| rest.split_once('\n'));
-            let found = posts_in(seat, body.map_or(text, |(_, body)| body));
+            let found = posts_in(seat, super::history::words::split(text).1);
             heard.extend(found.into_iter().map(|digest| (digest, integration)));
         }
         let mut posts = self.posts.lock();

@@ -72,7 +72,8 @@ async fn conversations_keep_their_order_their_calls_and_the_ceiling_through_a_ki
     std::fs::remove_file(dir.path().join("hang")).unwrap();
 
     let (node, billed) = (&nodes[0], || provider.requests().len() as u64 * CALL);
-    let log = async || node.get("/seats/desk/log").await.unwrap().1;
+    // A request may time out during the election.
+    let log = async || node.get("/seats/desk/log").await.unwrap_or_default().1;
     let wait = || node.wait(ROUTED + Duration::from_secs(60)).every_ms(500);
     wait().until("the budget is spent", async || log().await.to_string().contains("budget is spent")).await;
     assert!((CEILING / 2..=CEILING).contains(&billed()), "{}", billed());

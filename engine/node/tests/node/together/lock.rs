@@ -87,12 +87,15 @@ async fn lock_through_a_node_and_at_its_brokers_exclude_each_other() {
     let at_brokers = holding(api, &direct).await;
     tried(api, "lock:job --wait 300ms", 123, "lock:job").await;
     let relay = Relay::start(&node, |_, _| Step::Pass).await;
-    tokio::join!(tried(&relay.url, "job --wait 10m", 0, "token=4\n"), async {
+    let waiter = lock(&relay.url, "job --wait 10m", "echo token=$CREWLET_TOKEN").spawn().unwrap();
+    let (printed, _) = tokio::join!(ends(waiter, 0, "token="), async {
         until_asked(&node, &relay, "acquire", 1).await;
         ends(at_brokers, 0, "").await
     });
     let Acquire::Held(lease) = library.acquire("lock:job", ROUTED).await.unwrap() else { panic!("it is released") };
-    assert_eq!(lease.token(), 5);
+    // The waiter that gave up has taken a token ahead, which may stay unused.
+    let token: u64 = printed.lines().find_map(|line| line.strip_prefix("token=")).unwrap().parse().unwrap();
+    assert!(token > 3 && lease.token() == token + 1, "{token}, then {}", lease.token());
     tried(api, "job", 123, "lock:job").await;
 
     // Only the brokers grant the class `worker`, so the status shows the way.

@@ -62,7 +62,7 @@ fn from_form(body: &str) -> Option<Message> {
     fields.is_empty().then_some(Message { text, id: id.filter(|id| !id.is_empty()), conversation: Some(key) })
 }
 
-/// Why a body that resembles a message is none.
+/// Why a body that resembles a message is read as plain text.
 fn likely_mistake(body: &str, kind: &str, is_unnamed: bool) -> Option<String> {
     // The shell of Windows passes single quotes on.
     if body.trim_start().trim_start_matches('\'').starts_with('{') {

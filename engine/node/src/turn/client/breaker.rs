@@ -63,7 +63,7 @@ struct Limit {
 /// What a request may do.
 pub(crate) enum Gate {
     Closed,
-    /// It sends a probe, and keeps the guard until then. So many have failed.
+    /// It sends a probe, and keeps the guard until then. The number counts the failed probes.
     Probe(Arc<()>, u32),
     /// The first probe is under way.
     Undecided(NoAnswer),

@@ -86,9 +86,11 @@ impl Start<'_> {
             Ok(next) => (next, None),
             Err(stop) => held.wait_after(stop, report.retries.attempts.charged_wait(held)),
         };
+        // A step that only reads the journal or meets the valve says nothing about the cause of an earlier wait.
+        let keeps_wait = why.is_none() && report.left.is_empty();
         match why {
             Some((reason, why)) => waits.set_lane(seat, lane, is_aside.then(|| oldest.clone()), reason, &why),
-            None if matches!(next, Next::Window(_)) => {}
+            None if keeps_wait => {}
             None => waits.end_lane(seat, lane),
         }
         if is_aside {
@@ -96,7 +98,7 @@ impl Start<'_> {
         }
         held.changed.notify_one();
         unless(held.rest(&next, &mut report.retries.backoff, &mut companies), dropped).await;
-        if !is_aside {
+        if !is_aside && !keeps_wait {
             waits.take_lane(seat, lane);
         }
         report.retries.oldest = report.left.is_empty().then_some(oldest);

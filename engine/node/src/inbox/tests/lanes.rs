@@ -151,3 +151,27 @@ async fn turns_that_two_deaths_have_interrupted_run_alone() {
     }
     assert_eq!([fleet.turns_after(10).await, fleet.turns_after(10).await, fleet.turns_after(10).await], [2, 3, 5]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn wait_stays_visible_during_each_retry_and_ends_with_the_delivery() {
+    for ended in [Ended::Failed { error: "no".to_owned() }, Ended::Deferred { why: "away".to_owned() }] {
+        let fleet = Fleet::new().await;
+        let (inboxes, turns) = (fleet.inboxes(), fleet.turns.clone());
+        let (waits, shown) = (inboxes.0.waits.clone(), inboxes.0.waits.clone());
+        let run = move |_, _| {
+            turns.lock().push(Vec::from_iter(shown.of("ada").map(|wait| wait.why)));
+            std::future::ready(if turns.lock().len() < 4 {
+                ended.clone()
+            } else {
+                Ended::Done { reply: String::new() }
+            })
+        };
+        let _working = tasks::spawn(async move { inboxes.work(Seat::new("ada", 1, []), run).await });
+        // An announced delivery begins without the journal's head, so its first retry reads that.
+        fleet.turns_after(5).await;
+        fleet.send_in("a", "a1").await;
+        fleet.turns_after(60).await;
+        assert_eq!(Vec::from_iter(fleet.turns.lock().iter().map(Vec::len)), [0, 1, 1, 1]);
+        assert_eq!(waits.of("ada"), None);
+    }
+}

@@ -53,6 +53,8 @@ pub(super) struct Seen {
     /// The epoch of the last confirmed activation, and the one that each node has applied.
     pub(super) activated: u64,
     pub(super) applied: [u64; NODES],
+    /// When a node saw the leader's clock jump ahead, and how far. Its own suspension looks the same.
+    pub(super) jumps: Vec<(Duration, Duration)>,
     /// The month's spend of each scope.
     spent: BTreeMap<String, u64>,
     pub(super) cap: Option<super::cap::Cap>,
@@ -286,6 +288,10 @@ impl Checks {
             }
             // The next turn may begin while the charge of an interrupted one still waits.
             "inbox_unavailable" | "seat_claimed" => self.bill(process, &fields["seat"]).unsure += self.in_flight,
+            "broker_clock_jumped" => {
+                let length = Duration::from_secs_f64(fields["ahead_s"].parse().unwrap());
+                self.seen.jumps.push((self.brokers.net().now(), length));
+            }
             "node_draining" => process.drains.set(true),
             "seat_braked" => self.seat(&fields["seat"]).is_braked = true,
             _ => {}

@@ -2,6 +2,8 @@
 //!
 //! Uses `world`. Tests: `batch`.
 
+use std::time::Duration;
+
 use axum::body::{Body, to_bytes};
 use axum::http::Request;
 use hyper::service::Service;
@@ -115,13 +117,21 @@ impl World {
     }
 
     /// Waits until each seat has had a holder, for two TTLs at most.
+    ///
+    /// After a jump of the clock, a bound seat without a record must wait as long as the jump. It then gets one more TTL.
     pub(super) async fn until_held(&self) {
-        let mut free = Vec::from_iter(0..self.plan.seats);
-        let all_held = async || {
+        let (mut free, began, ttl) = (Vec::from_iter(0..self.plan.seats), self.now(), self.plan.ttl);
+        let guard_ends = |(at, length): &(Duration, Duration)| Some(*at + self.plan.seat_ttl?.0.min(*length));
+        loop {
             free.retain(|seat| self.holder(*seat).is_none());
-            free.is_empty()
-        };
-        self.until("each seat is held", self.plan.ttl * 2, all_held).await;
+            if free.is_empty() {
+                return;
+            }
+            let by = self.checks().seen.jumps.iter().filter_map(guard_ends).fold(began + ttl, Duration::max) + ttl;
+            let is_in_time = self.now() < by;
+            self.checks().expect(is_in_time, format_args!("recovery: each seat is held within {:?}", by - began));
+            self.sleep(SECOND / 4).await;
+        }
     }
 
     /// Gives the new fleet its company.

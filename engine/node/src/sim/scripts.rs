@@ -193,3 +193,20 @@ fn fifty_customers_keep_order_calls_and_ceiling_through_a_kill() {
         world.until("a company is active", SECOND * 60, async || world.activate(None).await).await;
     });
 }
+
+#[test]
+fn suspended_nodes_claim_expired_bound_seats_after_the_length_of_the_suspension() {
+    let bound =
+        |draws: &Env, replicas| Plan { ttl: SECOND * 20, seat_ttl: Some((SECOND * 120, 0)), ..plan(draws, replicas) };
+    play_on(bound, "suspended_nodes_claim_expired_bound_seats_after_the_length_of_the_suspension", async |world| {
+        world.sleep(SECOND * 30).await;
+        let ends = world.now() + SECOND * 150;
+        for host in &world.hosts {
+            host.stands_until.set(ends);
+            host.is_suspended.set(true);
+        }
+        world.sleep(SECOND * 170).await;
+        world.until_held().await;
+        assert!(world.now() >= ends + SECOND * 120, "a claim ignored the jump, at {:?}", world.now());
+    });
+}

@@ -106,7 +106,7 @@ pub struct Own {
 /// The command line for a report. It removes the user and password from URLs, because people share reports.
 pub fn command_line(arguments: impl IntoIterator<Item = String>) -> Vec<String> {
     // One argument may contain several URLs, separated by commas.
-    let user = Regex::new("://[^/,?# ]*@").expect("a constant pattern");
+    let user = Regex::new("://[^/,?#]*@").expect("a constant pattern");
     arguments.into_iter().map(|argument| user.replace_all(&argument, "://***@").into_owned()).collect()
 }
 

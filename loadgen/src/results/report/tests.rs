@@ -270,3 +270,8 @@ fn a_command_line_keeps_no_credentials() {
         ]
     );
 }
+
+#[test]
+fn command_line_hides_a_password_with_a_space() {
+    assert_eq!(command_line(["nats://ann:two words@n1".to_owned()]), ["nats://***@n1"]);
+}

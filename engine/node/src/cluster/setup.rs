@@ -103,6 +103,8 @@ impl Setup {
         let mut plan = self.plan()?;
         let model = Model::all(&self.dir, &plan, &host.id)?.into_iter().next();
         let is_member = model.as_ref().is_some_and(|model| model.lists(&host.id));
+        let listed_port = model.as_ref().and_then(|model| model.port_of(&host.id));
+        let host = host.dialled_at(listed_port);
         if is_member { &mut plan.members } else { &mut plan.others }.push(host.clone());
         plan.check().map_err(Error::Invalid)?;
         self.write_host(&plan, &host, model)?;

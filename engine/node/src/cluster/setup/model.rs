@@ -49,6 +49,10 @@ impl Model {
         !self.file["stream"]["cluster"]["peers"][id].is_null()
     }
 
+    pub(super) fn port_of(&self, id: &str) -> Option<u16> {
+        self.file["stream"]["cluster"]["peers"][id].as_str()?.rsplit_once(':')?.1.parse().ok()
+    }
+
     /// The files of a new node that follow from the member's. Its `usual` node file stays if it has the same settings.
     pub(super) fn files_for(mut self, host: &Host, usual: &str) -> Result<Vec<(PathBuf, String)>, Error> {
         let usual: Value = toml::from_str(usual).expect("it is valid TOML");

@@ -18,6 +18,8 @@ pub(crate) struct Host {
     pub(crate) id: String,
     host: String,
     port: u16,
+    #[serde(skip)]
+    has_default_port: bool,
     other_names: Vec<String>,
 }
 
@@ -42,11 +44,16 @@ impl FromStr for Host {
             if is_dialable { Ok(name) } else { Err(format!("{name:?} is not the name or IP address of a host")) }
         };
         let other_names = others.split_terminator(',').map(name).collect::<Result<_, _>>()?;
-        Ok(Host { id: id.to_owned(), host: name(host)?, port, other_names })
+        Ok(Host { id: id.to_owned(), host: name(host)?, port, has_default_port: host == address, other_names })
     }
 }
 
 impl Host {
+    /// Takes the port at which the members dial it, unless the operator has named one.
+    pub(super) fn dialled_at(self, port: Option<u16>) -> Host {
+        Host { port: port.filter(|_| self.has_default_port).unwrap_or(self.port), ..self }
+    }
+
     /// The names in its certificate. Commands on its own machine use loopback.
     pub(super) fn names(&self) -> Vec<String> {
         let own = [&self.host, "localhost", "127.0.0.1"].map(str::to_owned);

@@ -75,6 +75,11 @@ async fn added_node_has_the_edited_settings_and_the_address_of_a_removed_one() {
     ] {
         made.init(&args).await;
     }
+    let cluster = &toml::from_str::<toml::Table>(&read("n9/node.toml")).unwrap()["stream"]["cluster"];
+    assert_eq!(
+        cluster["peers"]["n9"].as_str().unwrap(),
+        format!("127.0.0.3:{}", cluster["port"].as_integer().unwrap())
+    );
     for (id, is_member) in [("w2", false), ("n9", true)] {
         let file = format!("{id}/node.toml");
         let (exit, told) = crewlet(&["check", text(&made.path(&file))]).await;

@@ -126,3 +126,7 @@ impl PartialSchema for Company {
         Object::new().into()
     }
 }
+
+/// The warning of an activation that asked for a confirmation and has nothing to undo.
+pub(crate) const NOTHING_TO_CONFIRM: &str =
+    "the content is unchanged, so this activation starts no time for a confirmation";

@@ -19,7 +19,7 @@ use super::exit::{EXIT_CODES, Exit};
 use super::offline::{Found, Stopped, UNCHANGED};
 use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
-use crate::api::config::{Active, Confirmed, Progress, Revision, Rollout, Rows};
+use crate::api::config::{Active, Confirmed, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Rows};
 use crate::control::document::TEXT_BYTES_MAX;
 
 /// How often `--wait` asks for the progress.
@@ -309,7 +309,8 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
     let Some(read) = read else { return unchanged(client, output, &args.wait).await };
     let activated: Answer<Active> = Answer { written, read };
     print(output, &activated, describe_activation);
-    if let Some(within) = args.confirm_within {
+    let is_armed = !activated.read.warnings.iter().any(|warning| warning == NOTHING_TO_CONFIRM);
+    if let Some(within) = args.confirm_within.filter(|_| is_armed) {
         tell!("It is undone in {} s, unless you run `crewlet config confirm`.", within.as_secs());
     }
     follow(client, output, &activated.read, &args.wait).await

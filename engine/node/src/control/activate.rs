@@ -18,6 +18,7 @@ use super::accept::accept;
 use super::document::{Content, TEXT_BYTES_MAX, TextError};
 use super::reconcile::ACTIVATED;
 use super::{Control, Shared, fetch};
+use crate::api::config::NOTHING_TO_CONFIRM;
 use crate::local::{Active, LocalError, Revision};
 use crate::plane::on;
 use crate::seal::{Keyring, SealError};
@@ -245,8 +246,9 @@ impl Shared {
         while let Some(active) = &current
             && self.content(active).await.is_ok_and(|(_, there)| is_same(there))
         {
-            let warning = format!("the content is that of revision {}, which is active again", active.revision);
-            match self.again(active, [&[warning], &warnings[..]].concat(), &change.author).await {
+            let mut own = vec![format!("the content is that of revision {}, which is active again", active.revision)];
+            own.extend(change.confirm_within.map(|_| NOTHING_TO_CONFIRM.to_owned()));
+            match self.again(active, [&own[..], &warnings[..]].concat(), &change.author).await {
                 Err(ActivateError::Lost { .. } | ActivateError::Advanced { .. }) if change.expect == Expect::Any => {
                     current = self.pointer().await?;
                 }

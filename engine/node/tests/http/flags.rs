@@ -117,6 +117,8 @@ async fn confirm_within_is_whole_seconds_or_refused() {
     assert_eq!(node.get("/config").await.1["name"], "one");
 
     assert!(apply("1d").await.2.contains("undone in 86400 s"));
+    let (exit, output, messages) = apply("1h").await;
+    assert!(exit == 0 && !messages.contains("undone") && (output + &messages).contains("starts no time"), "{messages}");
     for (time, name) in [("600", "three"), ("10m", "four")] {
         assert_eq!(put(time, name).await.0, 201);
         assert!(run(&node, &["config", "confirm"], "").await.1.starts_with("confirmed"), "{time}");

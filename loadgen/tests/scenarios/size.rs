@@ -57,6 +57,15 @@ fn size_by_default_has_real_nodes_work_the_messages() {
 }
 
 #[test]
+fn size_that_does_not_fit_still_predicts_disk_and_memory() {
+    let args = "--seats 60 --load mix --heartbeat 1s --brokers 1 --slo renew.p50<1us";
+    let ended = Running::scenario("size", args).end();
+    // Other tests may take the cores, and a run without an answer predicts nothing.
+    let found = (ended.code, ended.stdout.contains("each member uses"));
+    assert!(matches!(found, (Some(3), true) | (Some(4), false)), "{}\n{}", ended.stderr, ended.stdout);
+}
+
+#[test]
 fn size_with_nodes_and_a_level_of_the_mix_is_refused() {
     let ended = Running::scenario("size", "--load nodes --slo budgets/charge.p99<1s --brokers 1").end();
     assert_eq!(ended.code, Some(2), "{}", ended.stderr);

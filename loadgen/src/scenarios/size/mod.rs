@@ -450,8 +450,8 @@ impl Size {
         if let Some(stolen) = state.stolen_percent.filter(|stolen| *stolen >= 1.0 && sizing.steps.is_empty()) {
             sizing.sentence += &format!(" The hypervisor stole {stolen:.0} % of a core.");
         }
-        if let Some(seats) = sizing.seats.filter(|_| sizing.answer != Answer::None && !matches!(work, Work::Heartbeats))
-        {
+        let planned = sizing.seats.or_else(|| self.args.seats.map(|seats| seats as u64));
+        if let Some(seats) = planned.filter(|_| sizing.answer != Answer::None && !matches!(work, Work::Heartbeats)) {
             let turns = self.args.turns.unwrap_or_else(turns_by_default);
             sizing.sentence += &footprint::sentence(turns.of_each(seats));
         }

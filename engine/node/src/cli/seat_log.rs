@@ -57,7 +57,7 @@ fn with_key(text: &str, conversation: Option<&ConversationKey>) -> String {
 fn describe(log: &SeatLog) -> String {
     let mut text = exchanges(&log.exchanges, &log.calls);
     if log.exchanges.is_empty() {
-        text += &format!("{} has no conversation yet.\n", cell(&log.seat));
+        text += &format!("{} has no shared history yet.\n", cell(&log.seat));
     }
     if log.waiting.is_empty() {
         text += "No delivery waits.\n";

@@ -1,4 +1,4 @@
-//! Compares serde_json and our own scanner with simd-json. Decisions 13 and 20 have the results and the reasons.
+//! Compares serde_json and our own scanner with simd-json. `benches/README.md` has the results and the reasons.
 
 mod brief;
 

@@ -1,6 +1,6 @@
 //! The timed gate: compares the brokers' CPU for each operation with that of a base commit, in one run.
 //!
-//! Arguments select the rows whose names contain one of them. Uses [`benches::timed`]. See `docs/internals/benches.md`.
+//! Arguments select the rows whose names contain one of them. Uses [`benches::timed`]. See `benches/README.md`.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -6,7 +6,7 @@
 //! - [`plant`] adds a regression on purpose, to test the gates.
 //! - This file has test data with the size and shape of a real fleet.
 //!
-//! `docs/internals/benches.md` explains each gate, its output, and how to update its baseline.
+//! `benches/README.md` explains each gate, its output, and how to update its baseline.
 
 pub mod baseline;
 pub mod instructions;

@@ -1,7 +1,7 @@
 //! Recognises a conditional write after a refusal that may be false.
 //!
 //! A deposed leader can refuse a write that the new leader stores. So a conditional write carries an [`AttemptId`] in the
-//! header [`HEADER`], and later versions repeat it. See `docs/decisions/0023-a-refusal-is-settled-by-a-reread.md`.
+//! header [`HEADER`], and later versions repeat it. See `docs/internals/architecture.md`.
 //!
 //! The header starts with the write's own id. The revision from which the list is complete follows, if known. Then come earlier
 //! attempts with their revisions, oldest first:

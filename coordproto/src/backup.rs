@@ -1,6 +1,6 @@
 //! A backup: its parts, its manifest, and what a command and a node exchange to take or restore one.
 //!
-//! Decision 38 in `docs/decisions` has the protocol. Tests: `backup/tests.rs`, and `engine/node/tests/node/backup.rs`.
+//! `docs/internals/cluster.md` has the protocol. Tests: `backup/tests.rs`, and `engine/node/tests/node/backup.rs`.
 
 pub mod floor;
 pub mod frame;

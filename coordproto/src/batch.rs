@@ -1,7 +1,7 @@
 //! Counts the charges of several processes in one write, and each batch of charges once.
 //!
 //! Processes send their batches to the process that counts. The record names the last batch of each sender. So any process may
-//! write any batch, twice or late, and the compare-and-set makes it count once. See decision 24 in `docs/decisions`.
+//! write any batch, twice or late, and the compare-and-set makes it count once. See `docs/internals/budgets.md`.
 //!
 //! Tests: `batch/tests.rs`.
 

@@ -1,6 +1,6 @@
 //! Compares a node's clock with those of the members, and decides which one is wrong.
 //!
-//! See decision 58. Tests: in this file.
+//! See `docs/internals/leases.md`. Tests: in this file.
 
 use std::time::Duration;
 

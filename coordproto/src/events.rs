@@ -1,6 +1,6 @@
 //! Events between nodes: their form, what one node asks another about them, and the replies.
 //!
-//! `docs/decisions/0051-custody-of-events.md` has the protocol. Tests: in this file.
+//! `docs/internals/node.md` has the protocol. Tests: in this file.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Chooses the member that leads the buckets, from disk times, round trips and clocks.
 //!
-//! Decision 63 in `docs/decisions` has the rules. Tests: in this file.
+//! `docs/internals/cluster.md` has the rules. Tests: in this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //! The bucket's age ends a seat's or a presence lease, which is held while it is readable. Every other lease ends at its own
 //! deadline, on the broker's clock. A node's clock decides nothing about another node's lease.
 //!
-//! A claim is two or three writes: see "How a claim works" in `docs/internals/architecture.md`. Tests: in this file.
+//! A claim is two or three writes: see "How a claim works" in `docs/internals/leases.md`. Tests: in this file.
 
 use std::sync::Arc;
 use std::time::Duration;

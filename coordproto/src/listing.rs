@@ -5,7 +5,7 @@
 //! - [`FullScan`] needs no index.
 //! - [`Mirror`] needs only the changes since the last listing, and [`Habit`] says when it pays.
 //!
-//! Proofs: "How a listing works" in `docs/internals/architecture.md`. Tests: `listing/tests.rs`.
+//! Proofs: "How a listing works" in `docs/internals/listings.md`. Tests: `listing/tests.rs`.
 
 mod drained;
 mod habit;

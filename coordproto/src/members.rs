@@ -1,6 +1,6 @@
 //! Compares the members in the node files with the members of the brokers, and plans the next safe change.
 //!
-//! Members are compared by id, never by address. Decision 40 in `docs/decisions` has the rules. Tests: `members/tests.rs`.
+//! Members are compared by id, never by address. `docs/internals/cluster.md` has the rules. Tests: `members/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
 //! Reservations in the budget record of one scope: tokens that are held before a call, and settled after it.
 //!
-//! The record has one sum for each deadline, so its size does not follow the number of calls. Decision 61 has the reasons.
+//! The record has one sum for each deadline, so its size does not follow the number of calls. `docs/internals/budgets.md` has the reasons.
 //! Uses [`crate::batch`] and [`crate::tally`]. Tests: `reserve/tests.rs`.
 
 mod order;

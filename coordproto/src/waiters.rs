@@ -1,6 +1,6 @@
 //! The messages that order the nodes that wait for one lease. Only the record grants a lease.
 //!
-//! See decision 52. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
+//! See `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
 
 use std::time::Duration;
 

@@ -189,7 +189,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          # This and the member's 1Gi of memory fit 75,000 messages a day. See docs/operating/store-size.md.
+          # This and the member's 1Gi of memory fit 75,000 messages a day. See docs/operating/store.md.
           requests: { storage: 10Gi }
 ---
 apiVersion: v1

@@ -8,7 +8,7 @@ use engine::Acquire;
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Starts a broker for this process only. To share one: `engine::connect("nats://127.0.0.1:4222")`.
     let coordination = engine::embedded().node("n1").await?;
-    match coordination.acquire("worker:report", Duration::from_secs(30)).await? {
+    match coordination.acquire("lock:report", Duration::from_secs(30)).await? {
         Acquire::Held(lease) => {
             tokio::select! {
                 result = work(lease.token()) => {

@@ -15,7 +15,7 @@ async fn main() -> Result<(), engine::Error> {
 async fn run_once(url: &str, name: &str) -> Result<(), engine::Error> {
     let coordination = engine::connect(url).node(name).await?;
     let lease = loop {
-        match coordination.wait_for("worker:singleton", Duration::from_secs(10)).await {
+        match coordination.wait_for("lock:singleton", Duration::from_secs(10)).await {
             Ok(lease) => break lease,
             // Unknown is no refusal. A standby outlives an election or an outage, and asks again.
             Err(error) if error.is_retriable() => eprintln!("{name} waits: {error}"),

@@ -1,6 +1,6 @@
 //! Lets the calls of a task wait for a new leader, and keeps a deposed one from answering them.
 //!
-//! Both settings follow the task, as a [`Priority`](crate::Priority) does. See decision 57. Tests: `engine/tests/engine/elections.rs`.
+//! Both settings follow the task, as a [`Priority`](crate::Priority) does. See `docs/internals/architecture.md`. Tests: `engine/tests/engine/elections.rs`.
 
 use std::time::Duration;
 

@@ -1,36 +1,9 @@
 //! Leases with fencing tokens, exact budgets and one configuration for a fleet, on NATS JetStream.
 //!
-//! ```
-//! use std::time::Duration;
+//! [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process. Both return a [`Coordination`], which
+//! acquires a [`Lease`], opens a [`Watch`], and gives access to [budgets](Coordination::budgets) and all other records.
 //!
-//! use engine::Acquire;
-//!
-//! #[tokio::main]
-//! async fn main() -> Result<(), engine::Error> {
-//!     let coordination = engine::embedded().node("n1").await?;
-//!     match coordination.acquire("worker:report", Duration::from_secs(30)).await? {
-//!         Acquire::Held(lease) => {
-//!             println!("working under fencing token {}", lease.token());
-//!             lease.release().await?;
-//!         }
-//!         Acquire::Refused(by) => println!("not now: {by}"),
-//!     }
-//!     Ok(())
-//! }
-//! ```
-//!
-//! # Where to begin
-//!
-//! - [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process.
-//! - [`Coordination`] is the handle that both return. It acquires, lists and watches leases, and opens every other record,
-//!   for example [`Coordination::budgets`].
-//! - [`Lease`] renews itself until it is released or dropped. [`Lease::lost`] resolves before another node can hold it.
-//!
-//! Every question has three answers. Yes and no are values. [`Unknown`] is an error, and the engine never turns it into no.
-//! A dropped future does not take back what it has sent, except for a claim.
-//!
-//! The types of [`coordproto`], [`bytes`], [`jiff`] and [`serde_json`] appear in this API. Use these crates from here, and
-//! their versions always fit.
+#![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
 //!
 //! # The layers below
 //!

@@ -11,7 +11,7 @@ from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from nodes import CREWLET, SOON, fleet
 
-MANUAL = (Path(__file__).parents[2] / "docs/operating/clients.md").read_text().split("## Generate a client")[1]
+MANUAL = (Path(__file__).parents[2] / "docs/coordination/api.md").read_text().split("## Generate a client")[1]
 
 
 def example(language):

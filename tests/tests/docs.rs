@@ -217,9 +217,7 @@ fn every_name_is_in_the_sources() {
     let sources = sources();
     let words: BTreeSet<&str> = sources.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').collect();
     let mut checked = 0;
-    for mut page in pages() {
-        // That section lists names that are gone.
-        page.text.truncate(page.text.find("\n## Upgrade from commit ").unwrap_or(page.text.len()));
+    for page in pages() {
         for (number, span) in spans(&page) {
             let name = span.split([':', '=', ' ']).next().unwrap_or_default();
             let ours = is_snake(name) || name.starts_with("CREWLET_");
@@ -254,25 +252,39 @@ fn every_event_is_explained() {
     }
 }
 
+/// Comments, messages and deployment files name pages too.
 #[test]
-fn the_index_of_decisions_is_complete() {
-    let index = tree::read("docs/decisions/README.md");
-    let all = tree::files(&[".md"]);
-    let records = all.iter().filter_map(|file| Some((file.path.strip_prefix("docs/decisions/0")?, &file.text)));
-    let mut expected = 0;
-    for (name, text) in records {
-        expected += 1;
-        let title = text.lines().next().unwrap_or_default();
-        let number = format!("# {expected}. ");
-        let title =
-            title.strip_prefix(&number).unwrap_or_else(|| panic!("0{name} begins with {title:?}, not {number:?}"));
-        assert!(name.starts_with(&format!("{expected:03}-")), "0{name}: a number is missing before it");
-        assert!(index.contains(&format!("| [{expected}](0{name}) | {title} |")), "0{name} is not in the index");
-        for part in ["**Context.**", "**Decision.**", "**Consequences.**"] {
-            assert!(text.contains(part), "0{name} has no {part}");
+fn every_page_named_in_a_source_is_there() {
+    let files = tree::files(&[".rs", ".js", ".py", ".yml", ".yaml", ".service", "Containerfile"]);
+    let mut checked = 0;
+    for file in files.iter().filter(|file| !file.path.starts_with("tests/released/")) {
+        for word in file.text.split(|letter: char| !letter.is_ascii_alphanumeric() && !"/.-".contains(letter)) {
+            let path = word.trim_end_matches('.');
+            if path.starts_with("docs/") && path.contains(".md") {
+                assert!(tree::top().join(path).exists(), "{}: {path} is not there", file.path);
+                checked += 1;
+            }
         }
     }
-    assert!(expected >= 12);
+    assert!(checked > 100, "only {checked} paths were found");
+}
+
+/// Released programs, alerts and deployment files print these paths. A test of the alerts checks the runbook's headings.
+#[test]
+fn released_paths_lead_to_their_answers() {
+    for (page, heading) in [
+        ("certificates", "Renew a certificate"),
+        ("deploy", "systemd"),
+        ("deploy", "Kubernetes"),
+        ("monitoring", "Scrape the nodes"),
+        ("runbook", "CrewletNoQuorum"),
+        ("secrets", "A key is missing"),
+    ] {
+        assert!(
+            tree::read(&format!("docs/operating/{page}.md")).contains(&format!("# {heading}\n")),
+            "{page}: {heading}"
+        );
+    }
 }
 
 #[test]
@@ -306,7 +318,7 @@ fn the_readme_quotes_the_lease_example() {
     assert!(tree::read("README.md").contains(program), "README.md has another program than engine/examples/lease.rs");
 }
 
-/// The README links the index, and the index links every page. The decisions have an index of their own.
+/// The README links the index, and the index links every page.
 #[test]
 fn the_index_links_every_page() {
     assert!(links(&tree::read("README.md")).any(|link| link == "docs/README.md"), "README.md does not link the index");
@@ -314,7 +326,7 @@ fn the_index_links_every_page() {
     let linked: BTreeSet<&str> = links(&index).filter_map(|link| link.split('#').next()).collect();
     for page in pages() {
         let Some(path) = page.path.strip_prefix("docs/") else { continue };
-        if path != "README.md" && !path.starts_with("decisions/0") {
+        if path != "README.md" {
             assert!(linked.contains(path), "docs/README.md does not link {path}");
         }
     }

@@ -1,7 +1,7 @@
 //! The timed gate: runs each operation with a base commit and with the working tree in turn, and compares the brokers' CPU.
 //!
 //! [`base`] builds the base's [`worker`]. [`stand`] alternates two workers over the [`rows`], and [`judge`] decides.
-//! Tests: in each file. `docs/internals/benches.md` explains the output.
+//! Tests: in each file. `benches/README.md` explains the output.
 
 pub mod base;
 mod cpu;

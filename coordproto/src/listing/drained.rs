@@ -5,7 +5,7 @@
 //!
 //! Not detected: a member that is behind and has also lost as many keys as it has too many.
 //!
-//! Proof: "Full scans of large classes" in `docs/internals/architecture.md`. Tests: `listing/tests/drains.rs`.
+//! Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: `listing/tests/drains.rs`.
 
 use super::{KEYS_MAX, StreamState, Version};
 use crate::answer::Cause;

@@ -3,7 +3,7 @@
 //! A [`Round`] begins with the leader's [`Head`]. The mirror then takes the records after its cursor from any replica, and
 //! [`Mirror::judge`] says what that proves.
 //!
-//! Proof: "Listings from a mirror" in `docs/internals/architecture.md`. Tests: `tests/mirrors.rs`.
+//! Proof: "Listings from a mirror" in `docs/internals/listings.md`. Tests: `tests/mirrors.rs`.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -1,6 +1,6 @@
 //! Joins overlapping pages of the leader's index, so that a removal between two pages hides no other key.
 //!
-//! Proof: "Pages of the index" in `docs/internals/architecture.md`. Tests: in this file, and `tests/tests/cluster/sizes.rs`.
+//! Proof: "Pages of the index" in `docs/internals/listings.md`. Tests: in this file, and `tests/tests/cluster/sizes.rs`.
 
 use super::{Index, StreamState};
 use crate::answer::Cause;

@@ -181,7 +181,7 @@ const SECRETS: Shape = Shape::Fields(&[
     field(
         "keep_old_format",
         Shape::Flag,
-        "Keeps the fleet on the records that release 0.1.0 reads: conversations are not sealed. `false` by default.",
+        "Keeps the fleet on format 2 during an upgrade: conversations are not sealed. `false` by default.",
     ),
 ]);
 

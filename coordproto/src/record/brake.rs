@@ -1,6 +1,6 @@
 //! The records of the crash brake: the seats that each process works, and the processes that ended while they worked a seat.
 //!
-//! JSON objects in one bucket, so their revisions have one order. Decision 27 in `docs/decisions` has the reasons. Tests: in this
+//! JSON objects in one bucket, so their revisions have one order. `docs/internals/node.md` has the reasons. Tests: in this
 //! file.
 
 use std::collections::BTreeSet;

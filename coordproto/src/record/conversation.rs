@@ -1,6 +1,6 @@
 //! The key of a conversation, and the wrapper of a record that belongs to one.
 //!
-//! Decision 59 in `docs/decisions` has the reasons. Tests: in this file.
+//! `docs/internals/delivery.md` has the reasons. Tests: in this file.
 
 use std::fmt;
 use std::str::FromStr;

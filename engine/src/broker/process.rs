@@ -24,7 +24,7 @@ use super::output::{Alarm, Tail};
 use crate::env::{Env, Instant};
 use crate::tasks;
 
-/// How late the kernel may end a server's sleep. It saves CPU: see decision 28 in `docs/decisions`.
+/// How late the kernel may end a server's sleep. It saves CPU: see `docs/internals/cluster.md`.
 #[cfg(target_os = "linux")]
 const TIMER_SLACK_NS: u64 = 1_000_000;
 

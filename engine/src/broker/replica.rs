@@ -1,6 +1,6 @@
 //! Proves from a stopped member's own files that each replica has the records that its Raft group vouches for.
 //!
-//! Decision 62 has the proof. Uses `raft` and `blocks`. Tests: `replica/tests.rs`, `engine/node/tests/node/faults/refill.rs`.
+//! `docs/internals/cluster.md` has the proof. Uses `raft` and `blocks`. Tests: `replica/tests.rs`, `engine/node/tests/node/faults/refill.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};

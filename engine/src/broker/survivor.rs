@@ -1,6 +1,6 @@
 //! Turns the directory of a cluster's last member into that of a lone node, which can then grow into a new cluster.
 //!
-//! The file `owner` has the state, so every step can be repeated. Decision 60 has the reasons. Uses `owner` and `blocks`.
+//! The file `owner` has the state, so every step can be repeated. `docs/internals/cluster.md` has the reasons. Uses `owner` and `blocks`.
 //! Tests: `engine/node/tests/node/unattended/recovery.rs`.
 
 use std::path::{Path, PathBuf};

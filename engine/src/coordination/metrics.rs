@@ -22,10 +22,10 @@ impl<S: Store> Coordination<Buckets<S>> {
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), engine::Error> {
     /// let coordination = engine::embedded().await?;
-    /// let _lease = coordination.wait_for("worker:report", Duration::from_secs(30)).await?;
+    /// let _lease = coordination.wait_for("lock:report", Duration::from_secs(30)).await?;
     /// let metrics = coordination.metrics();
-    /// assert_eq!(metrics.leases_held("worker"), Some(1));
-    /// assert!(metrics.prometheus().contains("crewlet_leases_held{class=\"worker\"} 1\n"));
+    /// assert_eq!(metrics.leases_held("lock"), Some(1));
+    /// assert!(metrics.prometheus().contains("crewlet_leases_held{class=\"lock\"} 1\n"));
     /// # Ok(())
     /// # }
     /// ```

@@ -319,7 +319,7 @@ impl Coordination {
 impl<S: Store> Coordination<S> {
     /// Requests a lease. The engine renews it until it is released, dropped or lost.
     ///
-    /// A name is `class:name`, for example `worker:report`. The TTL of a seat or a node is at most [`Options::lease_ttl`].
+    /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most [`Options::lease_ttl`].
     /// Any other TTL is at most three hours.
     ///
     /// # Errors
@@ -401,7 +401,7 @@ impl<S: Store> Coordination<S> {
         Ok(self.0.leases.get(&Resource::parse(name)?).await?)
     }
 
-    /// Every lease of a class, for example `worker`, as the leader knows them.
+    /// Every lease of a class, for example `lock`, as the leader knows them.
     ///
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.

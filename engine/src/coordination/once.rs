@@ -1,6 +1,6 @@
 //! Counts tokens once for each id. An attempt writes the id's record first, and only the one that has written it counts.
 //!
-//! Uses the slot `ledger`. See decision 52. Tests: `engine/node/src/http/services/charges/tests.rs`.
+//! Uses the slot `ledger`. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Reservations with an id, which any process can repeat and settle.
 //!
-//! Uses the slots `budgets` and `ledger`. See decision 61. Tests: `engine/node/src/http/services/charges/tests/reservations.rs`.
+//! Uses the slots `budgets` and `ledger`. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests/reservations.rs`.
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::record::charge::{self, ChargeRecord, Progress, Stage};

@@ -1,7 +1,7 @@
 //! Limits the requests and bytes that a connection has in flight, and sends the urgent ones first.
 //!
 //! Each stream has its own lanes, so one without a leader blocks no other. The limits of all lanes fall while requests are slow
-//! or time out. Decision 56 has the reasons. Uses `pressure`. Tests: `flow/tests.rs`, `engine/tests/engine/jetstream.rs`.
+//! or time out. `docs/internals/architecture.md` has the reasons. Uses `pressure`. Tests: `flow/tests.rs`, `engine/tests/engine/jetstream.rs`.
 
 mod pressure;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Limits how many requests a connection sends again.
 //!
 //! A dead leader and an overloaded one are both silent. Resends find the new leader, but they prolong an overload. So a stream
-//! earns resends with fast replies, and all silent streams share a fixed rate. See decision 29 in `docs/decisions`.
+//! earns resends with fast replies, and all silent streams share a fixed rate. See `docs/internals/architecture.md`.
 //!
 //! Tests: in this file, and `engine/tests/engine/jetstream.rs`.
 

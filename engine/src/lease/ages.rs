@@ -1,7 +1,7 @@
 //! Guards the leases that end by their bucket's age against a leader with another clock.
 //!
 //! A clock that jumps ahead deletes live records, so a missing one proves nothing for a TTL. One that jumps back keeps dead
-//! records, so this process purges them after a TTL. See decision 58. Tests: `engine/tests/engine/clocks.rs`.
+//! records, so this process purges them after a TTL. See `docs/internals/leases.md`. Tests: `engine/tests/engine/clocks.rs`.
 
 use coordproto::clock::{MARGIN, Span};
 use coordproto::key::Filter;

@@ -1,6 +1,6 @@
 //! The holder's side of a bound seat: its record lasts long, and names a presence with which it ends.
 //!
-//! Uses `held`. Proof: `docs/internals/binding.md`. Tests: `tests/src/cases/lease_bound.rs`.
+//! Uses `held`. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,7 +10,7 @@
 //! reads the broker's clock, and a client's takes [its token first](super::token_first).
 //! A claim that fails or is dropped takes its writes back; see [`rollback`](super::rollback).
 //!
-//! Each request: "How a claim works" in `docs/internals/architecture.md`. Tests: `claim/tests.rs`, `tests/src/cases/lease_claim.rs`.
+//! Each request: "How a claim works" in `docs/internals/leases.md`. Tests: `claim/tests.rs`, `tests/src/cases/lease_claim.rs`.
 
 use std::io;
 use std::sync::Arc;

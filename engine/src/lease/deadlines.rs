@@ -1,7 +1,7 @@
 //! Decides whether a lease with its own deadline has ended, although another member's clock may have stamped its record.
 //!
 //! The leader's clock counts only from its election or its last step. The monotonic clock counts from the first reading that
-//! included the record. See decision 58. Tests: `engine/tests/engine/clocks.rs`.
+//! included the record. See `docs/internals/leases.md`. Tests: `engine/tests/engine/clocks.rs`.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //!
 //! Any process can continue a tenure that another one began. None renews it by itself, or releases it after a failed renewal.
 //!
-//! Protocol: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `tests/src/cases/lease_delegated.rs`.
+//! Protocol: "Leases of HTTP clients" in `docs/internals/leases.md`. Tests: `tests/src/cases/lease_delegated.rs`.
 
 use std::time::Duration;
 

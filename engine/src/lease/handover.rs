@@ -1,6 +1,6 @@
 //! Claims a lease in one write after its end, with a fencing token that was issued before.
 //!
-//! Proof: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
+//! Proof: "Leases of HTTP clients" in `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Resource;

@@ -6,7 +6,7 @@
 //! At most one owner holds a resource at a given epoch, and epochs only grow. After an unknown renewal the holder keeps the
 //! lease until [`Lease::good_until`]. See [`Lease::state_after`].
 //!
-//! Requests of each operation: `docs/internals/costs.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
+//! Requests of each operation: `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
 mod ages;
 mod bound;

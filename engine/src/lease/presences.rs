@@ -1,6 +1,6 @@
 //! Reads the presences that seats are bound to, and closes one that has expired.
 //!
-//! Uses [`coordproto::lease::Bond`]. Proof: `docs/internals/binding.md`. Tests: `tests/src/cases/lease_bound.rs`.
+//! Uses [`coordproto::lease::Bond`]. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

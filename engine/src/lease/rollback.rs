@@ -3,7 +3,7 @@
 //! A late write of such a claim would block the resource for a TTL. So a release is written at the revision that the late write
 //! expects, and only one of the two can be stored. If the late write wins, its record has this claim's id and is released next.
 //!
-//! Cases: "How a claim works" in `docs/internals/architecture.md`. Tests: `tests/src/cases/lease_faults.rs`.
+//! Cases: "How a claim works" in `docs/internals/leases.md`. Tests: `tests/src/cases/lease_faults.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The first waiter of a lease takes its fencing token ahead, and replaces a released tenure with its own in one write.
 //!
-//! Proof: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `engine/node/src/http/services/leases/tests/handover.rs`.
+//! Proof: "Leases of HTTP clients" in `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/handover.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Claims a client's lease in two writes: bump the counter, then commit that token over the record that was read before.
 //!
-//! Proof: "Leases of HTTP clients" in `docs/internals/architecture.md`. Tests: `engine/node/src/http/services/leases/tests/acquiring.rs`.
+//! Proof: "Leases of HTTP clients" in `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/acquiring.rs`.
 
 use std::pin::pin;
 

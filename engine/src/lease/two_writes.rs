@@ -2,7 +2,7 @@
 //!
 //! The bump expects a revision from before the win. So it fails after any other claim's bump, and the claim ends in three writes.
 //!
-//! Proof: "A seat in two writes" in `docs/internals/architecture.md`. Tests: `tests/src/cases/lease_two_writes.rs`.
+//! Proof: "A seat in two writes" in `docs/internals/leases.md`. Tests: `tests/src/cases/lease_two_writes.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::attempt::Trail;

@@ -3,7 +3,7 @@
 //! Every build records its protocol as a key in the `epochs` bucket (`protocol.4`), so a check costs one request. A key that
 //! is too old makes the gate look for a live lease of that protocol, and remember it. When no lease is left, the key is retired.
 //!
-//! Proof that no lease is missed: "The protocol gate" in `docs/internals/architecture.md`. Tests: `tests/src/cases/version_gate.rs`.
+//! Proof that no lease is missed: "The protocol gate" in `docs/internals/leases.md`. Tests: `tests/src/cases/version_gate.rs`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

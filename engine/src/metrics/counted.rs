@@ -1,4 +1,4 @@
-//! Counts one operation: its answer and its time. See `docs/decisions/0045-the-engine-counts-its-operations.md`.
+//! Counts one operation: its answer and its time. See `docs/internals/architecture.md`.
 //!
 //! Uses [`crate::env`]. Tests: `engine/tests/engine/metrics.rs`.
 

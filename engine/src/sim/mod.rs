@@ -1,6 +1,6 @@
 //! Simulated brokers: a queue of events with the effects of Raft, and a [`Link`] to them for each process.
 //!
-//! `docs/internals/simulation.md` has the model. Tests: `tests/tests/contract.rs`, and the node's `sim`.
+//! `engine/node/src/sim/README.md` has the model. Tests: `tests/tests/contract.rs`, and the node's `sim`.
 
 mod bucket;
 mod group;

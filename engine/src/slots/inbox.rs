@@ -1,7 +1,7 @@
 //! Deliveries that wait for a seat. The holder of the seat's lease reads them, oldest first, and removes what it handled.
 //!
-//! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification. Decision 26 in
-//! `docs/decisions` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
+//! The same bucket has the dead letters, the journals, and the webhooks that wait for their verification.
+//! `docs/internals/delivery.md` says why deliveries are records. Uses [`table`](super::table). Tests: `tests/src/cases/inbox.rs`.
 
 mod backlog;
 mod census;

@@ -1,6 +1,6 @@
 //! Copies a whole bucket in pages, fills one in order, and lifts a bucket's sequence. Memory does not grow with the bucket.
 //!
-//! Uses [`Bucket::page_after`]. Proof: decision 38 in `docs/decisions`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
+//! Uses [`Bucket::page_after`]. Proof: `docs/internals/cluster.md`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;

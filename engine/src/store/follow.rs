@@ -3,7 +3,7 @@
 //! A record that does not decode interrupts the watch until it is corrected. The watch does not report an expiry or a purge,
 //! because the broker sends no message for them.
 //!
-//! Events: "How a watch works" in `docs/internals/architecture.md`. Tests: in this file.
+//! Events: "How a watch works" in `docs/internals/listings.md`. Tests: in this file.
 
 use std::future::Future;
 use std::mem::{Discriminant, discriminant};

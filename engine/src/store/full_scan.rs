@@ -4,7 +4,7 @@
 //! failed full scan the usual listing follows, and the next listings skip the full scan too. Writes during the scan are read
 //! as a [mirror](super::mirror) reads them.
 //!
-//! Proof: "Full scans of large classes" in `docs/internals/architecture.md`. Tests: in this file, and `tests/src/cases/drains.rs`.
+//! Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: in this file, and `tests/src/cases/drains.rs`.
 
 use std::collections::HashMap;
 use std::time::Duration;

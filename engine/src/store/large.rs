@@ -1,6 +1,6 @@
 //! Reads a bucket that is full of finished records: only its changes, or only its oldest records.
 //!
-//! Uses [`super::bulk`]. See "Buckets full of finished records" in `docs/internals/architecture.md`. Tests: here, and `engine/tests/engine/finished.rs`.
+//! Uses [`super::bulk`]. See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: here, and `engine/tests/engine/finished.rs`.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;

@@ -4,7 +4,7 @@
 //! proof of deletion, because a member that is catching up lacks live keys. A large class may use a full scan instead:
 //! [`FullScanPolicy`](super::FullScanPolicy). Repeated listings of a class that mostly rests come from a mirror.
 //!
-//! Uses the decisions of [`coordproto::listing`]. Requests and proofs: "How a listing works" in `docs/internals/architecture.md`. Tests:
+//! Uses the decisions of [`coordproto::listing`]. Requests and proofs: "How a listing works" in `docs/internals/listings.md`. Tests:
 //! `tests/src/cases/listings.rs` and `listing_faults.rs`.
 
 pub(crate) mod paced;

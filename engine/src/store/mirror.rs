@@ -2,7 +2,7 @@
 //!
 //! Nothing runs between two listings. When the mirror proves nothing, the usual listing follows.
 //!
-//! Uses the decisions of [`coordproto::listing`]. Proof: "Listings from a mirror" in `docs/internals/architecture.md`. Tests:
+//! Uses the decisions of [`coordproto::listing`]. Proof: "Listings from a mirror" in `docs/internals/listings.md`. Tests:
 //! in this file, `tests/src/cases/mirrors.rs` and `tests/tests/cluster/mirrors.rs`.
 
 mod rounds;

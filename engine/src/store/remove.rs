@@ -4,7 +4,7 @@
 //! marker with an expected revision decides. It is purged two minutes later, so that listings need not read it. If a record is
 //! never overwritten, [`purge_revision`](super::replace::purge_revision) is enough.
 //!
-//! See decision 16 in `docs/decisions`. Tests: in this file.
+//! See `docs/internals/listings.md`. Tests: in this file.
 
 use std::time::Duration;
 

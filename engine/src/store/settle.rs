@@ -4,7 +4,7 @@
 //! new leader stores the write. So the record is read again until it shows the result, or the deadline passes. While the old
 //! revision remains, the write is sent again. All copies have one attempt id, and at most one can be stored.
 //!
-//! Uses [`coordproto::attempt`]. See decision 23 in `docs/decisions`. Tests: in this file.
+//! Uses [`coordproto::attempt`]. See `docs/internals/architecture.md`. Tests: in this file.
 
 use std::time::Duration;
 

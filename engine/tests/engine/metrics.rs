@@ -411,11 +411,3 @@ fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
         );
     }
 }
-
-#[test]
-fn library_guide_quotes_the_example() {
-    let example =
-        include_str!("../../examples/metrics.rs").split("\n\n").find(|part| part.contains(".metrics()")).unwrap();
-    let quoted: Vec<&str> = example.lines().map(str::trim_start).collect();
-    assert!(include_str!("../../../docs/library.md").contains(&quoted.join("\n")));
-}

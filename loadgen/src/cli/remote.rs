@@ -1,4 +1,4 @@
-//! `loadgen testbed`: a fleet for tests in other languages. `docs/internals/testbed.md` has its requests.
+//! `loadgen testbed`: a fleet for tests in other languages. `loadgen/testbed/README.md` has its requests.
 //!
 //! Uses [`testbed`]. Tests: `tests/openapi` and `dashboards/tests/browser`.
 

@@ -38,6 +38,9 @@ pub(crate) struct ProviderArgs {
     /// The port on 127.0.0.1. With 0, the system chooses one.
     #[arg(long, value_name = "PORT", default_value_t = 8081)]
     port: u16,
+    /// Calls the first offered tool without arguments, and replies with its result. Each answer costs 1,000 tokens.
+    #[arg(long, conflicts_with_all = ["failing", "limited", "tokens_per_minute"])]
+    call_tool: bool,
     #[command(flatten)]
     answers: Answers,
 }
@@ -190,9 +193,29 @@ impl<F: Fn(Call) + Send + Sync + 'static> Model for LoadModel<F> {
     }
 }
 
+/// The model of `--call-tool`. Its answers and their costs are predictable, so that the tutorial can show them.
+struct ToolCaller;
+
+impl Model for ToolCaller {
+    fn reply(&self, request: &Request, count: &Count) -> (Reply, u64) {
+        let last = request.body["messages"].as_array().and_then(|messages| messages.last());
+        let reply = match (last.filter(|message| message["role"] == "tool"), tool_of(request)) {
+            (Some(result), _) => Reply::Says(result["content"].as_str().unwrap_or_default().to_owned()),
+            (None, Some(tool)) => Reply::CallsAll(vec![tool_call(count.answers, tool, &json!({}))]),
+            (None, None) => Reply::Says("I have no tool.".to_owned()),
+        };
+        (reply, 1000)
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn command(args: ProviderArgs, mut signals: Signals) -> Result<Exit, Exit> {
-    let started = start(Env::system(), args.port, args.answers, false, |_| {}).await;
+    let started = if args.call_tool {
+        let pace = Pace { latency: args.answers.latency, tokens_per_minute: None };
+        Provider::start(Env::system(), args.port, pace, Arc::new(ToolCaller)).await
+    } else {
+        start(Env::system(), args.port, args.answers, false, |_| {}).await
+    };
     args.answers.warning().into_iter().for_each(crate::support::console::warn);
     let provider = started.map_err(|error| fail(Exit::Failed, format_args!("--port {}: {error}", args.port)))?;
     print(&format!("{}\n", provider.url))?;

@@ -19,3 +19,4 @@ mod rollout;
 mod size;
 mod soak;
 mod support;
+mod tutorial;

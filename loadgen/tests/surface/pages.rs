@@ -15,7 +15,7 @@ The HTTP API of a node, with its [errors](#errors) and [events](#events). `GET /
 [Metrics](metrics.md) lists what `GET /metrics` exports.
 
 - Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics, the webhooks and
-  that description need none. A token without [the route's scope](../operating/api.md#tokens-and-scopes) gets 403.
+  that description need none. A token without [the route's scope](../operating/security.md#tokens-and-scopes) gets 403.
 - A company document is [JSON or YAML](company.md#syntax). A refusal lists its `problems`, each with `path` and `rule`, and with `line`
   and `column` where the body has them. `PUT` and `PATCH /config` need a summary of the change, in
   the header `X-Summary` or the key `_summary`. With `dry_run=true` they answer 200, as `POST /config/plan` does.

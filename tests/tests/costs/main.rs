@@ -1,7 +1,7 @@
 //! The cost of operations in requests and sequential round trips, on three idle brokers.
 //!
 //! The counts do not depend on the machine, so a change of the table is a change of the design. Operators read the same
-//! table in `docs/internals/costs.md`.
+//! table in `tests/tests/costs/README.md`.
 
 #![expect(clippy::unwrap_used, reason = "a count that meets an error ends with it")]
 
@@ -12,7 +12,7 @@ use engine::jetstream::{Cost, Meter};
 use tests::Brokers;
 use tokio::runtime::Runtime;
 
-const PAGE: &str = include_str!("../../../docs/internals/costs.md");
+const PAGE: &str = include_str!("README.md");
 
 /// The documented maximum cost of any claim: requests and round trips.
 const CLAIM_MOST: (u64, u64) = (6, 4);
@@ -110,7 +110,7 @@ fn every_operation_costs_exactly_what_the_table_says() {
     let wrong: Vec<&Row> = want.iter().filter(|row| !found.contains(row)).collect();
     assert!(
         missing.is_empty() && wrong.is_empty(),
-        "counted: {missing:#?}, and docs/internals/costs.md says {wrong:#?}"
+        "counted: {missing:#?}, and tests/tests/costs/README.md says {wrong:#?}"
     );
-    assert_eq!(found.len(), want.len(), "a row stands twice in docs/internals/costs.md");
+    assert_eq!(found.len(), want.len(), "a row stands twice in tests/tests/costs/README.md");
 }

@@ -101,7 +101,7 @@ fn the_page_of_the_slots_is_written_from_the_table() {
 
 #[test]
 fn the_page_about_a_new_family_shows_what_is_built() {
-    fresh("docs/internals/adding-a-family.md", &pages::adding(&tree::read("docs/internals/adding-a-family.md")));
+    fresh("tests/tests/slots/example/README.md", &pages::adding(&tree::read("tests/tests/slots/example/README.md")));
 }
 
 /// Every family has the files and lines that the page requires.

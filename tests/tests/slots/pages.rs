@@ -22,7 +22,7 @@ const AGES: &str = "```
 
 A node opens all buckets at boot, or does not start (`engine/src/slots/buckets.rs`). The age of an existing bucket stays in
 force, and the node logs a difference. It refuses a bucket with too few replicas. To add one, see
-[adding a family](../internals/adding-a-family.md).
+[adding a family](../../tests/tests/slots/example/README.md).
 
 ## What they hold, and for how long
 
@@ -51,7 +51,7 @@ const USES: &str = "
 ## What a node stores
 
 Follows, rebases, sandbox runs, objects and the state log's positions serve subsystems that no node has. They are for programs that use
-[the library](../library.md). A node opens their buckets, and a backup copies their records.
+[the library](../../engine/README.md). A node opens their buckets, and a backup copies their records.
 
 | slot | a node stores | only the library has |
 | --- | --- | --- |

@@ -21,10 +21,10 @@ One document describes a company to every node: its seats, providers, MCP server
   where the value is used. `$${` stands for `${` itself.
 - An unknown key is refused. Keys that begin with `x-` are free for notes and YAML anchors, beside the fields of an object. In a map of
   names, such as `roles`, an `x-` key is an ordinary name. Put anchors at the top of the document.
-- Seats share long instructions through [`templates`](../operating/large-fleets.md#share-instructions-through-a-template).
+- Seats share long instructions through [`templates`](../agents/company.md#share-instructions-through-a-template).
 - The limits in the tables hold for a new document. A stored revision stays valid. [Limits](limits.md) has the others.
 - The API masks secrets in its replies. If a new document contains the mask, the secret stays unchanged.
-- A field of version 2 needs nodes newer than release 0.1.0, version 3 newer than 0.2.0, and version 4 newer than 0.3.0. A fleet with an older node
+- A field of version 2 or later needs [nodes that know that version](../operating/upgrade.md#mixed-fleets). A fleet with an older node
   refuses the document, and names the node.
 
 ## Example
@@ -140,7 +140,7 @@ pub(crate) fn kind(shape: &Shape) -> String {
             Format::Cron => "cron pattern",
             Format::Instant => "instant",
             Format::Conversation => "`slack_thread`, `github_issue`, or JSON pointers",
-            Format::IgnoreRule => "[rule](../operating/webhooks.md#ignore-webhooks-by-a-field)",
+            Format::IgnoreRule => "[rule](../agents/webhooks.md#ignore-webhooks-by-a-field)",
             Format::Tool => "`SERVER` or `SERVER/TOOL`",
             Format::Url => "URL",
             Format::Template => "text with references",

@@ -64,7 +64,7 @@ Exit codes:
 Examples:
   crewlet lock backup --wait 10m -- backup --all
   crewlet lock report --api https://n1:8080 --api https://n2:8080 -- ./report.sh
-  crewlet lock worker:report --url nats://127.0.0.1:4222 -- ./report.sh";
+  crewlet lock lock:report --url nats://127.0.0.1:4222 -- ./report.sh";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

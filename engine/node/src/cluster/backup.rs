@@ -1,7 +1,7 @@
 //! Backups of a fleet, their restore, and the floors that keep a restored store from issuing a number twice.
 //!
 //! A [`Site`] does each step on the store. `transfer` drives the steps between a directory and a node, in this process or over
-//! HTTP. Decision 38 in `docs/decisions` has the protocol. Uses [`engine::store::bulk`]. Tests: `engine/node/tests/node/backup.rs`.
+//! HTTP. `docs/internals/cluster.md` has the protocol. Uses [`engine::store::bulk`]. Tests: `engine/node/tests/node/backup.rs`.
 
 pub(crate) mod cold;
 mod files;

@@ -103,7 +103,7 @@ impl Certificates {
             self.0.lock().by_setting.values().filter_map(|one| Some((one.setting, one.trouble(env.wall())?))),
         );
         let advice = |setting: &str| match setting {
-            CREDENTIALS_FILE => "A restart would fail. Correct the file as docs/operating/client-nodes.md says",
+            CREDENTIALS_FILE => "A restart would fail. Correct the file as docs/operating/security.md says",
             _ => "Replace it as docs/operating/certificates.md says",
         };
         for kind in [Kind::CertificateExpiring, Kind::CertificateInvalid] {

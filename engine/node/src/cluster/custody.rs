@@ -1,6 +1,6 @@
 //! Which node keeps an event. A node without the role `data` hands its events over in batches, and one data node keeps each.
 //!
-//! `docs/decisions/0051-custody-of-events.md` has the protocol. Uses [`crate::local`], the slot `custody` and the fleet's
+//! `docs/internals/node.md` has the protocol. Uses [`crate::local`], the slot `custody` and the fleet's
 //! broadcast. Tests: `custody/tests.rs` and `engine/node/tests/node/together/custody.rs`.
 
 mod keeper;

@@ -1,6 +1,6 @@
 //! Watches the node's broker, its links and its fleet, and names what is wrong in [`Faults`].
 //!
-//! One round runs for each renewal of the leases, and more while something is suspect. Decision 39 has the reasons. Uses
+//! One round runs for each renewal of the leases, and more while something is suspect. `docs/internals/cluster.md` has the reasons. Uses
 //! [`engine::broker`] and [`crate::plane`]. Tests: `engine/node/tests/node/faults.rs`, and in `findings`, `nodes` and `roles`.
 
 mod broker;

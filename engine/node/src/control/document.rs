@@ -1,7 +1,7 @@
 //! Reads the text of a company document or a node file, and packs a document into the body of a revision.
 //!
 //! A parser fills a `tree`, and `typing` makes a value of it by the table of fields. No error quotes a value, because a value
-//! can be a credential. `docs/decisions/0042-the-table-types-the-text.md` has the reasons. Tests: `document/tests.rs`,
+//! can be a credential. `docs/internals/node.md` has the reasons. Tests: `document/tests.rs`,
 //! `engine/node/tests/node/documents.rs`.
 
 mod from_json;

@@ -1,6 +1,6 @@
 //! Follows the fleet's activation pointer, applies the company that it names, and says how this node stands.
 //!
-//! [`Reconciler`] is the service, and [`Control`] its handle. `docs/internals/behaviours.md` lists every behaviour with its test.
+//! [`Reconciler`] is the service, and [`Control`] its handle. `engine/node/tests/behaviours.md` lists every behaviour with its test.
 //! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
 
 pub(crate) mod accept;

@@ -1,4 +1,4 @@
-//! Drops the dead letters that have outlived their retention. Decision 44 in `docs/decisions` has the reasons.
+//! Drops the dead letters that have outlived their retention. `docs/internals/delivery.md` has the reasons.
 //!
 //! Uses the slots `inbox` and `ledger`. Tests: `inbox/tests/expiry.rs`.
 

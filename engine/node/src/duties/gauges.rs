@@ -1,6 +1,6 @@
 //! The gauges of the whole fleet. The holder of one duty reads them in the background, so a scrape reads memory only.
 //!
-//! Each topic has its own loop, and a slow one hides no other. Decision 46 in `docs/decisions` has the reasons. Uses
+//! Each topic has its own loop, and a slow one hides no other. `docs/internals/node.md` has the reasons. Uses
 //! [`crate::plane`] and [`crate::observe::metrics`]. Tests: `gauges/tests.rs`, `seats/tests/rest.rs`, `engine/node/tests/node/gauges.rs`.
 
 mod duty;

@@ -1,7 +1,7 @@
 //! The integration reconcile loop: one node registers each integration's webhook at its sender, and keeps its status.
 //!
 //! `duty` chooses the node, `pass` orders its work, `plan` says what is due, and `attempt` does it through a [`Surface`].
-//! Uses the slot `integrations`. Decision 50 has the protocol. Tests: `integrations/tests.rs`, `engine/node/tests/node/together`.
+//! Uses the slot `integrations`. `docs/internals/delivery.md` has the protocol. Tests: `integrations/tests.rs`, `engine/node/tests/node/together`.
 
 mod attempt;
 mod duty;

@@ -39,7 +39,7 @@ const FULL_RETRY_AFTER: &str = "30";
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct InConversation {
-    /// As the field of the body. Prefer that one: a node of release 0.2.0 refuses the field, and ignores this parameter.
+    /// As the field of the body. Prefer that one: a node that is too old for conversations refuses the field, but ignores this parameter.
     #[param(value_type = Option<String>)]
     conversation: Option<ConversationKey>,
 }

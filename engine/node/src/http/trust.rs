@@ -1,6 +1,6 @@
 //! What every route does about an election, a deposed leader and a wrong clock.
 //!
-//! Uses [`engine::election`]. See decisions 57 and 58. Tests: `engine/node/tests/node/faults/elections.rs` and `clocks.rs`.
+//! Uses [`engine::election`]. See `docs/internals/architecture.md`. Tests: `engine/node/tests/node/faults/elections.rs` and `clocks.rs`.
 
 use std::time::Duration;
 

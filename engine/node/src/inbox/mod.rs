@@ -1,7 +1,7 @@
 //! How deliveries reach the seats of this node, and leave their inboxes.
 //!
 //! [`work`](Inboxes::work) is the loop of one held seat, in `worker.rs`. Uses the slot `inbox`, whose
-//! deliveries are records: decision 26 in `docs/decisions`. Tests: `inbox/tests.rs`.
+//! deliveries are records: `docs/internals/delivery.md`. Tests: `inbox/tests.rs`.
 
 mod agent;
 mod announced;

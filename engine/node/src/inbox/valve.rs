@@ -1,6 +1,6 @@
 //! The notification valve of one held seat: at most the `rate` of its role in turns runs in each second.
 //!
-//! Decision 49 has the argument. Uses the slot `rate`. Tests: `inbox/tests/valve.rs`, `engine/node/tests/node/together/valve.rs`.
+//! `docs/internals/delivery.md` has the argument. Uses the slot `rate`. Tests: `inbox/tests/valve.rs`, `engine/node/tests/node/together/valve.rs`.
 
 use std::time::Duration;
 

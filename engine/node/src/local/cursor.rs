@@ -1,6 +1,6 @@
 //! Reads the events in the order in which this node stored them, from a cursor on.
 //!
-//! A cursor names an opening of the file and a row's number. `docs/decisions/0047-one-stream-for-events-and-views.md` says what
+//! A cursor names an opening of the file and a row's number. `docs/internals/node.md` says what
 //! that proves. Uses `events` and `openings.sql`. Tests: `cursor/tests.rs`.
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The retention of revisions: a new one displaces the oldest ones.
 //!
 //! Only a new revision deletes, and only a little, so neither an upgrade nor a wrong clock empties a history. See
-//! `docs/decisions/0043-a-new-revision-displaces-the-oldest.md`. Uses `revisions`. Tests: in this file.
+//! `docs/internals/node.md`. Uses `revisions`. Tests: in this file.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! How the records of a node that ran alone reach its new cluster.
 //!
 //! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next start
-//! continues after a crash at any step: see decision 40 in `docs/decisions`.
+//! continues after a crash at any step: see `docs/internals/cluster.md`.
 //!
 //! Uses [`crate::cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 

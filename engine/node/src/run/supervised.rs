@@ -1,6 +1,6 @@
 //! What a node tells the parent of `--supervise`, and how that parent frees the leases of a node that has died.
 //!
-//! Decision 64 has the reasons. Uses `earlier` and [`crate::cluster::witness`]. Tests: `engine/node/tests/node/faults/crashes.rs`.
+//! `docs/internals/cluster.md` has the reasons. Uses `earlier` and [`crate::cluster::witness`]. Tests: `engine/node/tests/node/faults/crashes.rs`.
 
 use std::fs::File;
 use std::io::{self, PipeWriter, Write};

@@ -1,6 +1,6 @@
 //! Keeps a node's keyring and the fleet's record of keys in step, and names the keys that the node lacks.
 //!
-//! It also decides when a fleet begins to seal its conversations. Decision 41 in `docs/decisions` has the rules. Uses
+//! It also decides when a fleet begins to seal its conversations. `docs/internals/cluster.md` has the rules. Uses
 //! [`super::fleet`]. Tests: `keeper/tests.rs`, `engine/node/tests/node/sealed.rs`.
 
 #[cfg(test)]

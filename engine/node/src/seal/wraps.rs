@@ -1,6 +1,6 @@
 //! What a keyring learns from the fleet's record of keys, and what it adds to that record.
 //!
-//! No I/O. Decision 41 in `docs/decisions` has the rules. Tests: `keeper/tests.rs`.
+//! No I/O. `docs/internals/cluster.md` has the rules. Tests: `keeper/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,7 @@
 //! The crash brake: a seat that ended three processes waits before it starts again.
 //!
 //! A process records the seats that it works, before it begins. The next holder of a seat finds the record of a process that
-//! died, and counts it. Decision 27 in `docs/decisions` has the reasons. Uses the slot `changes`. Tests: `brake/tests.rs`.
+//! died, and counts it. `docs/internals/node.md` has the reasons. Uses the slot `changes`. Tests: `brake/tests.rs`.
 
 mod at_work;
 #[cfg(test)]

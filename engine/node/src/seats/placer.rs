@@ -1,6 +1,6 @@
 //! The placer: the host that the others report to. It offers each free seat to one node with room.
 //!
-//! It lists the seats once, and follows the reports from then on. It lists again only while a node waits for seats. Decision 55
+//! It lists the seats once, and follows the reports from then on. It lists again only while a node waits for seats. `docs/internals/node.md`
 //! has the reasons. Uses `map`. Tests: `seats/tests/placers.rs`, `seats/tests/counted.rs`.
 
 use std::collections::{BTreeMap, HashMap};

@@ -1,6 +1,6 @@
 //! Runs seeds, each in a process of its own: statics of tokio and of the node would change a second run.
 //!
-//! `docs/internals/simulation.md` has the variables. Tests: in this file.
+//! `engine/node/src/sim/README.md` has the variables. Tests: in this file.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -130,7 +130,7 @@ fn member_listens_at_the_port_of_its_own_entry() {
 
 #[test]
 fn node_file_of_the_cluster_guide_is_read() {
-    let guide = include_str!("../../../../docs/operating/cluster.md");
+    let guide = include_str!("../../../../docs/operating/deploy.md");
     let shown = guide.split("```toml\n").nth(1).unwrap().split("```").next().unwrap();
     let files = Files::new();
     files.write("node.toml", &shown.replace("${CLUSTER_SECRET}", "${KEY}"));

@@ -2,7 +2,7 @@
 //!
 //! The record names the process that counts. The others send it their batches over core NATS, and it replies with the spend
 //! before each. The name is a hint: a sender without a reply writes its batch by itself, and the record shows which batches it
-//! contains. See decision 24 in `docs/decisions`.
+//! contains. See `docs/internals/budgets.md`.
 //!
 //! Uses [`coordproto::batch`] and [`crate::store`]. Tests: `engine/src/slots/budgets/tests.rs`, `tests/src/cases/budgets.rs`.
 

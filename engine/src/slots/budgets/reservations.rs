@@ -1,6 +1,6 @@
 //! Reserves tokens before a call, and settles the real count after it. Each costs the writes of one charge.
 //!
-//! Uses `counter`. Decision 61 has the protocol. Tests: `tests/src/cases/reservations.rs`.
+//! Uses `counter`. `docs/internals/budgets.md` has the protocol. Tests: `tests/src/cases/reservations.rs`.
 
 use std::fmt;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Counts the deliveries and the dead letters of all seats, at a cost that does not grow with the queues.
 //!
-//! The leader's index counts a short class. Any replica counts a long one, in one request. Decision 46 in `docs/decisions` has
+//! The leader's index counts a short class. Any replica counts a long one, in one request. `docs/internals/node.md` has
 //! the reasons. Tests: in this file.
 
 use std::collections::BTreeMap;

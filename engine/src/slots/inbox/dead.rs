@@ -1,4 +1,4 @@
-//! Dead letters by pages, and by their age. Decision 44 in `docs/decisions` explains their retention.
+//! Dead letters by pages, and by their age. `docs/internals/delivery.md` explains their retention.
 //!
 //! Uses the index of the bucket, and reads only the values of a page. Tests: in this file.
 

@@ -1,6 +1,6 @@
 //! Chooses how to read a page of a whole bucket: as one batch, or from a consumer or record by record where that would stall the broker.
 //!
-//! See "Buckets full of finished records" in `docs/internals/architecture.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
+//! See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The schedule: how often each operation runs, per seat, per node and for the company. `docs/measuring/mix.md` has the same table with the
+//! The schedule: how often each operation runs, per seat, per node and for the company. `loadgen/src/scenarios/mix/README.md` has the same table with the
 //! source of each number, and a test compares the two.
 
 use std::sync::Arc;

@@ -119,7 +119,7 @@ async fn the_streams_keep_their_proportions() {
 /// The page has the same table as the code, line by line.
 #[test]
 fn the_page_says_the_proportions_that_are_kept() {
-    let page = include_str!("../../../../docs/measuring/mix.md");
+    let page = include_str!("README.md");
     let rows = page.lines().filter_map(|line| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let [_, name, each, rate, ..] = cells[..] else { return None };

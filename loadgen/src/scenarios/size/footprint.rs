@@ -1,6 +1,6 @@
 //! What a load leaves on each member at full retention.
 //!
-//! The sizes are those of `docs/operating/store-size.md`. Tests: in this file.
+//! The sizes are those of `docs/operating/store.md`. Tests: in this file.
 
 use coordproto::slot::{LEDGER_RETENTION, spoken};
 
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn prediction_is_that_of_the_manual_for_ten_thousand_seats() {
         let [disk, memory] = predict("10000/5m".parse().unwrap()).map(|bytes| bytes / 1_000_000_000);
-        let manual = std::fs::read_to_string("../docs/operating/store-size.md").unwrap();
+        let manual = std::fs::read_to_string("../docs/operating/store.md").unwrap();
         assert!(manual.contains(&format!("{disk} GB of disk and {memory} GB of memory")), "{disk} {memory}");
     }
 

@@ -1,4 +1,4 @@
-//! The example family of `docs/internals/adding-a-family.md`. That page quotes these files, which are built and run.
+//! The example family of `tests/tests/slots/example/README.md`. That page quotes these files, which are built and run.
 
 pub(super) mod cases;
 mod greeting;

@@ -1,6 +1,6 @@
 //! Measures a member's disk and round trips, and shares them with the other members. It kills a broker whose disk hangs.
 //!
-//! Decision 63 has the rules. Uses [`coordproto::fitness`] and `leaders`. Tests: `engine/node/tests/node/faults/fitness.rs`.
+//! `docs/internals/cluster.md` has the rules. Uses [`coordproto::fitness`] and `leaders`. Tests: `engine/node/tests/node/faults/fitness.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! Moves the buckets to the member that [`Candidates::choose`] names, and names the slow members.
 //!
-//! Decision 63 has the rules. Tests: in this file, and `engine/node/tests/node/faults/fitness.rs` and `elections.rs`.
+//! `docs/internals/cluster.md` has the rules. Tests: in this file, and `engine/node/tests/node/faults/fitness.rs` and `elections.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

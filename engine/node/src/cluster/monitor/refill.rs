@@ -1,6 +1,6 @@
 //! Sets a member's damaged store aside, once the other members can refill it.
 //!
-//! Decision 62 has the rules. Uses [`crate::cluster::witness`]. Tests: `engine/node/tests/node/faults/refill.rs`.
+//! `docs/internals/cluster.md` has the rules. Uses [`crate::cluster::witness`]. Tests: `engine/node/tests/node/faults/refill.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

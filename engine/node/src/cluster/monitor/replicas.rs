@@ -1,6 +1,6 @@
 //! Compares a member's replicas with those of the others, and names the buckets that have lost records.
 //!
-//! Decision 62 has the rules. Uses [`engine::broker::System`]. Tests: in this file, and `engine/node/tests/node/faults/refill.rs`.
+//! `docs/internals/cluster.md` has the rules. Uses [`engine::broker::System`]. Tests: in this file, and `engine/node/tests/node/faults/refill.rs`.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Reads, charges and reserves budgets for HTTP clients, with the ceilings and the calendar of the applied company.
 //!
-//! Uses the slots `budgets` and `ledger`. See decision 52. Tests: `charges/tests.rs`.
+//! Uses the slots `budgets` and `ledger`. See `docs/internals/budgets.md`. Tests: `charges/tests.rs`.
 
 #[cfg(test)]
 mod tests;

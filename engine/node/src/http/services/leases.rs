@@ -2,7 +2,7 @@
 //!
 //! A node keeps no state of such a lease. The record's owner has a digest of the holder's secret, so every node can check it.
 //!
-//! Uses [`engine::lease::Delegated`]. See decision 52. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
+//! Uses [`engine::lease::Delegated`]. See `docs/internals/leases.md`. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
 
 mod line;
 mod observers;

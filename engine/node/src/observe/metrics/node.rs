@@ -188,7 +188,7 @@ pub(crate) const TURN_TOKENS: Metric =
 pub(crate) const PROVIDER_FAULTS: Metric =
     Metric::counter("crewlet_provider_faults_total", "Failed requests to providers, by the owner of the fault.")
         .labels(&[Label::new("owner", || vec!["key", "request", "configuration", "outage"])])
-        .note("[Providers](../operating/providers.md) explains the owners. It counts the first guess, and no test with the same key.");
+        .note("[Providers](../agents/providers.md) explains the owners. It counts the first guess, and no test with the same key.");
 
 pub(crate) const KEYS_COOLING: Metric = Metric::gauge(
     "crewlet_provider_keys_cooling",
@@ -209,7 +209,7 @@ pub(crate) const WEBHOOKS_REFUSED: Metric =
             let of_sender = ["signature", "unknown_integration", "token", "header", "body", "too_large"];
             of_sender.into_iter().chain(["full", "busy", "timeout", "unavailable"]).collect()
         })])
-        .note("[Refusals](../operating/webhooks.md#refusals) explains the reasons.");
+        .note("[Refusals](../agents/webhooks.md#refusals) explains the reasons.");
 
 pub(crate) const INTAKE_REFUSED: Metric =
     Metric::counter("crewlet_intake_refused_total", "Messages and webhooks that intake refused, by the reason.")

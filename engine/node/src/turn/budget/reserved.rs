@@ -1,6 +1,6 @@
 //! The reservation of a turn's current request.
 //!
-//! Uses the slot `budgets`. Decision 61 has the bound. Tests: `turn/tests/reservations.rs`.
+//! Uses the slot `budgets`. `docs/internals/budgets.md` has the bound. Tests: `turn/tests/reservations.rs`.
 
 use std::time::Duration;
 

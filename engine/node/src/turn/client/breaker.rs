@@ -1,4 +1,4 @@
-//! The circuit breaker of one API key and model, on one node. Decision 32 has the reasons.
+//! The circuit breaker of one API key and model, on one node. `docs/internals/delivery.md` has the reasons.
 //!
 //! The caller passes the time. Tests: `turn/tests/breaker.rs`.
 

@@ -1,6 +1,6 @@
 //! Sends a request with the first API key whose breaker lets it pass, and sends the probes.
 //!
-//! Decision 32 has the reasons. Tests: `turn/tests/breaker.rs` and `turn/tests/owners.rs`.
+//! `docs/internals/delivery.md` has the reasons. Tests: `turn/tests/breaker.rs` and `turn/tests/owners.rs`.
 
 use std::time::Duration;
 

@@ -225,7 +225,7 @@ async fn oversized_answer_is_charged_and_is_a_fault_of_the_request() {
 
 #[test]
 fn every_example_of_the_guide_is_a_company_with_a_usable_provider() {
-    let page = include_str!("../../../../../docs/operating/providers.md");
+    let page = include_str!("../../../../../docs/agents/providers.md");
     let examples: Vec<_> = page.split("```yaml\n").skip(1).map(|rest| rest.split_once("```").unwrap().0).collect();
     assert!(examples.len() > 10);
     for example in examples {

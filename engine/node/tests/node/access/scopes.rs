@@ -25,7 +25,7 @@ enum Needs {
     Operate,
 }
 
-/// Every route of the API. Add a new route here, and to `docs/operating/api.md` unless it needs `operate`.
+/// Every route of the API. Add a new route here, and to `docs/operating/security.md` unless it needs `operate`.
 const ROUTES: &[(Needs, &[&str])] = &[
     (Needs::Nothing, &["GET /dashboard"]),
     (Needs::Nothing, &["GET /health", "GET /ready", "GET /metrics", "POST /webhooks/{integration}"]),

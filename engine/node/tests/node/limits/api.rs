@@ -116,7 +116,7 @@ async fn webhook_body(rig: &Rig) {
 }
 
 async fn webhook_headers(rig: &Rig) {
-    let [word, list] = limits("a webhook's id or signature; a header with several signatures");
+    let [word, list] = ["a webhook's id or signature", "a header with several signatures"].map(limit);
     assert_eq!(rig.webhook(&"x".repeat(word.most), Vec::new()).await.0, 202);
     word.is_named(&rig.webhook(&"x".repeat(100 * word.most), Vec::new()).await.1["detail"]);
     let signed = async |bytes: usize| {
@@ -189,8 +189,13 @@ async fn message_size(rig: &Rig) {
 #[ignore = "slow: it waits for the limit on a request's time"]
 async fn slow_requests_fill_only_their_places_and_end_at_their_limit() {
     let rig = Rig::start().await;
-    let [operators, webhooks, waiters] = limits("requests at once: of operators; webhooks; waits for a reply");
-    let [_, _, batches] = limits("the leases of one `POST /leases/renew`; its body; such requests at once");
+    let [operators, webhooks, waiters] = [
+        "concurrent requests of operators, and separately of message senders",
+        "concurrent webhooks",
+        "concurrent waits for a reply",
+    ]
+    .map(limit);
+    let batches = limit("concurrent requests to `POST /leases/renew`");
     rig.send(rig.post("/seats/ada/pause").json(&json!({"why": "a trial"}))).await;
     let id = rig.order(&json!({})).await;
     let wait = format!("GET /seats/ada/messages/{id}?wait=20");
@@ -248,7 +253,7 @@ async fn connections_above_the_limit_wait_until_idle_ones_are_closed() {
 #[ignore = "slow: it runs more turns than a page has events"]
 async fn long_lists_end_at_their_limit_with_a_warning() {
     let rig = Rig::start().await;
-    let [events, waiting] = limits("a page of events or scheduled runs; the lists of `crewlet seats log`");
+    let [events, waiting] = ["a page of events or scheduled runs", "the lists of `crewlet seats log`"].map(limit);
     for _ in 0..events.most + 5 {
         rig.turn(json!({})).await;
     }

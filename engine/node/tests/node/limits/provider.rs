@@ -39,7 +39,7 @@ async fn reply_values(rig: &Rig) {
 }
 
 async fn reply_size(rig: &Rig) {
-    let ([bytes, _], [kept, _]) = (limits("a provider's reply"), limits("the reply and the calls in an outcome"));
+    let ([bytes, _], kept) = (limits("a provider's reply"), limit("the reply in an outcome"));
     for length in [kept.most, bytes.most - 200] {
         let outcome = rig.turn(json!({"text": length})).await;
         let whole = Some(length).filter(|length| *length > kept.most);

@@ -26,7 +26,7 @@ fn named<'a>(list: &'a Value, name: &str) -> Option<&'a Value> {
 
 /// The remaining words of the manual's command that begins with `start`.
 fn arguments(start: &str) -> Vec<String> {
-    let manual = MANUAL.replace("\\\n", "");
+    let manual = MANUAL.split_once("## Kubernetes").unwrap().1.replace("\\\n", "");
     let rest = manual.lines().find_map(|line| line.strip_prefix(start)).expect(start);
     rest.split_whitespace().map(str::to_owned).collect()
 }

@@ -1,4 +1,4 @@
-//! The support desk of `docs/operating/conversations.md`: its commands on one node, and 200 customers on three.
+//! The support desk of `docs/agents/conversations.md`: its commands on one node, and 200 customers on three.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,7 +10,7 @@ use reqwest::RequestBuilder;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating/conversations.md"));
+const PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/agents/conversations.md"));
 const CUSTOMERS: usize = 200;
 const SENDER: &str = "the token of the shop";
 

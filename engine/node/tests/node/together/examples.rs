@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 use super::relay::{Relay, Step, held, not_held, post, single, unavailable};
 
-const GUIDE: &str = include_str!("../../../../../docs/library.md");
+const GUIDE: &str = include_str!("../../../../../docs/coordination/leases.md");
 
 /// The guide's block of code in this language.
 fn example(language: &str) -> &'static str {

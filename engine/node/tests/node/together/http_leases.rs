@@ -216,15 +216,20 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
         .await;
     assert_eq!(exit, 0, "{told}");
     let page = [
-        include_str!("../../../../../docs/operating/leases.md"),
-        include_str!("../../../../../docs/operating/reservations.md"),
+        include_str!("../../../../../docs/coordination/leases.md"),
+        include_str!("../../../../../docs/coordination/budgets.md"),
     ]
     .concat();
     let block =
         |title: &str| page.split_once(&format!("## {title}\n\n```sh\n")).unwrap().1.split("```").next().unwrap();
     let mut shell = tokio::process::Command::new("sh");
     shell
-        .args(["-ec", &[block("Leases"), block("Budgets"), block("Budgets"), block("Reserve over HTTP")].concat()])
+        .args([
+            "-ec",
+            &["Acquire, renew and release", "Charge a budget", "Charge a budget", "Reserve over HTTP"]
+                .map(block)
+                .concat(),
+        ])
         .env("no_proxy", "*");
     let output = shell.env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -1,6 +1,6 @@
 //! Reads leases for observers. Those that wait for the same lease or class share one watch, and each of its reads.
 //!
-//! Uses [`engine::lease::Delegated`]. A quorum certifies every reply; see decision 52. Tests: `tests/watching.rs`.
+//! Uses [`engine::lease::Delegated`]. A quorum certifies every reply; see `docs/internals/leases.md`. Tests: `tests/watching.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

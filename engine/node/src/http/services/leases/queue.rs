@@ -1,6 +1,6 @@
 //! Lines up the requests that wait for one lease, on this node and between nodes. Only the first of the fleet asks the brokers.
 //!
-//! Uses [`coordproto::waiters`] over the fleet's broadcast. See decision 52. Tests: `tests.rs`, `tests/waiting.rs`.
+//! Uses [`coordproto::waiters`] over the fleet's broadcast. See `docs/internals/leases.md`. Tests: `tests.rs`, `tests/waiting.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -47,6 +47,25 @@ pub(crate) fn slope(points: &[(f64, f64)], doubt: f64) -> [f64; 3] {
     [slope, rank(((slopes.len() as f64 - reach) / 2.0).floor()), rank(((slopes.len() as f64 + reach) / 2.0).ceil())]
 }
 
+/// A slope that both halves of a series exceed, with the error probability `doubt`. It follows from the steps between neighbours,
+/// so it also bounds growth at an uneven rate, where the bounds of [`slope`] widen to the most extreme steps.
+pub(crate) fn sustained_slope(points: &[(f64, f64)], doubt: f64) -> f64 {
+    let lower_bound = |half: &[(f64, f64)]| {
+        let [first, _, .., last] = half else { return f64::NEG_INFINITY };
+        let (span, steps) = (last.0 - first.0, (half.len() - 1) as f64);
+        if span <= 0.0 {
+            return f64::NEG_INFINITY;
+        }
+        let mean = (last.1 - first.1) / span;
+        let rest: Vec<f64> = half.windows(2).map(|two| two[1].1 - two[0].1 - mean * (two[1].0 - two[0].0)).collect();
+        let variance = rest.iter().map(|value| value * value).sum::<f64>() * steps / (steps - 1.0) * widened(&rest);
+        // A false rise needs an error in both halves.
+        mean - normal(1.0 - doubt.sqrt()) * variance.sqrt() / span
+    };
+    let (early, late) = points.split_at(points.len() / 2);
+    lower_bound(early).min(lower_bound(late))
+}
+
 /// One block of a run, prepared for a figure.
 pub(crate) struct Draw {
     /// The phase of the block. Blocks are redrawn within their phase.

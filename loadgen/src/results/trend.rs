@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::measure::histogram::nanos;
-use crate::measure::stats::{slope, spread};
+use crate::measure::stats::{slope, spread, sustained_slope};
 use crate::support::duration;
 use crate::support::units::{bytes, plural, time};
 
@@ -104,7 +104,10 @@ impl Trend {
         let joined = joined(points);
         let joined: Vec<(f64, f64)> = joined.into_iter().map(|(at, value)| (hours(at), value)).collect();
         let most = limit.per_hour.max(limit.least / hours(watched));
-        let [slope, low, high] = slope(&joined, DOUBT / of.max(1) as f64);
+        let doubt = DOUBT / of.max(1) as f64;
+        let [slope, low, high] = slope(&joined, doubt);
+        // Each of the two lower bounds has half of the error probability.
+        let low = low.max(sustained_slope(&joined, doubt / 2.0).min(slope));
         (trend.slope, trend.low, trend.high, trend.limit) = (Some(slope), Some(low), Some(high), Some(most));
         trend.finding = match () {
             () if low > most => Finding::Rising,
@@ -201,6 +204,26 @@ mod tests {
             // One file every ten seconds.
             let found = trend(&FILES, 100, |second| f64::from(40 + second / 10 + env.below(3) as u32));
             assert_eq!(found.finding, Finding::Rising, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn leak_at_an_uneven_rate_is_rising() {
+        for seed in 0..20 {
+            let env = Env::seeded(seed);
+            // One file a second at first, and then three in five seconds. Another file is sometimes open.
+            let leaked = |second: u32| second.min(30) + second.saturating_sub(30) * 3 / 5;
+            let found = trend(&FILES, 60, |second| f64::from(40 + leaked(second) + env.below(2) as u32));
+            assert_eq!(found.finding, Finding::Rising, "seed {seed}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn growth_that_ends_halfway_is_no_leak() {
+        for seed in 0..20 {
+            let env = Env::seeded(seed);
+            let found = trend(&MEMORY, 120, |second| f64::from(60 + second.min(60)) * MB + noise(&env, MB));
+            assert!(!found.fails(), "seed {seed}: {found:?}");
         }
     }
 

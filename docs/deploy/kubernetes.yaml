@@ -122,7 +122,7 @@ spec:
       containers:
         - name: crewlet
           image: crewlet:local
-          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup]
+          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup, --watch-certificates]
           env:
             - name: CREWLET_NODE_ID
               valueFrom:
@@ -243,7 +243,7 @@ spec:
       containers:
         - name: crewlet
           image: crewlet:local
-          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup]
+          args: [run, /etc/crewlet/node.toml, --supervise, --reload-on-sighup, --watch-certificates]
           env:
             # The node writes its own API token there.
             - { name: XDG_DATA_HOME, value: /tmp }

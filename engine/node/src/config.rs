@@ -100,6 +100,7 @@ pub(crate) struct Additions {
 pub(crate) struct Reloads {
     pub(crate) signals: Option<tokio::signal::unix::Signal>,
     pub(crate) socket: Option<tokio::net::UnixListener>,
+    pub(crate) watch_certificates: bool,
     pub(crate) file: Option<PathBuf>,
     pub(crate) flags: JoinFlags,
 }

@@ -102,7 +102,7 @@ fn act(
     } else if renew {
         setup.renew()?;
         format!(
-            "The new certificates last until {until}. Copy each {dir}/ID/node.pem to its host. The node notices it.\n"
+            "The new certificates last until {until}. Copy each {dir}/ID/node.pem to its host, and send SIGHUP to its node.\n"
         )
     } else {
         let mut starts = String::from_iter(members.iter().map(start));

@@ -69,6 +69,9 @@ pub(crate) struct Args {
     /// Listens on this Unix socket for `crewlet reload`
     #[arg(long, value_name = "PATH")]
     reload_socket: Option<PathBuf>,
+    /// Loads changed certificate files within 10 s, without a reload
+    #[arg(long)]
+    watch_certificates: bool,
     /// Runs the node below a small parent, which gives its seats to the other nodes at once if it crashes. Needs Linux
     #[arg(long)]
     pub(super) supervise: bool,
@@ -178,7 +181,8 @@ pub(crate) async fn run(args: Args) -> ExitCode {
             return REFUSED.into();
         }
     };
-    additions.reloads = Reloads { signals: hang_ups, socket, file: args.file, flags };
+    additions.reloads =
+        Reloads { signals: hang_ups, socket, watch_certificates: args.watch_certificates, file: args.file, flags };
     let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api, has_tls));
     let started = |control: &Control| {
         let is_new = control.deps().runtime.current().is_none();

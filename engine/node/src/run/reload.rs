@@ -1,5 +1,5 @@
-//! Reads certificates and join credentials again when their files change, and also the tokens and keys on request. A part with
-//! a bad file stays as it is.
+//! Reads certificates, join credentials, tokens and keys again on request. It also notices changed join credentials, and with
+//! `--watch-certificates` changed certificates. A part with a bad file stays as it is.
 //!
 //! Uses [`crate::config`] and [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
@@ -29,6 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Files with their digests at the last poll and at the last reload.
 struct Watched {
     files: Files,
+    /// Whether a change is loaded without a request. An operator may copy certificates to all nodes before any uses them.
+    is_automatic: bool,
     seen: [u8; 32],
     tried: [u8; 32],
     retry_at: Option<Instant>,
@@ -49,7 +51,7 @@ struct Reload {
 
 /// Reloads until the task is dropped.
 pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Task<()> {
-    let (Reloads { mut signals, socket, file, flags }, mut certificates) =
+    let (Reloads { mut signals, socket, watch_certificates, file, flags }, mut certificates) =
         (std::mem::take(&mut additions.reloads), additions.certificates.clone());
     // Only the broker's checks know the node's address. The API may share its file, so it comes last.
     certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
@@ -66,14 +68,15 @@ pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut A
     });
     let mut watched = Vec::from_iter(certificates.into_iter().map(|files| {
         let digest = files.digest();
-        Watched { files, seen: digest, tried: digest, retry_at: None }
+        let is_automatic = watch_certificates || matches!(files, Files::JoinCredentials(_));
+        Watched { files, is_automatic, seen: digest, tried: digest, retry_at: None }
     }));
     tasks::spawn(async move {
         loop {
             let caller = tokio::select! {
                 Some(()) = async { signals.as_mut()?.recv().await } => None,
                 Some(Ok((caller, _))) = async { Some(socket.as_ref()?.accept().await) } => Some(caller),
-                () = reload.env.sleep(POLL_INTERVAL), if !watched.is_empty() => {
+                () = reload.env.sleep(POLL_INTERVAL), if watched.iter().any(|one| one.is_automatic) => {
                     reload.certificates(&mut watched, false).await;
                     continue;
                 }
@@ -103,12 +106,13 @@ impl Reload {
     /// Reloads those that have changed, or `all`. Returns the reasons of the refusals.
     async fn certificates(&self, watched: &mut [Watched], all: bool) -> Vec<String> {
         let (now, mut refused, mut refusals) = (self.env.now(), None, Vec::new());
+        let watched = Vec::from_iter(watched.iter_mut().filter(|one| all || one.is_automatic));
         let read = Vec::from_iter(watched.iter().map(|one| one.files.clone()));
         let digests = tasks::blocking(move || Vec::from_iter(read.iter().map(Files::digest))).await;
         let is_settled = watched.iter().map(|one| &one.seen).eq(&digests);
         // The API's certificate may depend on the verdict about the broker's, so all refused files are tried together.
         let retries = watched.iter().any(|one| one.seen != one.tried || one.retry_at.is_some_and(|at| at <= now));
-        for (Watched { files, seen, tried, retry_at }, digest) in watched.iter_mut().zip(digests) {
+        for (Watched { files, seen, tried, retry_at, .. }, digest) in watched.into_iter().zip(digests) {
             *seen = digest;
             if !(all || is_settled && (digest != *tried || retries && retry_at.is_some())) {
                 continue;

@@ -113,7 +113,11 @@ async fn upgrade_renewal_and_rotations_leave_every_node_at_work() {
     operator.all_work_after("the upgrade").await;
 
     operator.fleet.run_init(&["--renew"]).await.unwrap();
-    join_all(operator.nodes.range(..5).map(|(_, node)| node.logged("broker_certificate_reloaded", 1))).await;
+    for (_, node) in operator.nodes.range(..5) {
+        node.signal(Signal::HUP);
+        node.logged("broker_certificate_reloaded", 1).await;
+        node.logged("tokens_and_keys_reloaded", 1).await;
+    }
     operator.all_work_after("the renewal").await;
 
     let previous = fs::read_to_string(operator.fleet.home(0).join("cluster-secret")).unwrap();
@@ -125,7 +129,7 @@ async fn upgrade_renewal_and_rotations_leave_every_node_at_work() {
     }
     operator.all_work_after("the rotation of the secret").await;
 
-    for (round, (listed, active)) in (1..).zip([("A", "A"), ("AE", "E"), ("E", "E")]) {
+    for (round, (listed, active)) in (2..).zip([("A", "A"), ("AE", "E"), ("E", "E")]) {
         let key = |id: char| json!({"id": id, "material": format!("{}=", id.to_string().repeat(43))});
         operator.set(&json!({"secrets": {"active_key_id": active, "keys": Value::from_iter(listed.chars().map(key))}}));
         for (index, node) in operator.nodes.range(..5) {

@@ -74,7 +74,11 @@ async fn non_member_works_after_a_reload_and_gives_up_its_seats_while_it_alone_c
     let mut fleet = Fleet(testbed::Fleet::init(dir.path(), Some(crate::CREWLET.as_ref()), 3, &[]).await.unwrap());
     let index = fleet.add_non_member().await.unwrap();
     fleet.set(&json!({"coordination": {"lease_ttl_seconds": 24}}));
-    let nodes = fleet.start_all().await;
+    let mut nodes = Vec::from_iter((0..index).map(|member| fleet.start(member, &[])));
+    let mut watching = fleet.node(index).unwrap();
+    watching.args.push("--watch-certificates".into());
+    nodes.push(Node::launch(tokio::process::Command::new(crate::CREWLET), watching, &[]));
+    futures_util::future::join_all(nodes.iter().map(Node::joined)).await;
     let node = &nodes[index];
     pinned_company(&nodes, &provider).await;
     fleet.run_init(&["--renew"]).await.unwrap();
@@ -94,4 +98,7 @@ async fn non_member_works_after_a_reload_and_gives_up_its_seats_while_it_alone_c
         nodes[0].shows("/query/fleet", |all| all["nodes"][index]["seats"] == seats).await;
     }
     nodes[0].shows("/query/changes?since=1d", |all| all.to_string().contains("the node cannot read the store")).await;
+    for member in &nodes[..index] {
+        assert!(!member.read("log").contains("certificate_reloaded"), "{} has no --watch-certificates", member.name);
+    }
 }

@@ -15,10 +15,9 @@ impl Made {
     }
 
     pub(crate) async fn renew(&self, nodes: &[Node], valid_for: &str) {
-        let before = Vec::from_iter(nodes.iter().map(|node| node.read("node.pem")));
         self.init(&["--renew", "--valid-for", valid_for]).await;
         for (nth, node) in (1..).zip(nodes) {
-            assert_ne!(node.read("node.pem"), before[nth - 1]);
+            assert!(!self.broker_has_its_file(nth).await);
             let logged = reload(node).await;
             assert!(!logged.contains("_not_reloaded") && self.broker_has_its_file(nth).await, "{logged}");
         }

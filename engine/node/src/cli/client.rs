@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::exit::Exit;
 use super::output::{Answer, Output, cell, tell, tell_lines};
+use super::variables::{Sourced, SourcedText};
 use crate::api::config::Verdict;
 use crate::api::error::ApiError;
 pub(crate) use crate::client::segment;
@@ -34,11 +35,12 @@ pub(crate) const DEFAULT_API: &str = "http://127.0.0.1:8080";
 pub(crate) struct Connection {
     /// The address of a node's API. CREWLET_API_TOKEN has the token; the node of `crewlet run` on this machine needs none
     #[arg(long, global = true, env = "CREWLET_API", default_value = DEFAULT_API, value_name = "URL")]
-    #[arg(value_parser = super::variables::Text)]
-    api: String,
-    /// The addresses of several nodes of one fleet, separated by commas. If --api is the first and is down, the next one answers
-    #[arg(long, global = true, env = "CREWLET_API_NODES", value_name = "URLS", value_parser = super::variables::Text)]
-    api_nodes: Option<String>,
+    #[arg(value_parser = SourcedText)]
+    api: Sourced,
+    /// The addresses of several nodes of one fleet, separated by commas. If --api is the first and is down, the next one answers.
+    /// The variable has no effect if --api is on the command line
+    #[arg(long, global = true, env = "CREWLET_API_NODES", value_name = "URLS", value_parser = SourcedText)]
+    api_nodes: Option<Sourced>,
     /// The PEM file of the authority that signed the node's certificate, instead of the system's authorities
     #[arg(long, global = true, env = "CREWLET_API_CA", value_name = "FILE", value_parser = super::variables::path())]
     api_ca: Option<PathBuf>,
@@ -54,17 +56,17 @@ impl Connection {
     /// The connection to a node that listens at `address`. The operator's address may belong to another fleet, so it supplies
     /// only the name in the certificate.
     pub(crate) fn at(&self, address: String) -> Connection {
-        let given = Url::parse(self.api.trim()).into_iter().find(|url| url.scheme() == "https");
+        let given = Url::parse(self.api.text.trim()).into_iter().find(|url| url.scheme() == "https");
         let listener = address.strip_prefix("https://").and_then(|address| address.parse::<SocketAddr>().ok());
         let (api, listener) = match given.as_ref().and_then(Url::domain).zip(listener) {
             Some((name, listener)) => (format!("https://{name}:{}", listener.port()), Some(listener)),
             None => (address, None),
         };
-        Connection { api, api_nodes: None, listener, ..self.clone() }
+        Connection { api: Sourced::flag(api), api_nodes: None, listener, ..self.clone() }
     }
 
     pub(crate) fn to(api: String, api_ca: Option<PathBuf>) -> Connection {
-        Connection { api, api_nodes: None, api_ca, output: Output::Text, listener: None }
+        Connection { api: Sourced::flag(api), api_nodes: None, api_ca, output: Output::Text, listener: None }
     }
 }
 
@@ -118,9 +120,10 @@ impl Request<'_> {
 
 impl Client {
     pub(crate) fn new(connection: &Connection) -> CommandResult<Client> {
-        let other =
-            connection.api_nodes.as_deref().and_then(|nodes| super::fallback::instead_of(&connection.api, nodes));
-        let api = other.unwrap_or(&connection.api).trim().trim_end_matches('/').to_owned();
+        // A script that names one node may be waiting for that node.
+        let nodes = connection.api_nodes.as_ref().filter(|nodes| nodes.is_flag || !connection.api.is_flag);
+        let other = nodes.and_then(|nodes| super::fallback::instead_of(&connection.api.text, &nodes.text));
+        let api = other.unwrap_or(&connection.api.text).trim().trim_end_matches('/').to_owned();
         // `localhost:8080` is a URL too, with the scheme `localhost`.
         if !["http:", "https:"].iter().any(|scheme| api.to_ascii_lowercase().starts_with(scheme)) {
             return Err(usage("--api or CREWLET_API: an address begins with http:// or https://"));

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{Arg, Command};
 use coordproto::company::nearest;
 use coordproto::input::trimmed;
@@ -57,6 +58,41 @@ impl TypedValueParser for Text {
             let variable = arg.and_then(Arg::get_env).unwrap_or_default().display();
             clap::Error::raw(ErrorKind::InvalidUtf8, format!("--{flag} or {variable} is not UTF-8\n")).with_cmd(command)
         })
+    }
+}
+
+/// A text, and whether it stood on the command line.
+#[derive(Clone, Debug)]
+pub(super) struct Sourced {
+    pub(super) text: String,
+    pub(super) is_flag: bool,
+}
+
+impl Sourced {
+    pub(super) fn flag(text: String) -> Sourced {
+        Sourced { text, is_flag: true }
+    }
+}
+
+/// As [`Text`], and notes the source.
+#[derive(Clone)]
+pub(super) struct SourcedText;
+
+impl TypedValueParser for SourcedText {
+    type Value = Sourced;
+
+    fn parse_ref(&self, command: &Command, arg: Option<&Arg>, value: &OsStr) -> Result<Sourced, clap::Error> {
+        Text.parse_ref(command, arg, value).map(Sourced::flag)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<Sourced, clap::Error> {
+        Ok(Sourced { is_flag: source == ValueSource::CommandLine, ..self.parse_ref(command, arg, value)? })
     }
 }
 

@@ -140,7 +140,7 @@ impl Plan {
         format!(
             r#"# After you have moved this directory, source this file in bash or zsh, or from within the directory.
 for crewlet_dir in "${{BASH_SOURCE:-$0}}" '{written_to}/env' ./env; do
-  crewlet_dir=$(CDPATH= cd -- "${{crewlet_dir%env}}." >/dev/null 2>&1 && [ -f fleet.json ] && pwd) && break
+  crewlet_dir=$(CDPATH= cd -- "${{crewlet_dir%env}}." >/dev/null 2>&1 && [ -f ca.pem ] && pwd) && break
 done
 export CREWLET_API='{first}'
 export CREWLET_API_NODES='{all}'

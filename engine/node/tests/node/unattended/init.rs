@@ -98,9 +98,17 @@ async fn moved_variables_reach_the_second_member_while_the_first_is_frozen() {
     first.logged("http_listening", 1).await;
     first.signal(Signal::STOP);
     fs::rename(made.path("operator"), &moved).unwrap();
-    for (flags, answers) in [("", true), ("--api https://127.0.0.1:1", false)] {
-        let script = format!(r#"cd "$1" && . ./env && cd / && exec "$2" fleet {flags}"#);
+    fs::remove_file(moved.join("fleet.json")).unwrap();
+    let expect = async |command: &str, answers: bool| {
+        let script = format!(r#"cd "$1" && . ./env && cd / && {command}"#);
         let (_, told) = kit::run("sh", &["-c", &script, "sh", text(&moved), crate::CREWLET], &[], "").await;
-        assert_eq!(told.contains("the node waits for"), answers, "{told}");
-    }
+        assert_eq!(told.contains("the node waits for"), answers, "{command}: {told}");
+    };
+    expect(r#""$2" fleet"#, true).await;
+    expect(r#"CREWLET_API=https://127.0.0.1:1 "$2" fleet"#, false).await;
+    first.signal(Signal::KILL);
+    expect(r#""$2" fleet --api "$CREWLET_API""#, false).await;
+    expect(r#""$2" seats --api "$CREWLET_API" log ada"#, false).await;
+    expect(r#""$2" seats log ada"#, true).await;
+    expect(r#""$2" fleet --api "$CREWLET_API" --api-nodes "$CREWLET_API_NODES""#, true).await;
 }

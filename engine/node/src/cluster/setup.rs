@@ -187,7 +187,7 @@ impl Setup {
         let own = [
             ("node.pem", self.issue(host, &key)?),
             ("node.key", key.serialize_pem()),
-            ("crewlet.service", UNIT.to_owned()),
+            ("crewlet.service", UNIT.replace("/etc/crewlet/node.toml", "/var/lib/crewlet/node.toml")),
         ];
         files.extend(own.map(|(name, text)| (name.into(), text)));
         empty_directory(&dir)?;

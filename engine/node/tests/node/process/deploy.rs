@@ -88,7 +88,7 @@ fn unit_signals_only_the_node_and_outwaits_its_watchdog() {
 #[test]
 fn unit_reloads_through_a_socket_in_its_runtime_directory() {
     let socket = format!("/run/{}/reload", setting("RuntimeDirectory"));
-    let file = format!("/var/lib/{}/node.toml", setting("StateDirectory"));
+    let file = "/etc/crewlet/node.toml";
     assert!(
         setting("ExecStart").ends_with(&format!(" run {file} --supervise --reload-on-sighup --reload-socket {socket}"))
     );

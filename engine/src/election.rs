@@ -1,6 +1,6 @@
 //! Lets the calls of a task wait for a new leader, and keeps a deposed one from answering them.
 //!
-//! Both settings follow the task, as a [`Priority`](crate::Priority) does. See `docs/internals/architecture.md`. Tests: `engine/tests/engine/elections.rs`.
+//! These settings follow the task, as a [`Priority`](crate::Priority) does. See `docs/internals/architecture.md`. Tests: `engine/tests/engine/elections.rs`.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ pub const OVER_WITHIN: Duration = Duration::from_secs(20);
 tokio::task_local! {
     static UNTIL: Option<Instant>;
     static BY_QUORUM: ();
+    static REPLY_BY: Option<Instant>;
 }
 
 /// Runs `work`, and lets it wait [`OVER_WITHIN`] for a leader. See [`wait_until`].
@@ -49,6 +50,11 @@ where
     }
 }
 
+/// Runs `work`, whose requests wait for a slow leader's reply at least until `by`. It sends no further copy of a write.
+pub(crate) fn wait_for_replies<F: Future>(by: Option<Instant>, work: F) -> impl Future<Output = F::Output> {
+    REPLY_BY.scope(by, work)
+}
+
 /// Until when the calling task waits for a leader.
 pub(crate) fn until() -> Option<Instant> {
     UNTIL.try_with(|until| *until).unwrap_or_default()
@@ -56,7 +62,7 @@ pub(crate) fn until() -> Option<Instant> {
 
 /// The deadline of the calling task, for a request that usually ends at `by`.
 pub(crate) fn deadline(by: Instant) -> Instant {
-    until().map_or(by, |until| until.max(by))
+    until().max(REPLY_BY.try_with(|by| *by).unwrap_or_default()).map_or(by, |until| until.max(by))
 }
 
 /// Whether the calling task goes on after this answer.

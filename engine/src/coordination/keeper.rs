@@ -28,6 +28,10 @@ use crate::tasks::{self, Task};
 
 /// The longest wait before an unanswered renewal is sent again.
 const RETRY: Duration = Duration::from_secs(1);
+/// The longest wait for a slow leader's reply to a burst.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(15);
+/// The most renewals that wait so long: half of a connection's writes in flight. A barrier needs room to find a new leader.
+const WAITING_MAX: usize = 512;
 /// How often the clocks are compared. After a suspend, the process notices within this time that its leases may have
 /// expired.
 const CLOCK_CHECK: Duration = Duration::from_secs(1);
@@ -255,7 +259,7 @@ impl<S: Store> Keeper<S> {
             }
         }
         if !due.is_empty() {
-            self.shared.renew(due).await;
+            self.shared.renew(due, Duration::ZERO).await;
         }
     }
 }
@@ -287,7 +291,9 @@ impl<S: Store> Shared<S> {
             let unconfirmed_jump =
                 jumped.filter(|seen| entry.handle.presence().is_some() && entry.handle.written() < *seen);
             let jump_ends = unconfirmed_jump.map(|seen| seen + self.leases.lease_ttl() / 2);
-            if is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
+            // A definite loss does not wait for the rest of its burst.
+            let is_lost = entry.under_way && entry.handle.is_over();
+            if is_lost || is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
                 lapsed.push(*id);
                 continue;
             }
@@ -334,14 +340,19 @@ impl<S: Store> Shared<S> {
         (due, next)
     }
 
-    /// Renews a burst, and plans the next renewal of each lease.
-    async fn renew(&self, due: Vec<Due>) {
+    /// Renews a burst, and plans the next renewal of each lease. `wait_max` may extend the usual deadline.
+    async fn renew(&self, due: Vec<Due>, wait_max: Duration) {
         let (sent, (answered, results)) = (self.env.now(), oneshot::channel());
         if let Some(observer) = &*self.observer.lock() {
             let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
         }
         let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
-        let (renewals, cost) = Meter::measure(self.leases.renew_all_through_election(&handles)).await;
+        let under_way = self.kept.lock().leases.values().filter(|entry| entry.under_way).count();
+        let wait_max = if under_way <= WAITING_MAX { wait_max } else { Duration::ZERO };
+        // The results arrive together, so the wait ends with the first heartbeat or bound of any lease.
+        let limit = |due: &Due| if due.is_doubtful { sent } else { due.lease.good_until().min(sent + due.ttl / 3) };
+        let reply_by = due.iter().map(limit).fold(sent + wait_max, Instant::min);
+        let (renewals, cost) = Meter::measure(self.leases.renew_all_through_election(&handles, reply_by)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra = cost.requests.saturating_sub(handles.len() as u64);
         // Retries stay one burst, which the brokers store with one sync.
@@ -384,7 +395,9 @@ async fn run<S: Store>(shared: Arc<Shared<S>>) {
         let (mut due, next) = shared.due();
         // Every bound seat depends on its presence, which therefore waits for no other renewal.
         let presences = Vec::from_iter(due.extract_if(.., |due| due.lease.has_seats()));
-        bursts.extend([presences, due].into_iter().filter(|due| !due.is_empty()).map(|due| shared.renew(due)));
+        bursts.extend(
+            [presences, due].into_iter().filter(|due| !due.is_empty()).map(|due| shared.renew(due, REPLY_WAIT_MAX)),
+        );
         let burst = async {
             if bursts.next().await.is_none() {
                 pending::<()>().await

@@ -230,7 +230,9 @@ impl Permit<'_> {
             let now = self.flow.env.now();
             let mut leader = self.stream.leader.lock();
             leader.answered_at = Some(now);
-            leader.failing.take_if(|_| self.kind == Kind::Publish);
+            if self.kind == Kind::Publish {
+                leader.write_answered(now);
+            }
             if self.ticket.0 == Priority::Work {
                 leader.reply_to_work(now.since(self.asked), now);
             }

@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::held::{LastWrite, Lease, LeaseState, Sent};
 use super::operation::Family;
 use super::{Inner, Leases, ROUNDS, contended};
+use crate::election;
 use crate::env::{Env, Instant};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
@@ -105,11 +106,17 @@ impl<S: Store> Leases<S> {
 
     /// Renews many leases in one pipelined burst, with one request each. The results are in the order of the leases.
     pub async fn renew_all(&self, leases: &[Lease]) -> Vec<Renewal> {
+        self.renew_burst(leases, None).await
+    }
+
+    /// `reply_by` may extend the usual deadline.
+    async fn renew_burst(&self, leases: &[Lease], reply_by: Option<Instant>) -> Vec<Renewal> {
         let renewals = if leases.len() <= AT_ONCE {
-            Either::Left(join_all(leases.iter().map(|lease| async {
+            let all = join_all(leases.iter().map(|lease| async {
                 let answer = self.renew(lease).await;
                 Renewal { answer, at: self.inner.env.now() }
-            })))
+            }));
+            Either::Left(election::wait_for_replies(reply_by, all))
         } else {
             Either::Right(Box::pin(self.renew_many(leases)))
         };
@@ -124,28 +131,35 @@ impl<S: Store> Leases<S> {
     }
 
     /// As [`Leases::renew_all`]. If a dead leader has swallowed the burst, it is sent again as soon as a new one answers.
-    pub(crate) async fn renew_all_through_election(&self, leases: &[Lease]) -> Vec<Renewal> {
+    ///
+    /// A slow leader has until `reply_by`, because a copy would only queue behind the burst and then conflict with it.
+    pub(crate) async fn renew_all_through_election(&self, leases: &[Lease], reply_by: Instant) -> Vec<Renewal> {
         let sent = self.inner.env.now();
         tokio::select! {
             biased;
-            renewals = self.renew_all(leases) => renewals,
-            () = self.until_overtaken(leases, sent), if leases.len() <= AT_ONCE => Box::pin(self.renew_all(leases)).await,
+            renewals = self.renew_burst(leases, Some(reply_by)) => renewals,
+            () = self.until_overtaken(leases, sent, reply_by), if leases.len() <= AT_ONCE => {
+                Box::pin(self.renew_all(leases)).await
+            }
         }
     }
 
     /// Waits until a later write is stored, and none of its bucket's renewals. A busy leader answers in order, so it never gets a copy.
-    async fn until_overtaken(&self, leases: &[Lease], sent: Instant) {
+    async fn until_overtaken(&self, leases: &[Lease], sent: Instant, reply_by: Instant) {
         let inner = &self.inner;
+        let overdue = inner.leases.deadline()..reply_by;
         let is_silent = |bucket: &&S::Bucket| {
             let own = leases
                 .iter()
                 .filter(|lease| !lease.is_over() && inner.bucket(lease.resource()).name() == bucket.name());
-            own.map(Lease::written).max().is_some_and(|confirmed| confirmed < sent)
+            // After the usual deadline, one missing reply is enough: the leader may have died within the burst.
+            let pick = if overdue.contains(&inner.env.now()) { Instant::min } else { Instant::max };
+            own.map(Lease::written).reduce(pick).is_some_and(|confirmed| confirmed < sent)
         };
         loop {
             inner.env.sleep(SILENT_FOR).await;
             let Some(bucket) = [&inner.leases, &inner.duties].into_iter().find(is_silent) else { continue };
-            match Box::pin(Priority::Renewal.run(bucket.barrier(bucket.deadline()))).await {
+            match Box::pin(Priority::Renewal.run(bucket.barrier(bucket.deadline().max(reply_by)))).await {
                 // The replies that came before the barrier's may still wait for this task.
                 Ok(_) => inner.env.sleep(SILENT_FOR / 10).await,
                 Err(_unanswered) => continue,

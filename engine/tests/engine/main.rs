@@ -14,4 +14,5 @@ mod finished;
 mod jetstream;
 mod metrics;
 mod renewals;
+mod slow_leader;
 mod watch;

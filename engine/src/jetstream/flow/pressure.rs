@@ -61,14 +61,20 @@ impl Level {
 #[derive(Default)]
 pub(super) struct Leader {
     pub(super) answered_at: Option<Instant>,
+    written_at: Option<Instant>,
     /// The beginning and the end so far of a series of failed writes.
     pub(super) failing: Option<(Instant, Instant)>,
     work: Level,
 }
 
 impl Leader {
+    pub(super) fn write_answered(&mut self, now: Instant) {
+        (self.written_at, self.failing) = (Some(now), None);
+    }
+
     /// Returns how long all writes have failed.
     pub(super) fn write_failed(&mut self, sent: Instant, now: Instant) -> Duration {
+        let sent = self.written_at.map_or(sent, |written| written.max(sent));
         let since =
             self.failing.filter(|(_, last)| sent.since(*last) < SERIES_GAP_MAX).map_or(sent, |(since, _)| since);
         self.failing = Some((since, now));

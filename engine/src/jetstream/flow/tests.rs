@@ -132,3 +132,15 @@ async fn one_slow_bucket_among_fast_ones_is_an_overload_unless_only_bursts_are_s
         assert_eq!((flow.is_overloaded(), flow.level()), (is_overloaded, 0));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn long_write_that_times_out_is_a_stall_only_without_an_answered_one() {
+    for answered in [0, 1] {
+        let flow = Flow::new(Env::seeded(1));
+        let writes = fill(&flow, "a", Kind::Publish, Priority::Renewal, 0);
+        flow.env.sleep(STALLED_AFTER).await;
+        writes[..answered].iter().for_each(Permit::answered);
+        writes[answered].failed(&Cause::Timeout);
+        assert_eq!(flow.stalled.notified().now_or_never().is_some(), answered == 0);
+    }
+}

@@ -140,7 +140,8 @@ async fn long_write_that_times_out_is_a_stall_only_without_an_answered_one() {
         let writes = fill(&flow, "a", Kind::Publish, Priority::Renewal, 0);
         flow.env.sleep(STALLED_AFTER).await;
         writes[..answered].iter().for_each(Permit::answered);
+        let stalled = flow.stalled.notified();
         writes[answered].failed(&Cause::Timeout);
-        assert_eq!(flow.stalled.notified().now_or_never().is_some(), answered == 0);
+        assert_eq!(stalled.now_or_never().is_some(), answered == 0);
     }
 }

@@ -48,6 +48,8 @@ pub(crate) struct Logs {
     pub(crate) interruptions: Vec<Interruption>,
     /// The kind of each fault that a node raised, and when.
     pub(crate) faults: Vec<(String, Instant)>,
+    /// The process, the seat and the time of each write of a history that a node gave up.
+    pub(crate) unwritten_histories: Vec<(String, usize, Instant)>,
 }
 
 impl Logs {
@@ -89,6 +91,7 @@ impl Logs {
             }
             "config_applied" => self.applied.push(Applied { process, epoch: field("epoch")?.parse().ok()?, at }),
             "fault_raised" => self.faults.push((field("kind")?.to_owned(), at)),
+            "seat_history_not_written" => self.unwritten_histories.push((process, seat?, at)),
             _ if INTERRUPTS.contains(&event) => {
                 let from = clock.instant(clock.wall(at) - NOTICED_WITHIN);
                 self.interruptions.push(Interruption { process: Some(process), seat, from, to: at });

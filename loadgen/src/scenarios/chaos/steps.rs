@@ -100,6 +100,7 @@ impl Trial<'_> {
     /// Replaces the program of one node after another. The company gets its tools afterwards.
     pub(super) async fn upgrade(&self, places: &[usize]) -> Result<(), Failure> {
         for place in places {
+            self.chaos.seen.lock().previous.insert(self.cluster.process(*place));
             self.cluster.install(*place, self.chaos.args.crewlet.as_deref());
             if self.chaos.args.bound {
                 self.cluster.bind(*place)?;

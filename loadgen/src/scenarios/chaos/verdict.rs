@@ -41,7 +41,8 @@ impl Trial<'_> {
                 records.ended.extend(outcomes.iter().map(|(number, outcome)| (*number, clock.instant(outcome.at))));
                 let done = outcomes.iter().filter(|(_, outcome)| outcome.end == End::Done);
                 let done = done.map(|(number, _)| (*number, account.deliveries[*number].seat, records.ended[number]));
-                checks.extend([receipts.histories(done), receipts.charges(records.spent.as_mut())]);
+                checks.push(receipts.histories(done, &evidence.dropped_by_previous()));
+                checks.push(receipts.charges(records.spent.as_mut()));
                 checks.extend(account.judge(&records));
                 checks.extend(calls.judge(&account, &outcomes));
             }

@@ -74,9 +74,13 @@ impl Story {
         self.calls.push(ToolCall { process: process.to_owned(), id: String::new(), work, ended: false, fence });
     }
 
-    fn checks(&self) -> [Check; 3] {
+    fn evidence(&self) -> Evidence<'_> {
         let Story { account, calls, logs, seen, clock, .. } = self;
-        let evidence = Evidence { account, calls, logs, seen, clock: *clock };
+        Evidence { account, calls, logs, seen, clock: *clock }
+    }
+
+    fn checks(&self) -> [Check; 3] {
+        let evidence = self.evidence();
         [evidence.holder(), evidence.tokens(), evidence.company()]
     }
 }
@@ -178,4 +182,25 @@ fn recovery_of_a_kind_has_its_median_and_its_longest_time() {
     let kills = [Some(9), Some(1), None, Some(4)].map(|recovery| entry(Kind::Kill, 1, Some(2), recovery));
     let expected = Recovery { faults: 4, median_ns: Some(4), max_ns: Some(9), named_max_ns: Some(2) };
     assert_eq!(Figures::of(kills.into()).recovery, [(Kind::Kill, expected)].into());
+}
+
+#[test]
+fn unwritten_history_excuses_only_that_turn_of_the_previous_program() {
+    let dropped = |process, second, seat: &str| {
+        let mut story = Story::new();
+        story.seen.previous.insert("n1.1".to_owned());
+        story.turn("n1.1", (5, 6), 1);
+        story.turn("n1.1", (8, 9), 1);
+        story.account.add(Call {
+            key: "n2.1".to_owned(),
+            bytes: 1,
+            ..Call::unanswered("#4".to_owned(), story.origin + S * 21)
+        });
+        story.log(process, second, &format!("seat_history_not_written seat={seat:?} error=create {seat}: unknown"));
+        story.evidence().dropped_by_previous()
+    };
+    assert_eq!(dropped("n1.1", 7, "seat-000"), [3].into());
+    assert!(dropped("n1.1", 7, "seat-001").is_empty());
+    assert!(dropped("n1.1", 10, "seat-000").is_empty(), "the new program repeated it");
+    assert!(dropped("n2.1", 38, "seat-000").is_empty());
 }

@@ -109,10 +109,11 @@ test("an acquire and a message cost the brokers at most 1.3 times as much as on 
   const idle = readIdle();
   t.diagnostic(`idle ticks a second: ${idle.map((rate) => rate.toFixed(1)).join(" and ")}`);
   // A large broker collects its garbage rarely, and then for seconds. A median of the rounds would count all of that or none.
-  for (const work of [[acquire, 2000], [message, 800]]) {
+  // With messages, each broker collects about once in ten rounds. Only a sum over several such cycles is stable.
+  for (const [rounds, ...work] of [[12, acquire, 2000], [48, message, 800]]) {
     const [onAged, onEmpty] = [[], []];
     const readBusy = meter();
-    for (let round = 0; round < 12; round++) {
+    for (let round = 0; round < rounds; round++) {
       onAged.push(await cost(aged, work, round));
       onEmpty.push(await cost(empty, work, round));
     }

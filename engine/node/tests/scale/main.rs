@@ -18,6 +18,12 @@ use self::rig::{Cost, Rig};
 /// The cost may grow this much faster than the seats.
 const SLACK: f64 = 1.5;
 
+/// How often a comparison measures each size.
+const ROUNDS: usize = 3;
+
+/// The cost of each operation at one size, by name.
+type Costs = Vec<(&'static str, Cost)>;
+
 /// The tests take turns, because a busy neighbour raises the CPU time.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
@@ -50,25 +56,40 @@ fn placed(name: &str, seats: usize, placement: &Value) -> String {
     format!(r#"{{"name":"{name}","roles":{}}}"#, serde_json::to_string(&roles).unwrap())
 }
 
+/// The mean costs of each size. The sizes alternate, because on a shared host the same work can take twice the CPU time a
+/// minute later.
+async fn alternate<const N: usize>(sizes: [usize; N], measure: impl AsyncFn(usize) -> Costs) -> [(usize, Costs); N] {
+    let mut samples = sizes.map(|seats| (seats, Vec::new()));
+    for _ in 0..ROUNDS {
+        for (seats, rounds) in &mut samples {
+            rounds.push(Box::pin(measure(*seats)).await);
+        }
+    }
+    samples.map(|(seats, rounds)| {
+        let mean = |row: usize| Cost::mean(&rounds.iter().map(|round| round[row].1).collect::<Vec<_>>());
+        (seats, rounds[0].iter().enumerate().map(|(row, (name, _))| (*name, mean(row))).collect())
+    })
+}
+
 /// Every operation on a company of this size.
-async fn operations(seats: usize) -> Vec<(&'static str, Cost)> {
+async fn operations(seats: usize) -> Costs {
     let mut rig = Rig::start("a").await;
-    let [first, second, third] =
-        [0, 1, 2].map(|edition| rig.file(&format!("{edition}.yaml"), &company(&rig, seats, edition, "")));
+    let [first, second] =
+        [0, 1].map(|edition| rig.file(&format!("{edition}.yaml"), &company(&rig, seats, edition, "")));
     rig.command(&["config", "apply", &first, "--wait"]);
     let mut costs = vec![("taking the seats", rig.take_seats("b", seats).await)];
-    costs.push(("explain seat", rig.mean(&[&["explain", "seat", "seat-00007"]])));
+    costs.push(("explain seat", rig.once(&["explain", "seat", "seat-00007"])));
     assert!(rig.output().contains("n1 holds the seat"), "{}", rig.output());
-    costs.push(("fleet", rig.mean(&[&["fleet"]])));
+    costs.push(("fleet", rig.once(&["fleet"])));
+    costs.push(("fleet, repeated", rig.once(&["fleet"])));
     assert!(rig.output().contains(&seats.to_string()), "{}", rig.output());
-    costs.push(("budgets", rig.mean(&[&["budgets"]])));
+    costs.push(("budgets", rig.once(&["budgets"])));
     assert!(rig.output().lines().count() > seats);
-    costs.push(("config plan", rig.mean(&[&["config", "plan", &second]])));
-    let applies: [&[&str]; 2] = [&["config", "apply", &second, "--wait"], &["config", "apply", &third, "--wait"]];
-    costs.push(("config apply --wait", rig.mean(&applies)));
+    costs.push(("config plan", rig.once(&["config", "plan", &second])));
+    costs.push(("config apply --wait", rig.once(&["config", "apply", &second, "--wait"])));
     let output = rig.output();
     let revision = output.split_whitespace().find(|word| word.starts_with("cfg-")).unwrap();
-    costs.push(("config diff", rig.mean(&[&["config", "diff", revision]])));
+    costs.push(("config diff", rig.once(&["config", "diff", revision])));
     assert!(rig.output().lines().filter(|line| line.starts_with('+')).count() >= 2 * seats);
     let one = rig.file("one.yaml", &company(&rig, 1, 0, ""));
     costs.push(("removing the seats", rig.until_held(&["config", "apply", &one, "--allow-removal"], 1).await));
@@ -80,7 +101,7 @@ async fn operations(seats: usize) -> Vec<(&'static str, Cost)> {
 #[ignore = "slow: a node takes 25,000 seats, and applies their document several times"]
 async fn ten_times_the_seats_cost_at_most_15_times_the_cpu_and_memory() {
     let _alone = ALONE.lock().await;
-    let (small, large) = (Box::pin(operations(2_500)).await, Box::pin(operations(25_000)).await);
+    let [(_, small), (_, large)] = alternate([2_500, 25_000], operations).await;
     println!("\n| operation | CPU at 2,500 | at 25,000 | ratio | memory at 2,500 | at 25,000 | ratio |");
     println!("| --- | --- | --- | --- | --- | --- | --- |");
     let mut too_dear = Vec::new();
@@ -127,17 +148,16 @@ async fn apply_of_10_000_seats_peaks_under_200_mb() {
 
 /// One node claims 2,500, 5,000 and 10,000 seats.
 #[tokio::test]
-#[ignore = "slow: three nodes take 17,500 seats"]
+#[ignore = "slow: nodes take 17,500 seats in each round"]
 async fn claims_of_one_node_grow_linearly() {
     let _alone = ALONE.lock().await;
-    let mut costs = Vec::new();
-    for seats in [2_500, 5_000, 10_000] {
+    let measure = async |seats| {
         let mut rig = Rig::start("a").await;
         let file = rig.file("company.json", &placed("Acme", seats, &json!({"labels": {"zone": "b"}})));
         rig.command(&["config", "apply", &file, "--wait"]);
-        costs.push((seats, rig.take_seats("b", seats).await));
-    }
-    judge(&[("taking the seats", costs)]);
+        vec![("taking the seats", rig.take_seats("b", seats).await)]
+    };
+    judge(&alternate([2_500, 5_000, 10_000], measure).await);
 }
 
 /// `fleet` and `apply --wait` with 10,000, 40,000 and 100,000 seats that are pinned to an absent node.
@@ -145,29 +165,29 @@ async fn claims_of_one_node_grow_linearly() {
 #[ignore = "slow: a node applies 100,000 seats"]
 async fn unplaceable_seats_cost_fleet_and_apply_linearly() {
     let _alone = ALONE.lock().await;
-    let (mut applies, mut fleets) = (Vec::new(), Vec::new());
-    for seats in [10_000, 40_000, 100_000] {
+    let measure = async |seats| {
         let rig = Rig::start("a").await;
         let file = rig.file("company.json", &placed("Acme", seats, &json!({"node": "n9"})));
-        applies.push((seats, rig.once(&["config", "apply", &file, "--wait"])));
-        fleets.push((seats, rig.mean(&[&["fleet"]])));
+        let apply = rig.once(&["config", "apply", &file, "--wait"]);
+        let fleet = rig.once(&["fleet"]);
         assert!(rig.output().contains("the seat is pinned to n9, which is not live"));
-    }
-    judge(&[("config apply --wait", applies), ("fleet", fleets)]);
+        vec![("config apply --wait", apply), ("fleet", fleet)]
+    };
+    judge(&alternate([10_000, 40_000, 100_000], measure).await);
 }
 
 /// Holds the CPU time of each size against that of the first.
-fn judge(operations: &[(&str, Vec<(usize, Cost)>)]) {
+fn judge(sizes: &[(usize, Costs)]) {
     let mut is_linear = true;
     println!();
-    for (name, costs) in operations {
-        let (least, first) = costs[0];
-        for (seats, cost) in costs {
+    let (least, smallest) = &sizes[0];
+    for (seats, costs) in sizes {
+        for ((name, cost), (_, first)) in costs.iter().zip(smallest) {
             let (ratio, [node, broker, command]) = (cost.seconds() / first.seconds(), cost.cpu);
             println!(
                 "{name}, {seats} seats: node {node:.2} s, broker {broker:.2} s, command {command:.2} s; ratio {ratio:.1}"
             );
-            is_linear &= ratio <= SLACK * *seats as f64 / least as f64;
+            is_linear &= ratio <= SLACK * *seats as f64 / *least as f64;
         }
     }
     assert!(is_linear, "the CPU time grows faster than the seats");

@@ -1,5 +1,6 @@
 //! One real node with its broker, and what both and a command spend on an operation. Uses `/proc`.
 
+use std::array;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -16,9 +17,6 @@ const PROGRAM: &str = "CREWLET_BINARY";
 /// How long one step may take in a debug build on a busy machine.
 const WITHIN: Duration = Duration::from_secs(600);
 
-/// A short operation is repeated until it has used this much CPU. The kernel's ticks of 10 ms then do not matter.
-const CPU_MIN: f64 = 1.5;
-
 /// A claim's token reaches its record within two seconds.
 const FIRST_RENEWALS: Duration = Duration::from_secs(3);
 
@@ -34,6 +32,15 @@ pub(crate) struct Cost {
 }
 
 impl Cost {
+    pub(crate) fn mean(costs: &[Cost]) -> Cost {
+        let mean = |field: &dyn Fn(&Cost) -> f64| costs.iter().map(field).sum::<f64>() / costs.len() as f64;
+        Cost {
+            cpu: array::from_fn(|process| mean(&|cost| cost.cpu[process])),
+            peak: array::from_fn(|process| mean(&|cost| cost.peak[process])),
+            growth: mean(&|cost| cost.growth),
+        }
+    }
+
     pub(crate) fn seconds(&self) -> f64 {
         self.cpu.iter().sum()
     }
@@ -108,19 +115,6 @@ impl Rig {
         self.since(began, self.command(args))
     }
 
-    /// The mean cost of commands that take turns.
-    pub(crate) fn mean(&self, commands: &[&[&str]]) -> Cost {
-        let (began, mut spent, mut runs) = (self.begin(), (0.0, 0.0_f64), 0);
-        loop {
-            let (cpu, peak) = self.command(commands[runs % commands.len()]);
-            (spent, runs) = ((spent.0 + cpu, spent.1.max(peak)), runs + 1);
-            let cost = self.since(began, spent);
-            if cost.seconds() >= CPU_MIN {
-                return Cost { cpu: cost.cpu.map(|cpu| cpu / runs as f64), ..cost };
-            }
-        }
-    }
-
     /// The cost of a command and what follows it, until the node holds this many seats.
     pub(crate) async fn until_held(&self, args: &[&str], seats: usize) -> Cost {
         let began = self.begin();
@@ -188,9 +182,17 @@ fn spawn(home: &Path, port: u16, zone: &str) -> Node {
     fleet.start(0, &[("TOKIO_WORKER_THREADS", "2")])
 }
 
-/// User and system time in seconds. Linux reports hundredths.
+/// User and system time in seconds.
+#[expect(unsafe_code, reason = "/proc counts in ticks of 10 ms, which is too coarse for one short command")]
 fn cpu(pid: u32) -> f64 {
-    testbed::process::stat(pid).map(|stat| stat.utime + stat.stime).unwrap() as f64 / 100.0
+    // SAFETY: zeroes are a valid `timespec`, and both pointers outlive the calls.
+    let time = unsafe {
+        let (mut clock, mut time) = (0, std::mem::zeroed());
+        assert_eq!(libc::clock_getcpuclockid(pid.cast_signed(), &mut clock), 0);
+        assert_eq!(libc::clock_gettime(clock, &mut time), 0);
+        time
+    };
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
 fn megabytes(pid: u32, name: &str) -> f64 {

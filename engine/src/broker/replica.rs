@@ -16,6 +16,8 @@ use super::raft::{self, Change, Sequences};
 
 /// A record this close to its expiry may be gone.
 const EXPIRY_MARGIN_NS: u64 = 5_000_000_000;
+/// The server's summary of the blocks of a stream or a log. It rebuilds a missing one.
+const INDEX: &str = "msgs/index.db";
 
 /// What the proof needs from `meta.inf` of a stream or of a log.
 #[derive(Deserialize)]
@@ -48,6 +50,7 @@ struct Replica {
     /// The last index that the snapshot and the log reach without a gap.
     index: u64,
     has_gap: bool,
+    snapshot_index: u64,
     snapshot: Sequences,
     /// Whether the snapshot or the log has something whose effect cannot be counted.
     is_opaque: bool,
@@ -130,6 +133,7 @@ impl Proof {
         let snapshot = data.and_then(Sequences::decode);
         Ok(Replica {
             index,
+            snapshot_index: index,
             is_opaque: snapshot.is_none(),
             snapshot: snapshot.unwrap_or_default(),
             ..Replica::default()
@@ -157,11 +161,14 @@ impl Proof {
         }
     }
 
-    /// Returns the damage, and the indexes that must not hide the end of an interrupted catch-up from the server.
+    /// Returns the damage, and the indexes that must not hide a log's start or an interrupted catch-up from the server.
     ///
     /// Unless every write `is_synced`, a power failure explains missing records.
     pub(super) fn finish(mut self, is_synced: bool) -> (Findings, Vec<PathBuf>) {
-        let mut indexes = Vec::new();
+        // A truncation can cut off the tombstones that would show a lost snapshot. The log is then whole, but its index
+        // still begins after that snapshot.
+        let unsnapshotted = self.groups.iter().filter(|(_, replica)| replica.snapshot_index == 0);
+        let mut indexes: Vec<_> = unsnapshotted.map(|(group, _)| Path::new(LOGS).join(group).join(INDEX)).collect();
         for (group, Replica { index, .. }) in self.groups.iter().filter(|(_, replica)| is_synced && replica.has_gap) {
             self.found.insert(Path::new(LOGS).join(group), format!("the Raft log lacks the entry after {index}"));
         }
@@ -170,7 +177,7 @@ impl Proof {
             if let Some(loss) = replica.loss().filter(|_| is_synced) {
                 self.found.insert(directory, loss);
             } else if replica.lacks_tail() {
-                indexes.push(directory.join("msgs/index.db"));
+                indexes.push(directory.join(INDEX));
             }
         }
         (self.found, indexes)
@@ -197,6 +204,10 @@ impl Replica {
     }
 
     fn add_entry(&mut self, record: &Record<'_>) {
+        // A snapshot's entries can stay in their block, with tombstones. The server never replays them.
+        if record.is_tombstone && record.seq > self.snapshot_index {
+            (self.index, self.has_gap) = (self.snapshot_index, true);
+        }
         if record.is_tombstone || record.seq <= self.index {
             return;
         }

@@ -19,6 +19,13 @@ fn records_that_expired_before_their_age_was_raised_are_not_expected() {
     assert_eq!(replica.kept_from, 9);
 }
 
+#[test]
+fn index_of_a_log_is_rebuilt_only_without_a_snapshot() {
+    let group = |name: &str, snapshot_index| (name.to_owned(), Replica { snapshot_index, ..Replica::default() });
+    let proof = Proof { groups: [group("a", 0), group("b", 8)].into(), ..Proof::default() };
+    assert_eq!(proof.finish(true), (Findings::new(), vec![Path::new(LOGS).join("a/msgs/index.db")]));
+}
+
 mod brokers {
     use std::fs;
     use std::path::Path;
@@ -35,14 +42,14 @@ mod brokers {
     const STREAM: &str = "KV_crewlet_test";
 
     /// Repeats a request until its reply is as expected.
-    async fn ask(client: &Client, subject: &str, body: &Value, holds: impl Fn(&Value) -> bool) {
+    async fn ask(client: &Client, subject: &str, body: &Value, holds: impl Fn(&Value) -> bool) -> Value {
         let env = Env::system();
         let by = env.now() + Duration::from_secs(90);
         loop {
             let reply = client.request(subject.to_owned(), body.to_string().into()).await;
             let reply = reply.map(|reply| serde_json::from_slice::<Value>(&reply.payload).unwrap());
             if reply.as_ref().is_ok_and(|reply| reply["error"].is_null() && holds(reply)) {
-                return;
+                return reply.unwrap();
             }
             assert!(env.now() < by, "{subject}: {reply:?}");
             env.sleep(Duration::from_millis(100)).await;
@@ -74,6 +81,47 @@ mod brokers {
         found.map(|error| error.to_string()).unwrap_or_default()
     }
 
+    fn last_log_block(home: &Path) -> blocks::Block {
+        let is_log = |block: &blocks::Block| {
+            let settings = fs::read_to_string(home.join(LOGS).join(&block.stream).join("meta.inf"));
+            settings.is_ok_and(|settings| settings.contains(STREAM))
+        };
+        blocks::list(home).unwrap().into_iter().rfind(is_log).unwrap()
+    }
+
+    #[tokio::test]
+    async fn lost_snapshot_is_damage_while_its_entries_are_still_in_a_block() {
+        let cluster = Cluster::start(Settings::new(3), Env::system()).await.unwrap();
+        let client = Box::pin(cluster.members()[0].user.connect_once()).await.unwrap();
+        let settings = json!({"name": STREAM, "subjects": ["k.*"], "num_replicas": 3, "max_msgs_per_subject": 1});
+        ask(&client, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &settings, |_| true).await;
+        write(&client, 0..3).await;
+        let has_leader = |info: &Value| info["cluster"]["leader"].is_string();
+        let info = ask(&client, &format!("$JS.API.STREAM.INFO.{STREAM}"), &json!({}), has_leader).await;
+        let leader = cluster.members().iter().find(|member| info["cluster"]["leader"] == member.name).unwrap();
+        let (client, home) = (Box::pin(leader.user.connect_once()).await.unwrap(), &leader.directory);
+
+        // An entry without a majority stays out of the snapshot, so the server keeps its block.
+        for follower in cluster.members().iter().filter(|member| member.name != leader.name) {
+            follower.kill().await.unwrap();
+        }
+        client.publish("k.uncommitted", "x".into()).await.unwrap();
+        let (log, env) = (last_log_block(home), Env::system());
+        let by = env.now() + Duration::from_secs(90);
+        while !String::from_utf8_lossy(&fs::read(home.join(&log.path)).unwrap()).contains("k.uncommitted") {
+            assert!(env.now() < by, "the leader has not logged the write");
+            env.sleep(Duration::from_millis(10)).await;
+        }
+        leader.terminate().await.unwrap();
+
+        let snapshots = Path::new(LOGS).join(&log.stream).join("snapshots");
+        assert_eq!(blocks::names(&home.join(&snapshots)).unwrap().len(), 1);
+        assert!(home.join(&log.path).exists());
+        assert_eq!(without(home, Path::new("nats.conf"), 0), "");
+        let found = without(home, &snapshots, 0);
+        assert!(found.contains("lacks the entry after 0"), "{found}");
+    }
+
     #[tokio::test]
     async fn missing_records_are_damage_unless_they_were_replaced_purged_or_expired() {
         let cluster = Cluster::start(Settings::new(3), Env::system()).await.unwrap();
@@ -95,11 +143,7 @@ mod brokers {
 
         let (home, all) = (&member.directory, blocks::list(&member.directory).unwrap());
         let oldest = &all.iter().find(|block| block.path.starts_with(STREAMS)).unwrap().path;
-        let is_log = |block: &&blocks::Block| {
-            let settings = fs::read_to_string(home.join(LOGS).join(&block.stream).join("meta.inf"));
-            settings.is_ok_and(|settings| settings.contains(STREAM))
-        };
-        let log = all.iter().rfind(is_log).unwrap();
+        let log = last_log_block(home);
         let group = Path::new(LOGS).join(&log.stream);
         assert!(!oldest.ends_with("1.blk"), "the server has removed a block of the snapshot");
         assert_eq!(without(home, Path::new("nats.conf"), 0), "");

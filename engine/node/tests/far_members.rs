@@ -20,10 +20,8 @@ use self::distance::{count_outcomes, pinned_company, store_outcomes, works};
 #[tokio::test]
 async fn far_members_restore_a_backup_take_every_message_and_confirm_a_pause() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
-    let (program, flags) = (env!("CARGO_BIN_EXE_crewlet"), ["--client-port", &kit::free_port().to_string()]);
     let mut lone = Fleet::new(&dir.path().join("lone"), 1);
-    let mut fleet =
-        Fleet(testbed::Fleet::init(&dir.path().join("far"), Some(program.as_ref()), 3, &flags).await.unwrap());
+    let mut fleet = Fleet::with_client_port(&dir.path().join("far"), env!("CARGO_BIN_EXE_crewlet")).await;
     let (network, far, backup) = (fleet.network(), fleet.add_non_member().await.unwrap(), dir.path().join("backup"));
     let keys = json!({"secrets": {"keys": [{"id": "k", "material": format!("{}=", "E".repeat(43))}]}});
     [&mut lone, &mut fleet].into_iter().for_each(|fleet| fleet.set(&keys));

@@ -42,6 +42,12 @@ impl Fleet {
         Fleet(fleet)
     }
 
+    /// The files of three members that accept client nodes, as `program` writes them.
+    pub async fn with_client_port(dir: &Path, program: &str) -> Fleet {
+        let flags = ["--client-port", &crate::free_port().to_string()];
+        Fleet(testbed::Fleet::init(dir, Some(program.as_ref()), 3, &flags).await.unwrap())
+    }
+
     /// Connects the members through a network that the test controls.
     pub fn network(&mut self) -> Network {
         let network = Network::new(&Env::system()).unwrap();

@@ -17,11 +17,6 @@ use testbed::Cut;
 use crate::CREWLET;
 use crate::distance::{pinned_company, works};
 
-pub(crate) async fn fleet(dir: &Path, program: &str) -> Fleet {
-    let flags = ["--client-port", &kit::free_port().to_string()];
-    Fleet(testbed::Fleet::init(dir, Some(program.as_ref()), 3, &flags).await.unwrap())
-}
-
 fn bare_client(fleet: &Fleet, name: &str) -> Node {
     let variables = [("CREWLET_NATS_SERVER", "/none"), ("CREWLET_JOIN_CREDENTIAL_FILE", ""), ("PROVIDER_KEY", name)];
     Node::launch(
@@ -40,7 +35,7 @@ async fn new_credential(ca: &Path) -> String {
 #[tokio::test]
 async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_of_members() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
-    let mut fleet = fleet(dir.path(), CREWLET).await;
+    let mut fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
     fleet.add_client().unwrap();
     fleet.files[..3].iter_mut().for_each(|file| file["coordination"] = json!({"lease_ttl_seconds": 30}));
     let (mut bare, mut nodes) = (bare_client(&fleet, "bare"), fleet.start_all().await);
@@ -116,7 +111,7 @@ async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_o
 #[tokio::test]
 async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
-    let mut fleet = fleet(dir.path(), CREWLET).await;
+    let mut fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
     let (client, network) = (fleet.add_client().unwrap(), fleet.network());
     let nodes = fleet.start_all().await;
     pinned_company(&nodes, &provider).await;
@@ -131,7 +126,7 @@ async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
 #[tokio::test]
 async fn added_non_member_gets_no_join_credential_also_after_the_members_have_moved() {
     let dir = tempfile::tempdir().unwrap();
-    let mut fleet = fleet(dir.path(), CREWLET).await;
+    let mut fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
     for member in 0..3 {
         fs::remove_dir_all(fleet.home(member)).unwrap();
         let added = fleet.add_non_member().await.unwrap();
@@ -142,7 +137,7 @@ async fn added_non_member_gets_no_join_credential_also_after_the_members_have_mo
 #[tokio::test]
 async fn settings_that_contradict_a_client_node_are_named() {
     let dir = tempfile::tempdir().unwrap();
-    let fleet = fleet(dir.path(), CREWLET).await;
+    let fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
     let leaf = fleet.home(0).join("node.pem");
     for (args, words) in
         [(["join-credential", text(&leaf)], "has no CA"), (["run", "--join=127.0.0.1:1"], "--join-credential-file")]

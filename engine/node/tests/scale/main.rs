@@ -80,9 +80,10 @@ async fn operations(seats: usize) -> Costs {
     let mut costs = vec![("taking the seats", rig.take_seats("b", seats).await)];
     costs.push(("explain seat", rig.once(&["explain", "seat", "seat-00007"])));
     assert!(rig.output().contains("n1 holds the seat"), "{}", rig.output());
-    costs.push(("fleet", rig.once(&["fleet"])));
-    costs.push(("fleet, repeated", rig.once(&["fleet"])));
-    assert!(rig.output().contains(&seats.to_string()), "{}", rig.output());
+    for name in ["fleet", "fleet, repeated"] {
+        costs.push((name, rig.once(&["fleet"])));
+        assert!(rig.output().contains(&seats.to_string()), "{}", rig.output());
+    }
     costs.push(("budgets", rig.once(&["budgets"])));
     assert!(rig.output().lines().count() > seats);
     costs.push(("config plan", rig.once(&["config", "plan", &second])));

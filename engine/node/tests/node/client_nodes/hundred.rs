@@ -70,7 +70,8 @@ async fn deliver(apis: &[(reqwest::Client, String)], token: &str, number: usize)
 #[ignore = "a hundred processes of a release build: `.ci/long clients`"]
 async fn pool_holds_its_seats_through_the_loss_of_thirty_nodes_and_the_leader() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
-    let fleet = fleet(dir.path(), &std::env::var("TESTBED_BUILD").expect("run `.ci/long clients`")).await;
+    let fleet =
+        Fleet::with_client_port(dir.path(), &std::env::var("TESTBED_BUILD").expect("run `.ci/long clients`")).await;
     let mut members = Vec::from_iter((0..3).map(|index| fleet.start(index, &[("PROVIDER_KEY", fleet.name(index))])));
     let start = |number| bare_client(&fleet, &format!("c{number}"));
     let mut clients = Vec::from_iter((0..CLIENTS).map(start));

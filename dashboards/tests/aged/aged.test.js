@@ -26,6 +26,18 @@ const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
 const outcomes = async (node) => (await node.call("GET", "/store")).buckets.find(({ name }) => name === "ledger").records;
 const hasAll = (node) => until(`${node.id} has all outcomes`, async () => (await outcomes(node)) >= OUTCOMES, STORE_TIMEOUT);
 
+async function message(node, seat, id) {
+  await node.call("POST", `/seats/${seat}/messages`, { id, text: "hello" });
+  assert.equal((await node.call("GET", `/seats/${seat}/messages/${id}?wait=30`)).outcome.end, "done");
+}
+
+/** Divides operations among the seats, which work at the same time. */
+function onAllSeats(operations, work) {
+  return Promise.all(SEATS.map(async (seat) => {
+    for (let number = 0; number < operations / SEATS.length; number++) await work(seat, number);
+  }));
+}
+
 /** A file in the directory of a node's broker in `/proc`. */
 function ofBroker(node, file) {
   const isBroker = (pid) => {
@@ -86,16 +98,10 @@ test("every view of the dashboard shows the fleet", async (t) => {
 
 test("an acquire and a message cost the brokers at most 1.3 times as much as on an empty store", async (t) => {
   const acquire = (node, seat, id) => node.call("POST", `/leases/cost-${seat}-${id}/acquire`, { ttl_ms: 5000 });
-  const message = async (node, seat, id) => {
-    await node.call("POST", `/seats/${seat}/messages`, { id, text: "hello" });
-    assert.equal((await node.call("GET", `/seats/${seat}/messages/${id}?wait=30`)).outcome.end, "done");
-  };
   const ticks = (nodes) => sum(nodes.flatMap((node) => ofBroker(node, "stat").split(" ").slice(13, 15)).map(Number));
   const cost = async (nodes, [work, operations], round) => {
     const began = ticks(nodes);
-    await Promise.all(SEATS.map(async (seat) => {
-      for (let number = 0; number < operations / SEATS.length; number++) await work(nodes[0], seat, `${round}-${number}`);
-    }));
+    await onAllSeats(operations, (seat, number) => work(nodes[0], seat, `${round}-${number}`));
     return ticks(nodes) - began;
   };
   t.after(() => Promise.all(empty.map((node) => node.act("kill"))));
@@ -185,13 +191,21 @@ test("disk, and memory after a crash, are within 30 % of the prediction", { skip
     const [, number, unit] = new RegExp(`([\\d.]+) (\\w+) of ${what}`).exec(sentence);
     return number * { MB: 1e6, GB: 1e9 }[unit];
   };
-  for (const action of ["kill", "start"]) for (const node of aged) await node.act(action);
-  for (const node of aged) await hasAll(node);
-  const measured = {
-    disk: aged.map(({ home }) => parseInt(execFileSync("du", ["-sB1", `${home}/broker`], { encoding: "utf8" }))),
-    memory: aged.map((node) => /VmHWM:\s*(\d+)/.exec(ofBroker(node, "status"))[1] * 1024),
-  };
-  for (const [what, bytes] of Object.entries(measured)) {
+  const peaks = () => aged.map((node) => /VmHWM:\s*(\d+)/.exec(ofBroker(node, "status"))[1] * 1024);
+  const memory = [];
+  // Go lets a heap double between collections. So a broker may reach its peak only after a whole cycle of work, and that
+  // peak depends on what was live at the last collection of its start.
+  for (let crash = 0; crash < 3; crash++) {
+    for (const action of ["kill", "start"]) for (const node of aged) await node.act(action);
+    for (const node of aged) await hasAll(node);
+    t.diagnostic(`memory before any work: ${peaks()}`);
+    // The seats return one by one. A repeated message has the same id, and is worked once.
+    await onAllSeats(16_000, (seat, number) =>
+      until(`${seat} answers`, () => message(aged[0], seat, `crash${crash}-${number}`).then(() => true), STORE_TIMEOUT));
+    memory.push(...peaks());
+  }
+  const disk = aged.map(({ home }) => parseInt(execFileSync("du", ["-sB1", `${home}/broker`], { encoding: "utf8" })));
+  for (const [what, bytes] of Object.entries({ disk, memory })) {
     t.diagnostic(`${what}: ${bytes}; predicted: ${predicted(what)}`);
     assert.ok(Math.abs(predicted(what) / median(bytes) - 1) <= 0.3, what);
   }

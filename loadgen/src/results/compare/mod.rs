@@ -213,7 +213,7 @@ impl Comparison {
         };
         match self.only_advice.is_empty() {
             true => format!("Comparison: {found}."),
-            false => format!("Comparison: {found}, but this is only advice, because the runs differ in kind."),
+            false => format!("Comparison: {found}, but this is only advice, neither a pass nor a failure."),
         }
     }
 
@@ -311,7 +311,7 @@ impl Comparison {
         }
         if quantile.beyond(was.min(is)) < BEYOND {
             self.remarks.push(format!(
-                "{name} {figure}: {} and {} answers, and it takes {BEYOND} that lie beyond it",
+                "{name} {figure}: {} and {} answers, but each run needs {BEYOND} above this percentile",
                 count(was),
                 count(is)
             ));
@@ -351,8 +351,7 @@ impl Comparison {
         let [was, is] = ops.map(|op| op.blocks.len());
         let enough = was.min(is) >= BLOCKS;
         if !enough {
-            self.remarks
-                .push(format!("{name} {figure}: it was met in {was} and {is} blocks of time, and it takes {BLOCKS}"));
+            self.remarks.push(format!("{name} {figure}: {was} and {is} time blocks, but each run needs {BLOCKS}"));
         }
         enough
     }

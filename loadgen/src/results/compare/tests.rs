@@ -322,10 +322,16 @@ fn too_little_is_not_compared_and_says_so() {
     let mut was = run(1, 1.0);
     was.measurements.ops.get_mut("claim").unwrap().blocks.truncate(7);
     let found = Comparison::of(&was, &was.clone());
-    assert!(found.remarks.iter().any(|r| r.starts_with("claim p50: it was met in 7 and 7")), "{:?}", found.remarks);
+    assert!(found.remarks.iter().any(|r| r.starts_with("claim p50: 7 and 7 time blocks")), "{:?}", found.remarks);
     assert!(found.remarks.iter().any(|r| r.starts_with("claim p99: 140 and 140 answers")), "{:?}", found.remarks);
     was.measurements.ops.retain(|name, _| name == "claim");
-    assert_eq!(Comparison::of(&was, &was.clone()).exit(), Exit::Unavailable, "of nothing nothing can be said");
+    let found = Comparison::of(&was, &was.clone());
+    assert_eq!(found.exit(), Exit::Unavailable, "of nothing nothing can be said");
+    assert_eq!(
+        found.summary(),
+        "Comparison: nothing is worse, but this is only advice, neither a pass nor a failure.\n\
+         advice only: no latency of the two could be compared\n"
+    );
 }
 
 #[test]

@@ -41,5 +41,5 @@ fn describe(budgets: &[BudgetView]) -> String {
         let (who, tokens) = (cell(scope.seat.as_deref().unwrap_or("(company)")), scope.windows.first()?.reserved?);
         Some(format!("{who}: calls in flight have reserved {tokens} more\n"))
     });
-    table(["SEAT", "PERIOD", "SPENT", "CEILING", "RENEWED AT", "LAST REFUSAL"], windows) + &String::from_iter(reserved)
+    table(["SEAT", "PERIOD", "SPENT", "CEILING", "RESETS AT", "LAST REFUSAL"], windows) + &String::from_iter(reserved)
 }

@@ -99,6 +99,7 @@ async fn fleet_events_and_budgets_are_tables_that_show_what_is_unknown() {
     let (exit, budgets, _) = run(&node, &["budgets"], "").await;
     assert!(exit == 0 && budgets.lines().any(|line| line.starts_with("(company)  day     0      900")), "{budgets}");
     assert!(budgets.lines().any(|line| line.starts_with("(company)  week    0      no limit")), "{budgets}");
+    assert!(budgets.lines().next().unwrap().contains("RESETS AT"), "{budgets}");
     let (exit, events, _) = run(&node, &["events", "--type", "config_revision_applied", "--limit", "1"], "").await;
     assert_eq!((exit, events.lines().count()), (0, 2), "{events}");
     let id = events.lines().nth(1).unwrap().split_whitespace().nth(4).unwrap();

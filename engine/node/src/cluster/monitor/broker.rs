@@ -91,9 +91,13 @@ async fn look_at_links(
                 Kind::RouteMissing,
                 format!("this broker has no link to {member}, and {by} has one. Check their addresses and firewalls"),
             ),
-            None => {
-                (Kind::MemberUnreachable, format!("the broker of {member} does not answer. Check its node and host"))
-            }
+            None => (
+                Kind::MemberUnreachable,
+                format!(
+                    "the broker of {member} does not answer. Check its node and host. If the brokers log an \
+                     authorization violation, compare their cluster secrets"
+                ),
+            ),
         };
         round.found(kind, member, BRIEFLY, detail + &handshake);
     }

@@ -235,7 +235,7 @@ impl Comparison {
             let (of, figure, finding) = (row.of.clone(), row.figure.clone(), row.finding.name().to_owned());
             vec![of, figure, row.before.clone(), row.after.clone(), ratio, between, finding]
         });
-        let header = ["", "figure", "before", "after", "ratio", "surely", "so"];
+        let header = ["", "figure", "before", "after", "ratio", "interval", "result"];
         text.push_str(&format!("\n{}\n", table(header.iter(), rows)));
         text.push_str(&format!(
             "\nWorse: the whole interval lies above {MEDIAN} (p50), {TAIL} (p99), {REQUESTS} (requests that vary); \
@@ -311,7 +311,7 @@ impl Comparison {
         }
         if quantile.beyond(was.min(is)) < BEYOND {
             self.remarks.push(format!(
-                "{name} {figure}: {} and {} answers, but each run needs {BEYOND} above this percentile",
+                "{name} {figure}: {} and {} answers, too few for {BEYOND} of each run to lie above this percentile",
                 count(was),
                 count(is)
             ));

@@ -199,6 +199,6 @@ async fn rotation_of_the_secret_keeps_every_replica_current() {
     set(&mut fleet, "secret", &old);
     let outdated = fleet.start(3, &[]);
     outdated.until("it is refused", ROUTED, |_| outdated.read("log").contains("Authorization Violation")).await;
-    let names_secret = |health: &Value| health["faults"].to_string().contains("compare their cluster secrets");
+    let names_secret = |health: &Value| health["faults"].to_string().contains("the members' cluster secrets");
     outdated.until("a fault names the secret", ROUTED, names_secret).await;
 }

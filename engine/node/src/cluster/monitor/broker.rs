@@ -94,8 +94,8 @@ async fn look_at_links(
             None => (
                 Kind::MemberUnreachable,
                 format!(
-                    "the broker of {member} does not answer. Check its node and host. If a broker logs \
-                     `authentication error` or `Authorization Violation`, compare the members' cluster secrets"
+                    "the broker of {member} does not answer. Check its node and host. If it runs, check the network \
+                     and compare the members' cluster secrets"
                 ),
             ),
         };

@@ -50,6 +50,18 @@ const ALLOWED: [(&str, &str, &str); 6] = [
     ),
 ];
 
+/// Cargo allows one version of each compatible series, so an exact pin keeps a user with another one from adding a library.
+#[test]
+fn libraries_accept_compatible_versions_of_their_dependencies() {
+    let workspace = tree::read("Cargo.toml");
+    let libraries = tree::read("engine/Cargo.toml") + &tree::read("coordproto/Cargo.toml");
+    let pinned = workspace.lines().filter(|line| line.contains("\"=") && !line.contains("path = "));
+    for name in pinned.filter_map(|line| line.split(' ').next()) {
+        assert!(!libraries.lines().any(|line| line.split(['.', ' ']).next() == Some(name)), "{name} is pinned");
+    }
+    assert!(!libraries.contains("\"="));
+}
+
 /// A longer file is hard to read and should be split.
 #[test]
 fn no_file_is_too_long() {

@@ -293,12 +293,14 @@ async fn releases_without_bound_seats_upgrade_bind_and_go_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs released builds: .ci/long upgrade"]
-async fn newest_release_upgrades_and_goes_back() {
+async fn later_releases_upgrade_and_go_back() {
     let steps = async |fleet: &Upgrade| {
         for (index, build) in [Build::New, Build::Old].into_iter().flat_map(|build| (0..3).zip([build; 3])) {
             fleet.replace(index, build).await;
             fleet.until_accepted(SEATS).await;
         }
     };
-    Box::pin(under_load("0.3.0", steps)).await;
+    for release in ["0.4.0", "0.3.0"] {
+        Box::pin(under_load(release, steps)).await;
+    }
 }

@@ -1,6 +1,6 @@
 //! Reads what a lone node of format 3 stored: its sealed buckets, its database with its keys, and its backup.
 //!
-//! The sample of format 4 has the same work and more, so it shares these checks.
+//! The samples of later formats have the same work and more, so they share these checks.
 
 use std::fs;
 use std::path::Path;
@@ -218,8 +218,8 @@ async fn format_3_database_reads_back_with_its_key_file() {
 }
 
 /// The waiting webhook gets its history, the open turn goes on from its journal, and the ask gets its answer.
-async fn continues(node: &Node, provider: &Provider, more: &[&[&str]]) {
-    node.until("it holds the seats", SOON, |health| health["seats"] == 4).await;
+async fn continues(node: &Node, provider: &Provider, seats: usize, more: &[&[&str]]) {
+    node.until("it holds the seats", SOON, |health| health["seats"] == seats).await;
     assert_eq!(column(&get(node, "/config/revisions").await["revisions"], "summary"), json!(["Sealed"]));
     for seat in ["ada", "cyd", "bob"] {
         node.run(&["seats", "resume", seat], "").await;
@@ -248,11 +248,11 @@ async fn provider() -> Provider {
 
 #[tokio::test]
 async fn format_3_node_starts_and_continues_its_work() {
-    Box::pin(starts(FORMAT, &[])).await;
+    Box::pin(starts(FORMAT, 4, &[])).await;
 }
 
 /// Each of `more` has texts that one request to the provider must contain.
-pub(super) async fn starts(format: &str, more: &[&[&str]]) {
+pub(super) async fn starts(format: &str, seats: usize, more: &[&[&str]]) {
     let (sample, home, provider) =
         (Sample::restore(&format!("{format}/node-buckets.jsonl")).await, home_with(format, &FILES), provider().await);
     // The sample is in an external broker, so the node file lists the key.
@@ -260,19 +260,19 @@ pub(super) async fn starts(format: &str, more: &[&[&str]]) {
     let file = fs::read_to_string(home.path().join("node.db.key")).unwrap() + &external;
     let node =
         start(home.path(), &file, &[("NATS_URL", &sample.access().exposed()), ("PROVIDER_URL", &provider.url)]).await;
-    continues(&node, &provider, more).await;
+    continues(&node, &provider, seats, more).await;
     assert_eq!(column(&get(&node, "/secrets").await["secrets"], "name"), json!(["LLM_KEY", "OFFLINE", "SHOP_SECRET"]));
 }
 
 #[tokio::test]
 async fn format_3_backup_restores_and_work_continues() {
-    Box::pin(restores(FORMAT, &[])).await;
+    Box::pin(restores(FORMAT, 4, &[])).await;
 }
 
-pub(super) async fn restores(format: &str, more: &[&[&str]]) {
+pub(super) async fn restores(format: &str, seats: usize, more: &[&[&str]]) {
     let (home, provider) = (home_with(format, &["node.db.key"]), provider().await);
     let node = start(home.path(), &node_file(format), &[("PROVIDER_URL", &provider.url)]).await;
     node.run(&["restore", text(&path(format).join("backup"))], "").await;
-    continues(&node, &provider, more).await;
+    continues(&node, &provider, seats, more).await;
     assert!(get(&node, "/dead-letters").await.to_string().contains("refused message"));
 }

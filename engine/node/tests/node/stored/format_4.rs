@@ -20,10 +20,17 @@ const CONTINUED: &[&[&str]] = &[&["Be kind.", "my name is Kim", "who am I"]];
 
 #[tokio::test]
 async fn format_4_buckets_read_back() {
-    let (sample, fleet, at) = Box::pin(format_3::read(FORMAT)).await;
-    leases(&sample, &fleet).await;
+    let (sample, _) = Box::pin(read(FORMAT, 1265, 10)).await;
+    sample.assert_all_read();
+}
+
+/// Restores the buckets, and reads what later formats have too. `total` is the company's spend, and `presence` the revision
+/// of the node's first presence.
+pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, Coordination) {
+    let (sample, fleet, at) = Box::pin(format_3::read(format)).await;
+    leases(&sample, &fleet, presence).await;
     Box::pin(conversations(&sample, &fleet)).await;
-    format_3::accounts(&sample, &fleet, at, 1265, &["shop=7Cd2"]).await;
+    format_3::accounts(&sample, &fleet, at, total, &["shop=7Cd2"]).await;
     let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     let meters = fleet.budgets().meters(&windows, at).await.unwrap();
     for (seat, tokens, reserved) in [("bob", 37, 600), ("dee", 7, 0)] {
@@ -43,18 +50,18 @@ async fn format_4_buckets_read_back() {
     let other = Arrival::new("another body".to_owned(), 100, at + HOUR / 60);
     let claimed = fleet.deliveries().claim_bodies("shop", &[retry, other], HOUR / 2).await.unwrap();
     sample.check("claims", &[key], claimed, vec![false, true]);
-    sample.assert_all_read();
+    (sample, fleet)
 }
 
 /// The node was killed. Its own leases last for seconds, so this decodes them instead of asking for their holder.
-async fn leases(sample: &Sample, fleet: &Coordination) {
+async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
     let seats = ["seat.ada", "seat.bob", "seat.cyd", "seat.dee", "node.n1"].map(|key| ("leases", key.to_owned()));
     let duties =
         ["ingress", "maintenance", "scheduler", "gauges", "integrations"].map(|it| ("duties", format!("worker.{it}")));
     for (bucket, key) in seats.iter().chain(&duties) {
         let stored = sample.payload(bucket, key);
         let (record, under) = (LeaseRecord::decode(&stored).unwrap(), LeaseRecord::under_in(&stored).unwrap());
-        let bound = key.starts_with("seat").then(|| Under::new("n1", 1, 10));
+        let bound = key.starts_with("seat").then(|| Under::new("n1", 1, presence));
         sample.check(bucket, &[key], (&record.owner.unwrap()[..3], record.epoch, under), ("n1:", Some(1), bound));
         counters(sample, &[(key, 1)]);
     }
@@ -113,10 +120,10 @@ async fn format_4_database_reads_back_with_its_audit_events() {
 
 #[tokio::test]
 async fn format_4_node_takes_over_the_bound_seats_and_continues_their_work() {
-    Box::pin(format_3::starts(FORMAT, CONTINUED)).await;
+    Box::pin(format_3::starts(FORMAT, 4, CONTINUED)).await;
 }
 
 #[tokio::test]
 async fn format_4_backup_restores_and_work_continues() {
-    Box::pin(format_3::restores(FORMAT, CONTINUED)).await;
+    Box::pin(format_3::restores(FORMAT, 4, CONTINUED)).await;
 }

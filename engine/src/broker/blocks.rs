@@ -4,8 +4,9 @@
 //! files first. Tests: `engine/node/tests/node/faults/damage.rs`, on the files of the real server.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use highway::{HighwayHash, HighwayHasher, Key};
 use sha2::{Digest, Sha256};
@@ -40,7 +41,9 @@ pub(super) struct Block {
     pub(super) path: PathBuf,
     pub(super) stream: String,
     pub(super) size: u64,
-    pub(super) modified: std::time::SystemTime,
+    pub(super) modified: SystemTime,
+    /// `None` on a file system that does not record it.
+    pub(super) created: Option<SystemTime>,
     /// Whether the server appends to it.
     pub(super) is_last: bool,
     index: u32,
@@ -66,6 +69,8 @@ pub(super) struct Content {
     /// The time of its newest record that is not deleted, in nanoseconds since 1970.
     pub(super) newest: Option<u64>,
     pub(super) flaw: Option<Flaw>,
+    /// Whether it is compressed. The node then sees none of its records.
+    pub(super) is_unreadable: bool,
 }
 
 /// The first record that is not sound, with its position.
@@ -107,6 +112,7 @@ pub(super) fn list(home: &Path) -> io::Result<Vec<Block>> {
                         stream: stream.clone(),
                         size: about.len(),
                         modified: about.modified()?,
+                        created: about.created().ok(),
                         is_last,
                         index,
                     });
@@ -159,6 +165,28 @@ impl Block {
     }
 }
 
+/// Adds a block whose tombstone tells the server that the stream has reached `seq`. The server must not run.
+///
+/// `time` is in nanoseconds since 1970. A crash leaves an empty block, which the server ignores.
+pub(super) fn add_tombstone(home: &Path, blocks: &[Block], stream: &str, seq: u64, time: u64) -> io::Result<()> {
+    let (directory, index) = match blocks.iter().find(|block| block.stream == stream && block.is_last) {
+        Some(last) => (home.join(&last.path).with_file_name(""), last.index + 1),
+        None => (home.join(STREAMS).join(stream).join("msgs"), 1),
+    };
+    fs::create_dir_all(&directory)?;
+    let mut file = fs::File::create_new(directory.join(format!("{index}.blk")))?;
+    file.write_all(&tombstone(hasher(&format!("{stream}-{index}")), seq, time))?;
+    file.sync_all()?;
+    fs::File::open(directory)?.sync_all()
+}
+
+fn tombstone(hasher: HighwayHasher, seq: u64, time: u64) -> Vec<u8> {
+    let length = (HEAD + SUM) as u32;
+    let stamp = [(seq | IS_TOMBSTONE).to_le_bytes(), time.to_le_bytes()].concat();
+    let subject_length = [0, 0];
+    [&length.to_le_bytes()[..], &stamp, &subject_length, &hasher.hash64(&stamp).to_le_bytes()].concat()
+}
+
 /// Whether a stream's `meta.inf` has the checksum in `meta.sum`. The server ignores the stream otherwise.
 pub(super) fn has_sound_settings(home: &Path, stream: &str) -> io::Result<bool> {
     Ok(sound_settings(&home.join(STREAMS), stream)?.is_some())
@@ -199,7 +227,7 @@ fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Rec
                 continue;
             }
             if at == 0 && buffer.starts_with(b"cmp") {
-                return Ok(Content::default());
+                return Ok(Content { is_unreadable: true, ..Content::default() });
             }
             break (!buffer.is_empty()).then(|| flaw_of(&buffer, at, length));
         };
@@ -208,7 +236,7 @@ fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Rec
         newest = newest.max((!record.has_flags).then_some(record.time));
         each(&record);
     };
-    Ok(Content { last_seq: (has_records || last_seq == 0).then_some(last_seq), newest, flaw })
+    Ok(Content { last_seq: (has_records || last_seq == 0).then_some(last_seq), newest, flaw, is_unreadable: false })
 }
 
 /// What is wrong with the record of this `length`, with which the `rest` of a file begins.
@@ -247,6 +275,11 @@ mod tests {
         b"\x1e\0\0\0\x03\0\0\0\0\0\0\x40\x5e\x42\xc8\x87\x9b\xd7\xf4\x18\0\0\x14\x43\x4b\x49\x02\x81\x2c\x1b";
 
     #[test]
+    fn tombstone_has_the_bytes_that_the_server_writes() {
+        assert_eq!(tombstone(hasher("U-2"), 3, number(&TOMBSTONE[12..20])), TOMBSTONE);
+    }
+
+    #[test]
     fn verify_reads_records_and_finds_flaws_across_chunks() {
         let read = |bytes: &[u8]| {
             let mut records = 0;
@@ -266,7 +299,7 @@ mod tests {
         let many = TOMBSTONE.repeat(20);
         assert_eq!(
             verify(&many[..], &hasher("U-2"), |_| {}).unwrap(),
-            Content { last_seq: None, newest: None, flaw: None }
+            Content { last_seq: None, newest: None, flaw: None, is_unreadable: false }
         );
         assert_eq!(flaw(&many[..512]), Some(Flaw::Interrupted(510)));
         assert_eq!(flaw(&[&many[..], &[0; 100]].concat()), Some(Flaw::Interrupted(600)));

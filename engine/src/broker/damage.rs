@@ -1,7 +1,7 @@
 //! Keeps a server from starting on a damaged store, until the store is set aside or an operator accepts the loss.
 //!
-//! Checksums show changed and cut records. Two small files beside the data show records that are gone without a trace. Decision
-//! 39 has the reasons. Uses `blocks` and `replica`. Tests: `engine/node/tests/node/faults/damage.rs`.
+//! Checksums show changed and cut records. Two small files beside the data show records that are gone without a trace.
+//! `docs/internals/cluster.md` has the reasons. Uses `blocks` and `replica`. Tests: `engine/node/tests/node/faults/damage.rs`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::blocks::{self, Block, Flaw, LOGS, STREAMS, if_present};
 use super::kept::{keep, sync};
-use super::replica::Proof;
+use super::replica::{Proof, Repairs, nanos};
 use super::{BrokerError, directory};
 use crate::env::Env;
 
@@ -24,6 +24,10 @@ const NOTES: &str = "intact";
 const SIZES: &str = "stopped";
 /// The file with which an operator accepts the loss.
 const ACCEPT: &str = "accept-damage";
+/// What a member renames that file to, once it has found no sound member.
+const ACCEPT_CONFIRMED: &str = "accept-damage.confirmed";
+/// Marks a member that has started without some records, until its buckets have leaders again.
+const LOSS_ACCEPTED: &str = "loss-accepted";
 /// The file that asks the next start to move damaged data aside, and where it moves.
 const REFILL: &str = "refill";
 const ASIDE: &str = "damaged";
@@ -31,6 +35,10 @@ const ASIDE: &str = "damaged";
 /// How often to look for those files, and how often to verify the store again without them.
 const ACCEPT_EVERY: Duration = Duration::from_millis(500);
 const VERIFY_EVERY: Duration = Duration::from_secs(60);
+
+pub(super) const MISSING_DIRECTORY: &str = "the directory is missing";
+/// How a verdict of release 0.4.0 begins that compared two changing sizes, and so proves nothing.
+const SIZE_VERDICT: &str = "its blocks have ";
 
 /// What is wrong with each file, by its path below the server's directory.
 pub(super) type Findings = BTreeMap<PathBuf, String>;
@@ -47,6 +55,8 @@ pub(super) struct Checks {
     pub(super) is_synced: bool,
     /// Whether it keeps replicas for a cluster.
     pub(super) is_member: bool,
+    /// Whether an operator's acceptance counts only after [`Damage::confirm_acceptance`].
+    pub(super) confirms_acceptance: bool,
 }
 
 /// The damaged files of a server's store.
@@ -57,6 +67,8 @@ pub struct Damage {
     pub files: BTreeMap<PathBuf, String>,
     home: PathBuf,
     is_member: bool,
+    /// The file that lets the server start despite the damage.
+    acceptance: &'static str,
 }
 
 impl Damage {
@@ -67,7 +79,7 @@ impl Damage {
             format!(
                 "A node moves the files to {home}/{ASIDE} and refills its store, once the other members have a sound \
                  majority. Without one, start them. If most are damaged, run `crewlet recover` on a sound one, or \
-                 restore a backup. Accept a loss only if no member is sound"
+                 restore a backup. Accept a loss only if no member is sound: the node ignores that while one answers"
             )
         } else {
             format!("Stop the node, move {home} away, and start the node; then restore a backup")
@@ -87,12 +99,27 @@ impl Damage {
         keep(&self.home, &self.home.join(REFILL), "")
     }
 
+    /// Whether an operator has created the file that accepts the loss. It blocks.
+    pub fn is_accepted(&self) -> bool {
+        self.home.join(ACCEPT).exists()
+    }
+
+    /// Lets the next start act on that file, under [`Joining::confirms_acceptance`](super::Joining). Call it only while no
+    /// sound member answers. It blocks.
+    ///
+    /// # Errors
+    /// A file that is missing, or cannot be renamed.
+    pub fn confirm_acceptance(&self) -> Result<(), BrokerError> {
+        let accept = self.home.join(ACCEPT);
+        fs::rename(&accept, self.home.join(self.acceptance)).map_err(directory::failed("rename", &accept))
+    }
+
     /// Waits until another start is worth trying: an operator has accepted the loss, or may have repaired the files.
     pub async fn wait(&self, env: &Env) {
         let by = env.now() + VERIFY_EVERY;
         loop {
             env.sleep(ACCEPT_EVERY).await;
-            if env.now() >= by || [ACCEPT, REFILL].iter().any(|name| self.home.join(name).exists()) {
+            if env.now() >= by || [self.acceptance, REFILL].iter().any(|name| self.home.join(name).exists()) {
                 return;
             }
         }
@@ -124,7 +151,9 @@ pub(super) struct Notes {
 
 impl Notes {
     pub(super) fn read(home: &Path) -> Result<Notes, BrokerError> {
-        read(home, NOTES)
+        let mut notes: Notes = read(home, NOTES)?;
+        notes.found.retain(|_, what| !what.starts_with(SIZE_VERDICT));
+        Ok(notes)
     }
 
     /// If the write fails, the older note stays, and is still true.
@@ -148,9 +177,26 @@ fn write(home: &Path, name: &str, value: &impl Serialize) {
     }
 }
 
+/// Whether the store has lost records by an operator's choice, so that it is no sound copy for the other members.
+pub(super) fn has_accepted_loss(home: &Path) -> bool {
+    home.join(LOSS_ACCEPTED).exists()
+}
+
+/// Call it when all buckets have leaders. The cluster has then gone on with what is left.
+pub(super) fn forget_accepted_loss(home: &Path) {
+    if let Err(error) = if_present(fs::remove_file(home.join(LOSS_ACCEPTED))) {
+        tracing::debug!(%error, "broker_notes_not_written");
+    }
+}
+
 /// Records the size of every block, after the server has stopped.
 pub(super) fn note_stop(home: &Path) {
-    match blocks::list(home) {
+    // A server that was killed has not synced its blocks, and a power failure would shorten them.
+    let synced = blocks::list(home).and_then(|blocks| {
+        blocks.iter().try_for_each(|block| fs::File::open(home.join(&block.path))?.sync_all())?;
+        Ok(blocks)
+    });
+    match synced {
         Ok(blocks) => write(home, SIZES, &sizes(&blocks)),
         Err(error) => tracing::debug!(%error, "broker_notes_not_written"),
     }
@@ -167,12 +213,19 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
         sync(home)?;
     }
     let knows_format = checks.knows_format;
-    let (notes, stopped) = (Notes::read(home)?, read(home, SIZES)?);
+    let notes = Notes::read(home)?;
+    let stopped: BTreeMap<PathBuf, u64> = read(home, SIZES)?;
+    // A member that waits for its clock leaves the store closed, and that clock must not decide what has expired.
+    let opens_replicas = checks.is_member;
     let blocks = blocks::list(home).map_err(directory::failed("read the store in", home))?;
     let is_member = checks.is_member || home.join(LOGS).exists();
     let checks = Checks { is_member, ..checks };
-    let found = if knows_format { verify(home, &blocks, &notes, (checks, now)) } else { Ok(Default::default()) };
-    let (mut found, indexes) = found.map_err(directory::failed("read the store in", home))?;
+    let found = if knows_format {
+        verify(home, &blocks, &notes, checks, now, !stopped.is_empty())
+    } else {
+        Ok(Default::default())
+    };
+    let (mut found, repairs) = found.map_err(directory::failed("read the store in", home))?;
     // A member without any data is refilled. For a single server, the notes show the loss.
     let has_data = home.join("data").exists();
     if has_data {
@@ -189,11 +242,15 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
     };
     if !found.is_empty() {
         let files = found.iter().map(|(path, what)| (home.join(path), what.clone())).collect();
-        let damage = Damage { files, home: home.to_owned(), is_member };
-        if !home.join(ACCEPT).exists() {
+        let acceptance = if checks.confirms_acceptance { ACCEPT_CONFIRMED } else { ACCEPT };
+        let damage = Damage { files, home: home.to_owned(), is_member, acceptance };
+        if !home.join(acceptance).exists() {
             return Err(BrokerError::Damaged(Box::new(damage)));
         }
         tracing::warn!(files = ?damage.files, "broker_damage_accepted");
+        if is_member {
+            keep(home, &home.join(LOSS_ACCEPTED), "")?;
+        }
         for path in found.keys() {
             stale_files(path, &blocks).iter().try_for_each(|file| remove(file))?;
         }
@@ -205,8 +262,15 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
     if !found.is_empty() || !has_data {
         remove(Path::new(NOTES))?;
     }
-    indexes.iter().try_for_each(|index| remove(index))?;
-    [SIZES, ACCEPT].into_iter().try_for_each(|name| remove(Path::new(name)))
+    repairs.stale_indexes.iter().try_for_each(|index| remove(index))?;
+    for (stream, seq) in repairs.tombstones.iter().filter(|_| opens_replicas) {
+        blocks::add_tombstone(home, &blocks, stream, *seq, nanos(now))
+            .map_err(directory::failed("add a block in", &home.join(STREAMS).join(stream)))?;
+        tracing::info!(stream, seq, "broker_sequence_restored");
+    }
+    [SIZES, ACCEPT, ACCEPT_CONFIRMED].into_iter().try_for_each(|name| remove(Path::new(name)))?;
+    // Sizes that came back after a power failure would no longer fit the blocks.
+    sync(home)
 }
 
 /// The request goes first, so that no crash leaves it for a later store.
@@ -233,13 +297,15 @@ fn stale_files(damaged: &Path, blocks: &[Block]) -> Vec<PathBuf> {
     is_earlier.then(|| damaged.with_file_name("index.db")).into_iter().collect()
 }
 
-/// Returns the damage, and the indexes that the server must rebuild.
+/// Returns the damage, and what the sound replicas need.
 fn verify(
     home: &Path,
     blocks: &[Block],
     notes: &Notes,
-    (checks, now): (Checks, Timestamp),
-) -> io::Result<(Findings, Vec<PathBuf>)> {
+    checks: Checks,
+    now: Timestamp,
+    was_stopped_in_order: bool,
+) -> io::Result<(Findings, Repairs)> {
     let (mut found, is_member) = (Findings::new(), checks.is_member);
     // The server may have expired records by a later time than the present one.
     let written = blocks.iter().filter_map(|block| Timestamp::try_from(block.modified).ok());
@@ -248,7 +314,7 @@ fn verify(
     let (logs, streams): (Vec<_>, Vec<_>) = blocks.iter().partition(|block| block.path.starts_with(LOGS));
     let mut reached: BTreeMap<&str, u64> = BTreeMap::new();
     for block in logs.into_iter().chain(streams) {
-        let content = block.read_each(home, proof.reader(block))?;
+        let content = proof.read(home, block)?;
         // The last block that is not empty decides. One that cannot tell shows no loss.
         if content.last_seq != Some(0) {
             reached.insert(&block.stream, content.last_seq.unwrap_or(u64::MAX));
@@ -266,7 +332,7 @@ fn verify(
     for (stream, noted) in notes.reached.iter().filter(|_| !is_member) {
         let (directory, left) = (Path::new(STREAMS).join(stream), reached.get(&**stream).copied().unwrap_or_default());
         if !home.join(&directory).exists() {
-            found.insert(directory, "the directory is missing".to_owned());
+            found.insert(directory, MISSING_DIRECTORY.to_owned());
         } else if !blocks::has_sound_settings(home, stream)? {
             found.insert(directory.join("meta.inf"), "the file does not match meta.sum".to_owned());
         } else if left < *noted {
@@ -274,9 +340,9 @@ fn verify(
             found.entry(last.map_or(directory, |block| block.path.clone())).or_insert_with(|| went_back(*noted, left));
         }
     }
-    let (lost, indexes) = proof.finish(checks.is_synced);
+    let (lost, repairs) = proof.finish(checks.is_synced, was_stopped_in_order);
     found.extend(lost);
-    Ok((found, indexes))
+    Ok((found, repairs))
 }
 
 pub(super) fn describe(flaw: &Flaw) -> String {

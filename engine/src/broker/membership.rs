@@ -16,6 +16,8 @@ use crate::env::Env;
 
 /// The tag of a server whose node brings the records of its time alone.
 pub(super) const BRINGS_DATA: &str = "crewlet-brings-data";
+/// The tag of a server that has started without its damaged records.
+pub(super) const ACCEPTED_LOSS: &str = "crewlet-accepted-loss";
 
 /// How long a request may take. The meta leader waits 4 s for the leaders of the streams.
 const ASK_WITHIN: Duration = Duration::from_secs(6);
@@ -166,10 +168,22 @@ impl Membership {
     /// # Errors
     /// Unknown, if its server does not reply in time.
     pub async fn brings_data(&self, member: &str, within: Duration) -> Result<bool, Unknown> {
+        self.has_tag(member, BRINGS_DATA, within).await
+    }
+
+    /// Whether this member has started without its damaged records, and the cluster has had no leaders since.
+    ///
+    /// # Errors
+    /// Unknown, if its server does not reply in time.
+    pub async fn has_accepted_loss(&self, member: &str) -> Result<bool, Unknown> {
+        self.has_tag(member, ACCEPTED_LOSS, ASK_WITHIN).await
+    }
+
+    async fn has_tag(&self, member: &str, wanted: &str, within: Duration) -> Result<bool, Unknown> {
         let selection = Selection { server_name: member, exact_match: true };
         let reply: Monitored<IgnoredAny> =
             self.ask(&self.system, "$SYS.REQ.SERVER.PING.ROUTEZ", &selection, within).await?;
-        Ok(reply.server.tags.iter().any(|tag| tag == BRINGS_DATA))
+        Ok(reply.server.tags.iter().any(|tag| tag == wanted))
     }
 
     /// Whether this bucket has ever stored a record.

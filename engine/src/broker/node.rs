@@ -143,7 +143,8 @@ impl NodeBroker {
             files = Some((given, tls.clone()));
         }
         let is_new = !home.join("data").exists();
-        let Joining { previous_secret, brings_data, without_store, join_credentials, .. } = joining;
+        let Joining { previous_secret, brings_data, without_store, join_credentials, confirms_acceptance, .. } =
+            joining;
         let password = passwords.user.clone();
         if listen.is_some() {
             tasks::blocking(super::trust::check_system_cas)
@@ -191,7 +192,8 @@ impl NodeBroker {
             env: env.clone(),
         });
         let (sender, state) = watch::channel(ServerState::Running);
-        let checks = damage::Checks { knows_format, is_synced: sync == SyncInterval::Always, is_member };
+        let is_synced = sync == SyncInterval::Always;
+        let checks = damage::Checks { knows_format, is_synced, is_member, confirms_acceptance };
         restart::start(&server, checks).await?;
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
@@ -207,7 +209,8 @@ impl NodeBroker {
         };
         let restarts = tasks::spawn(supervisor.run());
         let (brings_data, delivered) = watch::channel(brings_data);
-        let file = tasks::spawn(file.follow((choices, is_new), delivered, (Membership::new(&server), env)));
+        let file =
+            tasks::spawn(file.follow((choices, is_new), delivered, Membership::new(&server), system.clone(), env));
         let (home, slot) = (server.directory.clone(), server.slot.clone());
         let certificates =
             files.map(|files| RouteCertificates { files, home, server: Membership::new(&server), slot, password });

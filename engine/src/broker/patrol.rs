@@ -3,14 +3,15 @@
 //! The server reads a record with a wrong checksum as absent, and logs nothing. Uses `damage`, `blocks` and `system`. Tests:
 //! `engine/node/tests/node/faults/damage.rs`.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coordproto::cluster::Stream;
+use coordproto::cluster::{Stream, View};
 
 use super::blocks::{self, Flaw, LOGS, OWN_STREAMS, STREAMS};
-use super::damage::{Findings, Landmarks, Notes, describe, went_back};
+use super::damage::{Findings, Landmarks, MISSING_DIRECTORY, Notes, describe, went_back};
 use super::member::Member;
 use super::system::System;
 use crate::tasks;
@@ -28,22 +29,19 @@ const LANDMARKS: i32 = 16;
 
 /// Runs until it finds damage.
 pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes, is_member: bool) -> Findings {
-    let (env, home) = (&server.env, &server.directory);
-    let (mut next, mut short) = (0, Findings::new());
+    let env = &server.env;
+    let home = &server.directory;
+    let interval = round_interval();
+    let mut next = 0;
     env.sleep(FIRST_ROUND).await;
     loop {
-        let (mut found, was_short) = (Findings::new(), std::mem::take(&mut short));
+        let mut found = Findings::new();
         if (is_member || home.join(STREAMS).exists())
             && let Ok(view) = system.view().await
         {
             let own = Vec::from_iter(view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS)).cloned());
             found = note_sequences(home, &own, notes, is_member).await;
-            // A member writes its blocks a moment after it has counted the records.
-            env.sleep(CONFIRM_AFTER).await;
-            let home = home.clone();
-            // The scrub reports a store that cannot be read.
-            short = tasks::blocking(move || too_short(&home, &own)).await.unwrap_or_default();
-            found.extend(was_short.into_iter().filter(|(path, _)| short.contains_key(path)));
+            found.extend(missing_directories(server, system, &view).await);
         }
         let scrub_from = async |first: usize| {
             let home = home.clone();
@@ -60,8 +58,15 @@ pub(super) async fn run(server: &Member, system: &System, notes: &mut Notes, is_
             return found;
         }
         next = after;
-        env.sleep(ROUND_EVERY - CONFIRM_AFTER).await;
+        tracing::debug!("broker_store_patrolled");
+        env.sleep(interval).await;
     }
+}
+
+/// A test can shorten the interval, to meet in minutes the coincidences of a day.
+fn round_interval() -> Duration {
+    let Ok(Some(text)) = crate::input::variable("TESTBED_PATROL_MS") else { return ROUND_EVERY };
+    text.parse().map_or(ROUND_EVERY, Duration::from_millis)
 }
 
 /// Notes how far the streams are. Returns those of a single server that went back.
@@ -95,24 +100,40 @@ fn add_landmark(landmarks: &mut Landmarks, stream: &Stream) {
     landmarks.retain(|(seq, _)| (contents.first_seq..last).contains(seq));
     let spacing = contents.last_ts.duration_since(contents.first_ts) / LANDMARKS;
     landmarks.dedup_by(|later, earlier| later.1.duration_since(earlier.1) < spacing);
+    // The records before the first one are gone, which counts as older than any age.
+    if contents.messages > 0 && contents.first_seq > 1 {
+        landmarks.insert(0, (contents.first_seq - 1, jiff::Timestamp::UNIX_EPOCH));
+    }
     // An empty replica that catches up has the time of a skipped record.
     landmarks.push((last, if contents.messages > 0 { contents.last_ts } else { jiff::Timestamp::UNIX_EPOCH }));
 }
 
-/// The replicas whose blocks cannot hold the records that the server counts.
-fn too_short(home: &Path, streams: &[Stream]) -> io::Result<Findings> {
-    let (all, mut found) = (blocks::list(home)?, Findings::new());
+/// The replicas that the server keeps listing without a directory.
+async fn missing_directories(server: &Member, system: &System, view: &View) -> Findings {
+    let suspects = without_directory(&server.directory, view).await;
+    if suspects.is_empty() {
+        return Findings::new();
+    }
+    // A stream that is being deleted loses its directory a moment before it leaves the list.
+    server.env.sleep(CONFIRM_AFTER).await;
+    // The next round asks again.
+    let Ok(view) = system.view().await else { return Findings::new() };
+    let again = without_directory(&server.directory, &view).await;
+    suspects.intersection(&again).map(|path| (path.clone(), MISSING_DIRECTORY.to_owned())).collect()
+}
+
+async fn without_directory(home: &Path, view: &View) -> BTreeSet<PathBuf> {
     // The name of a group says whether it has files, as in `S-R3F-x`.
     let has_files = |stream: &&Stream| stream.group.raft_group.as_ref().is_some_and(|group| group.contains("F-"));
-    for stream in streams.iter().filter(has_files) {
-        let size: u64 = all.iter().filter(|block| block.stream == stream.name).map(|block| block.size).sum();
-        let bytes = stream.contents().bytes;
-        if size < bytes && !super::replica::is_customised(home, &stream.name)? {
-            let what = format!("its blocks have {size} bytes, and its records need {bytes}");
-            found.insert(Path::new(STREAMS).join(&stream.name), what);
-        }
-    }
-    Ok(found)
+    let own = view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS)).filter(has_files);
+    let mut directories = BTreeSet::from_iter(own.map(|stream| Path::new(STREAMS).join(&stream.name)));
+    let home = home.to_owned();
+    tasks::blocking(move || {
+        // The scrub reports a store that cannot be read.
+        directories.retain(|directory| matches!(home.join(directory).try_exists(), Ok(false)));
+        directories
+    })
+    .await
 }
 
 /// Verifies some blocks, from the one at position `first`. Returns the flaws, and the position for the next round.
@@ -128,4 +149,23 @@ fn scrub(home: &Path, first: usize) -> io::Result<(Findings, usize)> {
         }
     }
     Ok((found, 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn landmarks_keep_the_end_of_the_records_that_are_gone() {
+        let mut landmarks = Landmarks::new();
+        for seq in [7, 8] {
+            let time = jiff::Timestamp::from_second(seq).unwrap();
+            let state = json!({"messages": 1, "first_seq": seq, "last_seq": seq, "first_ts": time, "last_ts": time});
+            add_landmark(&mut landmarks, &serde_json::from_value(json!({"name": "s", "state": state})).unwrap());
+        }
+        let seconds = Vec::from_iter(landmarks.iter().map(|(seq, time)| (*seq, time.as_second())));
+        assert_eq!(seconds, [(7, 0), (8, 8)]);
+    }
 }

@@ -122,6 +122,9 @@ pub(super) enum Change {
     Write(Option<Vec<u8>>),
     /// May remove the record of a subject.
     Purge(Vec<u8>),
+    /// Removes the records through this sequence that match a wildcard, or all of them. The latter also lifts a stream that
+    /// ends earlier to that sequence.
+    PurgeMany { through: u64, is_all: bool },
 }
 
 /// The changes in one record of the log. `None` if it may change any number of records.
@@ -154,7 +157,14 @@ fn purged(json: &[u8]) -> Option<Change> {
     #[derive(Deserialize)]
     struct Request {
         filter: String,
+        /// The first sequence that stays.
+        #[serde(default)]
+        seq: u64,
     }
-    let Request { filter } = serde_json::from_slice::<Purge>(json).ok()?.request;
-    (!filter.is_empty() && !filter.contains(['*', '>'])).then(|| Change::Purge(filter.into_bytes()))
+    let Request { filter, seq } = serde_json::from_slice::<Purge>(json).ok()?.request;
+    if !filter.is_empty() && !filter.contains(['*', '>']) {
+        return Some(Change::Purge(filter.into_bytes()));
+    }
+    let keys = filter.strip_prefix("$KV.").and_then(|rest| rest.split_once('.')).map(|(_bucket, keys)| keys);
+    Some(Change::PurgeMany { through: seq.checked_sub(1)?, is_all: keys == Some(">") })
 }

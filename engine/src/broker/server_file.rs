@@ -14,11 +14,13 @@ use tokio::sync::watch;
 
 use super::config::{Config, Passwords};
 use super::kept::keep;
-use super::membership::{BRINGS_DATA, Membership};
+use super::membership::{ACCEPTED_LOSS, BRINGS_DATA, Membership};
 use super::node_settings::{ClusterSettings, route_password};
 use super::secret::Secret;
-use super::{BrokerError, JoinCredential, SyncInterval};
+use super::system::System;
+use super::{BrokerError, JoinCredential, SyncInterval, damage};
 use crate::env::Env;
+use crate::tasks;
 
 /// How long one password gets to make a route.
 const DIAL_FOR: Duration = Duration::from_secs(2);
@@ -43,6 +45,8 @@ pub struct Joining {
     pub client_port: Option<u16>,
     /// The credentials that it admits there, until [`RouteCertificates::admit`](super::RouteCertificates::admit).
     pub join_credentials: Vec<JoinCredential>,
+    /// Whether an operator's `accept-damage` counts only after [`Damage::confirm_acceptance`](super::Damage::confirm_acceptance).
+    pub confirms_acceptance: bool,
 }
 
 /// What a server's file is made of.
@@ -67,6 +71,7 @@ pub(super) struct Choices {
     /// Whether the server also dials the members after it.
     dials_all: bool,
     brings_data: bool,
+    has_accepted_loss: bool,
 }
 
 impl ServerFile {
@@ -82,7 +87,7 @@ impl ServerFile {
     /// Writes the file for the first start of the server.
     pub(super) fn create(&self, brings_data: bool) -> Result<Choices, BrokerError> {
         let previous = self.others().filter(|_| self.previous_secret.is_some()).cloned().collect();
-        let choices = Choices { previous, dials_all: false, brings_data };
+        let choices = Choices { previous, dials_all: false, brings_data, has_accepted_loss: false };
         self.write(&choices)?;
         Ok(choices)
     }
@@ -107,6 +112,7 @@ impl ServerFile {
         let (name, jetstream, passwords) = (&self.name, self.has_jetstream(), &self.passwords);
         let mut text = Config { name, client: self.client, jetstream, routes, sync: self.sync, passwords }.render();
         let mut tags = Vec::from_iter(choices.brings_data.then(|| BRINGS_DATA.to_owned()));
+        tags.extend(choices.has_accepted_loss.then(|| ACCEPTED_LOSS.to_owned()));
         tags.extend((jetstream && self.cluster.is_some()).then(|| super::disk_probe::tag(name)));
         if !tags.is_empty() {
             text.push_str(&format!("server_tags: {tags:?}\n"));
@@ -114,20 +120,42 @@ impl ServerFile {
         keep(&self.home, &self.path(), text.trim_end())
     }
 
-    /// Keeps the running server's file up to date, and ends when nothing can change any more. `is_new`: the server started
-    /// without data.
+    /// Whether the store has lost records by an operator's choice, and the cluster has not gone on since.
+    async fn has_accepted_loss(&self, system: &System) -> bool {
+        let home = self.home.clone();
+        if !tasks::blocking(move || damage::has_accepted_loss(&home)).await {
+            return false;
+        }
+        let Ok(view) = system.view().await else { return true };
+        // Until the cluster has a leader, a server that has just started calls itself the leader of every stream.
+        let mut groups = view.streams().map(|stream| &stream.group).chain(&view.meta);
+        if view.meta.is_none() || groups.any(|group| group.leader.is_none()) {
+            return true;
+        }
+        let home = self.home.clone();
+        tasks::blocking(move || damage::forget_accepted_loss(&home)).await;
+        false
+    }
+
+    /// Keeps the running server's file up to date. `is_new`: the server started without data.
     pub(super) async fn follow(
         self,
         (mut applied, is_new): (Choices, bool),
         mut brings_data: watch::Receiver<bool>,
-        (server, env): (Membership, Env),
+        server: Membership,
+        system: System,
+        env: Env,
     ) {
         // A member waits to be dialled by those after it. Their files may not list a new member yet.
         let mut dial_all_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
         let (mut wanted, mut before) = (applied.clone(), Vec::new());
-        while self.previous_secret.is_some() || dial_all_at.is_some() || applied.brings_data || wanted != applied {
+        while self.cluster.is_some() || applied.brings_data {
             let _elapsed = env.within(env.now() + DIAL_FOR, brings_data.changed()).await;
             wanted.brings_data = *brings_data.borrow_and_update();
+            wanted.has_accepted_loss = self.has_accepted_loss(&system).await;
+            if self.previous_secret.is_none() && dial_all_at.is_none() && wanted == applied {
+                continue;
+            }
             // A server that does not answer is being restarted. The next round asks again.
             let Ok(linked) = server.routes().await else { continue };
             if !linked.is_empty() {

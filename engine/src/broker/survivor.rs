@@ -8,10 +8,11 @@ use std::{fs, io};
 
 use coordproto::answer::BadArgument;
 use coordproto::backup::BUCKETS;
+use coordproto::slot::{DUTIES, Slot};
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::blocks::{self, STREAMS, if_present};
+use super::blocks::{self, OWN_STREAMS, STREAMS, if_present};
 use super::directory::{Directory, failed};
 use super::kept::{keep, read, sync};
 use super::owner::{self, ALONE};
@@ -109,8 +110,13 @@ impl Survivor {
         sync(&kept)?;
         sync(directory)?;
         let home = self.directory.member("server")?;
-        for stream in streams() {
-            let [from, to] = [&kept.join("server"), &home].map(|home| home.join(STREAMS).join(&stream));
+        let old_home = kept.join("server");
+        // A backup has no leases, but the holders of locks may have outlived the cluster.
+        let locks = stream_of(&DUTIES);
+        let has_locks =
+            blocks::has_sound_settings(&old_home, &locks).map_err(failed("read the store in", &old_home))?;
+        for stream in streams().chain(has_locks.then_some(locks)) {
+            let [from, to] = [&old_home, &home].map(|home| home.join(STREAMS).join(&stream));
             copy_alone(&stream, &from, &to).map_err(failed("copy", &from))?;
             to.join("msgs").ancestors().take_while(|path| *path != directory).try_for_each(sync)?;
         }
@@ -121,7 +127,11 @@ impl Survivor {
 }
 
 fn streams() -> impl Iterator<Item = String> {
-    BUCKETS.into_iter().map(|slot| format!("KV_crewlet_{}", slot.name))
+    BUCKETS.into_iter().map(stream_of)
+}
+
+fn stream_of(slot: &Slot) -> String {
+    format!("{OWN_STREAMS}{}", slot.name)
 }
 
 /// Copies a stream over any earlier attempt. A lone server refuses a stream with several replicas.

@@ -47,7 +47,8 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
          later messages, secrets and revisions are gone, and budgets count less than was paid;\n  \
          messages that waited then run again, with their tool calls;\n  \
          a member that was catching up can also lack older records.\n\
-         All leases have ended. Fencing tokens and epochs will continue above every earlier one.\n\
+         The locks that it had stored carry over until they expire, but it may lack the latest ones. Stop their holders.\n\
+         Fencing tokens and epochs will continue above every earlier one.\n\
          Start this node, and all others with empty data directories. Never start a node with the old cluster's name again.\n"
     ));
     Ok(Exit::Done)

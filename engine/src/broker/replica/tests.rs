@@ -23,12 +23,66 @@ fn records_that_expired_before_their_age_was_raised_are_not_expected() {
 fn index_of_a_log_is_rebuilt_only_without_a_snapshot() {
     let group = |name: &str, snapshot_index| (name.to_owned(), Replica { snapshot_index, ..Replica::default() });
     let proof = Proof { groups: [group("a", 0), group("b", 8)].into(), ..Proof::default() };
-    assert_eq!(proof.finish(true), (Findings::new(), vec![Path::new(LOGS).join("a/msgs/index.db")]));
+    let stale_indexes = vec![Path::new(LOGS).join("a/msgs/index.db")];
+    assert_eq!(proof.finish(true, false), (Findings::new(), Repairs { stale_indexes, tombstones: Vec::new() }));
+}
+
+/// A replica without blocks, whose snapshot lists the records 5 and 6.
+fn behind_its_snapshot() -> Replica {
+    let snapshot = Sequences::decode(&[42, 1, 2, 0, 5, 6, 0, 0]).unwrap();
+    Replica { snapshot, vouched: 6, snapshot_written: Some(SystemTime::UNIX_EPOCH + HOUR), ..Replica::default() }
+}
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[test]
+fn tombstone_is_written_only_if_every_record_is_accounted_for() {
+    let [older, younger] = [Duration::ZERO, HOUR * 2].map(|time| Some(SystemTime::UNIX_EPOCH + time));
+    for (case, replica, is_written) in [
+        ("expired", Replica { kept_from: u64::MAX, gone_through: 6, ..behind_its_snapshot() }, true),
+        ("perhaps expired", Replica { kept_from: u64::MAX, gone_through: 5, ..behind_its_snapshot() }, false),
+        ("replaced", Replica { hidden: 2, last_block_created: younger, ..behind_its_snapshot() }, true),
+        ("one is lost", Replica { hidden: 1, last_block_created: younger, ..behind_its_snapshot() }, false),
+        ("an emptied block", Replica { hidden: 2, last_block_created: older, ..behind_its_snapshot() }, false),
+        ("perhaps purged", Replica { purged_through: 6, last_block_created: younger, ..behind_its_snapshot() }, false),
+        (
+            "compressed",
+            Replica { purged_through: 6, gone_through: 6, is_unreadable: true, ..behind_its_snapshot() },
+            false,
+        ),
+    ] {
+        let streams = [("s".to_owned(), "g".to_owned())].into();
+        let (found, repairs) =
+            Proof { groups: [("g".to_owned(), replica)].into(), streams, ..Proof::default() }.finish(true, false);
+        assert!(
+            found.is_empty() && repairs.stale_indexes.contains(&Path::new(STREAMS).join("s").join(INDEX)),
+            "{case}"
+        );
+        assert_eq!(repairs.tombstones, Vec::from_iter(is_written.then(|| ("s".to_owned(), 6))), "{case}");
+    }
+}
+
+#[test]
+fn index_of_a_stream_behind_its_log_is_rebuilt_only_after_a_crash() {
+    let rebuilt = |was_stopped_in_order| {
+        let replica = Replica { snapshot_index: 1, present: 2, highest: 6, vouched: 9, ..behind_its_snapshot() };
+        let streams = [("s".to_owned(), "g".to_owned())].into();
+        let proof = Proof { groups: [("g".to_owned(), replica)].into(), streams, ..Proof::default() };
+        proof.finish(true, was_stopped_in_order).1.stale_indexes.len()
+    };
+    assert_eq!([false, true].map(rebuilt), [1, 0]);
+}
+
+#[test]
+fn purge_of_many_keys_excuses_only_the_records_before_its_bound() {
+    let loss = |purged_through| Replica { purged_through, highest: 6, ..behind_its_snapshot() }.loss();
+    assert_eq!(loss(5).as_deref(), Some("its blocks lack at least 1 of the records in its Raft snapshot"));
+    assert_eq!(loss(6), None);
 }
 
 mod brokers {
     use std::fs;
-    use std::path::Path;
+    use std::path::{Path, PathBuf};
     use std::time::Duration;
 
     use async_nats::Client;
@@ -36,10 +90,11 @@ mod brokers {
 
     use crate::broker::blocks::{self, LOGS, STREAMS};
     use crate::broker::damage::{Checks, check};
-    use crate::broker::{Cluster, Settings};
+    use crate::broker::{Cluster, Member, Settings};
     use crate::env::Env;
 
     const STREAM: &str = "KV_crewlet_test";
+    const CHECKS: Checks = Checks { knows_format: true, is_synced: true, is_member: true, confirms_acceptance: false };
 
     /// Repeats a request until its reply is as expected.
     async fn ask(client: &Client, subject: &str, body: &Value, holds: impl Fn(&Value) -> bool) -> Value {
@@ -64,7 +119,11 @@ mod brokers {
 
     /// Waits until the third member has this many records.
     async fn stored(cluster: &Cluster, records: u64) {
-        let client = Box::pin(cluster.members()[2].system.connect_once()).await.unwrap();
+        stored_on(&cluster.members()[2], records).await;
+    }
+
+    async fn stored_on(member: &Member, records: u64) {
+        let client = Box::pin(member.system.connect_once()).await.unwrap();
         let subject = format!("$SYS.REQ.SERVER.{}.JSZ", client.server_info().server_id);
         let has_them =
             |jsz: &Value| jsz["data"]["account_details"][0]["stream_detail"][0]["state"]["messages"] == records;
@@ -76,7 +135,7 @@ mod brokers {
         let (file, aside) = (home.join(file), home.join("aside"));
         fs::rename(&file, &aside).unwrap();
         let now = Env::system().wall() + Duration::from_secs(hours * 3600);
-        let found = check(home, Checks { knows_format: true, is_synced: true, is_member: true }, now).err();
+        let found = check(home, CHECKS, now).err();
         fs::rename(aside, file).unwrap();
         found.map(|error| error.to_string()).unwrap_or_default()
     }
@@ -87,6 +146,69 @@ mod brokers {
             settings.is_ok_and(|settings| settings.contains(STREAM))
         };
         blocks::list(home).unwrap().into_iter().rfind(is_log).unwrap()
+    }
+
+    fn stream_blocks(member: &Member) -> Vec<PathBuf> {
+        let all = blocks::list(&member.directory).unwrap().into_iter().filter(|block| block.stream == STREAM);
+        all.map(|block| member.directory.join(block.path)).collect()
+    }
+
+    /// A power failure leaves the block that the server has just begun empty.
+    #[tokio::test]
+    async fn emptied_stream_takes_writes_after_all_members_lost_its_tombstone() {
+        let cluster = Cluster::start(Settings::new(3), Env::system()).await.unwrap();
+        let members = cluster.members();
+        let connect = async || Box::pin(members[0].user.connect_once()).await.unwrap();
+        let client = connect().await;
+        let settings = json!({"name": STREAM, "subjects": ["k.*"], "num_replicas": 3, "max_msgs_per_subject": 1});
+        ask(&client, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &settings, |_| true).await;
+        write(&client, 0..2).await;
+        for member in members {
+            stored_on(member, 2).await;
+            // A stop writes the snapshot.
+            member.restart().await.unwrap();
+        }
+        let client = connect().await;
+        for key in ["k.0", "k.1"] {
+            ask(&client, &format!("$JS.API.STREAM.PURGE.{STREAM}"), &json!({"filter": key}), |_| true).await;
+        }
+        for member in members {
+            stored_on(member, 0).await;
+        }
+        for member in members {
+            member.kill().await.unwrap();
+            let [block] = &stream_blocks(member)[..] else { panic!("the emptied block is still there") };
+            fs::write(block, "").unwrap();
+            check(&member.directory, CHECKS, Env::system().wall()).unwrap();
+        }
+        for member in members {
+            member.start().await.unwrap();
+        }
+        let stored = ask(&connect().await, "k.2", &json!("x"), |_| true).await;
+        assert!(stored["seq"].as_u64() > Some(2), "{stored}");
+        stored_on(&members[1], 1).await;
+    }
+
+    #[tokio::test]
+    async fn blocks_that_stay_compressed_after_the_setting_is_gone_are_no_damage() {
+        let cluster = Cluster::start(Settings::new(3), Env::system()).await.unwrap();
+        let member = &cluster.members()[2];
+        let client = Box::pin(cluster.members()[0].user.connect_once()).await.unwrap();
+        let mut settings = json!({"name": STREAM, "subjects": ["k.*"], "num_replicas": 3, "max_msgs_per_subject": 1,
+            "max_bytes": 127_000, "compression": "s2"});
+        ask(&client, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &settings, |_| true).await;
+        write(&client, 0..27).await;
+        stored(&cluster, 27).await;
+        let is_compressed = || fs::read(&stream_blocks(member)[0]).is_ok_and(|block| block.starts_with(b"cmp"));
+        kit::until(is_compressed, || "the first block is compressed".to_owned()).await;
+        settings["compression"] = "none".into();
+        ask(&client, &format!("$JS.API.STREAM.UPDATE.{STREAM}"), &settings, |_| true).await;
+        let stored_settings = member.directory.join(STREAMS).join(STREAM).join("meta.inf");
+        let is_plain = || fs::read_to_string(&stored_settings).is_ok_and(|it| it.contains(r#""compression":"none""#));
+        kit::until(is_plain, || "the member has the new settings".to_owned()).await;
+        member.terminate().await.unwrap();
+        assert!(is_compressed());
+        check(&member.directory, CHECKS, Env::system().wall()).unwrap();
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ pub(super) fn positions(node: &Node) -> PathBuf {
     node.home.join("broker/server/data/jetstream/CREWLET/streams/KV_crewlet_positions")
 }
 
-fn change(file: &Path, how: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn change(file: &Path, how: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(file).unwrap();
     how(&mut bytes);
     fs::write(file, bytes).unwrap();
@@ -148,4 +148,23 @@ async fn damaged_member_stays_out_and_is_refilled_by_the_others() {
     for node in &nodes {
         well(node).await;
     }
+}
+
+/// The broker erases the traces of damage, so a saved verdict stands. One of release 0.4.0 had no proof.
+#[tokio::test]
+async fn saved_verdict_stands_unless_it_compared_sizes() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = fleet(dir.path(), 1, 45);
+    let mut node = paused_node(&fleet).await;
+    let restart_with = async |node: &mut Node, verdict: &str| {
+        end(node, Signal::KILL).await;
+        let notes = json!({"found": {"data/jetstream/CREWLET/streams/KV_crewlet_positions": verdict}});
+        fs::write(node.store_dir.join("server/intact"), notes.to_string()).unwrap();
+        *node = fleet.start(0, &[]);
+    };
+    restart_with(&mut node, "the broker found a broken record").await;
+    holds_for(&node, &positions(&node)).await;
+    restart_with(&mut node, "its blocks have 30 bytes, and its records need 187").await;
+    fleet_says(&node, PAUSED).await;
+    well(&node).await;
 }

@@ -14,6 +14,16 @@ async fn token(node: &Node, lock: &str) -> u64 {
     .await
 }
 
+/// The status of an acquire of a lock that lasts for ten minutes.
+async fn acquire_job(node: &Node, secret: &str) -> u16 {
+    node.eventually(async || {
+        let request = node.http.post(format!("{}/leases/job/acquire", node.url)).bearer_auth(&node.token);
+        let reply = request.json(&json!({"ttl_ms": 600_000, "secret": secret})).send().await.unwrap();
+        Some(reply.status().as_u16()).filter(|status| *status != 503).ok_or_else(|| format!("{reply:?}"))
+    })
+    .await
+}
+
 async fn kill(mut node: Node) {
     node.signal(Signal::KILL);
     node.ended().await;
@@ -29,6 +39,7 @@ async fn survivor_that_was_behind_gives_no_token_twice_and_the_old_members_stay_
     };
     made.until(&nodes[0], &["seats", "send", "ada", "before the loss", "--wait"], "", 0).await;
     token(&nodes[0], "known").await;
+    assert_eq!(acquire_job(&nodes[0], "the secret of the first job").await, 200);
     made.until(&nodes[0], &["ok-to-stop", "n1"], "", 0).await;
     recover(3, "in use").await;
     kill(nodes.remove(2)).await;
@@ -66,6 +77,7 @@ async fn survivor_that_was_behind_gives_no_token_twice_and_the_old_members_stay_
     fs::rename(made.path("n2/data"), made.path("n2/old")).unwrap();
     let mut nodes = Vec::from([1, 2, 3].map(|nth| made.start(nth)));
     joined(&nodes).await;
+    assert_eq!(acquire_job(&nodes[0], "the secret of the second job").await, 409);
     for (lock, before) in ["known", "unseen"].into_iter().zip(issued) {
         assert!(token(&nodes[0], lock).await > before, "{lock}");
     }

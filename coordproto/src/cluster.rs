@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::api::info::ReplicaState;
+use crate::slot::{Age, SLOTS};
 
 /// The broadcast subject on which members answer a [`LinksQuestion`].
 pub const LINKS: &str = "links";
@@ -116,11 +117,17 @@ impl Stream {
     /// A purge or an expiry under way can also cause that, but only for a moment.
     pub fn lacks_records_of(&self, other: &Stream) -> bool {
         let (own, its) = (self.contents(), other.contents());
-        let expires_alike = own.first_ts.duration_since(its.first_ts).abs() <= EXPIRY_SKEW;
+        let expires_alike = self.has_age() && own.first_ts.duration_since(its.first_ts).abs() <= EXPIRY_SKEW;
         let expired = if expires_alike { own.first_seq.saturating_sub(its.first_seq) } else { 0 };
         // A replica that is behind may lack any number of purges.
         let written = other.last_seq().checked_sub(self.last_seq());
         written.is_some_and(|written| its.messages.saturating_sub(own.messages) > written.saturating_add(expired))
+    }
+
+    /// Whether its records can expire. Those of an unknown stream can.
+    fn has_age(&self) -> bool {
+        let name = self.name.strip_prefix("KV_crewlet_");
+        !SLOTS.iter().any(|slot| Some(slot.name) == name && slot.age == Age::None)
     }
 }
 
@@ -226,6 +233,17 @@ mod tests {
             let linked = |a: &str, b: &str| format!("{a}{b}") != cut;
             assert_eq!(may_fail(size, &names(sound), linked), expected, "{sound} of {size} without {cut}");
         }
+    }
+
+    #[test]
+    fn missing_oldest_records_pass_as_expiry_only_in_a_bucket_with_an_age() {
+        let replica = |bucket: &str, first_seq: u64| {
+            let state = serde_json::json!({"messages": 31 - first_seq, "first_seq": first_seq, "last_seq": 30});
+            let stream = serde_json::json!({"name": format!("KV_crewlet_{bucket}"), "state": state});
+            serde_json::from_value::<Stream>(stream).unwrap()
+        };
+        let lacks = |bucket| replica(bucket, 22).lacks_records_of(&replica(bucket, 1));
+        assert_eq!(["inbox", "epochs", "ledger"].map(lacks), [true, true, false]);
     }
 
     #[test]

@@ -230,16 +230,15 @@ impl<'a> Journal<'a> {
             }
         }
         // The head goes first: a new holder that took the journal needs the entries.
-        let closed = self
-            .write(|head| {
-                head.set_turn(&id, None);
-                head.set_ended(&id, true);
-            })
-            .await?;
+        self.write(|head| {
+            head.set_turn(&id, None);
+            head.set_ended(&id, true);
+        })
+        .await?;
         self.attach(None);
         let seat = self.seat.handle();
-        let remove =
-            || async { on!(self.plane, store => store.inbox().remove_entries_before(seat, &id, closed).await) };
+        // One purge with a wildcard would be cheaper, but a member cannot count what that has removed from its files.
+        let remove = || async { on!(self.plane, store => store.inbox().remove_entries(seat, &id).await) };
         self.until_answered(remove).await?;
         if let Some(head) = &mut self.head.known.lock().head {
             head.record.set_ended(&id, false);
@@ -258,7 +257,7 @@ impl<'a> Journal<'a> {
 
     async fn store(&mut self, turn: Turn) -> Result<(), Stop> {
         self.attach(Some(turn.clone()));
-        self.write(|head| head.set_turn(&turn.id.clone(), Some(turn))).await.map(drop)
+        self.write(|head| head.set_turn(&turn.id.clone(), Some(turn))).await
     }
 
     /// Where these deliveries are. A replay stores the delivery before it deletes the dead letter, so this order sees one.

@@ -84,6 +84,8 @@ impl<S: Store> Inbox<S> {
 
     /// As [`Inbox::remove_entries`], in one request. `closed` is the revision of the head that ended the turn.
     ///
+    /// Until its next snapshot, a member of an embedded cluster then cannot prove that its inbox has all earlier records.
+    ///
     /// # Errors
     /// As [`Inbox::remove_entries`].
     pub async fn remove_entries_before(&self, seat: &str, turn: &str, closed: u64) -> Result<(), Error> {

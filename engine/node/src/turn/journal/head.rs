@@ -73,8 +73,8 @@ impl Journal<'_> {
         Ok(())
     }
 
-    /// Stores a change of the head under this holder's token. Returns a revision that has it.
-    pub(super) async fn write(&self, change: impl FnOnce(&mut Head)) -> Result<u64, Stop> {
+    /// Stores a change of the head under this holder's token.
+    pub(super) async fn write(&self, change: impl FnOnce(&mut Head)) -> Result<(), Stop> {
         let (SharedHead { known, requests }, token) = (self.head, self.seat.token());
         let own = {
             let mut known = known.lock();
@@ -89,7 +89,7 @@ impl Journal<'_> {
             let mut known = known.lock();
             let (is_stored, last) = (known.stored >= own, known.changes);
             match known.current(self.reads, token)? {
-                head if is_stored => return Ok(head.revision),
+                _ if is_stored => return Ok(()),
                 head => (head.clone(), last),
             }
         };
@@ -102,6 +102,6 @@ impl Journal<'_> {
         }
         known.current(self.reads, token)?.revision = revision;
         known.stored = last;
-        Ok(revision)
+        Ok(())
     }
 }

@@ -11,9 +11,11 @@ mod fleet;
 pub mod network;
 pub mod node;
 mod port;
+pub mod power;
 pub mod process;
 #[cfg(feature = "http")]
 pub mod provider;
+pub mod starved;
 
 pub use self::fleet::Fleet;
 pub use self::network::{Cut, Network};

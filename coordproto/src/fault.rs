@@ -89,6 +89,8 @@ pub enum Kind {
     WebhookLoop = 27,
     /// A provider has counted more tokens than its request allowed.
     ProviderOverrun = 28,
+    /// The node does not know the files of its broker's version, so it finds no damage in them.
+    StoreUnverified = 29,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -126,6 +128,7 @@ impl Kind {
         Kind::RecordsLost,
         Kind::WebhookLoop,
         Kind::ProviderOverrun,
+        Kind::StoreUnverified,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -159,6 +162,7 @@ impl Kind {
             Kind::RecordsLost => "records_lost",
             Kind::WebhookLoop => "webhook_loop",
             Kind::ProviderOverrun => "provider_overrun",
+            Kind::StoreUnverified => "store_unverified",
             Kind::Other => "other",
         }
     }

@@ -13,6 +13,8 @@ pub const SUBJECT: &str = "fitness";
 /// A member is slow if a write would take this many times as long as on the best one, and the margin longer.
 const FACTOR: u32 = 3;
 const MARGIN: Duration = Duration::from_millis(50);
+/// The margin for a member that answers late. It is wider, because a node that is only busy does so too.
+const STALL_MARGIN: Duration = Duration::from_millis(200);
 
 /// What one member has measured lately.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -26,6 +28,15 @@ pub struct Timings {
     pub writes: bool,
     /// To each other member that answers.
     pub round_trips: BTreeMap<String, Duration>,
+    /// How long each of them takes for a question at a random time. Release 0.4.0 does not measure it.
+    #[serde(default)]
+    pub first_replies: BTreeMap<String, Duration>,
+    /// Whether it has not seen its replicas reach those of the others.
+    #[serde(default)]
+    pub is_behind: bool,
+    /// Whether it suspects its own broker, and stops it if the others can spare it.
+    #[serde(default)]
+    pub is_suspect: bool,
 }
 
 /// Why a member should not lead.
@@ -38,6 +49,10 @@ pub enum Handicap {
     Disk(Duration),
     /// A round trip to a majority takes this long.
     Distance(Duration),
+    /// It answers the others this much later than its distance explains. Its host runs it only now and then.
+    Stall(Duration),
+    /// It suspects its own broker, and may be waiting until the others can spare it.
+    Suspect,
 }
 
 /// The members as one of them sees them.
@@ -66,19 +81,29 @@ impl Candidates {
     /// Keeps the `incumbent` unless it is unfit. Its successor is chosen by name, so that all members agree despite noise.
     pub fn choose(&self, incumbent: Option<&str>) -> Choice {
         let cost = |member: &str| {
-            Some(self.timings.get(member)?.disk? + self.timings.get(member)?.jitter + self.distance(member)?)
+            let timings = self.timings.get(member)?;
+            Some(timings.disk? + timings.jitter + self.distance(member)? + self.stall(member).unwrap_or_default())
         };
         let best = self.members.difference(&self.wrong_clocks).filter_map(|member| cost(member)).min();
         let handicap = |member: &String| {
             if self.wrong_clocks.contains(member) {
                 return Some(Handicap::Clock);
             }
-            let (disk, distance) = (self.timings.get(member)?.disk?, self.distance(member).unwrap_or_default());
+            let limit = best? * FACTOR;
+            if let Some(stall) = self.stall(member).filter(|stall| *stall > limit + STALL_MARGIN) {
+                return Some(Handicap::Stall(stall));
+            }
+            let disk = self.timings.get(member)?.disk?;
+            let distance = self.distance(member).unwrap_or_default();
             let cause = if disk >= distance { Handicap::Disk(disk) } else { Handicap::Distance(distance) };
-            (disk + distance > best? * FACTOR + MARGIN).then_some(cause)
+            (disk + distance > limit + MARGIN).then_some(cause)
         };
-        let unfit: BTreeMap<_, _> =
-            self.members.iter().filter_map(|member| Some((member.clone(), handicap(member)?))).collect();
+        let suspicion = |member: &String| self.timings.get(member)?.is_suspect.then_some(Handicap::Suspect);
+        let unfit: BTreeMap<_, _> = self
+            .members
+            .iter()
+            .filter_map(|member| Some((member.clone(), handicap(member).or_else(|| suspicion(member))?)))
+            .collect();
         // A successor near the limit would soon lose the buckets again.
         let is_near_best =
             |member: &str| cost(member).zip(best).is_some_and(|(own, best)| own <= best * 2 + MARGIN / 2);
@@ -98,7 +123,21 @@ impl Candidates {
 
     /// The round trip to the farthest member of its nearest majority.
     fn distance(&self, member: &str) -> Option<Duration> {
-        let mut times = Vec::from_iter(self.members.iter().filter_map(|other| self.round_trip(member, other)));
+        self.for_majority(|other| self.round_trip(member, other))
+    }
+
+    /// How long a majority waits for the member beyond the round trip. A starved member cannot measure that, because it
+    /// measures only while it runs.
+    fn stall(&self, member: &str) -> Option<Duration> {
+        self.for_majority(|other| {
+            let first_reply = self.timings.get(other)?.first_replies.get(member)?;
+            Some(first_reply.saturating_sub(self.round_trip(member, other)?))
+        })
+    }
+
+    /// The longest of these times among the quickest members that complete a majority with one more.
+    fn for_majority(&self, time_of: impl Fn(&str) -> Option<Duration>) -> Option<Duration> {
+        let mut times = Vec::from_iter(self.members.iter().filter_map(|other| time_of(other)));
         times.sort_unstable();
         times.get((self.members.len() / 2).checked_sub(1)?).copied()
     }
@@ -123,9 +162,9 @@ mod tests {
                 name,
                 Timings {
                     disk: Some(Duration::from_millis(*disk)),
-                    jitter: Duration::ZERO,
                     writes: *disk < 3000,
                     round_trips,
+                    ..Timings::default()
                 },
             )
         });
@@ -170,6 +209,30 @@ mod tests {
         let mut all = candidates(&[(130, 0), (5, 0), (5, 0)]);
         all.timings.values_mut().for_each(|timings| timings.jitter = Duration::from_millis(40));
         assert!(all.choose(Some("n1")).unfit.is_empty());
+    }
+
+    #[test]
+    fn starved_leader_is_judged_by_the_others_and_cannot_accuse_them() {
+        let ms = Duration::from_millis;
+        let choice = |waits: &[(&str, &str, u64)]| {
+            let mut all = candidates(&[(1, 0), (1, 0), (1, 0)]);
+            for (by, of, wait) in waits {
+                all.timings.get_mut(*by).unwrap().first_replies.insert((*of).to_owned(), ms(*wait));
+            }
+            all.choose(Some("n1"))
+        };
+        let starved = choice(&[("n2", "n1", 450), ("n3", "n1", 600), ("n1", "n2", 900), ("n3", "n2", 0)]);
+        assert_eq!(starved.leader.as_deref(), Some("n2"));
+        assert_eq!(starved.unfit, [("n1".to_owned(), Handicap::Stall(ms(450)))].into());
+        assert!(choice(&[("n2", "n1", 150), ("n3", "n1", 150)]).unfit.is_empty(), "a busy node stays");
+    }
+
+    #[test]
+    fn suspect_that_cannot_be_spared_does_not_lead() {
+        let mut all = candidates(&[(1, 0), (1, 0), (1, 0)]);
+        all.timings.remove("n2");
+        all.timings.get_mut("n1").unwrap().is_suspect = true;
+        assert_eq!(all.choose(Some("n1")).leader.as_deref(), Some("n3"));
     }
 
     #[test]

@@ -78,6 +78,10 @@ export const FAULTS = {
     level: "bad", title: () => "A server of the external NATS is too old",
     advice: "Upgrade every server. An old one can lose acknowledged writes.",
   },
+  store_unverified: {
+    level: "warn", title: (nodes) => `${subject("node", nodes, "cannot verify its", "cannot verify their")} store`,
+    advice: "Damage goes unseen on this version of nats-server. Use 2.15, or upgrade Crewlet.",
+  },
   webhook_loop: { level: "warn", title: () => "An agent answers its own posts", advice: "Add its account to the integration's “ignore”.", commands: [crewlet("integrations")] },
   provider_overrun: { level: "warn", title: () => "A provider exceeds its reservations", advice: "Check which limit of tokens it reads.", commands: [crewlet("budgets")] },
   integration_failing: {

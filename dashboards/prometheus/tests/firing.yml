@@ -379,6 +379,17 @@ tests:
               description: "A host of crewlet is more than 500 ms from the members' time."
               runbook: docs/operating/runbook.md#crewletclockoffset
 
+  - name: a member cannot verify its store
+    interval: 1m
+    input_series: [
+      *n1, *n2, *n3, *nodes, *wanted, *letters, *oldest,
+      { series: 'crewlet_faults{job="crewlet",instance="n2",kind="store_unverified"}', values: 1x30 },
+    ]
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="CrewletFault",job="crewlet",kind="store_unverified"}', value: 1 }
+
   - name: two members have no link
     interval: 1m
     input_series: [

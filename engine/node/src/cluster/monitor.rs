@@ -16,6 +16,7 @@ mod refill;
 mod replicas;
 mod roles;
 mod store;
+mod suspicion;
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -35,6 +36,7 @@ use tokio::sync::watch;
 
 use self::findings::{Round, Suspects};
 use self::pulse::Pulse;
+use self::suspicion::Suspicions;
 use crate::local::Local;
 use crate::observe::faults::Faults;
 use crate::plane::ask::{Topic, json};
@@ -69,6 +71,7 @@ struct Own {
     troubles: watch::Receiver<Troubles>,
     certificates: Option<RouteCertificates>,
     disk: DiskProbe,
+    suspicions: Suspicions,
     started_with: Arc<(NodeSettings, Joining)>,
 }
 
@@ -119,6 +122,9 @@ impl Monitor {
         joining: &Joining,
     ) -> Result<NodeBroker, BrokerError> {
         self.parts.send_modify(|parts| parts.own = None);
+        let joining = &mut joining.clone();
+        joining.confirms_acceptance = !refill::other_members(settings).is_empty();
+        let joining = &*joining;
         loop {
             let start = async {
                 clocks::until_confirmed(&self.env, &self.faults, settings, joining).await?;
@@ -131,6 +137,9 @@ impl Monitor {
                 }
                 Err(error) => return Err(error),
                 Ok(server) => {
+                    if settings.cluster.as_ref().is_none_or(|cluster| cluster.peers.contains_key(&settings.name)) {
+                        name_unverified_store(&self.faults, &server);
+                    }
                     let own = Own {
                         system: server.system(),
                         membership: server.membership(),
@@ -138,6 +147,7 @@ impl Monitor {
                         troubles: server.troubles(),
                         certificates: server.certificates(),
                         disk: server.disk_probe(),
+                        suspicions: Suspicions::new(&settings.name),
                         started_with: Arc::new((settings.clone(), joining.clone())),
                     };
                     self.parts.send_modify(|parts| parts.own = Some(own));
@@ -197,15 +207,16 @@ async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &Ato
         };
         let (view, (), ()) = tokio::join!(Box::pin(broker), Box::pin(fleet), Box::pin(time));
         let mut round = of_broker.and(of_store).and(of_clocks);
-        if let (Some(own), Some(plane), Some(view)) = (&own, plane, &view) {
-            // A wrong clock explains why replicas expire differently.
+        if let (Some(own), Some(plane)) = (&own, plane) {
             if options.members.len() > 1
-                && !round.has(&Kind::ClockOffset)
-                && let Err(_unknown) = Box::pin(replicas.look(options, own, view, &mut round)).await
+                && options.is_member()
+                && let Err(_unknown) = Box::pin(replicas.look(options, own, view.as_ref(), &mut round)).await
             {
                 round.unknown([Kind::ReplicaDiffers]);
             }
-            Box::pin(clocks.save_budgets(env, plane)).await;
+            if view.is_some() {
+                Box::pin(clocks.save_budgets(env, plane)).await;
+            }
         }
         if let Some(plane) = plane.filter(|_| options.members.len() > 1) {
             Box::pin(replicas::name_losses(&options.faults, plane)).await;
@@ -292,6 +303,12 @@ fn name_old_server(faults: &Faults, plane: &Plane) {
     let least = engine::broker::VERSION_MIN;
     let detail = || format!("the connected nats-server can lose acknowledged writes. Upgrade it to {least} or newer");
     faults.set(Kind::BrokerVersion, old.map(|version| (version, detail())));
+}
+
+fn name_unverified_store(faults: &Faults, server: &NodeBroker) {
+    let detail = "the node does not know the files of this version of nats-server, so damage to them goes unseen, and a \
+        cluster may not start after a power failure. Use nats-server 2.15, or upgrade Crewlet";
+    faults.set(Kind::StoreUnverified, (!server.verifies_store()).then(|| (String::new(), detail.to_owned())));
 }
 
 fn name_damage(faults: &Faults, damage: Option<&Damage>) {

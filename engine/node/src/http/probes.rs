@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use coordproto::fault::Kind;
 use coordproto::posture::Posture;
 use coordproto::posture::gate::{Idle, Probe};
 use engine::broker::ServerState;
@@ -60,7 +61,8 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
     Json(Health {
         status: match probe.health() {
             "ok" if is_blocked => "seats_blocked",
-            "ok" if !faults.is_empty() => "degraded",
+            // Nothing fails on an unknown version of the broker, so a check for "ok" must not hold a rollout back.
+            "ok" if faults.iter().any(|fault| fault.kind != Kind::StoreUnverified) => "degraded",
             status => status,
         }
         .to_owned(),

@@ -1,9 +1,8 @@
 //! Names the clocks that are wrong, and keeps a member that is far off away from its records.
 //!
-//! The offsets come with the store's replies. The node asks the members only at its start, and while clocks differ. See decision
-//! 58. Tests: `engine/node/tests/node/faults/clocks.rs`.
+//! The offsets come with the store's replies. The node asks the members only at its start, and while clocks differ.
+//! Tests: `engine/node/tests/node/faults/clocks.rs`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::clock::{FAR, MARGIN, Span};
@@ -14,6 +13,7 @@ use engine::tasks;
 use jiff::{SignedDuration, Timestamp};
 
 use super::findings::Round;
+use super::suspicion::Suspicion;
 use super::{Options, Own};
 use crate::observe::faults::Faults;
 use crate::plane::{Plane, on};
@@ -52,6 +52,18 @@ impl Watch {
             let whose = member.map_or_else(|| "this node".to_owned(), |member| format!("the member {member}"));
             round.found(Kind::ClockOffset, member.unwrap_or(&options.node), Duration::ZERO, describe(&whose, ahead));
         }
+        // The suspicion outlasts the wrong clock, because the expired records stay away.
+        if let Some(own) = own.filter(|own| own.suspicions.has(Suspicion::ClockAhead)) {
+            let why = "its clock was hours ahead of the other members', so it may have expired records. Set the clock";
+            if own.suspicions.may_stop(Suspicion::ClockAhead, env.now()) {
+                own.system.distrust_store(why.to_owned());
+            }
+            let detail = format!("the member {} refills its store once the others can spare it: {why}", options.node);
+            round.found(Kind::ClockOffset, &options.node, Duration::ZERO, detail);
+            if own.troubles.borrow().damage.is_some() {
+                own.suspicions.set(Suspicion::ClockAhead, false, env.now());
+            }
+        }
     }
 
     /// On a member, restamps the budgets that a leader far behind has written. Call it after that leader has stepped down.
@@ -73,8 +85,7 @@ impl Watch {
                 let now = env.now();
                 let spans = Vec::from_iter(readings.iter().map(|(member, reading)| (&**member, reading.at(now))));
                 if is_far_ahead(&options.node, &spans, options.members.len()) {
-                    let why = "its clock was hours ahead of the other members', so it may have expired records. Set the clock";
-                    own.system.distrust_store(why.to_owned());
+                    own.suspicions.set(Suspicion::ClockAhead, true, now);
                 }
             }
             (None, Plane::Nats(store)) if self.external_at.is_none_or(|at| at <= asked) => {
@@ -106,8 +117,8 @@ pub(super) async fn until_confirmed(
     settings: &NodeSettings,
     joining: &Joining,
 ) -> Result<(), BrokerError> {
-    let mut others: BTreeSet<String> = settings.cluster.iter().flat_map(|it| it.peers.keys().cloned()).collect();
-    if !others.remove(&settings.name) {
+    let others = super::refill::other_members(settings);
+    if others.is_empty() {
         return Ok(());
     }
     let stored = settings.clone();

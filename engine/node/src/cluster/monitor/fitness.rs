@@ -13,6 +13,7 @@ use engine::env::{Env, Instant};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use super::suspicion::{Suspicion, Suspicions};
 use super::{Options, Own, leaders};
 use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, subject};
@@ -24,8 +25,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const HUNG_AFTER: u32 = 3;
 /// How long a disk that hung stays named after its broker writes again.
 const HANG_NAMED_FOR: Duration = Duration::from_secs(30);
-/// How long a member's last answer counts for a kill. A hung broker may carry no further ones.
-const ANSWER_KEPT_FOR: Duration = Duration::from_secs(20);
 /// A round trip is the mean of this many, so that lost packets count.
 const PINGS: u32 = 3;
 /// A member reports on this many measurements.
@@ -45,24 +44,37 @@ impl Samples {
     }
 }
 
+/// The measurements of the link to one member.
+#[derive(Default)]
+struct Link {
+    round_trips: Samples,
+    first_replies: Samples,
+}
+
+/// A member's answer, and how long it took.
+struct Pong {
+    timings: Timings,
+    first: Duration,
+    mean: Duration,
+}
+
 /// Runs as long as the member.
 pub(super) async fn run(options: &Options, own: &Own, plane: &Plane) {
-    let (timings, known) = (Mutex::<Timings>::default(), Mutex::<Candidates>::default());
+    let env = &options.env;
+    let timings = Mutex::<Timings>::default();
     let hung_at = Mutex::new(None);
     let own_subject = subject(SUBJECT, &options.node);
-    let answer = |_| std::future::ready(Some(json(&*timings.lock())));
-    let answers = Topic(&options.env, plane.broadcast(), &own_subject)
-        .serve(answer, |unknown| tracing::debug!(%unknown, "links_unknown"));
+    let answer = |_| std::future::ready(Some(json(&own.suspicions.announce(timings.lock().clone()))));
+    let answers =
+        Topic(env, plane.broadcast(), &own_subject).serve(answer, |unknown| tracing::debug!(%unknown, "links_unknown"));
     let compare = async {
-        let (mut links, mut heard, mut leaders) = (BTreeMap::new(), BTreeMap::new(), leaders::Watch::default());
+        let mut links = BTreeMap::new();
+        let mut leaders = leaders::Watch::default();
         loop {
-            options.env.sleep(PROBE_INTERVAL).await;
-            let candidates = survey(options, plane, &mut links, &timings).await;
-            let (now, mut lately) = (options.env.now(), candidates.clone());
-            heard.extend(lately.timings.into_iter().map(|(member, timings)| (member, (now, timings))));
-            heard.retain(|_, (at, _)| now.since(*at) < ANSWER_KEPT_FOR);
-            lately.timings = heard.iter().map(|(member, (_, timings))| (member.clone(), timings.clone())).collect();
-            *known.lock() = lately;
+            // A survey ends while a starved member runs. After a fixed pause, the next one could meet it running again.
+            env.sleep(PROBE_INTERVAL * 3 / 4 + env.jitter(PROBE_INTERVAL / 2)).await;
+            let candidates = survey(options, plane, &mut links, &timings, &own.suspicions).await;
+            own.suspicions.hear(&candidates, env.now());
             let mut slow = Box::pin(leaders.look(options, own, &candidates)).await;
             if hung_at.lock().is_some() {
                 let (node, what) = (&options.node, "did not return, so its node has killed the broker. Check its disk");
@@ -71,22 +83,23 @@ pub(super) async fn run(options: &Options, own: &Own, plane: &Plane) {
             options.faults.set(Kind::MemberSlow, slow);
         }
     };
-    tokio::join!(answers, Box::pin(compare), Box::pin(watch_disk(options, own, &timings, &known, &hung_at)));
+    tokio::join!(answers, Box::pin(compare), Box::pin(watch_disk(options, own, &timings, &hung_at)));
 }
 
 async fn watch_disk(
     Options { env, node, .. }: &Options,
     own: &Own,
     timings: &Mutex<Timings>,
-    known: &Mutex<Candidates>,
     hung_at: &Mutex<Option<Instant>>,
 ) {
     let (mut probe, mut samples, mut timeouts) = (own.disk.clone(), Samples::default(), 0);
     loop {
         // The others must write before and after this write. A stall of all disks then kills no broker.
-        let (next, was_spare) = (env.now() + PROBE_INTERVAL, known.lock().can_spare(node));
+        let could_stop = own.suspicions.may_stop(Suspicion::HungDisk, env.now());
+        let next = env.now() + PROBE_INTERVAL;
         let took = probe.measure(PROBE_TIMEOUT).await;
         timeouts = if took == Ok(PROBE_TIMEOUT) { timeouts + 1 } else { 0 };
+        own.suspicions.set(Suspicion::HungDisk, timeouts > 0, env.now());
         let (times, writes) = match took {
             Ok(took) => (samples.add(took), took < PROBE_TIMEOUT),
             Err(_) => {
@@ -102,7 +115,7 @@ async fn watch_disk(
             *hung_at = hung_at.map(|at| if timings.writes { at } else { env.now() });
             hung_at.take_if(|at| env.now().since(*at) >= HANG_NAMED_FOR);
         }
-        if timeouts >= HUNG_AFTER && was_spare && known.lock().can_spare(node) {
+        if timeouts >= HUNG_AFTER && could_stop && own.suspicions.may_stop(Suspicion::HungDisk, env.now()) {
             timeouts = 0;
             match probe.kill_server() {
                 Ok(false) => {}
@@ -120,37 +133,44 @@ async fn watch_disk(
 async fn survey(
     options: &Options,
     plane: &Plane,
-    links: &mut BTreeMap<String, Samples>,
+    links: &mut BTreeMap<String, Link>,
     own: &Mutex<Timings>,
+    suspicions: &Suspicions,
 ) -> Candidates {
     let (Options { env, node, members, .. }, mut all) = (options, Candidates::default());
     let asked = Vec::from_iter(members.iter().map(|member| ping(env, plane, member)));
     let answers = members.iter().cloned().zip(join_all(asked).await);
     let mut answers = BTreeMap::from_iter(answers.filter_map(|(member, answer)| Some((member, answer?))));
     // The question to itself shows the delays of this node and its broker.
-    let echo = answers.remove(node).map_or(PROBE_TIMEOUT, |(_, took)| took);
+    let echo = answers.remove(node).map_or(PROBE_TIMEOUT, |pong| pong.mean);
     links.retain(|member, _| answers.contains_key(member));
     let mut own = own.lock();
     own.round_trips.clear();
-    for (member, (timings, took)) in answers {
-        let times = links.entry(member.clone()).or_default().add(took.saturating_sub(echo));
-        own.round_trips.extend(times.map(|[_, _, median, ..]| (member.clone(), median)));
-        all.timings.insert(member, timings);
+    own.first_replies.clear();
+    for (member, pong) in answers {
+        let link = links.entry(member.clone()).or_default();
+        let median = |[_, _, median, ..]: [Duration; SAMPLES]| (member.clone(), median);
+        own.round_trips.extend(link.round_trips.add(pong.mean.saturating_sub(echo)).map(median));
+        own.first_replies.extend(link.first_replies.add(pong.first.saturating_sub(echo)).map(median));
+        all.timings.insert(member, pong.timings);
     }
-    all.timings.insert(node.clone(), own.clone());
+    all.timings.insert(node.clone(), suspicions.announce(own.clone()));
     let offsets = plane.offsets(env);
     let wrong = offsets.members().filter(|(_, ahead)| offsets.is_confirmed() && ahead.unsigned_abs() > TOLERATED);
     (all.members, all.wrong_clocks) = (members.clone(), wrong.map(|(member, _)| member.to_owned()).collect());
     all
 }
 
-/// A member's answer, and the mean time to it. `None` is unknown.
-async fn ping(env: &Env, plane: &Plane, member: &str) -> Option<(Timings, Duration)> {
-    let (subject, began, mut last) = (subject(SUBJECT, member), env.now(), None);
+/// `None` is unknown.
+async fn ping(env: &Env, plane: &Plane, member: &str) -> Option<Pong> {
+    let subject = subject(SUBJECT, member);
+    let began = env.now();
+    let mut last: Option<Pong> = None;
     for count in 1..=PINGS {
         let left = (began + PROBE_TIMEOUT).since(env.now());
         let Some(timings) = Topic(env, plane.broadcast(), &subject).ask_one(Bytes::new(), left).await else { break };
-        last = Some((timings, env.now().since(began) / count));
+        let took = env.now().since(began);
+        last = Some(Pong { timings, first: last.map_or(took, |pong| pong.first), mean: took / count });
     }
     last
 }

@@ -20,6 +20,8 @@ const GATHER_AFTER: Duration = Duration::from_secs(120);
 const SLOW_AFTER: Duration = Duration::from_secs(6);
 /// How long a far member stays named after it has led. A far follower is no fault.
 const FAR_NAMED_FOR: Duration = Duration::from_secs(60);
+/// How long a starved member stays unfit. Some questions meet it while it runs.
+const STALL_COUNTS_FOR: Duration = Duration::from_secs(20);
 /// The stream whose leader gets the others. Renewals must not be disturbed.
 const LEASES: &str = "KV_crewlet_leases";
 
@@ -29,6 +31,8 @@ pub(super) struct Watch {
     /// Since when the cluster is sound, and how many members have answered since.
     sound: Option<(Instant, usize)>,
     suspects: BTreeMap<String, Suspect>,
+    /// When each member last stalled, and for how long.
+    stalls: BTreeMap<String, (Instant, Duration)>,
 }
 
 struct Suspect {
@@ -59,6 +63,7 @@ impl Watch {
                     | Kind::MemberSlow
                     | Kind::WebhookLoop
                     | Kind::ProviderOverrun
+                    | Kind::StoreUnverified
             )
         };
         let due = self.due(all, faults.all().into_iter().all(|fault| is_harmless(fault.kind)), env.now());
@@ -85,8 +90,28 @@ impl Watch {
         due.unfit.iter().filter_map(|(member, handicap)| self.describe(member, *handicap, env.now())).collect()
     }
 
+    fn with_recent_stalls(
+        &mut self,
+        mut unfit: BTreeMap<String, Handicap>,
+        now: Instant,
+    ) -> BTreeMap<String, Handicap> {
+        for (member, handicap) in &unfit {
+            match handicap {
+                Handicap::Stall(time) => self.stalls.insert(member.clone(), (now, *time)),
+                // A link that has just become slow looks like a stall, until both of its ends have measured it.
+                _ => self.stalls.remove(member),
+            };
+        }
+        self.stalls.retain(|_, (at, _)| now.since(*at) < STALL_COUNTS_FOR);
+        for (member, (_, time)) in &self.stalls {
+            unfit.entry(member.clone()).or_insert(Handicap::Stall(*time));
+        }
+        unfit
+    }
+
     fn due(&mut self, all: &Candidates, is_sound: bool, now: Instant) -> Due {
-        let (mut unfit, answers) = (all.choose(None).unfit, all.timings.len());
+        let mut unfit = self.with_recent_stalls(all.choose(None).unfit, now);
+        let answers = all.timings.len();
         self.suspects.retain(|member, _| unfit.contains_key(member));
         unfit.retain(|member, handicap| {
             let suspect = self.suspects.entry(member.clone()).or_insert(Suspect { since: now, led_at: None });
@@ -102,10 +127,12 @@ impl Watch {
     }
 
     fn describe(&self, member: &str, handicap: Handicap, now: Instant) -> Option<(String, String)> {
-        let has_led = self.suspects.get(member)?.led_at.is_some_and(|at| now.since(at) < FAR_NAMED_FOR);
+        let led_at = self.suspects.get(member).and_then(|suspect| suspect.led_at);
+        let has_led = led_at.is_some_and(|at| now.since(at) < FAR_NAMED_FOR);
         let (what, time, part) = match handicap {
             Handicap::Disk(time) => ("a synced write", time, "disk"),
             Handicap::Distance(time) if has_led => ("a round trip to a majority", time, "network"),
+            Handicap::Stall(time) => ("an answer to another member", time, "host's CPU and memory"),
             _ => return None,
         };
         let ms = time.as_millis();

@@ -11,6 +11,7 @@ use engine::env::Instant;
 use engine::store::Bucket;
 
 use super::findings::{A_CATCH_UP, Round};
+use super::suspicion::Suspicion;
 use super::{Options, Own};
 use crate::cluster::members::OWN_STREAMS;
 use crate::observe::faults::{ACCEPT_LOSS, Faults};
@@ -18,6 +19,8 @@ use crate::plane::{Plane, on};
 
 /// The time between two comparisons that find no difference.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
+/// How much later than its leader a current replica may store a record.
+const FOLLOWER_LAG: Duration = Duration::from_millis(500);
 
 /// What a member remembers between two rounds.
 #[derive(Default)]
@@ -26,27 +29,45 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
+    /// `before` is what the member's own broker has just answered, if it has.
     pub(super) async fn look(
         &mut self,
         options: &Options,
         own: &Own,
-        before: &View,
+        before: Option<&View>,
         round: &mut Round,
     ) -> Result<(), Unknown> {
         let Options { env, node, members, faults, .. } = options;
-        if self.agreed_at.is_some_and(|at| env.now().since(at) < COMPARE_INTERVAL) {
+        let Some(before) = before else {
+            self.agreed_at = None;
+            own.suspicions.set_current(false);
+            own.suspicions.set(Suspicion::FewerRecords, false, env.now());
+            return Ok(());
+        };
+        // A member without a quorum falls behind.
+        self.agreed_at.take_if(|at| round.has(&Kind::NoQuorum) || env.now().since(*at) >= COMPARE_INTERVAL);
+        if self.agreed_at.is_some() {
             return Ok(());
         }
-        let (others, after) = (own.system.views_of(&options.others()).await?, own.system.view().await?);
+        let others = own.system.views_of(&options.others()).await?;
+        let after = own.system.view().await?;
+        let is_current = others.len() >= members.len() / 2 && has_reached(options, own, &after, &others).await?;
+        own.suspicions.set_current(is_current);
+        // A wrong clock explains why replicas expire differently.
+        if round.has(&Kind::ClockOffset) {
+            own.suspicions.set(Suspicion::FewerRecords, false, env.now());
+            return Ok(());
+        }
         let fewer = differing(before, &others, members.len(), Stream::lacks_records_of);
         let more = differing(&after, &others, members.len(), |own, other| other.lacks_records_of(own));
-        self.agreed_at = (fewer.is_empty() && more.is_empty()).then(|| env.now());
+        self.agreed_at = (is_current && fewer.is_empty() && more.is_empty()).then(|| env.now());
+        // A replica with more records may be the only sound one.
+        own.suspicions.set(Suspicion::FewerRecords, !fewer.is_empty(), env.now());
         for (buckets, how) in [(&fewer, "fewer"), (&more, "more")] {
             for bucket in buckets {
                 let detail = format!("the member {node} has {how} records of {bucket} than a majority of the members");
                 let is_named = faults.all().iter().any(|it| it.kind == Kind::ReplicaDiffers && it.detail == detail);
-                // A replica with more records may be the only sound one.
-                if is_named && fewer.contains(bucket) {
+                if is_named && fewer.contains(bucket) && own.suspicions.may_stop(Suspicion::FewerRecords, env.now()) {
                     own.system.distrust_store(detail.clone());
                 }
                 round.found(Kind::ReplicaDiffers, bucket, A_CATCH_UP, detail);
@@ -54,6 +75,15 @@ impl Comparison {
         }
         Ok(())
     }
+}
+
+/// Whether the member's replicas get as far as those of the others were.
+async fn has_reached(options: &Options, own: &Own, present: &View, others: &[View]) -> Result<bool, Unknown> {
+    if present.incomplete(others, &[]).is_none() {
+        return Ok(true);
+    }
+    options.env.sleep(FOLLOWER_LAG).await;
+    Ok(own.system.view().await?.incomplete(others, &[]).is_none())
 }
 
 /// The buckets whose replica here `differs` from those of a majority.

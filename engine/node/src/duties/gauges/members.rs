@@ -57,7 +57,12 @@ fn calm_layout(nodes: &Nodes) -> Option<Layout> {
     let is_apart = |fault: &Fault| {
         matches!(
             fault.kind,
-            Kind::Database | Kind::KeyMissing | Kind::LogDropped | Kind::RoleMissing | Kind::EventsDropped
+            Kind::Database
+                | Kind::KeyMissing
+                | Kind::LogDropped
+                | Kind::RoleMissing
+                | Kind::EventsDropped
+                | Kind::StoreUnverified
         )
     };
     let is_calm = |about: &Presence| match &about.faults {

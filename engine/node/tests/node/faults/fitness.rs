@@ -1,7 +1,8 @@
-//! Leaders that are far, or whose disk is slow or hangs.
+//! Leaders that are far or starved, or whose disk is slow or hangs.
 
 use reqwest::Method;
 use testbed::disk::SlowDisk;
+use testbed::starved::Starved;
 
 use super::elections::{answering, answers, ask, seats_on_the_first, tokens};
 use super::*;
@@ -34,6 +35,19 @@ async fn far_leader_is_named_and_replaced_and_an_operator_chooses_among_the_othe
     }
     assert!(nodes[0].succeeds(&["lead", "n2"], "").await.contains("n2 leads all"));
     assert!(store.replicas().await.unwrap().iter().all(|(_, replicas)| &*replicas[0].name == "n2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starved_leader_is_named_and_replaced_and_keeps_its_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = fleet(dir.path(), 3, 45).start_all().await;
+    let store = engine::connect(means::broker_url(&nodes[0])).await.unwrap();
+    nodes[0].succeeds(&["lead", "n3"], "").await;
+    let _starved = Starved::begin(&nodes[0].env, vec![nodes[2].pid().unwrap(), brokers(&nodes[2])[0]]);
+    let names_n3 = |health: &Value| fault(health, "member_slow").is_some_and(|fault| fault["subject"] == "n3");
+    nodes[0].until("it names n3", ROUTED, names_n3).await;
+    n3_follows(&store, &nodes[0], ROUTED).await;
+    assert_eq!(brokers(&nodes[2]).len(), 1);
 }
 
 /// The median time of nine acquires.

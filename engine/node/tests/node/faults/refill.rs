@@ -4,6 +4,7 @@ use std::fs;
 
 use engine::env::Env;
 use futures_util::future::join_all;
+use kit::provider::{Provider, Reply};
 use reqwest::Method;
 use testbed::disk::{Damage, Files, damage};
 
@@ -15,6 +16,7 @@ struct Promised {
     fleet: Fleet,
     nodes: Vec<Node>,
     rounds: u64,
+    _provider: Provider,
 }
 
 async fn post(node: &Node, path: &str, body: Value) -> u16 {
@@ -29,21 +31,31 @@ impl Promised {
     async fn start(dir: &Path) -> Promised {
         let fleet = fleet(dir, 3, 15);
         let nodes = fleet.start_all().await;
-        activate(&nodes[0]).await;
+        let provider = Provider::start(|request| match request.last().ends_with("call a tool") {
+            true => Reply::Calls("look_up", json!({})),
+            false => Reply::Says("done".to_owned()),
+        });
+        let provider = provider.await;
+        let main = json!({"base_url": provider.url, "model": "m", "api_keys": ["k"]});
+        let company =
+            json!({"name": "Acme", "providers": {"main": main}, "roles": {"ada": {}, "bob": {"asks": ["ada"]}}});
+        nodes[0].succeeds(&["config", "apply", "-", "--force"], &company.to_string()).await;
         pause(&nodes[0]).await;
-        let mut promised = Promised { fleet, nodes, rounds: 0 };
+        let mut promised = Promised { fleet, nodes, rounds: 0, _provider: provider };
         promised.add().await;
         promised
     }
 
-    /// Adds a lease, a waiting message and a spent token, and waits until all members have them.
+    /// Adds a lease, a waiting message, a spent token and a turn with a tool call, and waits until all members have them.
     async fn add(&mut self) {
         self.rounds += 1;
         let (node, id) = (&self.nodes[0], format!("r{}", self.rounds));
         let lease = json!({"ttl_ms": 3_600_000, "secret": "the secret of the first holder"});
         assert_eq!(post(node, &format!("/leases/{id}/acquire"), lease).await, 200);
         assert!(post(node, "/seats/ada/messages", json!({"id": id, "text": id})).await < 300);
-        assert_eq!(post(node, "/budgets/charge", json!({"id": id, "tokens": 1})).await, 200);
+        assert_eq!(post(node, "/budgets/charge", json!({"id": id, "seat": "ada", "tokens": 1})).await, 200);
+        assert!(post(node, "/seats/bob/messages", json!({"id": id, "text": "call a tool"})).await < 300);
+        node.shows(&format!("/seats/bob/messages/{id}"), |message| message["outcome"]["calls"][0].is_object()).await;
         self.whole().await;
     }
 
@@ -74,7 +86,8 @@ impl Promised {
         let keys = log.lines().filter_map(|line| line.split_once("records_sealed ")?.1.split(' ').next());
         assert_eq!(std::collections::BTreeSet::from_iter(keys).len(), 1, "{log}");
         let budgets = node.reply("/budgets").await;
-        assert!(budgets.to_string().contains(&format!("\"spent\":{}", self.rounds)), "{budgets}");
+        let of_ada = budgets.as_array().unwrap().iter().find(|it| it["seat"] == "ada");
+        assert_eq!(of_ada.unwrap()["windows"].as_array().unwrap().last().unwrap()["spent"], self.rounds, "{budgets}");
         assert!(node.succeeds(&["fleet"], "").await.contains("paused the seat ada"));
     }
 
@@ -121,6 +134,56 @@ async fn member_whose_stream_is_deleted_while_it_runs_is_refilled() {
     assert_eq!(all.refills(), 1);
 }
 
+/// The loss leaves no broken record, as that of an older block does.
+fn lose_older_half_of_the_inbox(node: &Node) {
+    let inbox = node.store_dir.join("server/data/jetstream/CREWLET/streams/KV_crewlet_inbox/msgs");
+    let block = fs::read(inbox.join("1.blk")).unwrap();
+    let length = |at: usize| usize::from(u16::from_le_bytes([block[at], block[at + 1]]));
+    let middle = std::iter::successors(Some(0), |at| Some(at + length(*at))).find(|at| *at > block.len() / 2).unwrap();
+    fs::write(inbox.join("1.blk"), &block[middle..]).unwrap();
+    fs::remove_file(inbox.join("index.db")).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_lost_messages_after_a_tool_call_does_not_serve_without_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut all = Promised::start(dir.path()).await;
+    all.add().await;
+    all.restart(2, Signal::INT).await;
+    all.add().await;
+    end(&mut all.nodes[2], Signal::KILL).await;
+    lose_older_half_of_the_inbox(&all.nodes[2]);
+    all.nodes[2] = all.fleet.start(2, &[]);
+    let damage = named(&all.nodes[2], "store_damaged").await.to_string();
+    assert!(damage.contains("KV_crewlet_inbox") && damage.contains("in its Raft snapshot"), "{damage}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepted_loss_waits_while_a_sound_member_answers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut all = Promised::start(dir.path()).await;
+    let start_with_accepted_damage = async |all: &mut Promised, index: usize| {
+        end(&mut all.nodes[index], Signal::KILL).await;
+        let block = super::damage::positions(&all.nodes[index]).join("msgs/1.blk");
+        super::damage::change(&block, |bytes| bytes[40] ^= 1);
+        fs::write(all.nodes[index].store_dir.join("server/accept-damage"), "").unwrap();
+        all.nodes[index] = all.fleet.start(index, &[]);
+    };
+    end(&mut all.nodes[1], Signal::KILL).await;
+    start_with_accepted_damage(&mut all, 2).await;
+    all.nodes[2].logged("broker_damage_not_accepted", 1).await;
+    assert!(!all.nodes[2].read("log").contains("broker_damage_accepted"));
+
+    // Now no member is sound. The one that starts first must not hold the other back.
+    start_with_accepted_damage(&mut all, 0).await;
+    for node in [&all.nodes[2], &all.nodes[0]] {
+        node.wait(ROUTED)
+            .until("it accepts the loss", async || node.read("log").contains("broker_damage_accepted"))
+            .await;
+    }
+    assert_eq!(post(&all.nodes[0], "/leases/r1/acquire", json!({})).await, 409);
+}
+
 /// `DAMAGE_SEED` chooses other members and another order.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: a hundred refills"]
@@ -159,14 +222,8 @@ async fn twenty_crashes_and_an_accepted_loss() {
 
     // Only the comparison with the others finds this loss.
     end(&mut all.nodes[2], Signal::INT).await;
-    let server = all.nodes[2].store_dir.join("server");
-    let inbox = server.join("data/jetstream/CREWLET/streams/KV_crewlet_inbox/msgs");
-    let block = fs::read(inbox.join("1.blk")).unwrap();
-    let length = |at: usize| usize::from(u16::from_le_bytes([block[at], block[at + 1]]));
-    let middle = std::iter::successors(Some(0), |at| Some(at + length(*at))).find(|at| *at > block.len() / 2).unwrap();
-    fs::write(inbox.join("1.blk"), &block[middle..]).unwrap();
-    fs::remove_file(inbox.join("index.db")).unwrap();
-    fs::write(server.join("accept-damage"), "").unwrap();
+    lose_older_half_of_the_inbox(&all.nodes[2]);
+    fs::write(all.nodes[2].store_dir.join("server/accept-damage.confirmed"), "").unwrap();
     all.nodes[2] = all.fleet.start(2, &[]);
     let is_named = async || all.nodes[2].read("log").contains("n3 has fewer records of crewlet_inbox");
     all.nodes[2].wait(ROUTED * 2).until("the difference is named", is_named).await;

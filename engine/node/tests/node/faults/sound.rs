@@ -102,4 +102,8 @@ async fn records_of_a_later_server_are_unknown_and_no_damage() {
     fleet_says(&node, "paused the seat ada").await;
     assert!(node.read("log").contains("broker_store_not_verified"));
     assert!(node.get("/health").await.unwrap().1["unverified"].to_string().contains("checksums"));
+    let health = node.until("it names the version", ROUTED, |health| fault(health, "store_unverified").is_some()).await;
+    assert_eq!(health["status"], "ok");
+    assert_eq!(metric(&node, r#"crewlet_faults{kind="store_unverified"}"#).await, "1");
+    assert_eq!(node.ready().await.0, 200);
 }

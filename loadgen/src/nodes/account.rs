@@ -98,6 +98,8 @@ pub(crate) struct Records {
     pub(crate) dead: BTreeSet<usize>,
     /// The tokens of the company (`None`) and of each seat. `None` when their month has ended.
     pub(crate) spent: Option<BTreeMap<Option<usize>, u64>>,
+    /// How far another load may have moved the tokens of the company.
+    pub(crate) company_in_doubt: u64,
     /// For each seat, the provider's answers in the order of its history.
     pub(crate) histories: Vec<Vec<u64>>,
     /// When each delivery got its outcome. Only a run with faults reads them.
@@ -192,7 +194,9 @@ impl Account {
             let pairs = turns.windows(2).filter(|two| two[1].from < two[0].to);
             beside.extend(pairs.map(|two| format!("{} ran beside {}", by(two[1]), by(two[0]))));
         }
-        let (mut worked, mut costs) = (BTreeSet::new(), BTreeMap::from([(None, Cost::default())]));
+        let mut worked = BTreeSet::new();
+        let doubt = records.company_in_doubt;
+        let mut costs = BTreeMap::from([(None, Cost { tokens: 0, below: doubt, above: doubt })]);
         for (number, mut calls) in deliveries {
             let answers = |tools| {
                 calls.iter().filter(|call| call.tokens.is_some() && !call.is_test && call.calls_tools == tools).count()

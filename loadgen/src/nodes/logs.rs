@@ -2,6 +2,7 @@
 //!
 //! `docs/reference/log-events.md` has the events. Tests: `tests/checks.rs`.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
@@ -26,6 +27,9 @@ const INTERRUPTS: [&str; 6] = [
 /// How long before such an event its turn may have ended: a write fails only at its deadline.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 
+/// With these events a node says that it has acted on its own broker or store.
+const ACTIONS: [&str; 3] = ["broker_server_restarting", "broker_disk_hangs", "broker_store_set_aside"];
+
 /// A process has claimed a seat.
 pub(crate) struct Claim {
     pub(crate) process: String,
@@ -41,6 +45,13 @@ pub(crate) struct Applied {
     pub(crate) at: Instant,
 }
 
+/// A process has raised a fault of this kind, or logged this action.
+pub(crate) struct Alarm {
+    pub(crate) process: String,
+    pub(crate) name: String,
+    pub(crate) at: Instant,
+}
+
 #[derive(Default)]
 pub(crate) struct Logs {
     pub(crate) claims: Vec<Claim>,
@@ -48,6 +59,9 @@ pub(crate) struct Logs {
     pub(crate) interruptions: Vec<Interruption>,
     /// The kind of each fault that a node raised, and when.
     pub(crate) faults: Vec<(String, Instant)>,
+    pub(crate) alarms: Vec<Alarm>,
+    /// How often each process has patrolled its store. Only a log at the level `debug` shows that.
+    pub(crate) patrols: BTreeMap<String, usize>,
     /// The process, the seat and the time of each write of a history that a node gave up.
     pub(crate) unwritten_histories: Vec<(String, usize, Instant)>,
 }
@@ -90,7 +104,12 @@ impl Logs {
                 self.claims.push(Claim { process, seat: seat?, token: field("token")?.parse().ok()?, at })
             }
             "config_applied" => self.applied.push(Applied { process, epoch: field("epoch")?.parse().ok()?, at }),
-            "fault_raised" => self.faults.push((field("kind")?.to_owned(), at)),
+            "fault_raised" => {
+                self.faults.push((field("kind")?.to_owned(), at));
+                self.alarms.push(Alarm { process, name: field("kind")?.to_owned(), at });
+            }
+            "broker_store_patrolled" => *self.patrols.entry(process).or_default() += 1,
+            _ if ACTIONS.contains(&event) => self.alarms.push(Alarm { process, name: event.to_owned(), at }),
             "seat_history_not_written" => self.unwritten_histories.push((process, seat?, at)),
             _ if INTERRUPTS.contains(&event) => {
                 let from = clock.instant(clock.wall(at) - NOTICED_WITHIN);

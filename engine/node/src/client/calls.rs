@@ -26,6 +26,14 @@ fn seat_path(seat: &str, below: &str) -> String {
 }
 
 impl Client {
+    /// Any route, such as `PUT /store/retention`, with a body of JSON unless that is null.
+    pub async fn route(&self, route: &str, headers: &[(&str, &str)], body: &Value) -> Result<Value, CallError> {
+        let (method, path) = route.split_once(' ').expect("a route begins with its method");
+        let request = self.request(method.parse().expect("it is a method"), path);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        call(if body.is_null() { request } else { request.json(body) }).await
+    }
+
     pub async fn health(&self) -> Result<Health, CallError> {
         call(self.request(Method::GET, "/health")).await
     }

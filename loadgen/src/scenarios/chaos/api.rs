@@ -15,6 +15,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::busy;
 use crate::nodes::account::{Records, answers, handle, seat_number};
 use crate::nodes::load::true_time;
 
@@ -62,8 +63,9 @@ impl Api {
             return Err(format!("{node} is {status} at epoch {applied_epoch:?}, and the fleet at {newest}"));
         }
         let held: usize = healths.iter().filter_map(|health| health.seats).sum();
-        if held != self.seats {
-            return Err(format!("the nodes work {held} of {} seats", self.seats));
+        let all = self.seats + busy::SEATS.len();
+        if held != all {
+            return Err(format!("the nodes work {held} of {all} seats"));
         }
         let listing = self.node(places[0]).fleet().await?;
         for Health { node, seats, .. } in &healths {
@@ -75,7 +77,7 @@ impl Api {
         Ok(newest)
     }
 
-    /// Succeeds if no node names a fault, and the fleet can do without any one of them.
+    /// Succeeds if no node names a fault, and a fleet of several can do without any one of them.
     pub(super) async fn sound(&self) -> Result<(), String> {
         let healths = try_join_all(self.nodes.iter().map(Client::health)).await?;
         for Health { node, status, faults, .. } in &healths {
@@ -85,6 +87,9 @@ impl Api {
             if status != "ok" {
                 return Err(format!("{node} has the status {status}"));
             }
+        }
+        if self.nodes.len() == 1 {
+            return Ok(());
         }
         try_join_all(healths.iter().enumerate().map(|(place, health)| self.may_stop(place, &health.node)))
             .await
@@ -112,10 +117,17 @@ impl Api {
     /// The budgets and the histories of a fleet at rest. The budgets are left out if their month has ended.
     pub(super) async fn records(&self, is_same_month: impl Fn() -> bool) -> Result<Records, String> {
         let (mut records, mut spent) = (Records::default(), BTreeMap::new());
+        let mut busy_tokens = 0;
         for BudgetView { seat, windows } in self.patient(0).budgets().await? {
             let month = windows.iter().find(|window| window.period == "month").ok_or("a budget has no month")?;
-            spent.insert(seat.as_deref().and_then(seat_number), month.spent);
+            if seat.as_deref().is_some_and(|seat| busy::SEATS.contains(&seat)) {
+                busy_tokens += month.spent;
+            } else {
+                spent.insert(seat.as_deref().and_then(seat_number), month.spent);
+            }
         }
+        spent.entry(None).and_modify(|company| *company = company.saturating_sub(busy_tokens));
+        records.company_in_doubt = busy::TOKENS_IN_DOUBT;
         records.spent = is_same_month().then_some(spent);
         for log in self.logs().await? {
             records.histories.push(answers(log.exchanges.iter().map(|exchange| &*exchange.replied)));

@@ -44,7 +44,9 @@ impl Trial<'_> {
         let histories = self
             .every(chaos.args.rate.offset(2 * self.api.seats as u64).max(PAUSE), async || self.read_histories().await);
         let repeats = self.every(PAUSE, async || self.repeat_any_message().await);
-        let all = async { tokio::join!(join_all(of_node), Box::pin(histories), Box::pin(repeats)) };
+        let all = async {
+            tokio::join!(join_all(of_node), Box::pin(histories), Box::pin(repeats), Box::pin(self.keep_busy()))
+        };
         tokio::select! {
             _ = Box::pin(all) => {}
             () = load.over() => {}

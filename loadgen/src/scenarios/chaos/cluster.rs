@@ -13,13 +13,17 @@ use coordproto::api::ages::Ages;
 use crewlet::client::Client;
 use engine::broker::Access;
 use engine::env::Instant;
+use engine::tasks;
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use testbed::disk::{Damage, Files, damage};
+use testbed::power::PowerDisk;
 use testbed::process::{self, is_broker, unless_gone};
 use testbed::{Fleet, Network, Node, clock};
 
-use super::schedule::Way;
+use super::ChaosArgs;
+use super::schedule::{Kind, Way};
 use crate::harness::run::Run;
 use crate::nodes::load::YEAR_DAYS;
 use crate::nodes::node;
@@ -58,35 +62,64 @@ pub(super) struct Cluster {
     lease_ttl: Duration,
     files: Mutex<Fleet>,
     members: Mutex<Vec<Member>>,
+    member_count: usize,
     /// How many members there have been.
     named: AtomicUsize,
+    /// The disks of the members, in a run with power cuts.
+    disks: Vec<Arc<PowerDisk>>,
     pub(super) links: Network,
     pub(super) ends: Mutex<Vec<End>>,
 }
 
 impl Cluster {
-    /// Writes the files of `Run::replicas` members, and of the client nodes after them. [`Cluster::tend`] starts them.
+    /// Writes the files of the members, and of the client nodes after them. [`Cluster::tend`] starts them.
     pub(super) async fn new(
         run: Arc<Run>,
         dir: &Path,
-        (lease_ttl, token): (Duration, &str),
+        args: &ChaosArgs,
+        token: &str,
         program: Option<&Path>,
-        client_nodes: Option<usize>,
     ) -> io::Result<Cluster> {
         let links = run.network.get().cloned().map_or_else(|| Network::new(&run.env), Ok)?;
-        let mut files = Fleet::new(dir, token, run.replicas.into())?;
+        let lease_ttl = args.lease_ttl;
+        let member_count = args.member_count(&run);
+        let mut files = Fleet::new(dir, token, member_count)?;
         files.program = program.map(Path::to_owned);
         files.set(&node::lease_settings(lease_ttl, None));
-        if let Some(count) = client_nodes {
+        if let Some(count) = args.client_nodes {
             files.admit_clients(count).await?;
         }
-        files.route_through(&links)?;
+        if member_count > 1 {
+            files.route_through(&links)?;
+        }
+        if let Some(rounds) = args.patrol_rounds {
+            // A round takes time too.
+            let interval = run.duration / (2 * rounds as u32);
+            files.variables.push(("TESTBED_PATROL_MS", interval.as_millis().to_string().into()));
+            files.variables.push(("RUST_LOG", "info,engine::broker::patrol=debug".into()));
+        }
+        let mut disks = Vec::new();
+        for place in (0..member_count).filter(|_| args.faults.contains(&Kind::PowerCut)) {
+            disks.push(Arc::new(PowerDisk::create(&files.home(place).join("disk"))?));
+            files.files[place]["stream"]["store_dir"] = "disk/broker".into();
+            files.files[place]["store"]["path"] = "disk/node.db".into();
+        }
         let starts_at = run.env.now();
         let member =
             |node| Member { node, should_run: true, starts_at, ending: None, broker: None, has_disk_fault: false };
         let members = Mutex::new(files.nodes()?.into_iter().map(member).collect());
-        let (dir, named, ends) = (dir.to_owned(), usize::from(run.replicas).into(), Mutex::default());
-        Ok(Cluster { run, dir, lease_ttl, files: files.into(), members, named, links, ends })
+        Ok(Cluster {
+            run,
+            dir: dir.to_owned(),
+            lease_ttl,
+            files: files.into(),
+            members,
+            member_count,
+            named: member_count.into(),
+            disks,
+            links,
+            ends: Mutex::default(),
+        })
     }
 
     pub(super) fn places(&self) -> Vec<usize> {
@@ -95,7 +128,19 @@ impl Cluster {
 
     /// The members have the first places.
     pub(super) fn member_count(&self) -> usize {
-        self.run.replicas.into()
+        self.member_count
+    }
+
+    /// The processes of a member's node and broker, if both run.
+    pub(super) fn host(&self, place: usize) -> Option<Vec<u32>> {
+        let member = &mut self.members.lock()[place];
+        Some(vec![member.node.pid()?, member.find_broker()?])
+    }
+
+    /// Lets the disks of all members lose what was not synced. Their processes must be gone.
+    pub(super) async fn cut_power(&self) -> io::Result<()> {
+        let cuts = self.disks.iter().cloned().map(|disk| tasks::blocking(move || disk.cut()));
+        try_join_all(cuts).await.map(drop)
     }
 
     pub(super) fn broker(&self, place: usize) -> Option<u32> {

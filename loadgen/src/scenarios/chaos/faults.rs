@@ -51,6 +51,8 @@ fn detail(Fault { kind, way, .. }: &Fault) -> &'static str {
         (Kind::SlowDisk, _) => "the leader, with a slow disk",
         (Kind::HungDisk, _) => "the leader, with a hung disk",
         (Kind::SlowLink, _) => "the leader, with slow links",
+        (Kind::Starved, _) => "the leader, on a starved host",
+        (Kind::PowerCut, _) => "without power",
         (Kind::Upgrade, _) => "upgraded",
     }
 }
@@ -147,7 +149,17 @@ impl Trial<'_> {
             (Kind::Damage, _) => {
                 Box::pin(self.damage(members[0], fault.damage.expect("the schedule draws it"))).await?
             }
-            (Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink, _) => Box::pin(self.slow_down(fault)).await?,
+            (Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink | Kind::Starved, _) => {
+                Box::pin(self.slow_down(fault)).await?
+            }
+            (Kind::PowerCut, _) => {
+                // An earlier cut may have taken longer than planned.
+                let _one_cut = self.cutting.lock().await;
+                self.end(members, Signal::KILL).await?;
+                cluster.cut_power().await?;
+                env.sleep(length).await;
+                members.iter().for_each(|place| cluster.start(*place));
+            }
             (Kind::Replace, _) => self.replace(members[0]).await?,
             (Kind::Backup, _) => drop(self.back_up().await?),
             (Kind::Restore, _) => self.restore().await?,

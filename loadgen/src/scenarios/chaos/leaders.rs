@@ -20,7 +20,7 @@ const WRITE_ATTEMPTS: usize = 4;
 /// The time for the requests that a move has swallowed. They would hold their turns back during the fault.
 const CALM: Duration = Duration::from_secs(6);
 
-type Failed = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Failed = Box<dyn std::error::Error + Send + Sync>;
 
 impl Trial<'_> {
     pub(super) async fn make_leader(&self, place: usize, buckets: &[&str]) {
@@ -78,12 +78,12 @@ impl Trial<'_> {
     }
 }
 
-async fn connect(access: std::io::Result<Access>, within: Duration) -> Result<Client, Failed> {
+pub(super) async fn connect(access: std::io::Result<Access>, within: Duration) -> Result<Client, Failed> {
     let access = access?;
     let options = access.connect_options().await?.connection_timeout(within).request_timeout(Some(within));
     Ok(options.connect(access.urls()).await?)
 }
 
-async fn ask(client: &Client, subject: &str, body: &Value) -> Result<Value, Failed> {
+pub(super) async fn ask(client: &Client, subject: &str, body: &Value) -> Result<Value, Failed> {
     Ok(serde_json::from_slice(&client.request(subject.to_owned(), body.to_string().into()).await?.payload)?)
 }

@@ -3,7 +3,9 @@
 //! [`schedule`] plans the faults, [`trial`] runs the nodes and the load, [`faults`] and [`steps`] carry out the plan, and [`verdict`]
 //! answers the [`checks`]. Uses [`crate::scenarios::company`]. Tests: `chaos/tests` and `loadgen/tests/scenarios/chaos.rs`.
 
+mod alarms;
 mod api;
+mod busy;
 mod checks;
 mod clients;
 mod cluster;
@@ -52,19 +54,32 @@ const EXAMPLES: &str = "\
 Examples:
   loadgen chaos --seed 7 --duration 10m
   loadgen chaos --faults kill,freeze --duration 2m
+  loadgen chaos --healthy --duration 20m
   loadgen chaos --previous /usr/local/bin/crewlet";
 
 /// Runs a cluster of real nodes under overlapping faults that the seed draws, and checks every promise of the fleet. Needs Linux.
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ChaosArgs {
-    /// The kinds of faults to draw, separated by commas; defaults to all but those of --sick. Without libfaketime, clock is drawn only if it is named.
+    /// The kinds of faults to draw, separated by commas; defaults to all but those of --sick, and power_cut, which needs root. Without libfaketime, clock is drawn only if it is named.
     #[arg(long, value_name = "KIND[,KIND]", value_enum, value_delimiter = ',')]
     faults: Vec<Kind>,
-    /// Also draws the faults of a member that stays alive: damage, slow_disk, hung_disk and slow_link. The disks need strace.
+    /// Also draws the faults of a member that stays alive: damage, slow_disk, hung_disk, slow_link and starved. The disks need strace.
     #[arg(long)]
     #[serde(skip)]
     sick: bool,
+    /// Draws no fault. The fleet must then raise none, and leave its brokers alone.
+    #[arg(long, conflicts_with_all = ["faults", "sick", "previous"])]
+    #[serde(skip)]
+    healthy: bool,
+    /// Shortens the interval at which the members verify their stores, and requires this many rounds of each.
+    #[arg(long, hide = true, conflicts_with_all = ["faults", "sick", "previous"], requires = "healthy", value_parser = count::<1, 1_000_000>)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patrol_rounds: Option<usize>,
+    /// Runs one node without a cluster, under power cuts.
+    #[arg(long, hide = true, conflicts_with_all = ["client_nodes", "previous"])]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    alone: bool,
     /// Client nodes beside the members, which then use TLS.
     #[arg(long, value_name = "N", conflicts_with = "previous", value_parser = count::<1, 100>)]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,6 +117,12 @@ pub(crate) struct ChaosArgs {
     #[command(flatten)]
     #[serde(flatten)]
     answers: Answers,
+}
+
+impl ChaosArgs {
+    fn member_count(&self, run: &Run) -> usize {
+        if self.alone { 1 } else { run.replicas.into() }
+    }
 }
 
 pub(crate) struct Chaos {
@@ -192,13 +213,15 @@ impl Scenario for Chaos {
             args.faults.contains(kind)
                 || args.sick && kind.is_sickness()
                 || args.faults.is_empty()
+                    && !args.healthy
                     && !kind.is_sickness()
+                    && *kind != Kind::PowerCut
                     && (*kind != Kind::Clock || testbed::clock::library().is_some())
         };
         args.faults = Kind::value_variants().iter().copied().filter(is_chosen).collect();
         args.faults.extend(args.previous.is_some().then_some(Kind::Upgrade));
         Chaos {
-            schedule: schedule::plan(run.seed, run.duration, run.replicas.into(), &args.faults),
+            schedule: schedule::plan(run.seed, run.duration, args.member_count(&run), &args.faults),
             load: Load::new(run.clone(), args.seats),
             run,
             args,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordproto::record::history::{EXCHANGES_MAX, Exchange};
 use engine::env::Instant;
 
+use super::busy::Activity;
 use crate::nodes::account::{Check, handle};
 use crate::nodes::load::Clock;
 use crate::nodes::provider::numbers;
@@ -37,6 +38,8 @@ pub(super) struct Receipts {
     pub(super) charges: Vec<Charge>,
     /// For each slow member, whether the others served.
     pub(super) progress: Vec<Result<(), String>>,
+    /// How often each activity of the busy load succeeded.
+    pub(super) activities: BTreeMap<Activity, usize>,
     /// How often each delivery was in one reading of its history, at most.
     remembered: BTreeMap<usize, usize>,
     /// The time of each seat's newest exchange that was read.

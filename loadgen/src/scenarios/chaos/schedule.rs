@@ -32,6 +32,8 @@ pub(super) const GRACE: Duration = Duration::from_secs(35);
 const LONG_EVERY: Duration = Duration::from_secs(200);
 /// A fault may begin this long after the first one of its episode has ended, and so hit the recovery.
 const LATE: Duration = Duration::from_secs(4);
+/// By then a broker has written its first Raft snapshots, which a power cut may leave ahead of its blocks.
+const AFTER_A_SNAPSHOT: (Duration, Duration) = (Duration::from_secs(125), Duration::from_secs(170));
 
 /// The buckets that lose their leader together. The first fault hits those whose loss the other buckets can hide.
 const LED: [&[&str]; 4] = [&["ledger", "histories"], &["leases", "duties"], &["budgets"], &["inbox"]];
@@ -58,6 +60,8 @@ pub(super) enum Kind {
     SlowDisk,
     HungDisk,
     SlowLink,
+    Starved,
+    PowerCut,
     // `--previous` chooses it.
     #[value(skip)]
     Upgrade,
@@ -83,6 +87,8 @@ impl Kind {
             Kind::SlowDisk => "slow_disk",
             Kind::HungDisk => "hung_disk",
             Kind::SlowLink => "slow_link",
+            Kind::Starved => "starved",
+            Kind::PowerCut => "power_cut",
             Kind::Upgrade => "upgrade",
         }
     }
@@ -97,7 +103,7 @@ impl Kind {
 
     /// Whether it slows a member down.
     pub(super) fn slows(self) -> bool {
-        matches!(self, Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink)
+        matches!(self, Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink | Kind::Starved)
     }
 
     /// Whether `--sick` chooses it.
@@ -124,7 +130,7 @@ impl Kind {
             Kind::Replace => other.is_request(),
             // The other members must serve meanwhile.
             _ if self.is_sickness() => other.is_request(),
-            _ => !other.is_procedure() && !other.is_sickness(),
+            _ => !other.is_procedure() && !other.is_sickness() && other != Kind::PowerCut,
         }
     }
 }
@@ -251,7 +257,23 @@ impl Draw {
         self.any(&kinds.iter().copied().filter(|kind| self.drawn.get(kind) == least).collect::<Vec<_>>())
     }
 
+    /// One power cut at a random time. A third of them is followed by another, which hits the recovery.
+    fn power_cuts(&mut self) -> Vec<Fault> {
+        let mut after = self.between(if self.random.below(3) == 0 { AFTER_A_SNAPSHOT } else { SHORT });
+        let mut cuts = Vec::new();
+        for _ in 0..if self.random.below(3) == 0 { 2 } else { 1 } {
+            let cut = self.fault(Kind::PowerCut, false, &[]).expect("no other fault takes a member");
+            let next = after + cut.length + self.between((Duration::ZERO, RECOVERY));
+            cuts.push(Fault { after, ..cut });
+            after = next;
+        }
+        cuts
+    }
+
     fn episode(&mut self, at: Duration, first: Kind, is_long: bool, kinds: &[Kind]) -> Episode {
+        if first == Kind::PowerCut {
+            return Episode { at, faults: self.power_cuts() };
+        }
         let mut faults: Vec<Fault> = self.fault(first, is_long, &[]).into_iter().collect();
         let latest = faults.iter().map(|fault| fault.length).sum::<Duration>();
         let latest = if first.is_procedure() { latest / 2 } else { latest + LATE };
@@ -279,6 +301,8 @@ impl Draw {
             Kind::Partial => (&[Way::Silent, Way::Closed], 2),
             Kind::Quorum => (&[Way::Node, Way::Silent], self.members / 2 + 1),
             Kind::Disk | Kind::SlowDisk | Kind::HungDisk | Kind::SlowLink => (&[Way::Broker], 1),
+            Kind::Starved => (&[Way::Host], 1),
+            Kind::PowerCut => (&[Way::Host], self.members),
             Kind::Leader => (&[Way::Node, Way::Host, Way::Silent], 1),
             Kind::Clock if is_first => (&[Way::Ahead], 1),
             Kind::Clock => (&[Way::Ahead, Way::Behind], 1),

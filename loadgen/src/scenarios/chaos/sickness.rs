@@ -1,4 +1,4 @@
-//! The faults of a member that stays alive: damaged files, a slow or hung disk, a slow link. The others must serve meanwhile.
+//! The faults of a member that stays alive: damaged files, a slow or hung disk, a slow link, a starved host. The others must serve meanwhile.
 //!
 //! Uses [`testbed::disk`] and [`super::leaders`]. Tests: `loadgen/tests/scenarios/chaos.rs`.
 
@@ -11,6 +11,7 @@ use futures_util::future::join;
 use rustix::process::Signal;
 use testbed::disk::{Damage, Files, SlowDisk};
 use testbed::node::REQUEST_TIMEOUT;
+use testbed::starved::Starved;
 
 use super::schedule::{Fault, GRACE, Kind};
 use super::trial::{Failure, Trial};
@@ -45,8 +46,12 @@ impl Trial<'_> {
         let sound = (members[0] + 1) % self.cluster.member_count();
         // Through the sick member, an acquire pays the delay several times.
         let limit = DELAY + 3 * self.acquire_time(sound).await;
+        let mut starved = None;
         if *kind == Kind::SlowLink {
             self.cluster.links.set_round_trip_of(&name, DELAY);
+        } else if *kind == Kind::Starved {
+            let host = self.cluster.host(members[0]).ok_or_else(|| Failure::Step(format!("{name} does not run")))?;
+            starved = Some(Starved::begin(env, host));
         } else {
             let broker =
                 self.cluster.broker(members[0]).ok_or_else(|| Failure::Step(format!("{name} has no broker")))?;
@@ -61,6 +66,7 @@ impl Trial<'_> {
         join(probe, env.sleep(*length)).await;
         self.cluster.links.set_round_trip_of(&name, Duration::ZERO);
         drop(disk);
+        drop(starved);
         Ok(())
     }
 

@@ -16,8 +16,11 @@ use super::trial::{Failure, Trial};
 impl Trial<'_> {
     /// The company with this number.
     pub(super) fn company(&self, number: u64) -> Value {
-        let tools = self.has_tools.load(Ordering::Relaxed).then(|| self.tool_server.clone());
-        self.chaos.load.document(&self.provider.url, &model(number), tools)
+        let has_tools = self.has_tools.load(Ordering::Relaxed);
+        let tools = has_tools.then(|| self.tool_server.clone());
+        let mut company = self.chaos.load.document(&self.provider.url, &model(number), tools);
+        super::busy::add_seats(&mut company, &self.busy_provider.url, !has_tools);
+        company
     }
 
     /// Activates a new company. Each attempt has its own, because an attempt without a reply may still land.

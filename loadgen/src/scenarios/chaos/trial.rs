@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -15,11 +16,12 @@ use futures_util::future::select_all;
 use jiff::Timestamp;
 use rustix::process::Signal;
 use serde_json::Value;
-use testbed::provider::Provider;
+use testbed::provider::{Pace, Provider};
 use tokio::sync::{Mutex, RwLock};
 
 use super::Chaos;
 use super::api::Api;
+use super::busy::BusyModel;
 use super::checks::Sighting;
 use super::cluster::{Cluster, TEND_EVERY};
 use super::receipts::Receipts;
@@ -65,6 +67,7 @@ pub(super) struct Trial<'a> {
     pub(super) cluster: Cluster,
     pub(super) api: Api,
     pub(super) provider: Provider,
+    pub(super) busy_provider: Provider,
     pub(super) tool_server: Value,
     /// Whether the next company has the tool. The last release may lack the journal and the call ids that its checks need.
     pub(super) has_tools: AtomicBool,
@@ -72,12 +75,15 @@ pub(super) struct Trial<'a> {
     pub(super) companies: AtomicU64,
     pub(super) backups: AtomicU64,
     pub(super) activating: Mutex<()>,
+    pub(super) cutting: Mutex<()>,
     /// Each message holds it for reading. A restore stops the load by holding it for writing.
     pub(super) sending: RwLock<()>,
     /// How many steps succeeded, and how often the fleet was whole.
     pub(super) steps: AtomicU64,
     pub(super) wholes: AtomicU64,
     pub(super) receipts: parking_lot::Mutex<Receipts>,
+    /// When the run began to stop the fleet for good.
+    pub(super) stopped_at: parking_lot::Mutex<Option<Instant>>,
     began: Timestamp,
 }
 
@@ -86,7 +92,15 @@ impl<'a> Trial<'a> {
         let Chaos { run, args, load, .. } = chaos;
         let (calls, program) = (dir.join("calls"), args.previous.as_deref().or(args.crewlet.as_deref()));
         *load.calls.lock() = Calls::create(&calls)?;
-        let cluster = Cluster::new(run.clone(), dir, (args.lease_ttl, &load.token), program, args.client_nodes).await?;
+        if args.alone && args.faults != [Kind::PowerCut] {
+            return Err(Unavailable::Client("--alone works only with --faults power_cut".to_owned()));
+        }
+        if args.faults.contains(&Kind::PowerCut)
+            && args.faults.iter().any(|kind| matches!(kind, Kind::Replace | Kind::Restore))
+        {
+            return Err(Unavailable::Client("--faults power_cut does not work with replace or restore".to_owned()));
+        }
+        let cluster = Cluster::new(run.clone(), dir, args, &load.token, program).await?;
         if args.faults.iter().any(|kind| matches!(kind, Kind::SlowDisk | Kind::HungDisk)) {
             let mut idle = tokio::process::Command::new("cat");
             let idle = idle.stdin(std::process::Stdio::piped()).kill_on_drop(true).spawn()?;
@@ -110,15 +124,18 @@ impl<'a> Trial<'a> {
             api: Api { nodes: cluster.clients()?, seats: args.seats },
             cluster,
             provider: load.provider(args.answers, true).await?,
+            busy_provider: Provider::start(run.env.clone(), 0, Pace::default(), Arc::new(BusyModel)).await?,
             tool_server: tool_server(&calls, args.crewlet.is_none())?,
             has_tools: args.previous.is_none().into(),
             companies: 1.into(),
             backups: 1.into(),
             activating: Mutex::default(),
+            cutting: Mutex::default(),
             sending: RwLock::default(),
             steps: 0.into(),
             wholes: 0.into(),
             receipts: parking_lot::Mutex::default(),
+            stopped_at: parking_lot::Mutex::default(),
             began: run.env.wall(),
         })
     }
@@ -221,6 +238,7 @@ impl<'a> Trial<'a> {
             return Ok(None);
         };
         let records = self.until("the last read", async |_| self.api.records(is_same_month).await).await?;
+        *self.stopped_at.lock() = Some(run.env.now());
         self.end(&self.cluster.places(), Signal::INT).await?;
         Ok(Some(Stored { records, outcomes }))
     }

@@ -3,17 +3,21 @@
 //! Uses [`super::checks`] and the accounts of [`crate::scenarios::company`]. Tests: `loadgen/tests/scenarios/chaos.rs`.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use std::{fs, io};
 
-use coordproto::record::outcome::End;
+use coordproto::record::outcome;
 
+use super::alarms::{self, AFTERMATH, Cause};
+use super::busy;
 use super::checks::{Evidence, probes, require_evidence};
-use super::cluster::WATCHDOG;
+use super::cluster::{End, WATCHDOG};
 use super::schedule::{Fault, Kind, MINUTE, Way};
 use super::trial::{Failure, Stored, Trial};
+use crate::harness::run::Run;
 use crate::nodes::account::{Check, Interruption, handle};
 use crate::nodes::load::Clock;
-use crate::nodes::logs::Logs;
+use crate::nodes::logs::{Alarm, Logs};
 use crate::support::units::plural;
 
 impl Trial<'_> {
@@ -36,10 +40,15 @@ impl Trial<'_> {
         checks.push(receipts.leases());
         checks.extend(receipts.progress());
         checks.extend(self.progress(failure));
+        let causes = self.causes(&logs.alarms);
+        checks.push(alarms::check(&logs.alarms, &causes, self.cluster.ends.lock().len(), clock));
+        let healthy_for = (is_complete && chaos.args.healthy).then_some(chaos.run.duration);
+        checks.push(busy::check(&receipts.activities, healthy_for));
+        checks.extend(chaos.args.patrol_rounds.map(|rounds| self.patrols(&logs, rounds)));
         match stored {
             Some(Stored { mut records, outcomes }) => {
                 records.ended.extend(outcomes.iter().map(|(number, outcome)| (*number, clock.instant(outcome.at))));
-                let done = outcomes.iter().filter(|(_, outcome)| outcome.end == End::Done);
+                let done = outcomes.iter().filter(|(_, outcome)| outcome.end == outcome::End::Done);
                 let done = done.map(|(number, _)| (*number, account.deliveries[*number].seat, records.ended[number]));
                 checks.push(receipts.histories(done, &evidence.dropped_by_previous()));
                 checks.push(receipts.charges(records.spent.as_mut()));
@@ -63,12 +72,52 @@ impl Trial<'_> {
         Ok(checks)
     }
 
+    /// All that can explain these alarms.
+    fn causes(&self, alarms: &[Alarm]) -> Vec<Cause> {
+        let Run { env, recorder, sampler, .. } = &*self.chaos.run;
+        let now = env.now();
+        let at = |ns: u64| recorder.origin() + Duration::from_nanos(ns);
+        let timeline = self.chaos.timeline.lock();
+        let mut causes = Vec::new();
+        for entry in timeline.iter() {
+            let episode = timeline.iter().filter(|other| other.episode == entry.episode);
+            let ended = episode.filter_map(|other| other.end_ns).max();
+            let whole = ended.zip(entry.recovery_ns).map_or(now, |(ended, recovery)| at(ended + recovery));
+            let during = at(entry.start_ns)..whole + AFTERMATH;
+            causes.push(Cause { kind: Some(entry.kind), nodes: entry.nodes.clone(), during });
+        }
+        let mut other_times = vec![recorder.origin()..recorder.measured_from().unwrap_or(now)];
+        other_times.extend(self.stopped_at.lock().map(|stopped| stopped..now));
+        let unplanned = |end: &&End| end.wrong.is_some() || end.status.code() == Some(WATCHDOG);
+        other_times
+            .extend(self.cluster.ends.lock().iter().filter(unplanned).map(|end| end.between.0..end.between.1 + MINUTE));
+        // Other programs that take half of the machine make a fleet slow.
+        let half = 50.0 * std::thread::available_parallelism().map_or(1, usize::from) as f64;
+        for alarm in alarms {
+            let from = recorder.origin() + alarm.at.since(recorder.origin()).saturating_sub(AFTERMATH);
+            if sampler.other_cpu_percent(from, alarm.at).is_some_and(|percent| percent >= half) {
+                other_times.push(from..alarm.at + AFTERMATH);
+            }
+        }
+        causes.extend(other_times.into_iter().map(|during| Cause { kind: None, nodes: Vec::new(), during }));
+        causes
+    }
+
+    /// Each member has verified its store this often.
+    fn patrols(&self, logs: &Logs, rounds: usize) -> Check {
+        let done = |place| logs.patrols.get(&self.cluster.process(place)).copied().unwrap_or_default();
+        let fewest = (0..self.cluster.member_count()).map(done).min().unwrap_or_default();
+        let cases = Vec::from_iter((fewest < rounds).then(|| format!("a member made {fewest} of {rounds} rounds")));
+        Check::of("patrol", fewest, cases, format!("each member verified its store at least {fewest} times"))
+    }
+
     /// Whether the schedule must give a check some evidence.
     fn has_cause(&self, check: &str) -> bool {
         let has =
             |wanted: fn(&Fault) -> bool| self.chaos.schedule.iter().flat_map(|episode| &episode.faults).any(wanted);
         match check {
             "probes" => has(|fault| fault.length >= MINUTE),
+            "busy" => self.chaos.args.healthy,
             "company" => has(|fault| matches!(fault.kind, Kind::Activate | Kind::Upgrade)),
             "tokens" => has(|fault| fault.way == Way::Drained || fault.way == Way::Node && fault.kind != Kind::Freeze),
             _ => true,
@@ -103,7 +152,7 @@ impl Trial<'_> {
     /// Writes the faults and the provider's calls beside the nodes' logs, with the same clock.
     pub(super) fn write_evidence(&self) -> io::Result<()> {
         let (clock, origin) = (Clock::of(&self.chaos.run), self.chaos.run.recorder.origin());
-        let at = |ns: u64| clock.wall(origin + std::time::Duration::from_nanos(ns));
+        let at = |ns: u64| clock.wall(origin + Duration::from_nanos(ns));
         let mut lines = Vec::new();
         for entry in &*self.chaos.timeline.lock() {
             lines.push(format!("{:.6} fault begins: {}\n", at(entry.start_ns), entry.describe()));

@@ -6,15 +6,31 @@ use clap::ValueEnum;
 use crate::scenarios::chaos::schedule::{Episode, Fault, Kind, MINUTE, plan};
 
 fn all() -> Vec<Kind> {
-    Kind::value_variants().iter().copied().filter(|kind| !kind.is_sickness()).chain([Kind::Upgrade]).collect()
+    Kind::value_variants()
+        .iter()
+        .copied()
+        .filter(|kind| !kind.is_sickness() && *kind != Kind::PowerCut)
+        .chain([Kind::Upgrade])
+        .collect()
 }
 
 #[test]
 fn sick_member_meets_only_requests() {
     let episodes = Vec::from_iter((0..20).flat_map(|seed| plan(seed, MINUTE * 10, 3, Kind::value_variants())));
     let sick = Vec::from_iter(episodes.iter().filter(|it| it.faults.iter().any(|fault| fault.kind.is_sickness())));
-    assert_eq!(BTreeSet::from_iter(sick.iter().map(|episode| episode.faults[0].kind)).len(), 4);
+    assert_eq!(BTreeSet::from_iter(sick.iter().map(|episode| episode.faults[0].kind)).len(), 5);
     assert!(sick.iter().flat_map(|episode| &episode.faults[1..]).all(|fault| fault.kind.is_request()));
+}
+
+#[test]
+fn power_cuts_hit_all_members_at_varied_times_and_some_repeat() {
+    let episodes = plan(1, MINUTE * 60, 3, &[Kind::PowerCut]);
+    assert!(faults(&episodes).all(|fault| fault.members.len() == 3));
+    assert!(BTreeSet::from_iter(faults(&episodes).map(|fault| (fault.after, fault.length))).len() > 30);
+    assert!(episodes.iter().any(|episode| episode.faults[0].after > MINUTE * 2));
+    let repeated = Vec::from_iter(episodes.iter().filter(|episode| episode.faults.len() == 2));
+    assert!(!repeated.is_empty() && repeated.len() < episodes.len());
+    assert!(repeated.iter().all(|it| it.faults[1].after >= it.faults[0].after + it.faults[0].length));
 }
 
 fn ten_minutes(seed: u64, members: usize) -> Vec<Episode> {

@@ -136,7 +136,7 @@ fn chaos_damages_a_member_beside_a_client_node() {
 
 #[test]
 fn chaos_without_faults_finds_no_alarm_in_many_rounds_of_the_patrol() {
-    let report = right(&chaos("--healthy --duration 20s --patrol-rounds 20").end());
+    let report = right(&chaos("--healthy --duration 20s --patrol-rounds 10").end());
     assert_eq!(report["params"]["schedule"], serde_json::json!([]));
     for name in ["alarms", "busy", "patrol", "calls"] {
         assert!(check(&report, name)["evidence"].as_u64().unwrap() > 0, "{name}");

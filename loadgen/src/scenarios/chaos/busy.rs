@@ -165,10 +165,14 @@ impl Trial<'_> {
     }
 
     async fn work_off_a_backlog(&self, node: &Client) -> Result<(), String> {
-        node.route(&format!("POST /seats/{BACKLOG}/pause"), &[], &json!({"why": "to fill its inbox"})).await?;
-        try_join_all((0..BACKLOG_MESSAGES).map(|_| send(node, BACKLOG, "one of many", None))).await?;
+        let filled = async {
+            node.route(&format!("POST /seats/{BACKLOG}/pause"), &[], &json!({"why": "to fill its inbox"})).await?;
+            try_join_all((0..BACKLOG_MESSAGES).map(|_| send(node, BACKLOG, "one of many", None))).await
+        };
+        let filled = filled.await;
+        // This also ends a pause that an earlier, interrupted attempt has left.
         node.route(&format!("POST /seats/{BACKLOG}/resume"), &[], &Value::Null).await?;
-        Ok(())
+        filled.map(drop)
     }
 
     /// Fills and empties the buckets that only programs on the library use.

@@ -81,7 +81,8 @@ impl Trial<'_> {
 pub(super) async fn connect(access: std::io::Result<Access>, within: Duration) -> Result<Client, Failed> {
     let access = access?;
     let options = access.connect_options().await?.connection_timeout(within).request_timeout(Some(within));
-    Ok(options.connect(access.urls()).await?)
+    // A dropped client would go on reconnecting, also to a later broker with other passwords.
+    Ok(options.max_reconnects(1).connect(access.urls()).await?)
 }
 
 pub(super) async fn ask(client: &Client, subject: &str, body: &Value) -> Result<Value, Failed> {

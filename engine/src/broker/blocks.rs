@@ -187,16 +187,51 @@ fn tombstone(hasher: HighwayHasher, seq: u64, time: u64) -> Vec<u8> {
     [&length.to_le_bytes()[..], &stamp, &subject_length, &hasher.hash64(&stamp).to_le_bytes()].concat()
 }
 
-/// Whether a stream's `meta.inf` has the checksum in `meta.sum`. The server ignores the stream otherwise.
+/// Whether a stream's `meta.inf` is as the server wrote it. The server ignores the stream otherwise.
 pub(super) fn has_sound_settings(home: &Path, stream: &str) -> io::Result<bool> {
     Ok(sound_settings(&home.join(STREAMS), stream)?.is_some())
 }
 
-/// The `meta.inf` of a stream or a log in this directory, if it has that checksum.
+/// The `meta.inf` of a stream or a log in this directory, if it is as the server wrote it.
 pub(super) fn sound_settings(parent: &Path, stream: &str) -> io::Result<Option<Vec<u8>>> {
-    let read = |name: &str| if_present(fs::read(parent.join(stream).join(name)));
-    let (Some(settings), Some(sum)) = (read("meta.inf")?, read("meta.sum")?) else { return Ok(None) };
-    Ok((settings_sum(stream, &settings).as_bytes() == sum).then_some(settings))
+    Ok(read_settings(parent, stream)?.map(|settings| settings.json))
+}
+
+/// Writes each `meta.sum` that a crash has left behind its `meta.inf`. The server must not run.
+pub(super) fn finish_settings_updates(home: &Path) -> io::Result<()> {
+    for parent in [STREAMS, LOGS].map(|parent| home.join(parent)) {
+        for stream in names(&parent)? {
+            let Some(Settings { json, has_old_sum: true }) = read_settings(&parent, &stream)? else { continue };
+            let directory = parent.join(&stream);
+            let mut sum = fs::File::create(directory.join("meta.sum.tmp"))?;
+            sum.write_all(settings_sum(&stream, &json).as_bytes())?;
+            sum.sync_all()?;
+            fs::rename(directory.join("meta.sum.tmp"), directory.join("meta.sum"))?;
+            fs::File::open(directory)?.sync_all()?;
+            tracing::info!(stream, "broker_settings_update_finished");
+        }
+    }
+    Ok(())
+}
+
+struct Settings {
+    json: Vec<u8>,
+    has_old_sum: bool,
+}
+
+/// The server replaces `meta.inf` and then `meta.sum`, so a crash can leave whole settings beside an older checksum. A disk
+/// that changes a file does not change its time.
+fn read_settings(parent: &Path, stream: &str) -> io::Result<Option<Settings>> {
+    let path = |name: &str| parent.join(stream).join(name);
+    let Some(json) = if_present(fs::read(path("meta.inf")))? else { return Ok(None) };
+    let Some(sum) = if_present(fs::read(path("meta.sum")))? else { return Ok(None) };
+    if settings_sum(stream, &json).as_bytes() == sum {
+        return Ok(Some(Settings { json, has_old_sum: false }));
+    }
+    let written = |name: &str| fs::metadata(path(name))?.modified();
+    let is_whole = serde_json::from_slice::<serde_json::Value>(&json).is_ok_and(|settings| settings["name"] == stream);
+    let was_interrupted = is_whole && written("meta.inf")? > written("meta.sum")?;
+    Ok(was_interrupted.then_some(Settings { json, has_old_sum: true }))
 }
 
 /// The content of a stream's `meta.sum`.

@@ -262,6 +262,9 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
     if !found.is_empty() || !has_data {
         remove(Path::new(NOTES))?;
     }
+    if knows_format {
+        blocks::finish_settings_updates(home).map_err(directory::failed("repair the settings in", home))?;
+    }
     repairs.stale_indexes.iter().try_for_each(|index| remove(index))?;
     for (stream, seq) in repairs.tombstones.iter().filter(|_| opens_replicas) {
         blocks::add_tombstone(home, &blocks, stream, *seq, nanos(now))

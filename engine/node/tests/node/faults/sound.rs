@@ -81,6 +81,31 @@ async fn compaction_a_deleted_foreign_stream_and_an_interrupted_purge_are_no_dam
     start(&fleet, &mut node, &[]).await;
 }
 
+/// A crash comes between the renames of `meta.inf` and `meta.sum`.
+#[tokio::test]
+async fn interrupted_update_of_settings_is_no_damage_and_a_changed_file_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = fleet(dir.path(), 1, 45);
+    let mut node = fleet.start(0, &[]);
+    activate(&node).await;
+    pause(&node).await;
+    let positions = stream(&node, "KV_crewlet_positions");
+    node.until("it has noted the bucket", ROUTED, |_| node.read("broker/server/intact").contains("positions")).await;
+    let change_settings = || {
+        let path = positions.join("meta.inf");
+        fs::write(&path, fs::read_to_string(&path).unwrap() + " ").unwrap();
+        fs::File::open(path).unwrap()
+    };
+    end(&mut node, Signal::KILL).await;
+    change_settings();
+    start(&fleet, &mut node, &[]).await;
+    fleet_says(&node, "paused the seat ada").await;
+
+    end(&mut node, Signal::KILL).await;
+    change_settings().set_modified(positions.join("meta.sum").metadata().unwrap().modified().unwrap()).unwrap();
+    assert!(named(&fleet.start(0, &[]), "store_damaged").await.to_string().contains("meta.sum"));
+}
+
 /// A server reports version 2.99.0, and a block has bytes that are no record of 2.15.
 #[tokio::test]
 async fn records_of_a_later_server_are_unknown_and_no_damage() {

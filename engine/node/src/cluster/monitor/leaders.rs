@@ -115,7 +115,8 @@ impl Watch {
         self.suspects.retain(|member, _| unfit.contains_key(member));
         unfit.retain(|member, handicap| {
             let suspect = self.suspects.entry(member.clone()).or_insert(Suspect { since: now, led_at: None });
-            *handicap == Handicap::Clock || now.since(suspect.since) >= SLOW_AFTER
+            // A stall has lasted for several surveys before it shows, and a starved leader hands over slowly.
+            matches!(handicap, Handicap::Clock | Handicap::Stall(_)) || now.since(suspect.since) >= SLOW_AFTER
         });
         self.sound = is_sound.then(|| self.sound.filter(|(_, known)| *known == answers).unwrap_or((now, answers)));
         // A leader that is only suspect keeps its buckets.
@@ -127,12 +128,13 @@ impl Watch {
     }
 
     fn describe(&self, member: &str, handicap: Handicap, now: Instant) -> Option<(String, String)> {
-        let led_at = self.suspects.get(member).and_then(|suspect| suspect.led_at);
-        let has_led = led_at.is_some_and(|at| now.since(at) < FAR_NAMED_FOR);
+        let suspect = self.suspects.get(member)?;
+        let has_lasted = now.since(suspect.since) >= SLOW_AFTER;
+        let has_led = suspect.led_at.is_some_and(|at| now.since(at) < FAR_NAMED_FOR);
         let (what, time, part) = match handicap {
             Handicap::Disk(time) => ("a synced write", time, "disk"),
             Handicap::Distance(time) if has_led => ("a round trip to a majority", time, "network"),
-            Handicap::Stall(time) => ("an answer to another member", time, "host's CPU and memory"),
+            Handicap::Stall(time) if has_lasted => ("an answer to another member", time, "host's CPU and memory"),
             _ => return None,
         };
         let ms = time.as_millis();
@@ -217,6 +219,15 @@ mod tests {
         let (mut watch, surveys) = (Watch::default(), [(0, 500), (1, 1), (2, 500), (3, 500)]);
         let moved = surveys.map(|(times, disk)| moves(&mut watch, "n1", &candidates(disk), false, SLOW_AFTER * times));
         assert_eq!(moved, ["", "", "", MOVED]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn starved_leader_is_replaced_at_the_first_survey_that_shows_it() {
+        let mut all = candidates(1);
+        for timings in all.timings.values_mut() {
+            timings.first_replies.insert("n2".to_owned(), Duration::from_millis(500));
+        }
+        assert_eq!(moves(&mut Watch::default(), "n1", &all, false, Duration::ZERO), MOVED);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,26 +1,22 @@
-//! Charges a seat and its company until the day's budget is spent. Run it with `cargo run -p engine --example budget`.
-
-use engine::coordproto::tally::Ceilings;
-use engine::coordproto::window::{Windows, Zone};
-use engine::slots::budgets::{Caps, FailsClosed, Round};
+//! Spends a day's budget. Run it with `cargo run -p engine --example budget`.
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let coordination = engine::embedded().await?;
-    let caps = Caps { org: Ceilings::parse([("day", 1_000)])?, ..Caps::default() };
-    let zone = Zone::parse("zone", "Europe/Berlin")?;
+async fn main() -> Result<(), engine::Error> {
+    let coordination = engine::embedded().leases_only().await?;
+    let budget = coordination.budget("models", "Europe/Berlin").per_day(1_000).await?;
+
+    // Before a call, reserve the most that it can cost. Afterwards, settle what it did cost.
+    match budget.reserve(800).await? {
+        Ok(reserved) => reserved.settle(150).await?,
+        Err(no_room) => println!("not now: {no_room}"),
+    }
+
+    // Or count after the call. An outage leaves through `?`, and never looks like a spent budget.
     loop {
-        let now = coordination.now();
-        let windows = Windows::at(now, &zone)?;
-        let charge = coordination.budgets().charge("alpha", 400, &windows, &caps, now).await;
-        match charge.fails_closed()? {
-            Round::GoesOn(counters) => println!("spent today: {}", counters.org.day.spent),
-            Round::OutOfBudget(refused) => {
-                println!("the budget is spent: {refused:?}");
-                return Ok(());
-            }
-            // Unknown is an outage. The agent stops, and the budget does not count as spent.
-            Round::Outage(error) => return Err(error.into()),
+        match budget.charge(400).await? {
+            Ok(used) => println!("spent today: {}", used.day.spent),
+            Err(refused) => break println!("{refused}"),
         }
     }
+    Ok(())
 }

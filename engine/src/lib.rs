@@ -1,7 +1,8 @@
-//! Leases with fencing tokens, exact budgets and one configuration for a fleet, on NATS JetStream.
+//! A coordination engine on NATS JetStream: fair locks, elections, shards and exact budgets, all with three answers: yes, no and
+//! unknown.
 //!
-//! [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process. Both return a [`Coordination`], which
-//! acquires a [`Lease`], opens a [`Watch`], and gives access to [budgets](Coordination::budgets) and all other records.
+//! [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process. Both return a [`Coordination`], whose
+//! first ten methods are all that a program needs.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
 //!
@@ -50,7 +51,10 @@ pub mod store;
 pub mod tasks;
 
 pub use coordination::keeper::Lease;
-pub use coordination::{Acquire, Connect, Coordination, Error, Request, Watch, connect, connect_to, embedded};
+pub use coordination::{
+    Acquire, Budget, Connect, Coordination, Error, JoinShards, Leader, Observer, OpenBudget, Request, Reserved, Shard,
+    Shards, Watch, connect, connect_to, embedded,
+};
 pub use coordproto::answer::Unknown;
 pub use lease::{LeaseView, Refusal};
 pub use priority::Priority;

@@ -208,6 +208,7 @@ contract! {
         lease_after_a_leap_of_the_clock_is_renewed_at_once
         seat_gets_its_token_into_its_record_long_before_its_first_heartbeat
         recent_names_repeat_the_last_read_of_their_class_for_a_time
+        looping_waiters_take_turns
     }
     lease_faults {
         a_store_that_cannot_be_asked_is_unknown_in_every_verb

@@ -289,9 +289,10 @@ fn released_paths_lead_to_their_answers() {
 
 #[test]
 fn the_check_runs_what_the_readme_says() {
+    const RUN: &str = "cargo run --locked --release -p loadgen --no-default-features -- fleet";
     let (readme, check) = (tree::read("README.md"), tree::read(".ci/run"));
     for (command, step) in
-        [("cargo test --workspace", "cargo test --workspace"), ("loadgen fleet", "\"$target/debug/loadgen\" fleet")]
+        [("cargo test --workspace", "cargo test --workspace"), (RUN, "\"$target/debug/loadgen\" fleet")]
     {
         assert!(readme.lines().any(|line| line == command), "README.md does not say {command}");
         assert!(check.contains(&format!("\nrun {step}")), ".ci/run does not run {command}");
@@ -312,10 +313,10 @@ fn nothing_private_is_named() {
 
 /// The README shows a program that the tests run.
 #[test]
-fn the_readme_quotes_the_lease_example() {
-    let example = tree::read("engine/examples/lease.rs");
+fn the_readme_quotes_the_lock_example() {
+    let example = tree::read("engine/examples/lock.rs");
     let program = example.split_once("\n\n").expect("a header").1;
-    assert!(tree::read("README.md").contains(program), "README.md has another program than engine/examples/lease.rs");
+    assert!(tree::read("README.md").contains(program), "README.md has another program than engine/examples/lock.rs");
 }
 
 /// The README links the index, and the index links every page.

@@ -65,7 +65,7 @@ pub struct AccessError {
 pub struct Access {
     urls: Vec<String>,
     pub(super) auth: Auth,
-    tls: Tls,
+    pub(super) tls: Tls,
     pub(super) account: Account,
 }
 

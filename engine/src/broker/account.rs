@@ -3,11 +3,12 @@
 //! Uses `access`. Tests: in this file, and `engine/node/tests/node/external.rs`.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use coordproto::answer::BadArgument;
 use coordproto::slot::SLOTS;
 
-use super::access::{Access, Auth};
+use super::access::{Access, Auth, Tls};
 use super::secret::Secret;
 use super::trust::Trust;
 
@@ -132,15 +133,25 @@ impl Access {
         self.account.prefix.as_deref().unwrap_or("crewlet")
     }
 
-    /// The size of each limited bucket, by the bucket's name.
-    pub(crate) fn bucket_bytes(&self, prefix: &str) -> BTreeMap<String, u64> {
+    /// The size of each limited bucket, by the name of its slot.
+    pub(crate) fn bucket_bytes(&self) -> BTreeMap<&'static str, u64> {
         let size = |slot: &str| self.account.slot_bytes.get(slot).copied().or(self.account.bytes);
-        SLOTS.iter().filter_map(|slot| Some((format!("{prefix}_{}", slot.name), size(slot.name)?))).collect()
+        SLOTS.iter().filter_map(|slot| Some((slot.name, size(slot.name)?))).collect()
     }
 
     /// Whether it comes from [`Access::join`].
     pub fn is_join(&self) -> bool {
         matches!(self.account.trust, Some(Trust::Members(_)))
+    }
+
+    /// Applies the settings of a [`Connect`](crate::Connect). Each one that is set replaces the access's own.
+    pub(crate) fn with_settings(mut self, credentials: Option<PathBuf>, tls: Tls) -> Access {
+        if let Some(file) = credentials {
+            self.auth = Auth::Credentials(file);
+            self.account.login = None;
+        }
+        self.tls = Tls { ca: tls.ca.or(self.tls.ca), client: tls.client.or(self.tls.client) };
+        self
     }
 
     fn has_no_login(&self, kind: &str) -> Result<(), BadArgument> {
@@ -154,7 +165,6 @@ impl Access {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::broker::Tls;
 
     fn access(urls: &str) -> Access {
         Access::external(urls, None, Tls::default()).unwrap()
@@ -173,8 +183,8 @@ mod tests {
     #[test]
     fn size_of_a_slot_wins_over_the_size_of_all() {
         let one = access("nats://a").with_bucket_bytes(Some("inbox"), 9).unwrap();
-        assert_eq!(one.bucket_bytes("p"), BTreeMap::from([("p_inbox".to_owned(), 9)]));
-        let all = one.with_bucket_bytes(None, 5).unwrap().bucket_bytes("p");
-        assert_eq!((all.len(), all["p_inbox"], all["p_leases"]), (SLOTS.len(), 9, 5));
+        assert_eq!(one.bucket_bytes(), BTreeMap::from([("inbox", 9)]));
+        let all = one.with_bucket_bytes(None, 5).unwrap().bucket_bytes();
+        assert_eq!((all.len(), all["inbox"], all["leases"]), (SLOTS.len(), 9, 5));
     }
 }

@@ -177,7 +177,7 @@ fn write(home: &Path, name: &str, value: &impl Serialize) {
     }
 }
 
-/// Whether the store has lost records by an operator's choice, so that it is no sound copy for the other members.
+/// Whether the store has lost records by an operator's choice, which makes it unfit as a copy for the other members.
 pub(super) fn has_accepted_loss(home: &Path) -> bool {
     home.join(LOSS_ACCEPTED).exists()
 }

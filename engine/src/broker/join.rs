@@ -89,7 +89,7 @@ pub(super) fn roots(cas: &[CertificateDer<'static>]) -> RootCertStore {
 impl Access {
     /// Access to the members of an embedded cluster that listen for clients. `members` has one or more `host[:port]`,
     /// separated by commas. The default port is 4222. The connection learns the other members, and moves to one of them when
-    /// its own fails. It creates no bucket.
+    /// its own fails. It creates none of the fleet's buckets.
     ///
     /// ```no_run
     /// # async fn joined(credential: &str) -> Result<(), engine::Error> {

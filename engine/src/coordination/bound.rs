@@ -11,6 +11,7 @@ use crate::env::Instant;
 use crate::lease::Lease;
 use crate::store::Store;
 
+/// # For a Crewlet node: bound seats
 impl<S: Store> Coordination<S> {
     /// Lets the whole fleet bind its seats: see [`Leases::bind_seats`](crate::lease::Leases::bind_seats). 15 minutes are advised.
     ///

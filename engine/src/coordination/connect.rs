@@ -10,6 +10,7 @@ use std::time::Duration;
 use coordproto::api::requests::Storage;
 use coordproto::slot::{Retention, SLOTS};
 
+use super::open::Opening;
 use super::{Coordination, Error, Options};
 use crate::broker::{self, Access, Cluster, Tls};
 use crate::env::Env;
@@ -25,6 +26,7 @@ pub struct Connect {
     tls: Tls,
     replicas: Option<u8>,
     connect_within: Duration,
+    is_leases_only: bool,
     options: Options,
 }
 
@@ -63,23 +65,30 @@ impl Connect {
     fn to(to: To) -> Connect {
         let lease_ttl = Retention::default().lease_ttl;
         let options = Options { node: None, prefix: "crewlet".to_owned(), replicas: 1, lease_ttl };
-        let (credentials, tls, connect_within) = (None, Tls::default(), Duration::from_secs(10));
-        Connect { to, credentials, tls, replicas: None, connect_within, options }
+        Connect {
+            to,
+            credentials: None,
+            tls: Tls::default(),
+            replicas: None,
+            connect_within: Duration::from_secs(10),
+            is_leases_only: false,
+            options,
+        }
     }
 
-    /// Names this node. The name is in every lease that the node holds.
+    /// Names this process. The name is in every lease that it holds. Default: a random one.
     pub fn node(mut self, name: impl Into<String>) -> Connect {
         self.options.node = Some(name.into());
         self
     }
 
-    /// Reads a credentials file (`.creds`).
+    /// Logs in with a credentials file (`.creds`). It replaces the login of an [`Access`]. [`embedded`] ignores it.
     pub fn credentials(mut self, file: impl Into<PathBuf>) -> Connect {
         self.credentials = Some(file.into());
         self
     }
 
-    /// Connects with TLS only.
+    /// Connects with TLS only. [`embedded`] ignores it.
     pub fn tls(mut self, tls: Tls) -> Connect {
         self.tls = tls;
         self
@@ -104,6 +113,16 @@ impl Connect {
         self
     }
 
+    /// Opens only the three buckets of leases, where a handle otherwise opens all 24 that a Crewlet node needs. Each bucket is a
+    /// stream, and an account may have a limit of those.
+    ///
+    /// Locks, elections and listings need no more. A [budget](Coordination::budget) opens one bucket of its own, and a group of
+    /// [shards](Coordination::shards) three. The methods for a node's records, such as [`Coordination::rate`], then panic.
+    pub fn leases_only(mut self) -> Connect {
+        self.is_leases_only = true;
+        self
+    }
+
     /// How long the first connection may take. Default: 10 s.
     pub fn within(mut self, limit: Duration) -> Connect {
         self.connect_within = limit;
@@ -111,10 +130,10 @@ impl Connect {
     }
 
     async fn open(self) -> Result<Coordination, Error> {
-        let Connect { to, credentials, tls, replicas, connect_within, mut options } = self;
+        let Connect { to, credentials, tls, replicas, connect_within, is_leases_only, mut options } = self;
         let env = Env::system();
         let (access, cluster) = match to {
-            To::Access(access) => (access, None),
+            To::Access(access) => (access.with_settings(credentials, tls), None),
             To::Url(urls) => (Access::external(&urls, credentials, tls)?, None),
             To::Embedded(settings) => {
                 let cluster = Box::pin(Cluster::start(settings, env.clone())).await?;
@@ -133,12 +152,12 @@ impl Connect {
         }
         // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
         let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
+        let own_replicas = replicas.unwrap_or(if may_be_cluster { 3 } else { 1 });
         // The members choose the settings of their buckets, so a client that joins them demands none.
-        let usual = if may_be_cluster && !access.is_join() { 3 } else { 1 };
-        options.replicas = replicas.unwrap_or(usual);
-        let store =
-            Nats::new(jetstream, Storage::File).sized(access.bucket_bytes(&options.prefix)).creating(!access.is_join());
+        options.replicas = if access.is_join() { replicas.unwrap_or(1) } else { own_replicas };
+        let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes());
         if access.is_join() {
+            store = store.joining(&options.prefix);
             // A pool that asked for all buckets while it waits would keep the members from starting.
             let last = BucketSpec::of(SLOTS[SLOTS.len() - 1], &options.prefix, options.lease_ttl, 1);
             // The opening of all buckets reports any other error.
@@ -146,7 +165,8 @@ impl Connect {
                 return Err(unknown.into());
             }
         }
-        Box::pin(Coordination::with(env, &store, options, cluster)).await
+        let opening = Opening { is_leases_only, own_replicas, embedded: cluster };
+        Box::pin(Coordination::with(env, &store, options, opening)).await
     }
 }
 

@@ -5,23 +5,26 @@
 //! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in bursts. Every
 //! process starts its bursts at a random time, so that a fleet spreads them over the interval. `beats` has the times.
 
+mod held;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::{Error, Unknown};
 use futures_util::future::{join_all, pending};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+pub use self::held::Lease;
+pub(super) use self::held::ReservedName;
 pub use super::beats::seats_per_burst;
 use super::beats::{Beats, Groups};
+use super::waiters::Queues;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::Meter;
-use crate::lease::{Lease as Handle, LeaseState, Leases, Release, Renew, Renewal};
+use crate::lease::{Lease as Handle, LeaseState, Leases, Renew, Renewal};
 use crate::metrics::{ByClass, class_index};
 use crate::store::Store;
 use crate::tasks::{self, Task};
@@ -89,6 +92,8 @@ struct Shared<S: Store> {
     env: Env,
     leases: Leases<S>,
     beats: Beats,
+    /// The waiters that a release hands its lease to.
+    queues: Option<Queues>,
     kept: Mutex<Kept>,
     /// The names that tasks of this process hold or request.
     names: Mutex<HashSet<String>>,
@@ -168,19 +173,21 @@ impl<S: Store> Keeper<S> {
         first: Instant,
         observer: Option<mpsc::UnboundedSender<Burst>>,
     ) -> Keeper<S> {
-        Keeper::with(env, leases, Beats { first, bursts: Bursts::none(), has_groups: false }, observer)
+        Keeper::with(env, leases, Beats { first, bursts: Bursts::none(), has_groups: false }, None, observer)
     }
 
     pub(super) fn with(
         env: Env,
         leases: Leases<S>,
         beats: Beats,
+        queues: Option<Queues>,
         observer: Option<mpsc::UnboundedSender<Burst>>,
     ) -> Keeper<S> {
         let shared = Shared {
             env,
             leases,
             beats,
+            queues,
             kept: Mutex::default(),
             names: Mutex::default(),
             sooner: Notify::new(),
@@ -198,9 +205,9 @@ impl<S: Store> Keeper<S> {
     }
 
     /// Reserves a name for one task. The store sees the process as one owner, and would grant a second task the same lease.
-    pub(super) fn reserve(&self, name: &str) -> Option<Reserved<S>> {
+    pub(super) fn reserve(&self, name: &str) -> Option<ReservedName<S>> {
         let is_free = self.shared.names.lock().insert(name.to_owned());
-        is_free.then(|| Reserved { shared: self.shared.clone(), name: name.to_owned() })
+        is_free.then(|| ReservedName::new(self.shared.clone(), name))
     }
 
     /// The leases that are held now, and those that were lost.
@@ -245,7 +252,7 @@ impl<S: Store> Keeper<S> {
         if is_sooner {
             self.shared.sooner.notify_one();
         }
-        Lease { keeper: self.clone(), id, handle, is_lost, released: Released::No, reserved: None }
+        Lease::new(self.clone(), id, handle, is_lost)
     }
 
     /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after its TTL.
@@ -265,15 +272,6 @@ impl<S: Store> Keeper<S> {
 }
 
 impl<S: Store> Shared<S> {
-    /// Releases a lease. If it `seemed_held`, only the reply can show that it was lost since its last renewal.
-    async fn release(&self, handle: &Handle, seemed_held: bool) -> Result<Release, Unknown> {
-        let release = self.leases.release(handle).await?;
-        if seemed_held && release == Release::NotHeld {
-            self.kept.lock().count_loss(handle);
-        }
-        Ok(release)
-    }
-
     /// The renewals that are due, and the time of the next check.
     fn due(&self) -> (Vec<Due>, Instant) {
         let now = self.env.now();
@@ -409,139 +407,6 @@ async fn run<S: Store>(shared: Arc<Shared<S>>) {
             // Bursts run at the same time, so that a slow reply delays no other burst.
             () = burst => {}
         }
-    }
-}
-
-/// A reserved name. Dropping this frees it.
-pub(super) struct Reserved<S: Store> {
-    shared: Arc<Shared<S>>,
-    name: String,
-}
-
-impl<S: Store> Drop for Reserved<S> {
-    fn drop(&mut self) {
-        self.shared.names.lock().remove(&self.name);
-    }
-}
-
-/// A lease that renews itself. Dropping it releases it in the background.
-#[must_use = "a lease that is dropped is released"]
-pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::Nats>> {
-    keeper: Keeper<S>,
-    id: u64,
-    handle: Handle,
-    is_lost: watch::Receiver<bool>,
-    released: Released,
-    pub(super) reserved: Option<Reserved<S>>,
-}
-
-/// How far [`Lease::release`] has come.
-#[derive(Clone, Copy)]
-enum Released {
-    No,
-    Unknown,
-    Yes,
-}
-
-impl<S: Store> Lease<S> {
-    /// The name of the lease.
-    pub fn name(&self) -> &str {
-        self.handle.resource().name()
-    }
-
-    /// The fencing token. It grows with every holder. A guarded resource must refuse a lower token.
-    pub fn token(&self) -> u64 {
-        self.handle.epoch()
-    }
-
-    /// Whether the holder may act on the lease now.
-    pub fn is_held(&self) -> bool {
-        !*self.is_lost.borrow() && matches!(self.handle.state(&self.keeper.shared.env), LeaseState::Valid { .. })
-    }
-
-    /// Completes when the lease is lost: another node holds it, or it expired without a reply from the brokers. It
-    /// completes before another node can get the lease, or within 6 s after a suspension of the machine.
-    pub async fn lost(&self) {
-        let (env, mut is_lost) = (&self.keeper.shared.env, self.is_lost.clone());
-        loop {
-            let until = self.handle.good_until();
-            if env.now() >= until {
-                return;
-            }
-            tokio::select! {
-                // The sender is dropped with the entry when the lease ends.
-                _ = is_lost.wait_for(|lost| *lost) => return,
-                () = env.sleep_until(until) => {}
-            }
-        }
-    }
-
-    /// Sets the holder's status, which every listing shows.
-    ///
-    /// # Errors
-    /// JSON nested deeper than 126 levels, or unknown.
-    pub async fn describe(&self, status: Value) -> Result<(), Error> {
-        let renewed = self.keeper.shared.leases.renew_with(&self.handle, status).await?;
-        if renewed == Renew::Lost {
-            self.end();
-        }
-        Ok(())
-    }
-
-    /// Releases the lease. Returns whether it was still held.
-    ///
-    /// # Errors
-    /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
-    pub async fn release(mut self) -> Result<bool, Unknown> {
-        self.released = Released::Unknown;
-        let seemed_held = self.end();
-        let release = self.keeper.shared.release(&self.handle, seemed_held).await?;
-        self.released = Released::Yes;
-        Ok(release == Release::Released)
-    }
-
-    /// The underlying handle, for [`Leases`].
-    pub fn handle(&self) -> &Handle {
-        &self.handle
-    }
-
-    /// Stops the renewals. Returns whether the lease seemed held until now.
-    fn end(&self) -> bool {
-        // A holder can notice the expiry before the keeper does. Its release then follows a loss.
-        let is_loss = !self.is_held();
-        self.keeper.shared.kept.lock().end(self.id, is_loss)
-    }
-}
-
-impl<S: Store> Drop for Lease<S> {
-    fn drop(&mut self) {
-        let was_lost = *self.is_lost.borrow();
-        let seemed_held = self.end();
-        let (shared, handle) = (self.keeper.shared.clone(), self.handle.clone());
-        match self.released {
-            Released::Yes => return,
-            Released::Unknown => return shared.leases.release_later(handle),
-            Released::No if was_lost => {
-                // The renewal may still be applied, and keep a record that no work stands behind.
-                let is_abandoned = self.id <= shared.kept.lock().abandoned;
-                if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
-                    shared.leases.release_later(handle);
-                } else if handle.presence().is_some() {
-                    handle.end();
-                }
-                return;
-            }
-            Released::No => {}
-        }
-        let reserved = self.reserved.take();
-        tasks::detach(async move {
-            // Free the name after the release, so that the next task gets a lease of its own.
-            let _reserved = reserved;
-            if let Err(unknown) = shared.release(&handle, seemed_held).await {
-                tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
-                shared.leases.release_later(handle);
-            }
-        });
     }
 }
 

@@ -9,12 +9,8 @@ use crate::metrics::{Latency, Metrics};
 use crate::slots::buckets::Buckets;
 use crate::store::{Bucket, Store};
 
+/// # For programs: metrics
 impl<S: Store> Coordination<Buckets<S>> {
-    /// The connection's requests and bytes by bucket and kind. Empty for a store in memory.
-    pub fn traffic(&self) -> Vec<Traffic> {
-        self.0.store.connection().map(Jetstream::traffic).unwrap_or_default()
-    }
-
     /// What this handle and its clones have counted since it was opened. It reads memory only, and works without a broker.
     ///
     /// ```
@@ -52,5 +48,10 @@ impl<S: Store> Coordination<Buckets<S>> {
             connection: connection.map(Jetstream::stats).unwrap_or_default(),
             is_connected: connection.is_none_or(Jetstream::connected),
         }
+    }
+
+    /// The connection's requests and bytes by bucket and kind. Empty for a store in memory.
+    pub fn traffic(&self) -> Vec<Traffic> {
+        self.0.store.connection().map(Jetstream::traffic).unwrap_or_default()
     }
 }

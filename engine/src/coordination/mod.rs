@@ -3,36 +3,54 @@
 //! Uses [`crate::lease`], [`crate::slots`] and [`crate::broker`]. Tests: `tests/src/cases/coordination.rs`,
 //! `engine/examples`.
 
+// Rustdoc lists the methods in the order of these declarations.
+mod essentials;
+
+mod metrics;
+
+#[doc(hidden)]
+pub mod balancer;
 mod beats;
 mod bound;
+mod budget;
 mod connect;
 mod error;
 pub mod keeper;
-mod metrics;
+mod observer;
 pub mod once;
+mod open;
+mod records;
 mod reservations;
 mod retention;
+mod shards;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod waiters;
 mod watch;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::{BadArgument, Unknown};
+use coordproto::answer::Unknown;
 use coordproto::api::info::ReplicaState;
 use coordproto::key::{Class, Resource};
 use coordproto::lease::LeaseRequest;
-use coordproto::slot::{DUTIES, LEASES, Retention};
+use coordproto::slot::{DUTIES, LEASES};
 use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+pub use self::budget::{Budget, OpenBudget, Reserved};
 pub use self::connect::{Connect, connect, connect_to, embedded};
 pub use self::error::Error;
-use self::keeper::{Keeper, Lease};
+use self::keeper::{Keeper, Lease, ReservedName};
+pub use self::observer::{Leader, Observer};
+use self::records::Slots;
+pub use self::shards::{JoinShards, Shard, Shards};
+use self::waiters::Queues;
 pub use self::watch::Watch;
 use crate::broadcast::Broadcast;
 use crate::broker::Cluster;
@@ -40,38 +58,12 @@ use crate::bursts::Bursts;
 use crate::clocks::{Clocks, DRIFT};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Claim, Config, Family, Lease as Handle, LeaseView, Leases, Refusal};
+use crate::lease::{Claim, ClaimMode, Family, Keeping, Lease as Handle, Leases, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
-use crate::slots::Settings;
-use crate::slots::brakes::Brakes;
 use crate::slots::buckets::Buckets;
-use crate::slots::budgets::Budgets;
-use crate::slots::changes::Journals;
-use crate::slots::channels::Channels;
-use crate::slots::config::Activations;
-use crate::slots::conversations::Conversations;
-use crate::slots::cooldowns::Cooldowns;
-use crate::slots::custody::Custody;
-use crate::slots::deliveries::DeliveryClaims;
-use crate::slots::fires::Fires;
-use crate::slots::follows::Follows;
-use crate::slots::histories::Histories;
-use crate::slots::inbox::Inbox;
-use crate::slots::integrations::Integrations;
-use crate::slots::keys::Keys;
-use crate::slots::ledger::Ledger;
-use crate::slots::mailboxes::Mailboxes;
-use crate::slots::objects::Objects;
-use crate::slots::pauses::SeatPauses;
-use crate::slots::positions::Positions;
-use crate::slots::rate::RateValve;
-use crate::slots::rebases::Rebases;
-use crate::slots::sandbox_runs::SandboxRuns;
-use crate::slots::secrets::Secrets;
-use crate::slots::status::Statuses;
 use crate::store::nats::Nats;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, sweep};
+use crate::store::{Bucket, Store, sweep};
 
 /// The answer to [`Coordination::acquire`].
 #[must_use = "a lease that is dropped is released"]
@@ -82,7 +74,20 @@ pub enum Acquire<S: Store = Buckets<Nats>> {
     Refused(Refusal),
 }
 
-/// The coordination handle of one node. Clones share the connection.
+/// The handle of one process. [`connect()`] and [`embedded`] return it, and clones share the connection.
+///
+/// A program needs the ten methods that come first:
+///
+/// | to | call |
+/// | --- | --- |
+/// | take a lock | [`acquire`](Self::acquire), or [`wait_for`](Self::wait_for) to wait in line |
+/// | elect a leader | [`campaign`](Self::campaign), [`observe`](Self::observe) |
+/// | share partitions among processes | [`shards`](Self::shards) |
+/// | limit a shared spend | [`budget`](Self::budget) |
+/// | see who holds what | [`holder`](Self::holder), [`list`](Self::list), [`watch`](Self::watch) |
+/// | appear in a list of live processes | [`announce`](Self::announce) |
+///
+/// [`metrics`](Self::metrics) follows them. The sections after that serve a Crewlet node.
 pub struct Coordination<S: Store = Buckets<Nats>>(Arc<Inner<S>>);
 
 impl<S: Store> Clone for Coordination<S> {
@@ -96,14 +101,19 @@ struct Inner<S: Store> {
     node: String,
     presence: Resource,
     owner: String,
+    prefix: String,
+    /// How many replicas the buckets of budgets and shards have.
+    own_replicas: u8,
     broadcast: Broadcast,
     bursts: Bursts,
     clocks: Clocks,
     leases: Leases<S>,
     keeper: Keeper<S>,
+    queues: Queues,
     named: Mutex<Option<Named>>,
     announced: Mutex<Option<Handle>>,
-    slots: Slots<S>,
+    /// `None` on a handle that has opened only the leases.
+    slots: Option<Slots<S>>,
     store: S,
     /// Stops when the last handle is dropped.
     embedded: Option<Cluster>,
@@ -129,132 +139,7 @@ pub struct Options {
     pub lease_ttl: Duration,
 }
 
-macro_rules! slots {
-    ($($(#[$doc:meta])* $name:ident: $slot:ident::$open:ident)*) => {
-        struct Slots<S: Store> { $($name: $slot<S>,)* }
-
-        impl<S: Store> Slots<S> {
-            async fn open(store: &S, settings: &Settings) -> Result<Slots<S>, OpenError> {
-                Ok(Slots { $($name: $slot::$open(store, settings).await?,)* })
-            }
-        }
-
-        impl<S: Store> Coordination<S> {
-            $($(#[$doc])*
-            pub fn $name(&self) -> &$slot<S> {
-                &self.0.slots.$name
-            })*
-        }
-    };
-}
-
-slots! {
-    /// Seats that ended the processes that worked them.
-    brakes: Brakes::open
-    /// Token budgets and their counters.
-    budgets: Budgets::open
-    /// What changed in the fleet lately.
-    changes: Journals::open
-    /// Questions between two seats.
-    channels: Channels::open
-    /// The company's active configuration.
-    config: Activations::open
-    /// Credentials that a vendor refuses for a while.
-    cooldowns: Cooldowns::open
-    /// Which node keeps a batch of events.
-    custody: Custody::open
-    /// Which node handles a delivery.
-    deliveries: DeliveryClaims::open
-    /// Scheduled dispatches that fire once.
-    fires: Fires::open
-    /// Chat threads that a seat follows.
-    follows: Follows::open
-    /// Deliveries that wait for a seat.
-    inbox: Inbox::open
-    /// The reconcile states of integrations.
-    integrations: Integrations::open
-    /// Triggers that were worked.
-    ledger: Ledger::open
-    /// The seats' mailboxes.
-    mailboxes: Mailboxes::open
-    /// The object store of the company's files, and its last garbage collection.
-    objects: Objects::open
-    /// Paused seats.
-    pauses: SeatPauses::open
-    /// How far nodes have applied the state log, and what its trim waits for.
-    positions: Positions::open
-    /// The limit on notifications.
-    rate: RateValve::open
-    /// The timestamps for late work.
-    rebases: Rebases::open
-    /// Detached coding runs.
-    sandbox_runs: SandboxRuns::open
-    /// Sealed secrets.
-    secrets: Secrets::open
-    /// The configuration that each node applied.
-    status: Statuses::open
-    /// What was said last in the turns of each seat.
-    histories: Histories::open
-    /// The keys that seal the fleet's records, wrapped.
-    keys: Keys::open
-    /// Seals the records that hold conversations.
-    conversations: Conversations::open
-}
-
-impl<S: Store> Coordination<Buckets<S>> {
-    /// Opens every bucket of `store`, and starts to renew leases.
-    ///
-    /// # Errors
-    /// An invalid setting, before anything is sent; or the buckets that cannot be used.
-    pub async fn open(env: Env, store: &S, options: Options) -> Result<Coordination<Buckets<S>>, Error> {
-        Coordination::with(env, store, options, None).await
-    }
-
-    async fn with(
-        env: Env,
-        store: &S,
-        options: Options,
-        embedded: Option<Cluster>,
-    ) -> Result<Coordination<Buckets<S>>, Error> {
-        let Options { node, prefix, replicas, lease_ttl } = options;
-        let node = node.unwrap_or_else(|| format!("{:012x}", env.random() >> 16));
-        // Checks the name now, because it becomes part of a lease's name.
-        let presence = presence_of(&node)?;
-        let settings =
-            Settings { prefix: prefix.clone(), replicas, retention: Retention { lease_ttl, ..Retention::default() } };
-        let store = Buckets::open(&env, store, &settings).await?;
-        let broadcast = store.broadcast().below(&prefix);
-        let config = Config { prefix, replicas, lease_ttl, ..Config::default() };
-        let leases = Leases::open(env.clone(), &store, &config).await?;
-        let slots = Box::pin(Slots::open(&store, &settings)).await?;
-        let first = env.now() + env.jitter(leases.lease_ttl() / 3);
-        let keeper = Keeper::with(
-            env.clone(),
-            leases.clone(),
-            beats::Beats { first, bursts: store.bursts(), has_groups: true },
-            None,
-        );
-        // A restarted node is a new owner, and does not own its old leases.
-        let owner = format!("{node}:{:016x}", env.random());
-        Ok(Coordination(Arc::new(Inner {
-            env,
-            node,
-            presence,
-            owner,
-            broadcast,
-            bursts: store.bursts(),
-            clocks: store.connection().map(Jetstream::clocks).cloned().unwrap_or_default(),
-            leases,
-            keeper,
-            named: Mutex::default(),
-            announced: Mutex::default(),
-            slots,
-            store,
-            embedded,
-        })))
-    }
-}
-
+/// # For a Crewlet node: upkeep of the buckets
 impl<S: Store> Coordination<Buckets<S>> {
     /// Every slot with its bucket, for a program that copies records as they are stored.
     pub fn buckets(&self) -> &[(&'static coordproto::slot::Slot, S::Bucket)] {
@@ -269,6 +154,7 @@ impl<S: Store> Coordination<Buckets<S>> {
     }
 }
 
+/// # For a Crewlet node: upkeep on NATS
 impl Coordination {
     /// Deletes the leases of the classes `seat`, `node` and `worker`, and keeps the fencing counters. Call it only before the
     /// first claim of the store's only node: another holder would not notice.
@@ -316,18 +202,8 @@ impl Coordination {
     }
 }
 
+/// # For a Crewlet node: seats, presence and the connection
 impl<S: Store> Coordination<S> {
-    /// Requests a lease. The engine renews it until it is released, dropped or lost.
-    ///
-    /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most [`Options::lease_ttl`].
-    /// Any other TTL is at most three hours.
-    ///
-    /// # Errors
-    /// An invalid name or TTL; or unknown. After an unknown, the engine releases a lease that the broker may have granted.
-    pub async fn acquire(&self, name: &str, ttl: Duration) -> Result<Acquire<S>, Error> {
-        self.acquire_as(Request { ttl, ..Request::new(name) }).await
-    }
-
     /// Like [`Coordination::acquire`], with a placement hint or a status.
     ///
     /// # Errors
@@ -340,73 +216,47 @@ impl<S: Store> Coordination<S> {
         let Request { name, ttl, preferred, status } = request;
         let terms =
             LeaseRequest { preferred, meta: status, ..LeaseRequest::new(Resource::parse(&name)?, &*self.0.owner, ttl) };
-        let Some(reserved) = self.0.keeper.reserve(&name) else {
-            self.0.leases.count_unsent(Family::Claim, Answer::No);
-            return Ok(Acquire::Refused(Refusal::Held { by: self.0.owner.clone(), epoch: None }));
+        let reserved = match self.reserve_name(&name) {
+            Ok(reserved) => reserved,
+            Err(refusal) => return Ok(Acquire::Refused(refusal)),
         };
+        let mode = ClaimMode::with_own_meta(Keeping::Own);
         let claim = match presence {
-            Some(presence) => Box::pin(self.0.leases.claim_under(presence, &terms)).await,
-            None => Box::pin(self.0.leases.claim(&terms)).await,
+            Some(presence) => Box::pin(self.0.leases.claim_under_as(presence, &terms, mode)).await,
+            None => Box::pin(self.0.leases.claim_as(&terms, mode)).await,
         };
         Ok(match claim? {
-            Claim::Held(lease) => {
-                let is_seat = lease.resource().class() == "seat";
-                let first = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SHOWN_WITHIN));
-                let mut lease = self.0.keeper.keep_from(lease, ttl, first);
-                lease.reserved = Some(reserved);
-                Acquire::Held(lease)
-            }
+            Claim::Held(handle) => Acquire::Held(self.keep(handle, ttl, reserved)),
             Claim::Refused(refusal) => Acquire::Refused(refusal),
         })
     }
 
-    /// Waits until the lease is free, and takes it. To stop waiting, drop the future, for example in a timeout.
-    ///
-    /// # Errors
-    /// As [`Coordination::acquire`].
-    pub async fn wait_for(&self, name: &str, ttl: Duration) -> Result<Lease<S>, Error> {
-        loop {
-            if let Acquire::Held(lease) = self.acquire(name, ttl).await? {
-                return Ok(lease);
-            }
-            let wait = ACQUIRE_AGAIN / 2 + self.0.env.jitter(ACQUIRE_AGAIN / 2);
-            self.0.env.sleep(wait).await;
-        }
+    /// Reserves a lease's name for one claim. It is refused while another task of this process holds or claims the lease.
+    fn reserve_name(&self, name: &str) -> Result<ReservedName<S>, Refusal> {
+        self.0.keeper.reserve(name).ok_or_else(|| {
+            self.0.leases.count_unsent(Family::Claim, Answer::No);
+            Refusal::Held { by: self.0.owner.clone(), epoch: None }
+        })
     }
 
-    /// Announces this node with a status. [`Coordination::list`] of `node` shows it.
-    /// A fleet of `crewlet` nodes does not count [a program](coordproto::presence::is_program) as one of them.
-    ///
-    /// # Errors
-    /// As [`Coordination::acquire`].
-    pub async fn announce(&self, status: Value) -> Result<Acquire<S>, Error> {
-        let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
-        let answer = Priority::Renewal.run(self.acquire_as(request)).await?;
-        if let Acquire::Held(presence) = &answer {
-            *self.0.announced.lock() = Some(presence.handle().clone());
-        }
-        Ok(answer)
+    /// Renews a granted lease from now on.
+    fn keep(&self, handle: Handle, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
+        let is_seat = handle.resource().class() == "seat";
+        let first = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SHOWN_WITHIN));
+        let mut lease = self.0.keeper.keep_from(handle, ttl, first);
+        lease.reserved = Some(reserved);
+        lease
+    }
+
+    /// As [`Coordination::delegated`], with the line of waiters. It serves the node, and is no part of the promised API.
+    #[doc(hidden)]
+    pub fn queued(&self) -> waiters::Queued<'_, S> {
+        waiters::Queued(self)
     }
 
     /// The same leases, for holders outside this process, such as the clients of a node's API.
     pub fn delegated(&self) -> crate::lease::Delegated<'_, S> {
         self.0.leases.delegated()
-    }
-
-    /// The current holder of a lease.
-    ///
-    /// # Errors
-    /// An invalid name, or unknown.
-    pub async fn holder(&self, name: &str) -> Result<Option<LeaseView>, Error> {
-        Ok(self.0.leases.get(&Resource::parse(name)?).await?)
-    }
-
-    /// Every lease of a class, for example `lock`, as the leader knows them.
-    ///
-    /// # Errors
-    /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn list(&self, class: &str) -> Result<Vec<LeaseView>, Error> {
-        Ok(self.0.leases.list(&Class::parse(class)?, &ReadConsistency::Leader).await?)
     }
 
     /// The names of a class that have a record, in one request. Some may have ended already. A changed result tells that a
@@ -494,14 +344,6 @@ impl<S: Store> Coordination<S> {
         Ok(Box::pin(self.0.leases.release_ended(&Class::parse(class)?, owner)).await?)
     }
 
-    /// Watches the leases of a class. See [`Watch::changed`].
-    ///
-    /// # Errors
-    /// An invalid class.
-    pub fn watch(&self, class: &str) -> Result<Watch<S>, Error> {
-        Ok(Watch::new(self.clone(), Class::parse(class)?))
-    }
-
     /// Reports each burst of renewals from now on. Keep receiving, or drop the result. A later call replaces the observer.
     pub fn observe_renewals(&self) -> tokio::sync::mpsc::UnboundedReceiver<keeper::Burst> {
         self.0.keeper.observe()
@@ -543,10 +385,6 @@ impl<S: Store> Coordination<S> {
     }
 }
 
-fn presence_of(node: &str) -> Result<Resource, BadArgument> {
-    Resource::parse(&format!("node:{node}")).map_err(|error| BadArgument { what: "node", ..error })
-}
-
 /// A request for a lease.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -569,6 +407,3 @@ impl Request {
 
 /// How soon a seat's fencing token is written into its record. Until then readers need its counter, and 0.1.0 misses it.
 const SHOWN_WITHIN: Duration = Duration::from_secs(2);
-
-/// The longest pause between two requests for a lease that another node holds.
-const ACQUIRE_AGAIN: Duration = Duration::from_millis(500);

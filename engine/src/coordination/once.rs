@@ -48,6 +48,7 @@ impl From<Error> for IdError {
     }
 }
 
+/// # For a Crewlet node: charges with an id
 impl<S: Store> Coordination<S> {
     /// Runs `count` and stores its result, or returns the result of an earlier attempt with this id. It outlives its caller.
     ///

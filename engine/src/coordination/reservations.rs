@@ -15,6 +15,7 @@ use crate::slots::budgets::{NoRoom, Reservation, Terms};
 use crate::store::Store;
 use crate::{election, tasks};
 
+/// # For a Crewlet node: reservations with an id
 impl<S: Store> Coordination<S> {
     /// As [`Budgets::reserve`](crate::slots::budgets::Budgets::reserve). For seven days, a repeat gets the hold of the first yes.
     /// A refusal leaves the id free.

@@ -10,6 +10,7 @@ use coordproto::slot::{LEDGER, LEDGER_RETENTION, spoken};
 use super::Coordination;
 use crate::slots::inbox::Census;
 
+/// # For a Crewlet node: the ledger's retention
 impl Coordination {
     /// Checks a retention for [`Coordination::set_ledger_retention`]. Returns whether it is shorter than the one in force.
     ///

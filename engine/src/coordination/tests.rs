@@ -1,4 +1,4 @@
-//! What the front door logs about fencing counters.
+//! What the front door logs: about fencing counters, and during an outage.
 
 use std::time::Duration;
 
@@ -31,4 +31,20 @@ async fn counter_is_called_lost_after_a_loss_and_not_after_a_wrong_guess() {
     epochs.purge_all(&Filter::every(), 100).await.unwrap();
     assert_eq!(hold("seat:a").await, 3);
     assert_eq!(log.take("lease_counter_went_back").len(), 1);
+}
+
+#[tokio::test]
+async fn outage_of_the_broker_is_one_warning() {
+    let env = Env::system();
+    let settings = crate::broker::Settings { ready_within: Duration::from_secs(60), ..crate::broker::Settings::new(1) };
+    let broker = crate::broker::Cluster::start(settings, env.clone()).await.unwrap();
+    let program = crate::connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let (log, _logged) = Log::begin();
+    broker.members()[0].kill().await.unwrap();
+    // The client tries to reconnect several times while this call waits.
+    assert!(program.holder("lock:report").await.is_err());
+    env.sleep(Duration::from_secs(1)).await;
+    let mut warnings = log.take("WARN");
+    warnings.retain(|line| line.contains("engine::jetstream"));
+    assert!(matches!(&warnings[..], [only] if only.contains("broker_disconnected")), "{warnings:?}");
 }

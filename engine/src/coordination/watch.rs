@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::key::{Class, Resource};
+use serde_json::Value;
 
 use super::Coordination;
 use crate::env::Instant;
-use crate::lease::{Follower, LeaseView};
+use crate::lease::{Follower, Interest, LeaseView};
 use crate::slots::buckets::Buckets;
 use crate::store::nats::Nats;
 use crate::store::{ReadConsistency, Store};
@@ -31,6 +32,10 @@ pub struct Watch<S: Store = Buckets<Nats>> {
     class: Class,
     /// The holders in the last result.
     seen: Option<Vec<(Resource, u64)>>,
+    /// Their statuses.
+    statuses: Vec<Option<Value>>,
+    /// What the follower reports.
+    interest: Interest,
     /// The earliest and the latest start of the next listing.
     next: (Instant, Instant),
     follower: AssertUnwindSafe<Option<Follower>>,
@@ -40,7 +45,16 @@ pub struct Watch<S: Store = Buckets<Nats>> {
 impl<S: Store> Watch<S> {
     pub(super) fn new(coordination: Coordination<S>, class: Class) -> Watch<S> {
         let now = coordination.0.env.now();
-        Watch { coordination, class, seen: None, next: (now, now), follower: AssertUnwindSafe(None), follows_from: now }
+        Watch {
+            coordination,
+            class,
+            seen: None,
+            statuses: Vec::new(),
+            interest: Interest::Values,
+            next: (now, now),
+            follower: AssertUnwindSafe(None),
+            follows_from: now,
+        }
     }
 
     /// Waits until the holders change, and returns all of them. The first call returns at once.
@@ -48,6 +62,23 @@ impl<S: Store> Watch<S> {
     /// # Errors
     /// Unknown. The next call lists again.
     pub async fn changed(&mut self) -> Result<Vec<LeaseView>, Unknown> {
+        self.next_listing(Interest::Values).await
+    }
+
+    /// As [`Watch::changed`], and also returns after a holder's [`describe`](crate::Lease::describe) or
+    /// [`proclaim`](crate::Lease::proclaim). Changes that follow each other within 50 ms can arrive as one.
+    ///
+    /// # Errors
+    /// Unknown. The next call lists again.
+    pub async fn updated(&mut self) -> Result<Vec<LeaseView>, Unknown> {
+        if self.interest != Interest::Statuses {
+            self.interest = Interest::Statuses;
+            *self.follower = None;
+        }
+        self.next_listing(Interest::Statuses).await
+    }
+
+    async fn next_listing(&mut self, interest: Interest) -> Result<Vec<LeaseView>, Unknown> {
         loop {
             self.until_due().await;
             let began = self.coordination.0.env.now();
@@ -59,8 +90,11 @@ impl<S: Store> Watch<S> {
             let due = self.follower.as_ref().map(|follower| follower.next_read((began, &listed), CONFIRM_INTERVAL));
             self.next = (began + pause, due.unwrap_or(latest));
             let holders: Vec<(Resource, u64)> = listed.iter().map(|view| (view.resource.clone(), view.epoch)).collect();
-            if self.seen.as_ref() != Some(&holders) {
+            let statuses = listed.iter().map(|view| &view.meta);
+            let has_new_status = interest == Interest::Statuses && !statuses.clone().eq(&self.statuses);
+            if has_new_status || self.seen.as_ref() != Some(&holders) {
                 self.seen = Some(holders);
+                self.statuses = statuses.cloned().collect();
                 return Ok(listed);
             }
         }
@@ -69,7 +103,7 @@ impl<S: Store> Watch<S> {
     async fn until_due(&mut self) {
         let (env, (earliest, latest)) = (&self.coordination.0.env, self.next);
         if self.follower.is_none() && earliest < latest && env.now() >= self.follows_from {
-            *self.follower = Some(self.coordination.delegated().follower(self.class.filter()));
+            *self.follower = Some(self.coordination.0.leases.follower(self.class.filter(), self.interest));
         }
         env.sleep_until(earliest).await;
         if let Some(follower) = &mut *self.follower {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use async_nats::connection::State;
 use async_nats::rustls::{self, AlertDescription};
-use async_nats::{Client, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
+use async_nats::{Client, ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
 use coordproto::api::verdict::StreamWatermark;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -466,10 +466,23 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
             desk.moves.warn(desk.link.borrow().losses);
         }
         Event::Draining => tracing::info!(%event, "broker_leaving"),
-        // A full subscription drops messages. The gap in the numbering shows it to the reader.
-        Event::SlowConsumer(_) if !desk.logs_drops() => {}
+        // The client reports each attempt to reconnect. `broker_disconnected` has announced the outage.
+        Event::ClientError(ClientError::Other(reason)) if is_unreachable(reason) => {
+            tracing::debug!(%event, "broker_reconnect_failed");
+        }
         Event::SlowConsumer(_) | Event::ServerError(_) | Event::ClientError(_) => {
-            tracing::warn!(%event, "broker_connection_trouble");
+            // A full subscription drops messages, and the client reports each. The gap in the numbering shows it to the reader.
+            let trouble = if matches!(event, Event::SlowConsumer(_)) { String::new() } else { event.to_string() };
+            if desk.logs_trouble(trouble) {
+                tracing::warn!(%event, "broker_connection_trouble");
+            }
         }
     }
+}
+
+/// Whether an attempt to connect has reached no server. The client passes on only the text of the error's kind.
+fn is_unreachable(reason: &str) -> bool {
+    [ConnectErrorKind::Io, ConnectErrorKind::TimedOut, ConnectErrorKind::Dns]
+        .iter()
+        .any(|kind| kind.to_string() == reason)
 }

@@ -34,8 +34,9 @@ pub struct Link {
     pub losses: u64,
 }
 
-/// The least time between two log lines about dropped messages.
-const DROPS_LOGGED_EVERY: Duration = Duration::from_secs(10);
+/// How often one trouble of the connection is logged, and how many different ones in that time.
+const TROUBLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+const TROUBLES_LOGGED_MAX: usize = 32;
 
 /// The pending requests of one connection.
 pub(super) struct ReplyRouter {
@@ -50,8 +51,8 @@ pub(super) struct ReplyRouter {
     pub(super) counters: Counters,
     pub(super) moves: Moves,
     pub(super) refusals: Refusals,
-    /// When dropped messages were logged last.
-    drops_logged: Mutex<Option<Instant>>,
+    /// The troubles that were logged lately, each with its time.
+    troubles_logged: Mutex<Vec<(String, Instant)>>,
     /// When a record of an abandoned batch arrived last.
     pub(super) late_record: Mutex<Option<Instant>>,
 }
@@ -81,17 +82,19 @@ impl ReplyRouter {
             counters: Counters::default(),
             moves: Moves::default(),
             refusals: Refusals::default(),
-            drops_logged: Mutex::default(),
+            troubles_logged: Mutex::default(),
             late_record: Mutex::default(),
         }
     }
 
-    /// Whether to log dropped messages now. The client reports each one.
-    pub(super) fn logs_drops(&self) -> bool {
-        let (now, mut logged) = (self.env.now(), self.drops_logged.lock());
-        let is_due = logged.is_none_or(|logged| now.since(logged) >= DROPS_LOGGED_EVERY);
+    /// Whether to log this trouble now. The client reports it for each message, or for each attempt to reconnect.
+    pub(super) fn logs_trouble(&self, trouble: String) -> bool {
+        let now = self.env.now();
+        let mut logged = self.troubles_logged.lock();
+        logged.retain(|(_, at)| now.since(*at) < TROUBLE_LOG_INTERVAL);
+        let is_due = logged.len() < TROUBLES_LOGGED_MAX && logged.iter().all(|(known, _)| *known != trouble);
         if is_due {
-            *logged = Some(now);
+            logged.push((trouble, now));
         }
         is_due
     }

@@ -95,17 +95,13 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the writes are then rolled back in the background.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.claim_as(terms, Keeping::Own).await
+        self.claim_as(terms, ClaimMode::OWN).await
     }
 
-    pub(super) fn claim_as(
-        &self,
-        terms: &LeaseRequest,
-        keeping: Keeping,
-    ) -> impl Future<Output = Result<Claim, Error>> {
+    pub(crate) fn claim_as(&self, terms: &LeaseRequest, mode: ClaimMode) -> impl Future<Output = Result<Claim, Error>> {
         self.counted(Family::Claim, async move {
             let (inner, resource) = (&self.inner, &terms.resource);
-            let mut attempt = Attempt::new(inner, terms, keeping)?;
+            let mut attempt = Attempt::new(inner, terms, mode)?;
             let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
             for tries in 0.. {
                 // A wrong guess is no sign of a rival.
@@ -138,13 +134,35 @@ impl<S: Store> Leases<S> {
 
 /// Who keeps the state of a tenure.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Keeping {
+pub(crate) enum Keeping {
     /// This process.
     Own,
     /// Only the record. Other processes renew it, so this one cannot know when it ends.
     Delegated,
-    /// The same, and the first round tries [one write](super::handover) with this epoch.
-    Handover(u64),
+}
+
+/// How a claim differs from [`Leases::claim`].
+#[derive(Clone, Copy)]
+pub(crate) struct ClaimMode {
+    keeping: Keeping,
+    /// Whether a claim without a `meta` takes over that of the last holder.
+    inherits_meta: bool,
+    /// A fencing token that was issued ahead. The first round tries [one write](super::handover) with it.
+    early_token: Option<u64>,
+}
+
+impl ClaimMode {
+    pub(super) const OWN: ClaimMode = ClaimMode { keeping: Keeping::Own, inherits_meta: true, early_token: None };
+    pub(super) const DELEGATED: ClaimMode = ClaimMode { keeping: Keeping::Delegated, ..ClaimMode::OWN };
+
+    /// A claim whose record shows no `meta` of an earlier holder.
+    pub(crate) const fn with_own_meta(keeping: Keeping) -> ClaimMode {
+        ClaimMode { keeping, inherits_meta: false, early_token: None }
+    }
+
+    pub(super) fn with_early_token(self, early_token: Option<u64>) -> ClaimMode {
+        ClaimMode { early_token, ..self }
+    }
 }
 
 pub(super) enum Round {
@@ -166,7 +184,7 @@ pub(super) struct Seen {
 pub(super) struct Attempt<'a, B: Bucket> {
     pub(super) inner: &'a Arc<Inner<B>>,
     pub(super) terms: &'a LeaseRequest,
-    keeping: Keeping,
+    mode: ClaimMode,
     /// This claim's record and its writes under way. The claim id tells them from all other writes.
     pub(super) pending: Pending<'a, B>,
     /// The gate's answer, once it is known.
@@ -183,7 +201,7 @@ pub(super) struct Attempt<'a, B: Bucket> {
 
 impl<'a, B: Bucket> Attempt<'a, B> {
     /// Checks the terms and the record's size, before anything is sent.
-    pub(super) fn new(inner: &'a Arc<Inner<B>>, terms: &'a LeaseRequest, keeping: Keeping) -> Result<Self, Error> {
+    pub(super) fn new(inner: &'a Arc<Inner<B>>, terms: &'a LeaseRequest, mode: ClaimMode) -> Result<Self, Error> {
         terms.check(inner.lease_ttl)?;
         let (resource, record) = (&terms.resource, inner.largest_record(terms));
         check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
@@ -191,7 +209,7 @@ impl<'a, B: Bucket> Attempt<'a, B> {
             pending: Pending::new(inner, terms, record),
             inner,
             terms,
-            keeping,
+            mode,
             passage: (resource.class() != "seat").then_some(Passage::ThreeWrites),
             guess: Guess::Recorded,
             own_claim: None,
@@ -215,14 +233,13 @@ impl<'a, B: Bucket> Attempt<'a, B> {
 
     async fn round(&mut self, stands: Option<Version>) -> Result<Round, Error> {
         let (inner, resource) = (self.inner, &self.terms.resource);
-        if let Keeping::Handover(epoch) = self.keeping {
-            self.keeping = Keeping::Delegated;
-            if let Some(round) = Box::pin(self.in_one_write(epoch)).await? {
-                return Ok(round);
-            }
+        if let Some(epoch) = self.mode.early_token.take()
+            && let Some(round) = Box::pin(self.in_one_write(epoch)).await?
+        {
+            return Ok(round);
         }
         // A bump also stores the hint, which a refused claim must not change.
-        let is_token_first = self.keeping == Keeping::Delegated && self.terms.preferred.is_none();
+        let is_token_first = self.mode.keeping == Keeping::Delegated && self.terms.preferred.is_none();
         let mut seen = if is_token_first {
             let Some(seen) = Box::pin(self.look_beside_the_counter()).await? else { return Ok(Round::Again(None)) };
             seen
@@ -376,12 +393,18 @@ impl<'a, B: Bucket> Attempt<'a, B> {
                 .count(&terms.resource, Begin::Reading, terms.preferred.as_deref(), |counted| Ok(counted.max(epoch)))
                 .await?;
         }
+        // A coordination handle never repeats the claim of a lease that a task holds, so this record is a cancelled claim's.
+        let meta = if self.mode.keeping == Keeping::Own && !self.mode.inherits_meta {
+            terms.meta.clone()
+        } else {
+            terms.meta.clone().filter(|meta| !TenureValue::is(meta)).or(record.meta)
+        };
         let record = LeaseRecord {
             claim: self.pending.record.claim.clone(),
             ttl_ms: millis(terms),
             protocol: self.inner.gate.protocol,
             preferred: terms.preferred.clone().or(record.preferred),
-            meta: terms.meta.clone().filter(|meta| !TenureValue::is(meta)).or(record.meta),
+            meta,
             ..record
         };
         self.write_lease(record.encode(), revision, epoch).await
@@ -395,7 +418,7 @@ impl<'a, B: Bucket> Attempt<'a, B> {
         let record = &mut self.pending.record;
         // An earlier round may have set these.
         (record.epoch, record.acquired_at) = (None, None);
-        if self.terms.meta.is_none() {
+        if self.terms.meta.is_none() && self.mode.inherits_meta {
             record.meta = before.and_then(|r| r.meta).filter(|meta| !TenureValue::is(meta));
         }
         (stands, last)
@@ -455,7 +478,7 @@ impl<'a, B: Bucket> Attempt<'a, B> {
 
     pub(super) fn held(&self, epoch: u64, write: LastWrite) -> Round {
         let LeaseRequest { resource, owner, .. } = self.terms;
-        if self.keeping == Keeping::Delegated {
+        if self.mode.keeping == Keeping::Delegated {
             self.inner.tenures.saw(resource, epoch);
             return Round::Done(Claim::Held(Lease::new(resource, owner, epoch, write)));
         }

@@ -12,7 +12,7 @@ use coordproto::lease::{Expiry, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
-use super::claim::Keeping;
+use super::claim::ClaimMode;
 use super::held::{Sent, lasts};
 use super::operation::Family;
 use super::{Claim, Inner, Lease, LeaseView, Leases, ROUNDS, Refusal, contended};
@@ -58,6 +58,17 @@ pub struct Occupant {
     pub epoch: Option<u64>,
 }
 
+impl Claim {
+    /// The answer for a holder outside this process.
+    pub(crate) fn delegated(self, terms: &LeaseRequest) -> Result<Grant, Occupant> {
+        match self {
+            Claim::Held(lease) => Ok(Grant::of(&lease, terms)),
+            Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
+            Claim::Refused(Refusal::OlderProtocol { .. }) => unreachable!("the gate refuses only seats"),
+        }
+    }
+}
+
 /// What a holder or an operator does with a tenure.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Act {
@@ -79,20 +90,16 @@ impl<S: Store> Delegated<'_, S> {
     /// # Errors
     /// As [`Leases::claim`], or a seat or a presence.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
-        self.claim_as(terms, Keeping::Delegated).await
+        self.claim_as(terms, ClaimMode::DELEGATED).await
     }
 
     pub(super) async fn claim_as(
         &self,
         terms: &LeaseRequest,
-        keeping: Keeping,
+        mode: ClaimMode,
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(&terms.resource)?;
-        Ok(match Box::pin(self.0.claim_as(terms, keeping)).await? {
-            Claim::Held(lease) => Ok(Grant::of(&lease, terms)),
-            Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
-            Claim::Refused(Refusal::OlderProtocol { .. }) => unreachable!("the gate refuses only seats"),
-        })
+        Ok(Box::pin(self.0.claim_as(terms, mode)).await?.delegated(terms))
     }
 
     /// Gives the tenure at `epoch` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
@@ -153,7 +160,7 @@ impl<S: Store> Delegated<'_, S> {
     }
 }
 
-pub(super) fn check(resource: &Resource) -> Result<(), BadArgument> {
+pub(crate) fn check(resource: &Resource) -> Result<(), BadArgument> {
     if ends_by_age(resource.class()) {
         return Err(BadArgument::new("resource", resource.name(), "only a node can hold a seat or a presence"));
     }

@@ -8,7 +8,7 @@ use coordproto::lease::LeaseRequest;
 use coordproto::record::lease::LeaseRecord;
 use futures_util::future::try_join;
 
-use super::claim::{Attempt, Keeping, Round};
+use super::claim::{Attempt, ClaimMode, Round};
 use super::counter::counter_of;
 use super::delegated::check;
 use super::{Delegated, Grant, Occupant};
@@ -37,8 +37,8 @@ impl<S: Store> Delegated<'_, S> {
     /// # Errors
     /// As [`Delegated::claim`].
     pub async fn claim_with(&self, terms: &LeaseRequest, token: NextToken) -> Result<Result<Grant, Occupant>, Error> {
-        self.claim_as(terms, if token.0 == terms.resource { Keeping::Handover(token.1) } else { Keeping::Delegated })
-            .await
+        let token = (token.0 == terms.resource).then_some(token.1);
+        self.claim_as(terms, ClaimMode::DELEGATED.with_early_token(token)).await
     }
 
     /// Whether the leader's record names the owner of `terms`, live or not. It is a hint, from one request.

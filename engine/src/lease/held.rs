@@ -152,6 +152,11 @@ impl Lease {
         self.0.last.lock().sent.at
     }
 
+    /// The revision of that write.
+    pub(crate) fn revision(&self) -> u64 {
+        self.0.last.lock().revision
+    }
+
     pub(super) fn ttl(&self) -> Duration {
         self.0.last.lock().ttl
     }

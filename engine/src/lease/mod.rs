@@ -40,9 +40,10 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::clock::MARGIN;
 use coordproto::key::{Class, Key, Resource};
-use coordproto::lease::{Expiry, PROTOCOL, ends_by_age};
+use coordproto::lease::{Expiry, PROTOCOL, ends_by_age, split_bar};
 use coordproto::listing::Version;
-use coordproto::record::lease::{EpochRecord, LeaseRecord, Under};
+use coordproto::record::brake::node_of;
+use coordproto::record::lease::{EpochRecord, LeaseRecord, TenureValue, Under};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use futures_util::future::{try_join, try_join3};
 use jiff::Timestamp;
@@ -54,11 +55,14 @@ use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
 pub use claim::{Claim, Refusal};
+pub(crate) use claim::{ClaimMode, Keeping};
 pub use coordproto::lease::LeaseRequest;
+pub(crate) use delegated::check as check_has_deadline;
 pub use delegated::{Delegated, Grant, Occupant};
 pub use handover::NextToken;
 pub use held::{Lease, LeaseState};
 pub use observe::Follower;
+pub(crate) use observe::{Interest, LeaseEvent, LeaseEvents};
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
 pub use successor::{Handover, Successor};
@@ -138,6 +142,18 @@ pub struct LeaseView {
     pub revision: u64,
 }
 
+impl LeaseView {
+    /// The name of the holder's node, or the label of an HTTP client.
+    pub fn holder(&self) -> &str {
+        node_of(split_bar(&self.owner).0)
+    }
+
+    /// The value of this tenure, from [`campaign`](crate::Coordination::campaign) or from an acquire over HTTP.
+    pub fn value(&self) -> Option<&str> {
+        TenureValue::of(split_bar(&self.owner).0, self.meta.as_ref()?)
+    }
+}
+
 impl<S: Store> Leases<S> {
     /// Opens or creates the three buckets, and records this build's protocol.
     ///
@@ -187,6 +203,11 @@ impl<S: Store> Leases<S> {
     /// The TTL of a presence and of an unbound seat. Their bucket sets it, so it may differ from this node's setting.
     pub fn lease_ttl(&self) -> Duration {
         self.inner.lease_ttl
+    }
+
+    /// Checks the terms of a claim. It sends nothing.
+    pub(crate) fn check_terms(&self, terms: &LeaseRequest) -> Result<(), coordproto::answer::Error> {
+        claim::Attempt::new(&self.inner, terms, ClaimMode::OWN).map(drop)
     }
 
     /// The live lease on a resource, or `None`. A claim under way does not count.

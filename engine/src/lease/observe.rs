@@ -3,25 +3,38 @@
 //! Uses [`crate::store::watch`]. Tests: `engine/node/src/http/services/leases/tests/watching.rs`.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key, Resource};
 use coordproto::lease::{Expiry, ends_by_age};
 use coordproto::listing::Version;
-use coordproto::record::lease::LeaseRecord;
+use coordproto::record::lease::{LeaseRecord, TenureValue};
 use coordproto::slot::DUTY_TTL_MAX;
 use futures_util::StreamExt;
 use jiff::Timestamp;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::crowded::watch_all;
 use super::delegated::check;
 use super::operation::Family;
-use super::{Delegated, Inner, LeaseView};
+use super::{Delegated, Inner, LeaseView, Leases};
 use crate::env::{Env, Instant};
 use crate::store::{Bucket, Store};
 use crate::tasks::{self, Task};
+
+/// The most events of one lease that wait for their reader. Later ones are dropped.
+const EVENTS_MAX: usize = 1024;
+
+/// Which changes a follower reports, beside a new holder, a release and a deadline.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Interest {
+    /// A leader's new value.
+    Values,
+    /// Any new `meta`.
+    Statuses,
+}
 
 impl<S: Store> Delegated<'_, S> {
     /// The live lease on a resource, certified by a quorum. It writes a barrier.
@@ -41,24 +54,60 @@ impl<S: Store> Delegated<'_, S> {
         Ok(self.0.counted(Family::Get, read).no_if(Option::is_none).await?)
     }
 
-    /// Calls `changed` with the broker's time: at the start, and after each new holder, release or deadline, but no renewal.
+    /// Calls `changed` with the broker's time: at the start, and after each new holder, value, release or deadline, but no renewal.
     ///
     /// A call is a hint from one replica, so read the leases after it. It returns when it may have missed a change.
     pub async fn follow(&self, filter: &Filter, changed: impl Fn(Timestamp)) -> Unknown {
-        self.0.inner.follow(filter, false, changed).await
+        self.0.inner.follow(filter, false, Interest::Values, |clock, _| changed(clock)).await
     }
 
     /// Follows the leases of one class that `filter` selects, until the result is dropped. Seats and presences are allowed.
     pub fn follower(&self, filter: Filter) -> Follower {
-        let (inner, (hint, hints)) = (self.0.inner.clone(), watch::channel(None));
+        self.0.follower(filter, Interest::Values)
+    }
+}
+
+impl<S: Store> Leases<S> {
+    /// See [`Delegated::follower`].
+    pub(crate) fn follower(&self, filter: Filter, interest: Interest) -> Follower {
+        let inner = self.inner.clone();
         let env = inner.env.clone();
+        let (hint, hints) = watch::channel(None);
         let task = tasks::spawn(Box::pin(async move {
             let by_age = filter.as_str().split('.').next().is_some_and(ends_by_age);
-            let changed = |clock| drop(hint.send_replace(Some(Ok((clock, inner.env.now())))));
-            hint.send_replace(Some(Err(inner.follow(&filter, by_age, changed).await)));
+            let changed = |clock, _: LeaseEvent| drop(hint.send_replace(Some(Ok((clock, inner.env.now())))));
+            hint.send_replace(Some(Err(inner.follow(&filter, by_age, interest, changed).await)));
         }));
         Follower { env, hints, _task: task }
     }
+
+    /// Follows one lease that has its own deadline, and reports each change in order.
+    pub(crate) fn events(&self, resource: &Resource) -> LeaseEvents {
+        let inner = self.inner.clone();
+        let filter = Filter::only(resource.key());
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        let task = tasks::spawn(Box::pin(async move {
+            // The reader's own reads find a change that was dropped, and report an outage.
+            let _ended = inner.follow(&filter, false, Interest::Values, |_, event| drop(sender.try_send(event))).await;
+        }));
+        LeaseEvents { events, _task: task }
+    }
+}
+
+/// What a follower has noticed.
+pub(crate) enum LeaseEvent {
+    /// It follows from now on.
+    Opened,
+    /// This version has another holder or value than the one before.
+    Written(Version),
+    /// A deadline has passed without a renewal.
+    Overdue,
+}
+
+/// The events of one lease. The channel closes when the follower fails.
+pub(crate) struct LeaseEvents {
+    pub(crate) events: mpsc::Receiver<LeaseEvent>,
+    _task: Task<()>,
 }
 
 /// Tells a reader of leases when to read them again.
@@ -107,7 +156,13 @@ impl Follower {
 }
 
 impl<B: Bucket> Inner<B> {
-    async fn follow(&self, filter: &Filter, by_age: bool, changed: impl Fn(Timestamp)) -> Unknown {
+    async fn follow(
+        &self,
+        filter: &Filter,
+        by_age: bool,
+        interest: Interest,
+        changed: impl Fn(Timestamp, LeaseEvent),
+    ) -> Unknown {
         let env = &self.env;
         let watch =
             async { if by_age { watch_all(&self.leases, filter).await } else { self.watch_duties(filter).await } };
@@ -116,34 +171,42 @@ impl<B: Bucket> Inner<B> {
             Err(unknown) => return unknown,
         };
         let unreadable = |key: &Key, cause| Unknown::settled("watch", key.as_str(), cause);
-        let mut held: HashMap<Key, (u64, Timestamp)> = HashMap::new();
+        let mut held: HashMap<Key, FollowedTenure> = HashMap::new();
         for (key, version) in listing.entries {
-            match tenure(&version) {
+            match FollowedTenure::of(&version, interest) {
                 Ok(found) => held.extend(found.map(|found| (key, found))),
                 Err(cause) => return unreadable(&key, cause),
             }
         }
-        let (mut clock, mut due, mut is_news) = (listing.clock, listing.clock, true);
+        let mut clock = listing.clock;
+        let mut due = listing.clock;
+        let mut news = Some(LeaseEvent::Opened);
         loop {
             if due <= clock {
                 let before = held.len();
-                held.retain(|_, (_, deadline)| *deadline > clock);
-                is_news |= held.len() < before;
-                due = held.values().map(|(_, deadline)| *deadline).min().unwrap_or(Timestamp::MAX);
+                held.retain(|_, tenure| tenure.deadline > clock);
+                if held.len() < before {
+                    news.get_or_insert(LeaseEvent::Overdue);
+                }
+                due = held.values().map(|tenure| tenure.deadline).min().unwrap_or(Timestamp::MAX);
             }
-            if std::mem::take(&mut is_news) {
-                changed(clock);
+            if let Some(event) = news.take() {
+                changed(clock, event);
             }
             let pause = Duration::try_from(clock.duration_until(due)).unwrap_or_default().min(DUTY_TTL_MAX);
             match env.within(env.now() + pause, changes.next()).await.map(|next| next.expect("it ends with an error")) {
                 Ok(Ok((key, version))) => {
-                    let next = match tenure(&version) {
+                    let next = match FollowedTenure::of(&version, interest) {
                         Ok(next) => next,
                         Err(cause) => return unreadable(&key, cause),
                     };
-                    is_news = held.remove(&key).map(|(epoch, _)| epoch) != next.map(|(epoch, _)| epoch);
+                    let before = held.remove(&key);
                     held.extend(next.map(|next| (key, next)));
-                    (clock, due) = (version.written, next.map_or(due, |(_, deadline)| due.min(deadline)));
+                    clock = version.written;
+                    due = next.map_or(due, |next| due.min(next.deadline));
+                    if before.map(FollowedTenure::identity) != next.map(FollowedTenure::identity) {
+                        news = Some(LeaseEvent::Written(version));
+                    }
                 }
                 Ok(Err(unknown)) => return unknown,
                 Err(_) => clock = clock.checked_add(pause).unwrap_or(clock),
@@ -152,14 +215,31 @@ impl<B: Bucket> Inner<B> {
     }
 }
 
-/// The fencing token and the deadline of a record with a holder. A new seat has no token there yet, and gets 0.
-fn tenure(version: &Version) -> Result<Option<(u64, Timestamp)>, Cause> {
-    let record = version.value.as_deref().map(LeaseRecord::decode).transpose()?;
-    let held = record.filter(|record| record.owner.is_some());
-    Ok(held.and_then(|record| {
-        Some((
-            record.epoch.or_else(|| record.awaits_epoch().then_some(0))?,
-            record.deadline(version.written, Expiry::ByDeadline),
-        ))
-    }))
+/// What a follower keeps of a record with a holder.
+#[derive(Clone, Copy)]
+struct FollowedTenure {
+    /// A new seat has no token in its record yet, and gets 0.
+    token: u64,
+    /// A hash of the `meta`, if that is of interest.
+    meta: u64,
+    deadline: Timestamp,
+}
+
+impl FollowedTenure {
+    fn of(version: &Version, interest: Interest) -> Result<Option<FollowedTenure>, Cause> {
+        let record = version.value.as_deref().map(LeaseRecord::decode).transpose()?;
+        Ok(record.filter(|record| record.owner.is_some()).and_then(|record| {
+            let meta = record.meta.as_ref().filter(|meta| interest == Interest::Statuses || TenureValue::is(meta));
+            Some(FollowedTenure {
+                token: record.epoch.or_else(|| record.awaits_epoch().then_some(0))?,
+                meta: BuildHasherDefault::<DefaultHasher>::default().hash_one(meta),
+                deadline: record.deadline(version.written, Expiry::ByDeadline),
+            })
+        }))
+    }
+
+    /// What a renewal leaves unchanged.
+    fn identity(self) -> (u64, u64) {
+        (self.token, self.meta)
+    }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer::{BadArgument, Cause, Error, Unknown};
+use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 use futures_util::future::{Either, join, join_all, try_join};
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use super::held::{LastWrite, Lease, LeaseState, Sent};
 use super::operation::Family;
-use super::{Inner, Leases, ROUNDS, contended};
+use super::{Handover, Inner, Leases, ROUNDS, contended};
 use crate::election;
 use crate::env::{Env, Instant};
 use crate::metrics::answers::Answer;
@@ -193,15 +193,31 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown. The lease then ends at its deadline.
     pub async fn release(&self, lease: &Lease) -> Result<Release, Unknown> {
+        self.counted_release(lease, self.inner.release(lease)).await
+    }
+
+    /// As [`Leases::release`]. The `offer` asks the first waiter to replace the tenure, which saves the release its write.
+    pub(crate) async fn hand_over(
+        &self,
+        lease: &Lease,
+        offer: impl Future<Output = Handover>,
+    ) -> Result<Release, Unknown> {
+        self.counted_release(lease, self.inner.hand_over(lease, offer)).await
+    }
+
+    fn counted_release(
+        &self,
+        lease: &Lease,
+        release: impl Future<Output = Result<Release, Error>>,
+    ) -> impl Future<Output = Result<Release, Unknown>> {
         self.counted(Family::Release, async {
-            match self.inner.release(lease).await {
+            match release.await {
                 Ok(release) => Ok(release),
                 Err(Error::Unknown(unknown)) => Err(unknown.during("release", lease.resource().name())),
                 Err(Error::BadArgument(error)) => Err(too_large("release", lease, &error)),
             }
         })
         .no_if(|release| *release == Release::NotHeld)
-        .await
     }
 }
 
@@ -277,6 +293,30 @@ impl<B: Bucket> Inner<B> {
         let state = lease.state(&self.env);
         let held = state != LeaseState::Expired || lease.presence().is_none() && self.is_live(lease).await?;
         lease.end();
+        self.finish_release(lease, state, held).await
+    }
+
+    async fn hand_over(&self, lease: &Lease, offer: impl Future<Output = Handover>) -> Result<Release, Error> {
+        let state = lease.state(&self.env);
+        if !matches!(state, LeaseState::Valid { .. }) {
+            return self.release(lease).await;
+        }
+        // The waiter may work as soon as it has the offer, so no handle may show the lease as held by then.
+        lease.end();
+        let handover = offer.await;
+        if handover == Handover::Stored {
+            return Ok(Release::Released);
+        }
+        match self.finish_release(lease, state, true).await {
+            Err(Error::Unknown(unknown)) if handover == Handover::Unknown => {
+                Err(unknown.after(Landing::InFlight).into())
+            }
+            answer => answer,
+        }
+    }
+
+    /// Writes the release of a lease that has ended. `state` and `held` are from just before its end.
+    async fn finish_release(&self, lease: &Lease, state: LeaseState, held: bool) -> Result<Release, Error> {
         let released = match self.write_released(lease, true).await? {
             Left::Released => held,
             // Only a release lets another holder in before this one's bound, so a leader refused what another stored.

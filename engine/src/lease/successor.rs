@@ -11,12 +11,12 @@ use coordproto::lease::{Expiry, LeaseRequest};
 use coordproto::waiters::Tenure;
 use futures_util::future::join;
 
-use super::claim::{Attempt, Keeping, Round};
+use super::claim::{Attempt, ClaimMode, Round};
 use super::counter::counter_of;
 use super::delegated::{Act, check};
 use super::held::{Sent, lasts};
 use super::operation::Family;
-use super::{Claim, Delegated, Found, Grant, Occupant};
+use super::{Claim, Delegated, Found, Grant, Lease, Leases, Occupant, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::store::{Bucket, Store};
@@ -81,33 +81,7 @@ impl<S: Store> Delegated<'_, S> {
         terms: &LeaseRequest,
         successor: &mut Successor,
     ) -> Result<Result<Grant, Occupant>, Error> {
-        let inner = &self.0.inner;
-        self.check_successor(terms, successor)?;
-        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token, CONFIRM_INTERVAL));
-        let found = match Box::pin(Priority::Claim.run(look)).await.0 {
-            Ok(found) => found.filter(|found| found.live),
-            Err(unknown) => {
-                let failed = std::future::ready(Err(unknown.during("claim", terms.resource.name()).into()));
-                return self.0.counted(Family::Claim, failed).await;
-            }
-        };
-        let record = found.as_ref().and_then(|found| found.record.as_ref());
-        let Some(record) = record.filter(|record| record.owner.as_deref() != Some(&*terms.owner)) else {
-            return self.claim_prepared(terms, successor).await;
-        };
-        let occupant = Occupant { owner: record.owner.clone(), epoch: record.epoch };
-        self.0.count_unsent(Family::Claim, Answer::No);
-        successor.held = found;
-        if let Some(epoch) = occupant.epoch {
-            inner.tenures.saw(&terms.resource, epoch);
-            if successor.token.as_ref().is_none_or(|token| token.epoch <= epoch)
-                && successor.failed_during != Some(epoch)
-            {
-                successor.token = Box::pin(self.token_after(terms, epoch)).await;
-                successor.failed_during = successor.token.is_none().then_some(epoch);
-            }
-        }
-        Ok(Err(occupant))
+        Ok(self.0.claim_or_prepare(terms, successor, ClaimMode::DELEGATED).await?.delegated(terms))
     }
 
     /// As [`Delegated::claim_with`], with the successor's token if it has one.
@@ -119,9 +93,7 @@ impl<S: Store> Delegated<'_, S> {
         terms: &LeaseRequest,
         successor: &mut Successor,
     ) -> Result<Result<Grant, Occupant>, Error> {
-        self.check_successor(terms, successor)?;
-        let token = std::mem::take(successor).token;
-        self.claim_as(terms, token.map_or(Keeping::Delegated, |token| Keeping::Handover(token.epoch))).await
+        Ok(self.0.claim_prepared(terms, successor, ClaimMode::DELEGATED).await?.delegated(terms))
     }
 
     /// Replaces a live tenure, so call it only after its holder has asked for the release. `None` if its record has changed.
@@ -134,33 +106,8 @@ impl<S: Store> Delegated<'_, S> {
         successor: &mut Successor,
         released: &Tenure,
     ) -> Result<Option<Grant>, Error> {
-        self.check_successor(terms, successor)?;
-        let (inner, resource) = (&self.0.inner, &terms.resource);
-        if successor.tenure().as_ref() != Some(released) {
-            return Ok(None);
-        }
-        Box::pin(Priority::Claim.run(self.confirm_token(&mut successor.token, floor::LIFT_GRACE))).await;
-        // A write in doubt uses the token up.
-        let Successor { token: Some(token), held, .. } = std::mem::take(successor) else { return Ok(None) };
-        let replace = Box::pin(async {
-            let mut attempt = Attempt::new(inner, terms, Keeping::Delegated)?;
-            let over = attempt.prepare(held);
-            match attempt.commit_over(over, token.epoch, token.preferred.clone()).await? {
-                Round::Done(Claim::Held(lease)) => {
-                    attempt.pending.disarm();
-                    return Ok(Some(Grant::of(&lease, terms)));
-                }
-                // A later write of the holder shuts out a late offer, so the conflict is final.
-                Round::Again(Some(_)) => {
-                    attempt.pending.disarm();
-                    successor.token = Some(token);
-                }
-                Round::Again(None) | Round::Done(Claim::Refused(_)) => {}
-            }
-            Ok::<_, Error>(None)
-        });
-        let replaced = self.0.counted(Family::Claim, Priority::Claim.run(replace)).no_if(Option::is_none).await;
-        replaced.map_err(|error| error.during("claim", resource.name()))
+        let lease = self.0.take_over(terms, successor, released, ClaimMode::DELEGATED).await?;
+        Ok(lease.map(|lease| Grant::of(&lease, terms)))
     }
 
     /// As [`Delegated::release`], for a tenure whose holder the caller has checked. `offer` asks its successor for the write.
@@ -192,10 +139,98 @@ impl<S: Store> Delegated<'_, S> {
         let released = self.0.counted(Family::Release, release).no_if(Result::is_err).await;
         released.map_err(|error| error.during("release", resource.name()))
     }
+}
+
+impl<S: Store> Leases<S> {
+    /// See [`Delegated::claim_or_prepare`].
+    pub(crate) async fn claim_or_prepare(
+        &self,
+        terms: &LeaseRequest,
+        successor: &mut Successor,
+        mode: ClaimMode,
+    ) -> Result<Claim, Error> {
+        let inner = &self.inner;
+        self.check_successor(terms, successor)?;
+        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token, CONFIRM_INTERVAL));
+        let found = match Box::pin(Priority::Claim.run(look)).await.0 {
+            Ok(found) => found.filter(|found| found.live),
+            Err(unknown) => {
+                let failed = std::future::ready(Err(unknown.during("claim", terms.resource.name()).into()));
+                return self.counted(Family::Claim, failed).await;
+            }
+        };
+        let record = found.as_ref().and_then(|found| found.record.as_ref());
+        let Some(record) = record.filter(|record| record.owner.as_deref() != Some(&*terms.owner)) else {
+            return self.claim_prepared(terms, successor, mode).await;
+        };
+        let epoch = record.epoch;
+        let refusal = Refusal::Held { by: record.owner.clone().unwrap_or_default(), epoch };
+        self.count_unsent(Family::Claim, Answer::No);
+        successor.held = found;
+        if let Some(epoch) = epoch {
+            inner.tenures.saw(&terms.resource, epoch);
+            if successor.token.as_ref().is_none_or(|token| token.epoch <= epoch)
+                && successor.failed_during != Some(epoch)
+            {
+                successor.token = Box::pin(self.token_after(terms, epoch)).await;
+                successor.failed_during = successor.token.is_none().then_some(epoch);
+            }
+        }
+        Ok(Claim::Refused(refusal))
+    }
+
+    /// See [`Delegated::claim_prepared`].
+    pub(crate) async fn claim_prepared(
+        &self,
+        terms: &LeaseRequest,
+        successor: &mut Successor,
+        mode: ClaimMode,
+    ) -> Result<Claim, Error> {
+        self.check_successor(terms, successor)?;
+        let token = std::mem::take(successor).token.map(|token| token.epoch);
+        Box::pin(self.claim_as(terms, mode.with_early_token(token))).await
+    }
+
+    /// See [`Delegated::take_over`].
+    pub(crate) async fn take_over(
+        &self,
+        terms: &LeaseRequest,
+        successor: &mut Successor,
+        released: &Tenure,
+        mode: ClaimMode,
+    ) -> Result<Option<Lease>, Error> {
+        self.check_successor(terms, successor)?;
+        let (inner, resource) = (&self.inner, &terms.resource);
+        if successor.tenure().as_ref() != Some(released) {
+            return Ok(None);
+        }
+        Box::pin(Priority::Claim.run(self.confirm_token(&mut successor.token, floor::LIFT_GRACE))).await;
+        // A write in doubt uses the token up.
+        let Successor { token: Some(token), held, .. } = std::mem::take(successor) else { return Ok(None) };
+        let replace = Box::pin(async {
+            let mut attempt = Attempt::new(inner, terms, mode)?;
+            let over = attempt.prepare(held);
+            match attempt.commit_over(over, token.epoch, token.preferred.clone()).await? {
+                Round::Done(Claim::Held(lease)) => {
+                    attempt.pending.disarm();
+                    return Ok(Some(lease));
+                }
+                // A later write of the holder shuts out a late offer, so the conflict is final.
+                Round::Again(Some(_)) => {
+                    attempt.pending.disarm();
+                    successor.token = Some(token);
+                }
+                Round::Again(None) | Round::Done(Claim::Refused(_)) => {}
+            }
+            Ok::<_, Error>(None)
+        });
+        let replaced = self.counted(Family::Claim, Priority::Claim.run(replace)).no_if(Option::is_none).await;
+        replaced.map_err(|error| error.during("claim", resource.name()))
+    }
 
     /// Checks the terms, and drops a token of another lease or from before the store went back.
     fn check_successor(&self, terms: &LeaseRequest, successor: &mut Successor) -> Result<(), Error> {
-        let inner = &self.0.inner;
+        let inner = &self.inner;
         let restarts = self.restarts();
         successor.token.take_if(|token| token.resource != terms.resource || token.restarts != restarts);
         check(&terms.resource)?;
@@ -203,12 +238,12 @@ impl<S: Store> Delegated<'_, S> {
     }
 
     fn restarts(&self) -> u64 {
-        self.0.inner.epochs.notes().restarts() + self.0.inner.duties.notes().restarts()
+        self.inner.epochs.notes().restarts() + self.inner.duties.notes().restarts()
     }
 
     /// Drops a token of this age unless its counter confirms it. A restore can lift the counters under a connected process.
     async fn confirm_token(&self, kept: &mut Option<Token>, age: Duration) {
-        let inner = &self.0.inner;
+        let inner = &self.inner;
         let Some(token) = kept.take_if(|token| token.confirmed.passed(&inner.env) >= age) else { return };
         let confirmed = Sent::now(&inner.env);
         let by = confirmed.at + inner.epochs.notes().distance.allow(TOKEN_TIMEOUT, 1);
@@ -221,7 +256,7 @@ impl<S: Store> Delegated<'_, S> {
     }
 
     async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {
-        let (inner, resource) = (&self.0.inner, &terms.resource);
+        let (inner, resource) = (&self.inner, &terms.resource);
         let (notes, env) = (inner.epochs.notes(), &inner.env);
         let (restarts, confirmed) = (self.restarts(), Sent::now(env));
         let by = confirmed.at + notes.distance.allow(TOKEN_TIMEOUT, 4);

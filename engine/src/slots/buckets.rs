@@ -38,11 +38,21 @@ impl<S: Store> Buckets<S> {
     /// # Errors
     /// The buckets that cannot be used, with the reasons; see [`BootError::is_retriable`].
     pub async fn open(env: &Env, store: &S, settings: &Settings) -> Result<Buckets<S>, BootError> {
+        Buckets::open_slots(env, store, settings, &SLOTS).await
+    }
+
+    /// Opens only the buckets of these slots.
+    pub(crate) async fn open_slots(
+        env: &Env,
+        store: &S,
+        settings: &Settings,
+        slots: &[&'static Slot],
+    ) -> Result<Buckets<S>, BootError> {
         settings.check().map_err(|error| BootError { failed: vec![error.into()] })?;
         let began = env.now();
-        let answers = join_all(SLOTS.map(|slot| settings.open(store, slot))).await;
+        let answers = join_all(Vec::from_iter(slots.iter().map(|slot| settings.open(store, slot)))).await;
         let (mut opened, mut failed) = (Vec::with_capacity(SLOTS.len()), Vec::new());
-        for (slot, answer) in SLOTS.into_iter().zip(answers) {
+        for (slot, answer) in slots.iter().copied().zip(answers) {
             match answer {
                 Ok(bucket) => opened.push((slot, bucket)),
                 Err(error) => failed.push(error),

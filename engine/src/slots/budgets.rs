@@ -19,6 +19,7 @@ mod reservations;
 mod restamp;
 mod room;
 
+use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -98,6 +99,18 @@ pub struct Refused {
     /// longer window wins, and then the company's.
     pub refusal: Refusal,
 }
+
+impl fmt::Display for Refused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Refusal { window, used, limit } = &self.refusal;
+        if let Scope::Seat(handle) = &self.scope {
+            write!(f, "{handle}: ")?;
+        }
+        write!(f, "{used} of {limit} tokens a {} are spent until {:.0}", window.label.period(), window.end)
+    }
+}
+
+impl std::error::Error for Refused {}
 
 /// Why the result of a charge is unknown. No variant is a refusal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -210,8 +223,11 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// As [`Settings::open`].
     pub async fn open(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
-        let bucket = settings.open(store, &BUDGETS).await?;
-        Ok(Budgets { counter: Arc::new(Counter::new(bucket)) })
+        Ok(Budgets::over(settings.open(store, &BUDGETS).await?))
+    }
+
+    pub(crate) fn over(bucket: S::Bucket) -> Budgets<S> {
+        Budgets { counter: Arc::new(Counter::new(bucket)) }
     }
 
     /// Like [`Budgets::open`], but every charge gets its own write. Benchmarks compare the two.

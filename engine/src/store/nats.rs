@@ -62,9 +62,10 @@ pub struct Nats {
     storage: Storage,
     /// Limits concurrent stream creations. Each needs a decision of the meta leader and then its own election.
     making: Arc<Semaphore>,
-    /// The size of each limited bucket in bytes, by its name.
-    sizes: Arc<BTreeMap<String, u64>>,
-    creates: bool,
+    /// The size of each limited bucket in bytes, by the name of its slot.
+    sizes: Arc<BTreeMap<&'static str, u64>>,
+    /// The start of the names of buckets that only other processes create.
+    left_to_others: Option<Arc<str>>,
 }
 
 impl Nats {
@@ -75,23 +76,29 @@ impl Nats {
             storage,
             making: Arc::new(Semaphore::new(MAKING_AT_ONCE)),
             sizes: Arc::default(),
-            creates: true,
+            left_to_others: None,
         }
     }
 
-    /// Limits the buckets with these names to these sizes in bytes.
-    pub(crate) fn sized(self, sizes: BTreeMap<String, u64>) -> Nats {
+    /// Limits the buckets of these slots to these sizes in bytes.
+    pub(crate) fn sized(self, sizes: BTreeMap<&'static str, u64>) -> Nats {
         Nats { sizes: Arc::new(sizes), ..self }
     }
 
-    /// Whether a missing bucket is created. Otherwise its opening waits for another process.
-    pub(crate) fn creating(self, creates: bool) -> Nats {
-        Nats { creates, ..self }
+    /// Creates no bucket of the fleet with this prefix. The opening of a missing one waits for another process.
+    pub(crate) fn joining(self, prefix: &str) -> Nats {
+        Nats { left_to_others: Some(format!("{prefix}_").into()), ..self }
+    }
+
+    fn creates(&self, spec: &BucketSpec) -> bool {
+        self.left_to_others.as_ref().is_none_or(|start| !spec.name.starts_with(&**start))
     }
 
     /// The `max_bytes` of a limited bucket.
     fn max_bytes(&self, bucket: &str) -> Option<i64> {
-        self.sizes.get(bucket).map(|bytes| i64::try_from(*bytes).unwrap_or(i64::MAX))
+        let is_own_slot = |slot: &str| bucket.strip_suffix(slot).is_some_and(|prefix| prefix.ends_with('_'));
+        let (_, bytes) = self.sizes.iter().find(|(slot, _)| is_own_slot(slot))?;
+        Some(i64::try_from(*bytes).unwrap_or(i64::MAX))
     }
 
     /// The connection.
@@ -113,7 +120,7 @@ impl Nats {
         let (js, env) = (&self.jetstream, self.jetstream.env());
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
-        let longest = Duration::from_millis(if self.creates { 320 } else { 3000 });
+        let longest = Duration::from_millis(if self.creates(spec) { 320 } else { 3000 });
         let (mut retry, mut refused) = (Backoff::new(longest / 32, longest), None);
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
@@ -146,7 +153,7 @@ impl Nats {
     }
 
     async fn make(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
-        if !self.creates {
+        if !self.creates(spec) {
             return Err(Unknown::settled("open", &*spec.name, NOT_FOUND));
         }
         let late = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
@@ -215,7 +222,7 @@ impl Store for Nats {
 
     async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         // A process that creates no bucket has no settings that could differ.
-        if self.creates { super::opening::open_or_create(self, slot, spec).await } else { self.open(spec).await }
+        if self.creates(spec) { super::opening::open_or_create(self, slot, spec).await } else { self.open(spec).await }
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {

@@ -17,5 +17,5 @@ fn every_example_runs_to_its_end() {
         assert!(output.status.success() && !printed.is_empty(), "{}: {printed}{told}", name.display());
         ran += 1;
     }
-    assert_eq!(ran, 5);
+    assert_eq!(ran, 8);
 }

@@ -12,6 +12,7 @@ use crate::scenarios::fleet::Fleet;
 use crate::scenarios::floor::Floor;
 use crate::scenarios::listing::Listing;
 use crate::scenarios::mix::Mix;
+use crate::scenarios::shards::Sharing;
 use crate::scenarios::size::Size;
 use crate::scenarios::soak::Soak;
 use crate::support::console::fail;
@@ -41,6 +42,7 @@ async fn dispatch(command: Command) -> ExitCode {
             Command::Listing(order) => drive::<Listing>(order, first).await,
             Command::Mix(order) => drive::<Mix>(order, first).await,
             Command::Budgets(order) => drive::<Charging>(order, first).await,
+            Command::Shards(order) => drive::<Sharing>(order, first).await,
             Command::Floor(order) => drive::<Floor>(order, first).await,
             #[cfg(feature = "rollout")]
             Command::Company(order) => drive::<crate::scenarios::company::Company>(order, first).await,

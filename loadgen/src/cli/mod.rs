@@ -21,6 +21,7 @@ use crate::scenarios::fleet::FleetArgs;
 use crate::scenarios::floor::FloorArgs;
 use crate::scenarios::listing::ListingArgs;
 use crate::scenarios::mix::MixArgs;
+use crate::scenarios::shards::ShardsArgs;
 use crate::scenarios::size::SizeArgs;
 use crate::scenarios::soak::SoakArgs;
 use crate::support::console::warn;
@@ -100,6 +101,8 @@ pub(crate) enum Command {
     Listing(Order<ListingArgs>),
     Mix(Order<MixArgs>),
     Budgets(Order<BudgetsArgs>),
+    #[command(mut_arg("duration", |arg| arg.hide(true)), mut_arg("floor", |arg| arg.hide(true)))]
+    Shards(Order<ShardsArgs>),
     // A summary has no room for a line for each cell.
     #[command(mut_arg("table", |arg| arg.hide(true).default_value("true")), mut_arg("floor", |arg| arg.hide(true)))]
     #[command(mut_arg("creds", |arg| arg.hide(true).value_parser(not_raw)))]

@@ -18,5 +18,6 @@ pub(crate) mod overload;
 pub(crate) mod peers_args;
 #[cfg(feature = "rollout")]
 pub(crate) mod rollout;
+pub(crate) mod shards;
 pub mod size;
 pub(crate) mod soak;

@@ -43,7 +43,7 @@ pub(crate) struct PeersArgs {
     /// Rounds; in each, every design does every operation once.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = count::<1, 100>)]
     pub(crate) rounds: usize,
-    /// Designs beside the engine: kv, etcd, etcd_node, baseline; defaults to all.
+    /// Designs beside the engine: kv, etcd, etcd_node, baseline, library; defaults to all but the last.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
@@ -68,6 +68,8 @@ pub(crate) enum Alternative {
     /// A lease for each node.
     EtcdNode,
     Baseline,
+    /// `wait_for` of the library, beside the HTTP route. It has only a handover.
+    Library,
 }
 
 /// An operation of a round.

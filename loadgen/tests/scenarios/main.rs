@@ -16,6 +16,7 @@ mod overload;
 #[cfg(feature = "peers")]
 mod peers;
 mod rollout;
+mod shards;
 mod size;
 mod soak;
 mod support;

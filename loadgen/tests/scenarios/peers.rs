@@ -147,11 +147,12 @@ fn bound_seats_are_claimed_renewed_and_offered_in_each_round() {
 #[cfg(feature = "rollout")]
 #[test]
 fn handover_passes_a_lock_between_nodes_and_between_members_of_etcd() {
-    let ended = Running::scenario("peers", "--work handover --rounds 1 --brokers 1").end();
+    let ended = Running::scenario("peers", "--work handover --against etcd,library --rounds 1 --brokers 1").end();
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
     let report = ended.report();
     valid(&report);
     no_anomaly(&report);
     assert_eq!(report["ops"]["handover/engine"]["ok"], 60, "{}", ended.stderr);
-    assert_eq!(report["params"]["ratios"]["handover"].is_object(), report["params"]["etcd"].is_string());
+    assert_eq!(report["ops"]["handover/library"]["ok"], 60, "{}", ended.stderr);
+    assert_eq!(report["params"]["ratios"]["handover"]["etcd"].is_object(), report["params"]["etcd"].is_string());
 }

@@ -191,3 +191,23 @@ pub async fn recent_names_repeat_the_last_read_of_their_class_for_a_time<S: Stor
         [0, 1, 0]
     );
 }
+
+/// Each holder lines up again at once, behind the two others.
+pub async fn looping_waiters_take_turns<S: Store>(t: Fixture<S>) {
+    let nodes = [node(&t, "a").await, node(&t, "b").await, node(&t, "c").await];
+    let turns = std::sync::Mutex::new(Vec::new());
+    let take_turns = async |node: &Coordination<Buckets<S>>| {
+        for _ in 0..4 {
+            let lease = Box::pin(node.wait_for("lock:a", TTL * 30)).await.expect("a definite answer");
+            turns.lock().expect("no panic").push((node.node().to_owned(), lease.token()));
+            t.env.sleep(Duration::from_millis(300)).await;
+            assert_eq!(Box::pin(lease.release()).await, Ok(true));
+        }
+    };
+    join_all(nodes.iter().map(take_turns)).await;
+    let turns = turns.into_inner().expect("no panic");
+    assert!(turns.windows(2).all(|pair| pair[0].1 < pair[1].1), "{turns:?}");
+    // A stalled process can miss one turn. Without the line, the first holder takes all of its turns in a row.
+    let repeats = turns[..9].windows(2).filter(|pair| pair[0].0 == pair[1].0).count();
+    assert!(repeats <= 1, "{turns:?}");
+}

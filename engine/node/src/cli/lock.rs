@@ -169,7 +169,7 @@ async fn from_brokers(
     name: &str,
     (ttl, wait): (Duration, Duration),
 ) -> Result<Tenure, Failed> {
-    let coordination = connect.await?;
+    let coordination = connect.leases_only().await?;
     let acquired = match env.within(env.now() + wait, coordination.wait_for(name, ttl)).await {
         Ok(lease) => Acquire::Held(lease?),
         // The wait can end before the first reply, so ask once more.

@@ -10,7 +10,6 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use coordproto::key::Class;
 use coordproto::lease::split_bar;
-use coordproto::record::lease::TenureValue;
 use engine::env::Instant;
 use engine::lease::{Grant, LeaseView, Occupant};
 use serde::Deserialize;
@@ -30,14 +29,14 @@ use crate::plane::node_of;
 
 impl From<LeaseView> for ListedLease {
     fn from(view: LeaseView) -> ListedLease {
-        let (owner, barred) = split_bar(&view.owner);
+        let (_, barred) = split_bar(&view.owner);
         ListedLease {
             name: view.resource.name().to_owned(),
-            holder: node_of(owner),
+            holder: view.holder().to_owned(),
             token: view.epoch,
             acquired_at: view.acquired_at,
             ends_at: view.deadline,
-            value: view.meta.as_ref().and_then(|meta| TenureValue::of(owner, meta)).map(str::to_owned),
+            value: view.value().map(str::to_owned),
             barred,
         }
     }

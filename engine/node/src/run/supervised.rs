@@ -125,7 +125,7 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
     let held = store.list("seat").await?.into_iter().filter(|lease| lease.owner == process);
     let seats = held.filter_map(|lease| Some(lease.resource.name().strip_prefix("seat:")?.to_owned())).collect();
     election::wait(env, earlier::release_of(&Plane::from(store.clone()), &[process.to_owned()])).await?;
-    crate::seats::announce_end(env, store.broadcast(), &node, seats).await;
+    engine::coordination::balancer::announce_end(env, store.broadcast(), &node, seats).await;
     // The reply to this read follows those messages, which the end of the connection would drop.
     store.holder(&format!("node:{node}")).await?;
     drop(store);

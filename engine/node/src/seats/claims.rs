@@ -1,217 +1,111 @@
-//! The claims of a seat host: it takes the offered seats in bursts, and notes their ends.
+//! What the node does with a seat that the balancer has claimed: it starts the seat's agent, and stops it.
 //!
-//! Uses `share`. Tests: `seats/tests.rs`, `seats/tests/bursts.rs`, `seats/tests/scale.rs`.
+//! Uses `work`. Tests: `seats/tests.rs`.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use engine::backoff::Backoff;
-use engine::env::Instant;
-use engine::lease::{LeaseState, Refusal};
+use coordproto::posture::Posture;
+use coordproto::posture::gate::{Admission, Work};
+use engine::coordination::balancer::{Ended, Readiness, Recall, Releases, Workload};
+use engine::env::{Env, Instant};
 use engine::store::Store;
-use engine::{Acquire, Error, Lease, Request, tasks};
+use engine::tasks::{self, Task};
+use engine::{Coordination, Lease};
+use futures_util::future::BoxFuture;
 
-use super::host::{Event, Held, Host};
-use super::sweep::SWEEP_EVERY;
-use super::work::{Ended, work};
-use super::{Block, End, Seat};
+use super::pauses::Pauses;
+use super::work::work;
+use super::{Block, End, Options, Seat};
 
-/// How many claims a pass begins with. Each granted claim allows one more, so a closed gate or an outage costs few requests.
-const CLAIMS_MIN: usize = 8;
+/// From how many nodes on the heartbeats of their watches cost more than the write that aligns them, and how often it is made.
+const ALIGN_FROM: usize = 8;
+const ALIGN_INTERVAL: Duration = Duration::from_secs(14);
 
-/// The most claims under way: of one node, and of all nodes together.
-const CLAIMS_MAX: usize = 512;
-const FLEET_CLAIMS_MAX: usize = 2048;
-
-/// The wait after a pass that missed a seat. It doubles with each such pass in a row, up to a sweep.
-const MISS_WAIT: Duration = Duration::from_millis(50);
-
-/// The claims that a host makes or has planned.
-#[derive(Default)]
-pub(super) struct Claims {
-    /// The seats whose claims have no answer yet, each with the number of its claim.
-    pub(super) under_way: BTreeMap<String, u64>,
-    /// The offered seats that are claimed next.
-    queue: VecDeque<String>,
-    /// Whether no look ahead has begun for them.
-    is_unread: bool,
-    /// The number of the last claim.
-    last: u64,
-    /// The granted claims since the host last had no room.
-    pub(super) granted: usize,
-    /// Whether this pass has missed a seat, and how many passes in a row did before.
-    has_missed: bool,
-    misses: u32,
-    /// When the host may ask for seats again.
-    pub(super) resumes_at: Option<Instant>,
-    /// Whether the claims wait until a sweep has reached the store.
-    is_halted: bool,
+/// The agents of the seats that this node holds.
+pub(super) struct Agents<S: Store> {
+    fleet: Coordination<S>,
+    env: Env,
+    options: Options,
+    pub(super) posture: Posture,
+    pub(super) pauses: Pauses,
+    /// When this node may align the fleet's watches of the pauses again, and the last such write.
+    align_at: Instant,
+    aligning: Option<Task<()>>,
 }
 
-impl Claims {
-    pub(super) fn is_idle(&self) -> bool {
-        self.under_way.is_empty() && self.queue.is_empty()
+pub(super) struct HeldSeat {
+    pub(super) seat: Seat,
+    pub(super) lease: engine::lease::Lease,
+}
+
+impl<S: Store> Agents<S> {
+    pub(super) fn new(fleet: Coordination<S>, env: Env, options: Options, posture: Posture) -> Agents<S> {
+        Agents { align_at: env.now(), fleet, env, options, posture, pauses: Pauses::default(), aligning: None }
+    }
+
+    pub(super) fn admits_work(&self) -> bool {
+        self.posture.admission(Work::Delivery) == Admission::Admit
     }
 }
 
-impl<S: Store> Host<S> {
-    pub(super) fn may_claim(&self) -> bool {
-        // A seat that is claimed under an ended presence is never bound.
-        let has_ended = |presence: engine::lease::Lease| presence.state(&self.deps.env) == LeaseState::Expired;
-        let is_absent = self.fleet.seat_ttl().is_some() && self.fleet.presence().is_some_and(has_ended);
-        self.has_settled() && !self.is_withdrawn() && !self.claims.is_halted && !is_absent
-    }
+impl<S: Store> Workload<S> for Agents<S> {
+    type Held = HeldSeat;
 
-    /// Claims the offered seats that fit this node's share, and returns the others.
-    pub(super) fn claim(&mut self, offered: Vec<String>) {
-        self.forget_plan();
-        let mut room = BTreeMap::from_iter(if self.may_claim() { self.plan().room } else { Vec::new() });
-        for seat in offered {
-            if self.seats.contains_key(&seat) || self.claims.under_way.contains_key(&seat) {
-                continue;
-            }
-            let room = self.groups.as_ref().and_then(|groups| room.get_mut(groups.placement(&seat)?));
-            if let Some(room) = room.filter(|room| **room > 0) {
-                *room -= 1;
-                self.claims.queue.push_back(seat);
-            } else {
-                self.claims.has_missed = true;
-                self.reports.returned.push(seat);
-            }
-        }
-        self.claims.is_unread = true;
-        self.advance();
-    }
-
-    /// Reads the records of the offer's other seats together, once.
-    fn look_ahead(&mut self) {
-        if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
-            let (fleet, names) =
-                (self.fleet.clone(), Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}"))));
-            self.work.push(Box::pin(async move { Event::LookedAhead(fleet.look_ahead(&names).await) }));
-        }
-    }
-
-    /// Returns the seats that are not claimed yet, because the shares have changed.
-    pub(super) fn forget_plan(&mut self) {
-        if !self.claims.queue.is_empty() {
-            self.reports.returned.extend(self.claims.queue.drain(..));
-            self.report_at(self.deps.env.now());
-        }
-    }
-
-    /// Continues after a sweep has reached the store.
-    pub(super) fn resume_claims(&mut self) {
-        self.claims.is_halted = false;
-        self.claim_next();
-    }
-
-    /// Starts more claims, or ends the pass.
-    fn advance(&mut self) {
-        self.claim_next();
-        let (now, claims) = (self.deps.env.now(), &mut self.claims);
-        if claims.is_idle() {
-            let wait = Backoff::new(MISS_WAIT, SWEEP_EVERY).limit(claims.misses);
-            let has_missed = std::mem::take(&mut claims.has_missed);
-            (claims.resumes_at, claims.misses) =
-                if has_missed { (Some(now + wait), claims.misses + 1) } else { (None, 0) };
-            self.report_at(now);
-        }
-    }
-
-    /// Starts the next burst of claims, once half of the allowed number is free.
-    fn claim_next(&mut self) {
-        let most = (FLEET_CLAIMS_MAX / self.names.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
-        let (allowed, under_way) = (most.min(CLAIMS_MIN + self.claims.granted), self.claims.under_way.len());
-        if under_way > allowed / 2 || !self.may_claim() {
-            return;
-        }
-        for _ in under_way..allowed {
-            let Some(handle) = self.claims.queue.pop_front() else { return };
-            self.claims.last += 1;
-            self.claims.under_way.insert(handle.clone(), self.claims.last);
-            let fleet = self.fleet.clone();
-            let (ttl, preferred) = (fleet.lease_ttl(), Some(fleet.node().to_owned()));
-            let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
-            self.work.push(Box::pin(async move {
-                let answer = match fleet.presence() {
-                    Some(presence) => fleet.acquire_under(&presence, request).await,
-                    None => fleet.acquire_as(request).await,
-                };
-                Event::Claimed(handle, answer)
-            }));
-        }
-    }
-
-    pub(super) fn claimed(&mut self, handle: String, answer: Result<Acquire<S>, Error>) {
-        let number = self.claims.under_way.remove(&handle).unwrap_or(self.claims.last);
-        match answer {
-            Ok(Acquire::Held(lease)) => {
-                self.claims.granted += 1;
-                // Fresh seats need no read at all.
-                if lease.token() > 1 {
-                    self.look_ahead();
-                }
-                self.start(handle, number, lease);
-            }
-            Ok(Acquire::Refused(refusal @ Refusal::OlderProtocol { .. })) => {
-                tracing::warn!(%refusal, "seat_claims_blocked_by_older_protocol");
-                self.halt(handle);
-            }
-            Ok(Acquire::Refused(_)) => self.claims.has_missed = true,
-            Err(error) => {
-                tracing::warn!(seat = handle, %error, "seat_claim_unknown");
-                self.halt(handle);
-            }
-        }
-        self.advance();
-    }
-
-    /// Returns a seat, and leaves the rest of the offer to the next sweep.
-    fn halt(&mut self, seat: String) {
-        self.reports.returned.push(seat);
-        (self.claims.is_halted, self.claims.has_missed, self.claims.granted) = (true, true, 0);
-    }
-
-    fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {
-        let paused = self.pauses.holds(&handle).then_some(Block::Paused);
+    fn start(
+        &mut self,
+        handle: &str,
+        lease: Lease<S>,
+        releases: Arc<Releases<S>>,
+        is_leaving: bool,
+    ) -> (HeldSeat, BoxFuture<'static, Ended>) {
+        let paused = self.pauses.holds(handle).then_some(Block::Paused);
         let posture = (!self.admits_work()).then_some(Block::Posture);
-        let seat = Seat::new(&*handle, lease.token(), paused.into_iter().chain(posture));
-        if self.is_draining() {
+        let seat = Seat::new(handle, lease.token(), paused.into_iter().chain(posture));
+        if is_leaving {
             seat.end(End::Voluntary);
         }
         tracing::info!(seat = handle, token = seat.token(), "seat_claimed");
-        self.resting.remove(&handle);
-        self.seats.insert(handle.clone(), Held { number, seat: (seat.clone(), lease.handle().clone()) });
-        let (fleet, env, options) = (self.fleet.clone(), self.deps.env.clone(), self.options.clone());
-        let work = tasks::spawn(work(fleet, env, options, self.releases.clone(), lease, seat));
-        self.work.push(Box::pin(async move { Event::Ended(handle, work.join().await) }));
+        let held = HeldSeat { seat: seat.clone(), lease: lease.handle().clone() };
+        let work = tasks::spawn(work(self.env.clone(), self.options.clone(), releases, lease, seat.clone()));
+        let ended = async move {
+            let ended = work.join().await;
+            match ended {
+                Ended::Released => {}
+                Ended::Expired | Ended::Lost => tracing::warn!(seat = seat.handle(), "seat_lease_lost"),
+                Ended::ByItself => tracing::error!(seat = seat.handle(), "seat_worker_ended"),
+            }
+            ended
+        };
+        (held, Box::pin(ended))
     }
 
-    pub(super) fn ended(&mut self, handle: String, ended: Ended) {
-        self.seats.remove(&handle);
-        match ended {
-            // A seat whose turn was stopped for a pause comes back to this node.
-            Ended::Released => self.released(handle),
-            Ended::Expired => {
-                tracing::warn!(seat = handle, "seat_lease_lost");
-                // A node that reached the store meanwhile has found the seat in one of its sweeps. After an outage none did.
-                self.rest(handle, 2 * SWEEP_EVERY);
-            }
-            Ended::Lost => {
-                tracing::warn!(seat = handle, "seat_lease_lost");
-                self.rest(handle, self.fleet.lease_ttl());
-            }
-            Ended::ByItself => {
-                tracing::error!(seat = handle, "seat_worker_ended");
-                self.released(handle.clone());
-                self.rest(handle, self.fleet.lease_ttl());
-            }
+    fn recall(&self, held: &HeldSeat, why: Recall) {
+        held.seat.end(match why {
+            Recall::Surplus => End::Moved,
+            // A node that cannot apply the company stops its turns: they follow the old one.
+            Recall::Excluded if !self.admits_work() => End::Fenced,
+            Recall::Excluded | Recall::Leaving => End::Voluntary,
+        });
+    }
+
+    fn readiness(&self, held: &HeldSeat) -> Readiness {
+        let state = held.seat.state();
+        Readiness { is_ending: state.end.is_some(), is_idle: !state.has_turn }
+    }
+
+    /// In a large fleet, one node aligns the heartbeats of all watches of the pauses.
+    fn swept_as_first(&mut self, nodes: usize) {
+        let now = self.env.now();
+        if now < self.align_at || nodes < ALIGN_FROM {
+            return;
         }
-    }
-
-    /// Leaves a seat to other nodes for a while.
-    fn rest(&mut self, handle: String, wait: Duration) {
-        self.resting.insert(handle, self.deps.env.now() + wait);
+        self.align_at = now + ALIGN_INTERVAL;
+        let fleet = self.fleet.clone();
+        self.aligning = Some(tasks::spawn(async move {
+            if let Err(error) = fleet.pauses().align_watches().await {
+                tracing::debug!(%error, "watches_not_aligned");
+            }
+        }));
     }
 }

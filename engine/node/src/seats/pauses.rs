@@ -9,17 +9,20 @@ use std::time::Duration;
 use coordproto::answer::{BadArgument, Cause};
 use coordproto::key::Key;
 use coordproto::record::seat_pause::SeatPause;
+use engine::broadcast::Message;
+use engine::coordination::balancer::SUBJECT;
 use engine::env::Env;
 use engine::lease::LeaseView;
 use engine::slots::table::{Change, Create, Row};
 use engine::store::Store;
 use engine::store::follow::WatchEvent;
+use serde::{Deserialize, Serialize};
 
-use super::host::{Held, Host};
-use super::messages::{Confirmation, Message, SUBJECT};
+use super::claims::HeldSeat;
+use super::host::RunningHost;
 use super::{Block, End};
 use crate::api::seats::Paused;
-use crate::plane::ask::Topic;
+use crate::plane::ask::{Topic, json};
 use crate::plane::{Plane, node_of, on};
 
 /// The longest reason. Every node with seats reads each pause.
@@ -30,6 +33,27 @@ const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 
 /// How long the holder may take to answer before it is asked again.
 const ANSWER_WITHIN: Duration = Duration::from_millis(100);
+
+/// A question on the subject of the balancers.
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "about", rename_all = "lowercase")]
+enum Question {
+    /// Asks the holder of a seat whether it follows a pause. The answer is a [`Confirmation`].
+    Paused {
+        seat: String,
+        /// Whether the running turn has to stop, too.
+        turn_stopped: bool,
+    },
+}
+
+/// The holder of a paused seat starts no turn of it.
+#[derive(Serialize, Deserialize)]
+struct Confirmation {
+    /// The holder.
+    node: String,
+    /// Whether a turn still runs that began before the pause.
+    has_turn: bool,
+}
 
 /// The paused seats as a host knows them.
 #[derive(Debug, Default)]
@@ -44,7 +68,7 @@ pub(super) struct Pauses {
 
 impl Pauses {
     /// Whether the host follows this pause, and the end of the running turn if the pause asks for it.
-    pub(super) fn follow_one(&self, seat: &str, turn_stopped: bool) -> bool {
+    fn follow_one(&self, seat: &str, turn_stopped: bool) -> bool {
         let stopped = self.last.as_ref().and_then(|paused| paused.get(seat));
         self.is_current && stopped.is_some_and(|stopped| *stopped || !turn_stopped)
     }
@@ -88,26 +112,39 @@ impl Pauses {
     }
 }
 
-impl<S: Store> Host<S> {
+impl<S: Store> RunningHost<S> {
     pub(super) fn follow_pauses(&mut self, event: WatchEvent<Row<SeatPause>>) {
+        let pauses = &self.balancer.workload.pauses;
         // A change concerns one seat. Reading all would make pausing a whole company quadratic.
-        let concerned: Vec<&Held> = match &event {
+        let concerned: Vec<&HeldSeat> = match &event {
             WatchEvent::Changed(key, row) => {
-                let handle =
-                    row.as_ref().map(|row| &row.record.handle).or_else(|| self.pauses.handles.get(key.as_str()));
-                handle.and_then(|handle| self.seats.get(handle)).into_iter().collect()
+                let handle = row.as_ref().map(|row| &row.record.handle).or_else(|| pauses.handles.get(key.as_str()));
+                handle.and_then(|handle| self.balancer.get(handle)).into_iter().collect()
             }
-            WatchEvent::Snapshot { .. } | WatchEvent::Interrupted(_) => self.seats.values().collect(),
+            WatchEvent::Snapshot { .. } | WatchEvent::Interrupted(_) => self.balancer.held().collect(),
         };
-        let seats = concerned.into_iter().map(|held| &held.seat.0);
-        let seats: Vec<_> = seats.map(|seat| (seat, self.pauses.stops_turn(seat.handle()))).collect();
-        self.pauses.follow(event);
+        let seats = concerned.into_iter().map(|held| (held.seat.clone(), pauses.stops_turn(held.seat.handle())));
+        let seats = Vec::from_iter(seats);
+        let pauses = &mut self.balancer.workload.pauses;
+        pauses.follow(event);
         for (seat, was_stopped) in seats {
-            seat.block(Block::Paused, self.pauses.holds(seat.handle()));
+            seat.block(Block::Paused, pauses.holds(seat.handle()));
             // The seat comes back to this node at once, paused and without its turn.
-            if self.pauses.stops_turn(seat.handle()) && !was_stopped {
+            if pauses.stops_turn(seat.handle()) && !was_stopped {
                 seat.end(End::Fenced);
             }
+        }
+    }
+
+    /// Answers an operator's question, if this node holds the seat and follows its pause. A newer build may send other messages.
+    pub(super) async fn confirm_pause(&mut self, question: &Message) {
+        let Ok(Question::Paused { seat, turn_stopped }) = serde_json::from_slice(&question.payload) else { return };
+        let Some(held) = self.balancer.get(&seat) else { return };
+        if self.balancer.workload.pauses.follow_one(&seat, turn_stopped) {
+            let answer = Confirmation { node: self.fleet.node().to_owned(), has_turn: held.seat.state().has_turn };
+            let send = self.fleet.broadcast().answer(question, json(&answer));
+            // Without an answer, the operator's node repeats the question.
+            let _unheard = self.deps.env.within(self.deps.env.now() + CONFIRM_WITHIN, send).await;
         }
     }
 }
@@ -156,14 +193,14 @@ pub async fn pause(env: &Env, plane: &Plane, pause: &SeatPause) -> Result<Paused
 /// Waits until the seat's holder says that it follows the pause, or until no node holds the seat.
 async fn confirm(env: &Env, plane: &Plane, pause: &SeatPause, holder: &mut Option<String>) -> Option<Confirmation> {
     let lease = format!("seat:{}", pause.handle);
-    let question = Message::Paused { seat: pause.handle.clone(), turn_stopped: pause.turn_stopped }.encode();
+    let question = json(&Question::Paused { seat: pause.handle.clone(), turn_stopped: pause.turn_stopped });
     let mut within = plane.allow(ANSWER_WITHIN, 1);
     loop {
         // An unknown holder confirms nothing.
         if let Ok(found) = on!(plane, store => store.holder(&lease).await) {
             *holder = found.map(|LeaseView { owner, .. }| node_of(&owner));
             holder.as_ref()?;
-            let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(question.clone().into(), within);
+            let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(question.clone(), within);
             // The holder may be farther away than the leaders.
             within = (within * 2).min(CONFIRM_WITHIN / 4);
             if let Ok(mut answers) = asked.await {

@@ -84,7 +84,7 @@ fn roles(seats: usize) -> BTreeMap<String, serde_json::Value> {
     (0..seats).map(|at| (format!("s{at:03}"), json!({}))).collect()
 }
 
-pub(super) fn company(epoch: u64, roles: BTreeMap<String, serde_json::Value>) -> Arc<Applied> {
+fn company(epoch: u64, roles: BTreeMap<String, serde_json::Value>) -> Arc<Applied> {
     testing::applied(epoch, &json!({"name": "acme", "roles": roles}))
 }
 

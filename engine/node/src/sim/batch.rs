@@ -21,15 +21,17 @@ use super::{MS, SECOND, drawn, seams};
 const FIXED: Range<u64> = 1..41;
 
 /// A batch of that size must reach each of these paths.
-const RARE: [&str; 10] = [
+const RARE: [&str; 12] = [
     "bound_seat",
     "confirmed_pause",
     "earlier_leases_released",
     "inbox_unavailable",
+    "lock_of_a_program",
     "node_stopped",
     "provider_answer_lost",
     "retry_through_another_node",
     "seat_without_budget",
+    "shard_moved",
     "tool_call_unknown",
     "watchdog_ended_the_process",
 ];

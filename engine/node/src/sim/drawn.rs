@@ -9,9 +9,9 @@ use engine::sim::Trap;
 use futures_util::future::{join, join_all};
 use serde_json::Value;
 
-use super::SECOND;
 use super::outside::ROUND;
 use super::world::{NODES, Plan, World};
+use super::{SECOND, programs};
 
 const FAULTS_FOR: Duration = Duration::from_secs(180);
 
@@ -34,6 +34,10 @@ const AIMS: [&str; 13] = [
     "inbox entry",
     "channels",
 ];
+
+/// In a run with shards, a third of the aims are in the buckets of their group.
+const AIMS_OF_GROUP: [&str; 3] = ["leases seat", "leases node", "epochs"];
+const GROUP_PREFIX: &str = "crewlet-group-jobs";
 
 /// The further buckets that lose their leaders.
 const OTHERS: [&str; 3] = ["config", "positions", "status"];
@@ -81,6 +85,9 @@ pub(super) async fn run(world: &World) {
     if spenders > 0 {
         world.cap_at(40_000);
     }
+    let has_group = world.below(3) == 0;
+    world.programs.has_group.set(has_group);
+    world.programs.renew_once.set(world.below(2) == 0);
     world.bring_up().await;
     world.sleep(SECOND * 5).await;
     let (calm, ends) = (requests(world, &[0, 1, 2]).await, world.now() + FAULTS_FOR);
@@ -88,6 +95,7 @@ pub(super) async fn run(world: &World) {
     world.brokers.net().noise = noise;
     let clients = join(join_all((0..60 + world.below(60)).map(|number| sender(world, number))), operator(world, ends));
     let clients = join(clients, super::locks::run(world, if world.below(3) == 0 { ends } else { Duration::ZERO }));
+    let clients = join(clients, programs::change_names(world, ends));
     let faults = async {
         faults(world, ends).await;
         heal(world).await
@@ -102,6 +110,8 @@ pub(super) async fn run(world: &World) {
     }
     world.until("a company is active", SECOND * 300, async || world.activate(None).await).await;
     world.until_worked(&sound).await;
+    let is_balanced = async || !has_group || programs::is_balanced(world, &sound);
+    world.until("the shards are balanced", world.plan.ttl * 2 + SECOND * 30, is_balanced).await;
     let is_calm = async || requests(world, &sound).await <= calm * 5 / 4;
     world.until("the requests return to their rate at rest", REST * 4, is_calm).await;
     world.finish(&sound).await;
@@ -154,11 +164,17 @@ async fn faults(world: &World, ends: Duration) {
 async fn cause(world: &World, fault: Fault) {
     let (node, member) = (world.below(NODES), world.below(world.plan.replicas.into()));
     let time = world.up_to([SECOND * 5, SECOND * 25, world.plan.ttl * 3][world.below(3)]);
-    let (host, until, aim) = (&world.hosts[node], world.now() + time, AIMS[world.below(AIMS.len())]);
+    let host = &world.hosts[node];
+    let until = world.now() + time;
+    let aim = if world.programs.has_group.get() && world.below(3) == 0 {
+        format!("{GROUP_PREFIX}_{}", AIMS_OF_GROUP[world.below(AIMS_OF_GROUP.len())])
+    } else {
+        format!("crewlet_{}", AIMS[world.below(AIMS.len())])
+    };
     let note = |what: std::fmt::Arguments<'_>| world.note(format_args!("fault: {fault:?} {what}"));
     let trap = |trap| {
         note(format_args!("waits for a write to {aim}"));
-        world.brokers.net().traps.push((format!("crewlet_{aim}"), trap));
+        world.brokers.net().traps.push((aim.clone(), trap));
     };
     let either = world.below(2) == 0;
     match (fault, world.below(4)) {

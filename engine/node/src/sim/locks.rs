@@ -14,15 +14,24 @@ use super::{MS, SECOND};
 const CLIENTS: usize = 3;
 
 /// The fencing token of the last holder, and until when it works.
-type Last = Cell<(u64, Duration)>;
+pub(super) type Last = Cell<(u64, Duration)>;
+
+/// Checks a grant against the last one.
+pub(super) fn follow(world: &World, token: u64, until: Duration) {
+    let (before, ended) = world.programs.last_of_lock.replace((token, until));
+    let is_next = before < token && ended <= world.now();
+    world.checks().expect(is_next, format_args!("lock: token {token} follows {before}, which works until {ended:?}"));
+}
 
 pub(super) async fn run(world: &World, ends: Duration) {
-    let last = Last::default();
+    if world.below(2) == 0 {
+        world.programs.wait_until.set(ends);
+    }
     let client = async |client: usize| {
         while world.now() < ends {
             let secret = format!("the secret of {client} at {:?}", world.now());
             if let Some(held) = acquire(world, &secret, ends).await {
-                hold(world, &last, held).await;
+                hold(world, held).await;
             }
         }
     };
@@ -53,11 +62,10 @@ async fn acquire(world: &World, secret: &str, ends: Duration) -> Option<(usize, 
     None
 }
 
-async fn hold(world: &World, last: &Last, (host, lease, mut until): (usize, Value, Duration)) {
+async fn hold(world: &World, (host, lease, mut until): (usize, Value, Duration)) {
     let token = lease["token"].as_u64().unwrap();
-    let (before, ended) = last.replace((token, until));
-    let is_next = before < token && ended <= world.now();
-    world.checks().expect(is_next, format_args!("lock: token {token} follows {before}, which works until {ended:?}"));
+    let last = &world.programs.last_of_lock;
+    follow(world, token, until);
     let works_until = |until: Duration| last.update(|last| if last.0 == token { (token, until) } else { last });
     for action in std::iter::repeat_n("renew", world.below(3)).chain(["release"]) {
         world.sleep(world.up_to([MS * 10, SECOND * 3][world.below(2)])).await;

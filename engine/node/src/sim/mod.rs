@@ -12,6 +12,7 @@ mod drawn;
 mod locks;
 mod outside;
 mod process;
+mod programs;
 mod round_trips;
 mod scripts;
 mod seams;

@@ -100,6 +100,7 @@ impl Process {
                 let open = async || Coordination::open(own.clone(), &store, options.clone()).await;
                 let joined = Box::pin(fleet.retry(open, |_| {})).await?;
                 store.clocks.get_or_init(|| joined.clocks().clone());
+                super::programs::start(&own, &joined);
                 Ok((None, Plane::Simulated(joined)))
             };
             Box::pin(run::work(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await

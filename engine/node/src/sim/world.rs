@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use super::checks::Checks;
 use super::outside::Outside;
 use super::process::{Process, Stepped};
+use super::programs::Programs;
 use super::{MS, SECOND};
 use crate::seal::{Key, Keyring};
 
@@ -66,6 +67,7 @@ pub(super) struct World {
     pub(super) brokers: Brokers,
     pub(super) hosts: [Host; NODES],
     pub(super) outside: Outside,
+    pub(super) programs: Programs,
     pub(super) dir: TempDir,
     checks: RefCell<Checks>,
 }
@@ -83,7 +85,16 @@ impl World {
         brokers.net().dates.iter_mut().zip(&hosts).for_each(|(date, host)| *date = host.date);
         brokers.net().trace = Some(format!("0 {plan:?}\n"));
         let (checks, dir) = (Checks::new(&brokers, keyring(&plan), plan.lanes).into(), tempfile::tempdir().unwrap());
-        Rc::new(World { plan, draws, brokers, hosts, outside: Outside::default(), dir, checks })
+        Rc::new(World {
+            plan,
+            draws,
+            brokers,
+            hosts,
+            outside: Outside::default(),
+            programs: Programs::default(),
+            dir,
+            checks,
+        })
     }
 
     /// The process that runs now. One whose link has ended is dead, and has no effect any more.

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use coordproto::waiters::Notice;
 use engine::env::Env;
 use engine::{Acquire, Coordination};
 use kit::Wait;
@@ -73,6 +74,33 @@ async fn lock_runs_its_command_under_a_token_and_answers_its_status() {
         lease.release().await
     });
     assert_eq!((waited, released.unwrap()), ((Some(0), "4\n".to_owned()), true));
+}
+
+#[tokio::test]
+async fn callers_run_in_the_order_of_their_arrival() {
+    let t = Locks::start().await;
+    let lease = t.coordination.wait_for("lock:report", Duration::from_secs(60)).await.unwrap();
+    let mut notices = t.coordination.broadcast().listen_below("waiters").await.unwrap();
+    let mut waiting = std::collections::BTreeSet::new();
+    let mut callers = Vec::new();
+    for _ in 0..5 {
+        let mut caller = t.lock(&["report", "--wait", "60s"], "echo $CREWLET_TOKEN");
+        callers.push(caller.stdout(std::process::Stdio::piped()).spawn().unwrap());
+        // The next caller starts once this one has announced its place.
+        while waiting.len() < callers.len() {
+            let notice = t.env.within(t.env.now() + Duration::from_secs(30), notices.next()).await.unwrap().unwrap();
+            if let Ok(Notice::Waiting { node, since: Some(_), .. }) = serde_json::from_slice(&notice.payload) {
+                waiting.insert(node);
+            }
+        }
+    }
+    lease.release().await.unwrap();
+    let mut tokens: Vec<u64> = Vec::new();
+    for caller in callers {
+        let output = caller.wait_with_output().await.unwrap();
+        tokens.push(String::from_utf8(output.stdout).unwrap().trim().parse().unwrap());
+    }
+    assert!(tokens.is_sorted(), "{tokens:?}");
 }
 
 #[tokio::test]

@@ -115,6 +115,8 @@ impl fmt::Display for NoRoom {
     }
 }
 
+impl std::error::Error for NoRoom {}
+
 impl<S: Store> Budgets<S> {
     /// Holds tokens on the company and on a seat, if they fit beside all that is spent and reserved.
     ///

@@ -4,6 +4,7 @@
 
 mod etcd;
 pub(super) mod http;
+mod library;
 
 use std::time::Duration;
 
@@ -63,7 +64,12 @@ pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<Vec<f64>> {
             return Box::pin(measure(&run.env, &lock)).await;
         }
         let nodes = Box::pin(http::Nodes::start(run)).await.map_err(Failure::Unknown)?;
-        let measured = Box::pin(measure(&run.env, &nodes)).await;
+        let measured = if turn.ends_with("/library") {
+            let programs = Box::pin(library::Programs::connect(&nodes)).await.map_err(Failure::Unknown)?;
+            Box::pin(measure(&run.env, &programs)).await
+        } else {
+            Box::pin(measure(&run.env, &nodes)).await
+        };
         nodes.stop(&run.env).await;
         measured
     };
@@ -82,7 +88,7 @@ fn record(run: &Run, turn: &str, measured: Result<Vec<(Instant, Instant)>, Failu
     tracing::warn!(turn, %error, "handover_turn_failed");
     let outcome = if matches!(error, Failure::Unknown(_)) { Outcome::Unknown } else { Outcome::Error };
     count(outcome, (run.env.now(), run.env.now()));
-    if turn.ends_with("/engine") {
+    if !turn.ends_with("/etcd") {
         let mut found = run.found.lock();
         match error {
             Failure::TwoHolders => found.double_holders += 1,

@@ -27,7 +27,7 @@ const TURNS: [(Work, &str); 14] = [
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
     (Work::Failover, "failover/engine failover/etcd_node"),
-    (Work::Handover, "handover/engine handover/etcd"),
+    (Work::Handover, "handover/engine handover/etcd handover/library"),
     (Work::Crash, "crash/engine crash/etcd_node"),
 ];
 
@@ -84,6 +84,7 @@ impl PeersArgs {
             "etcd" => has(Alternative::Etcd),
             "etcd_node" => has(Alternative::EtcdNode),
             "baseline" => has(Alternative::Baseline),
+            "library" => self.against.contains(&Alternative::Library),
             _ => true,
         }
     }
@@ -114,6 +115,8 @@ mod tests {
     fn round_without_flags_has_every_turn_but_those_on_request() {
         assert!(!round("").contains("handover"));
         let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover,handover,crash");
+        assert!(!round.contains("library"));
+        let round = round + " " + &self::round("--work handover --against library");
         assert!(all().all(|turn| round.split(' ').any(|chosen| chosen == turn)), "{round}");
     }
 

@@ -1,12 +1,10 @@
-//! The leases of HTTP clients: which names they may use, what proves a holder, and how an acquire waits.
+//! The leases of HTTP clients: which names they may use, what proves a holder, and how many may wait.
 //!
 //! A node keeps no state of such a lease. The record's owner has a digest of the holder's secret, so every node can check it.
 //!
-//! Uses [`engine::lease::Delegated`]. See `docs/internals/leases.md`. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
+//! Uses the engine's line of waiters. See `docs/internals/leases.md`. Tests: `leases/tests.rs`, `engine/node/tests/node/together/http_leases.rs`.
 
-mod line;
 mod observers;
-mod queue;
 #[cfg(test)]
 mod tests;
 
@@ -18,16 +16,13 @@ use coordproto::key::Resource;
 use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
 use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
-use coordproto::waiters::{Notice, Tenure};
+use engine::coordination::waiters::{WaitError, WaitLimits};
 use engine::env::{Env, Instant};
-use engine::lease::{Grant, Handover, Occupant};
-use futures_util::FutureExt;
+use engine::lease::{Grant, Occupant};
 use sha2::{Digest, Sha256};
 
-use self::line::Cue;
 use self::observers::Watches;
 pub(crate) use self::observers::{OBSERVERS_MAX, Snapshot, Target};
-use self::queue::{Queues, Waiter};
 use crate::plane::{Plane, on};
 
 /// The longest wait of one acquire. The rest of the request's time is for the last claim.
@@ -60,15 +55,6 @@ pub(crate) const DEFAULT_CLASS: &str = "lock";
 /// The classes in which the fleet claims. A node of a later release may have duties that this one does not know.
 const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
 
-/// The longest pause between two claims of the first waiter. No message announces an expiry, or a release by the library.
-const CLAIM_AGAIN: Duration = Duration::from_millis(250);
-
-/// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should take a token.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-
-/// How often a node's first waiter checks, behind other nodes, whether an earlier attempt has won it the lease.
-const CHECK_OWNER_EVERY: Duration = Duration::from_secs(1);
-
 /// Yes with the stored write, or no with the resource's holder.
 pub(crate) type Answer = Result<Grant, Occupant>;
 
@@ -90,6 +76,17 @@ pub(crate) enum LeaseError {
 impl From<BadArgument> for LeaseError {
     fn from(error: BadArgument) -> LeaseError {
         LeaseError::Store(error.into())
+    }
+}
+
+impl From<WaitError> for LeaseError {
+    fn from(error: WaitError) -> LeaseError {
+        match error {
+            WaitError::Stopping => LeaseError::Stopping,
+            WaitError::LimitOfOneLease => LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" },
+            WaitError::LimitOfAllLeases => LeaseError::Busy { most: WAITERS_MAX, what: "any lease" },
+            WaitError::Store(error) => LeaseError::Store(error),
+        }
     }
 }
 
@@ -183,18 +180,17 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Claims, renews and releases for clients. Clones share the queues of waiting requests.
+/// Claims, renews and releases for clients. Clones share the watches of observers.
 #[derive(Clone)]
 pub(crate) struct Leases {
     env: Env,
     plane: Plane,
-    queues: Queues,
     watches: Watches,
 }
 
 impl Leases {
     pub(crate) fn new(env: Env, plane: Plane) -> Leases {
-        Leases { queues: Queues::new(env.clone(), plane.clone()), watches: Watches::default(), env, plane }
+        Leases { watches: Watches::default(), env, plane }
     }
 
     /// Claims a lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
@@ -203,113 +199,16 @@ impl Leases {
         name: &Name,
         terms: &Terms<'_>,
         until: Instant,
-        is_stopping: impl Fn() -> bool,
+        is_stopping: impl Fn() -> bool + Sync,
     ) -> Result<Answer, LeaseError> {
-        let answer = self.claim_or_wait(name, &terms.request(name)?, until, is_stopping).await?;
-        Ok(answer.inspect(|grant| self.queues.held_for(name.as_str(), grant.epoch, grant.lasts)))
-    }
-
-    async fn claim_or_wait(
-        &self,
-        name: &Name,
-        request: &LeaseRequest,
-        until: Instant,
-        is_stopping: impl Fn() -> bool,
-    ) -> Result<Answer, LeaseError> {
-        let (env, join) = (&self.env, || self.queues.join(name.as_str(), request.owner.clone()));
-        // A repeat may find its own lease, so it does not line up behind those who wait for that.
-        let lines_up =
-            env.now() < until && self.queues.has_waiters(name.as_str()) && !self.names_owner(request).await?;
-        let waiter = if lines_up && let Ok(waiter) = join() {
-            waiter
-        } else {
-            let first = self.claim(request).await?;
-            if first.is_ok() || env.now() >= until {
-                return Ok(first);
-            }
-            join()?
-        };
-        Box::pin(self.wait_in_line(waiter, request, until, is_stopping)).await
-    }
-
-    async fn wait_in_line(
-        &self,
-        mut waiter: Waiter<'_>,
-        request: &LeaseRequest,
-        until: Instant,
-        is_stopping: impl Fn() -> bool,
-    ) -> Result<Answer, LeaseError> {
-        let env = &self.env;
-        let (mut checked, mut pause) = (env.now(), self.plane.allow(FIRST_PAUSE, 1));
-        loop {
-            let _late = env.within(until, waiter.front()).await;
-            if is_stopping() {
-                return Err(LeaseError::Stopping);
-            }
-            // A request whose time is over may not be the first, so it must not take the first one's cue.
-            let cue = if env.now() < until { waiter.cue(until.min(env.now() + pause)).await } else { None };
-            pause = match cue {
-                // If another claim came first, this one has prepared nothing yet.
-                Some(Cue::Released) => Duration::ZERO,
-                _ => CLAIM_AGAIN / 2 + env.jitter(CLAIM_AGAIN / 2),
-            };
-            let answer = match cue {
-                Some(cue) => waiter.staying(Box::pin(self.claim_as_first(&waiter, request, cue))).await?,
-                None if env.now() >= until => self.claim(request).await?,
-                None if env.now() < checked + CHECK_OWNER_EVERY => continue,
-                None if self.names_owner(request).await? => self.claim(request).await?,
-                None => {
-                    checked = env.now();
-                    continue;
-                }
-            };
-            if let Ok(grant) = &answer {
-                waiter.granted(grant.epoch);
-            }
-            if answer.is_ok() || env.now() >= until {
-                return Ok(answer);
-            }
-        }
-    }
-
-    /// One claim of the fleet's first waiter. After a refusal, it tells the holder's node what it has prepared.
-    async fn claim_as_first(&self, waiter: &Waiter<'_>, request: &LeaseRequest, cue: Cue) -> Result<Answer, Error> {
-        let (name, (mut successor, losses)) = (request.resource.name(), waiter.successor());
-        if let Cue::Offered(tenure) = &cue
-            && let Some(grant) =
-                on!(&self.plane, store => store.delegated().take_over(request, &mut successor, tenure).await)?
-        {
-            self.queues.tell(name, &Notice::Replaced(tenure.token)).await;
-            return Ok(Ok(grant));
-        }
-        let answer = match cue {
-            Cue::Released => {
-                on!(&self.plane, store => store.delegated().claim_prepared(request, &mut successor).await)?
-            }
-            _ => on!(&self.plane, store => store.delegated().claim_or_prepare(request, &mut successor).await)?,
-        };
-        if answer.is_err() {
-            let prepared = successor.tenure();
-            waiter.stay((successor, losses));
-            if let Some(tenure) = prepared {
-                self.queues.tell(name, &Notice::Prepared(tenure)).await;
-            }
-        }
-        Ok(answer)
-    }
-
-    async fn names_owner(&self, request: &LeaseRequest) -> Result<bool, Unknown> {
-        on!(&self.plane, store => store.delegated().names_owner(request).await)
-    }
-
-    async fn claim(&self, request: &LeaseRequest) -> Result<Answer, Error> {
-        on!(&self.plane, store => store.delegated().claim(request).await)
+        let request = terms.request(name)?;
+        let limits = WaitLimits { of_one_lease: WAITERS_OF_LEASE_MAX, of_all_leases: WAITERS_MAX };
+        Ok(on!(&self.plane, store => store.queued().acquire(&request, until, limits, &is_stopping).await)?)
     }
 
     pub(crate) async fn renew(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        let answer = on!(&self.plane, store => store.delegated().renew(&name.0, token, name.is_holder(secret)).await)?;
-        Ok(answer.inspect(|grant| self.queues.held_for(name.as_str(), grant.epoch, grant.lasts)))
+        Ok(on!(&self.plane, store => store.queued().renew(&name.0, token, name.is_holder(secret)).await)?)
     }
 
     /// Bars the renewals of any holder, and returns about how long its lease still lasts.
@@ -319,42 +218,11 @@ impl Leases {
 
     /// Releases for any holder, which may still work.
     pub(crate) async fn end(&self, name: &Name, token: u64) -> Result<Answer, LeaseError> {
-        self.write_release(name, token, |_, _| true).await
+        Ok(on!(&self.plane, store => store.queued().end(&name.0, token).await)?)
     }
 
     pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        let answer = self.offer_or_release(name, token, secret).await?;
-        Ok(answer.inspect(|_| self.queues.held_for(name.as_str(), token, Duration::ZERO)))
-    }
-
-    async fn offer_or_release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
-        let is_released =
-            |tenure: &Tenure| tenure.token == token && name.is_holder(secret)(&tenure.owner, tenure.ttl());
-        let Some((tenure, offer)) = self.queues.offer(name.as_str(), is_released) else {
-            return self.write_release(name, token, name.is_holder(secret)).await;
-        };
-        let mut handover = Handover::Unknown;
-        let offer = offer.inspect(|answer| handover = *answer).boxed();
-        let answer = on!(&self.plane, store => store.delegated().hand_over(&name.0, &tenure, offer).await)?;
-        if answer.is_ok() && handover != Handover::Stored {
-            self.queues.tell(name.as_str(), &Notice::Released(token)).await;
-        }
-        Ok(answer)
-    }
-
-    /// Releases a lease without an offer, and tells the waiters.
-    async fn write_release(
-        &self,
-        name: &Name,
-        token: u64,
-        is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Answer, LeaseError> {
-        self.queues.tell(name.as_str(), &Notice::Releasing(token)).await;
-        let answer = on!(&self.plane, store => store.delegated().release(&name.0, token, is_holder).await)?;
-        if answer.is_ok() {
-            self.queues.tell(name.as_str(), &Notice::Released(token)).await;
-        }
-        Ok(answer)
+        Ok(on!(&self.plane, store => store.queued().release(&name.0, token, name.is_holder(secret)).await)?)
     }
 }

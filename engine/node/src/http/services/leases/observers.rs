@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 
-use super::{CLAIM_AGAIN, LeaseError, Leases, Name, check_class, check_length, hex};
+use super::{LeaseError, Leases, Name, check_class, check_length, hex};
 use crate::plane::{Plane, on};
 use crate::support::race::unless;
 
@@ -38,6 +38,9 @@ const READ_PAUSE: Duration = Duration::from_millis(50);
 /// For how long a read or a failure also answers later requests.
 const REUSE_FOR: Duration = Duration::from_secs(1);
 
+/// How often a waiting observer checks whether the node stops.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// What an observer reads.
 #[derive(Clone)]
 pub(crate) enum Target {
@@ -49,7 +52,7 @@ pub(crate) enum Target {
 #[derive(Debug, PartialEq)]
 pub(crate) struct Snapshot {
     pub(crate) leases: Vec<LeaseView>,
-    /// A digest of the names and fencing tokens, a dash, and the id of the watch that read them.
+    /// A digest of the names, fencing tokens and values, a dash, and the id of the watch that read them.
     pub(crate) version: String,
 }
 
@@ -69,6 +72,9 @@ impl Target {
         let mut digest = Sha256::new();
         for lease in &leases {
             digest.update(format!("{} {}\n", lease.resource.key(), lease.epoch));
+            if let Some(value) = lease.value() {
+                digest.update(format!("{value:?}\n"));
+            }
         }
         Ok(Arc::new(Snapshot { leases, version: format!("{}-{watch:x}", hex(&digest.finalize()[..12])) }))
     }
@@ -99,7 +105,7 @@ struct Watch {
 type Last = Option<Result<(u64, Instant, Arc<Snapshot>), Error>>;
 
 impl Leases {
-    /// Reads the target once its holders differ from those of the version `after`, or near the end of `wait`.
+    /// Reads the target once its holders or their values differ from those of the version `after`, or near the end of `wait`.
     pub(crate) async fn observe(
         &self,
         target: &Target,
@@ -136,7 +142,7 @@ impl Leases {
                     watch.wanted.send_replace(());
                 }
             }
-            let again = env.now() + CLAIM_AGAIN;
+            let again = env.now() + STOP_CHECK_INTERVAL;
             let _either = env.within(if env.now() < until { again.min(until) } else { again }, reads.changed()).await;
         }
         Err(LeaseError::Stopping)

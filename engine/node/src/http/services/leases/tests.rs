@@ -2,6 +2,7 @@
 
 mod acquiring;
 mod handover;
+mod library;
 mod operated;
 mod waiting;
 mod watching;
@@ -10,7 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;
 use coordproto::key::Class;
+use coordproto::waiters::{Notice, Tenure};
 use engine::lease::LeaseView;
+use engine::slots::buckets::Buckets;
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
 use engine::{Acquire, Coordination, coordination};
 use futures_util::future::{join, join_all};
@@ -22,6 +25,8 @@ use crate::testing::{self};
 const TTL: Duration = Duration::from_secs(10);
 const SECOND: Duration = Duration::from_secs(1);
 const TRIP: Duration = Duration::from_millis(10);
+/// The longest pause between two claims of the first waiter.
+const CLAIM_AGAIN: Duration = Duration::from_millis(250);
 const ANN: &str = "the secret of ann";
 const BOB: &str = "the secret of bob";
 
@@ -82,6 +87,19 @@ impl Fleet {
 }
 
 impl Leases {
+    fn library(&self) -> &Coordination<Buckets<crate::testing::Link>> {
+        let Plane::Faulty(library) = &self.plane else { unreachable!() };
+        library
+    }
+
+    fn has_no_waiter(&self) -> bool {
+        self.library().queued().waiters_and_queues().0 == 0
+    }
+
+    fn listens(&self) -> bool {
+        self.library().queued().waiters_and_queues().1 > 0
+    }
+
     async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
         Ok(self.observe(&Target::Class(Class::parse(class)?), "", Duration::ZERO, || false).await?.leases.clone())
     }
@@ -268,7 +286,7 @@ async fn client_that_hangs_up_in_a_claim_or_a_wait_blocks_nothing() {
     assert!(f.env.within(f.env.now() + SECOND, f.wait(0, ANN, WAIT_MAX)).await.is_err());
     assert_eq!(f.release(0, token, BOB).await, Ok(token));
     f.env.sleep(SECOND).await;
-    assert!(f.listed().await.is_empty() && f.nodes[0].queues.is_empty());
+    assert!(f.listed().await.is_empty() && f.nodes[0].has_no_waiter());
 }
 
 #[tokio::test(start_paused = true)]
@@ -306,7 +324,7 @@ async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() 
     let (answers, (requests, stopped)) = join(join_all((0..100).map(waiter)), stop).await;
     assert!((40..=80).contains(&requests), "{requests} requests in 5 s");
     assert!(answers.iter().all(|answer| *answer == Err(LeaseError::Stopping)));
-    assert!(f.env.now().since(stopped) <= CLAIM_AGAIN && f.nodes[1].queues.is_empty());
+    assert!(f.env.now().since(stopped) <= CLAIM_AGAIN && f.nodes[1].has_no_waiter());
 }
 
 #[tokio::test(start_paused = true)]
@@ -372,7 +390,7 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
 #[tokio::test(start_paused = true)]
 async fn acquire_with_full_queues_is_busy_only_if_it_must_wait() {
     let f = Fleet::new().await;
-    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].queues.join(name, "crowd".into()).unwrap()));
+    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].library().queued().occupy_place(name)));
     let (_first, second) = (crowd("lock:a"), crowd("lock:b"));
     for _repeat in 0..2 {
         assert_eq!(tokens(f.wait(0, ANN, SECOND).await), Ok(1));

@@ -3,8 +3,10 @@
 use coordproto::backup::floor::LIFT_GRACE;
 use engine::lease::Successor;
 
-use super::super::queue::OFFER_TIMEOUT;
 use super::*;
+
+/// How long a release waits for the first waiter's write.
+const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Ann holds the lease through the first node, which listens for waiters and knows the broker's clock.
 async fn held() -> Fleet {
@@ -49,7 +51,7 @@ async fn long_tenure_is_handed_over_in_one_write_and_without_a_pause_right_after
         };
         assert_eq!(tokens(with_waiter(&f, 1, release).await), Ok(2));
         let calls = f.counts.take();
-        assert_eq!((calls.put, calls.read > 0, f.nodes[0].queues.listens()), (writes, writes > 1, true));
+        assert_eq!((calls.put, calls.read > 0, f.nodes[0].listens()), (writes, writes > 1, true));
     }
 }
 
@@ -102,7 +104,7 @@ async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
     let offer = Notice::Offered(Tenure::new(first.owner, 1, 10_000, (first.revision, first.deadline)));
     let late = async {
         assert_eq!(f.acquire(0, ANN).await, Ok(1));
-        f.nodes[0].queues.tell(f.name.as_str(), &offer).await;
+        f.nodes[0].library().queued().tell(f.name.as_str(), &offer).await;
     };
     assert_eq!((tokens(with_waiter(&f, 1, late).await), f.env.now() >= expiry), (Ok(2), true));
 }
@@ -151,5 +153,5 @@ async fn node_keeps_listening_for_the_holder_that_it_handed_over_to() {
     let release = async { (f.env.sleep(TRIP).await, f.release(0, 1, ANN).await).1 };
     let (granted, released) = join(f.nodes[0].acquire(&f.name, &terms, f.env.now() + TTL, || false), release).await;
     f.env.sleep(3 * TTL).await;
-    assert_eq!((tokens(granted), released, f.nodes[0].queues.listens()), (Ok(2), Ok(1), true));
+    assert_eq!((tokens(granted), released, f.nodes[0].listens()), (Ok(2), Ok(1), true));
 }

@@ -1,8 +1,11 @@
 //! The order of waiters on different nodes, and the handover from a release to the next holder.
 
-use super::super::line::PLACE_KEPT_FOR;
-use super::super::queue::{SILENCE, SLOW_CLAIM_MAX};
 use super::*;
+
+/// For how long a repeat gets its earlier place, a silent node keeps its place, and a node with a slow claim does.
+const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
+const SILENCE: Duration = Duration::from_millis(750);
+const SLOW_CLAIM_MAX: Duration = Duration::from_secs(3);
 
 #[tokio::test(start_paused = true)]
 async fn waiter_beside_a_looping_worker_gets_the_next_release() {
@@ -21,7 +24,7 @@ async fn waiter_beside_a_looping_worker_gets_the_next_release() {
     };
     join(worker, client).await;
     f.env.sleep(WAIT_MAX).await;
-    assert!(!f.nodes.iter().any(|node| node.queues.listens()));
+    assert!(!f.nodes.iter().any(|node| node.listens()));
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,7 +96,7 @@ async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
     assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(1));
     f.env.sleep(TRIP).await;
     let dead = Notice::Waiting { node: "n3:1".to_owned(), since: Some(0), granted: 0 };
-    f.nodes[1].queues.tell(f.name.as_str(), &dead).await;
+    f.nodes[1].library().queued().tell(f.name.as_str(), &dead).await;
     let died = f.env.now();
     f.env.sleep(TRIP).await;
     assert_eq!((tokens(f.wait(0, ANN, WAIT_MAX).await), f.release(0, 1, ANN).await), (Ok(1), Ok(1)), "a repeat");
@@ -145,7 +148,7 @@ async fn node_stops_listening_for_a_lease_that_only_other_nodes_use() {
         f.env.sleep(SECOND).await;
         assert_eq!(f.release(node, token, &secret).await, Ok(token));
     }
-    assert_eq!(f.nodes.each_ref().map(|node| node.queues.listens()), [false, true]);
+    assert_eq!(f.nodes.each_ref().map(|node| node.listens()), [false, true]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,29 +1,35 @@
 //! Lines up the requests that wait for one lease, on this node and between nodes. Only the first of the fleet asks the brokers.
 //!
-//! Uses [`coordproto::waiters`] over the fleet's broadcast. See `docs/internals/leases.md`. Tests: `tests.rs`, `tests/waiting.rs`.
+//! Uses [`coordproto::waiters`] over the fleet's broadcast. See `docs/internals/leases.md`. Tests: those of the parent module.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use coordproto::waiters::{Notice, Tenure};
-use engine::env::{Env, Instant};
-use engine::lease::{Handover, Successor};
-use engine::tasks::{self, Task};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::sync::{self, Notify};
+use tokio::sync::Notify;
 
 use super::line::{Cue, Line};
-use super::{LeaseError, WAITERS_MAX, WAITERS_OF_LEASE_MAX, hex};
-use crate::plane::ask::{Topic, json};
-use crate::plane::{Plane, on};
+use super::{WaitError, WaitLimits};
+use crate::backoff::Backoff;
+use crate::broadcast::{Broadcast, Listener};
+use crate::clocks::Clocks;
+use crate::env::{Env, Instant};
+use crate::jetstream::Jetstream;
+use crate::lease::{Handover, Successor};
+use crate::tasks::{self, Task};
 
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
-pub(super) const SILENCE: Duration = Duration::from_millis(750);
+const SILENCE: Duration = Duration::from_millis(750);
 
 /// For how long a slow claim keeps its node's place. A node that cannot reach the store must not block the others.
-pub(super) const SLOW_CLAIM_MAX: Duration = Duration::from_secs(3);
+const SLOW_CLAIM_MAX: Duration = Duration::from_secs(3);
 
 /// How long an unused queue still listens. A client that loops then finds the waiters of other nodes.
 const LINGER: Duration = Duration::from_secs(10);
@@ -32,20 +38,48 @@ const LINGER: Duration = Duration::from_secs(10);
 const HELD_MAX: Duration = Duration::from_secs(60);
 
 /// How long a release waits for the first waiter's write. Then it makes its own.
-pub(super) const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
+const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// At this number of queues, a queue listens only while a request waits in it.
 const LINGERING_MAX: usize = 1024;
 
 type ByName = Mutex<BTreeMap<String, (Arc<Queue>, Task<()>)>>;
 
-/// The queues by the lease's name. Clones share them.
+/// The queues of one process, by the lease's name. Clones share them.
 #[derive(Clone)]
-pub(super) struct Queues {
-    env: Env,
-    plane: Plane,
+pub(in crate::coordination) struct Queues {
+    peers: Arc<Peers>,
     by_name: Arc<ByName>,
-    places: Arc<sync::Semaphore>,
+    /// How many requests wait, for all leases.
+    waiting: Arc<AtomicUsize>,
+}
+
+/// How a process reaches the waiters of other processes.
+pub(in crate::coordination) struct Peers {
+    pub(in crate::coordination) env: Env,
+    /// Names this process in their lines.
+    pub(in crate::coordination) owner: String,
+    pub(in crate::coordination) broadcast: Broadcast,
+    pub(in crate::coordination) clocks: Clocks,
+    pub(in crate::coordination) connection: Option<Jetstream>,
+}
+
+impl Peers {
+    /// A time limit for this many requests in a row.
+    pub(super) fn allow(&self, usual: Duration, requests: u32) -> Duration {
+        self.connection.as_ref().map_or(usual, |connection| connection.distance().allow(usual, requests))
+    }
+
+    async fn send(&self, subject: &str, notice: &Notice) {
+        let payload = Bytes::from(serde_json::to_vec(notice).expect("it has a JSON form"));
+        let _lost = self.broadcast.send(subject, payload).await;
+    }
+
+    /// Subscribes, and tries again until it can.
+    async fn listen(&self, subject: &str) -> Listener {
+        let failed = |unknown| tracing::warn!(subject, %unknown, "broadcast_unavailable");
+        Backoff::default().retry(&self.env, || self.broadcast.listen(subject), failed).await
+    }
 }
 
 struct Queue {
@@ -66,12 +100,35 @@ pub(super) struct Waiter<'a> {
     owner: Option<Arc<str>>,
     /// Whether it was the fleet's first when it last looked.
     was_first: bool,
-    _place: sync::SemaphorePermit<'a>,
+}
+
+/// Keeps a queue open while a task of this process holds its lease. Its release then finds the first waiter, and its next
+/// request lines up behind that.
+pub(in crate::coordination) struct Listening {
+    queue: Arc<Queue>,
+    env: Env,
+}
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        let mut line = self.queue.line.lock();
+        line.own_holders -= 1;
+        line.used = Some(self.env.now());
+    }
 }
 
 impl Queues {
-    pub(super) fn new(env: Env, plane: Plane) -> Queues {
-        Queues { env, plane, by_name: Arc::default(), places: Arc::new(sync::Semaphore::new(WAITERS_MAX)) }
+    pub(in crate::coordination) fn new(peers: Peers) -> Queues {
+        Queues { peers: Arc::new(peers), by_name: Arc::default(), waiting: Arc::default() }
+    }
+
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// Whether a request is known to wait on any node. `None` if this process does not listen for the lease.
+    pub(super) fn known_waiters(&self, name: &str) -> Option<bool> {
+        self.by_name.lock().get(name).map(|(queue, _)| queue.line.lock().has_waiters())
     }
 
     /// Whether a request is known to wait on any node. The node listens for such requests from now on.
@@ -82,22 +139,26 @@ impl Queues {
         }
         by_name.get(name).is_some_and(|(queue, _)| {
             let mut line = queue.line.lock();
-            line.used = Some(self.env.now());
+            line.used = Some(self.peers.env.now());
             line.has_waiters()
         })
     }
 
-    pub(super) fn join(&self, name: &str, owner: Arc<str>) -> Result<Waiter<'_>, LeaseError> {
-        let place = self.places.try_acquire().map_err(|_| LeaseError::Busy { most: WAITERS_MAX, what: "any lease" })?;
-        let now = self.plane.time(&self.env).as_microsecond();
+    pub(super) fn join(&self, name: &str, owner: Arc<str>, limits: WaitLimits) -> Result<Waiter<'_>, WaitError> {
+        let now = self.peers.clocks.offsets(&self.peers.env).fleet_time().as_microsecond();
+        // This lock also orders the checks of the limit.
         let mut by_name = self.by_name.lock();
+        if self.waiting.load(Ordering::Relaxed) >= limits.of_all_leases {
+            return Err(WaitError::LimitOfAllLeases);
+        }
         let (queue, _) = by_name.entry(name.to_owned()).or_insert_with(|| self.open(name));
         let mut line = queue.line.lock();
-        if line.own.len() >= WAITERS_OF_LEASE_MAX {
-            return Err(LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" });
+        if line.own.len() >= limits.of_one_lease {
+            return Err(WaitError::LimitOfOneLease);
         }
+        self.waiting.fetch_add(1, Ordering::Relaxed);
         let wake = Arc::<Notify>::default();
-        let since = line.join(&owner, wake.clone(), (now, self.env.now()));
+        let since = line.join(&owner, wake.clone(), (now, self.peers.env.now()));
         if line.first_own() == Some(since) {
             queue.announce.notify_one();
         }
@@ -108,15 +169,24 @@ impl Queues {
             wake,
             owner: Some(owner),
             was_first: line.is_first(since),
-            _place: place,
         })
     }
 
     /// Keeps an open queue listening while the holder may work, so that its release finds the first waiter.
     pub(super) fn held_for(&self, name: &str, token: u64, time: Duration) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {
-            queue.line.lock().held_for(token, time.min(HELD_MAX), self.env.now());
+            queue.line.lock().held_for(token, time.min(HELD_MAX), self.peers.env.now());
         }
+    }
+
+    /// The same for a task of this process, for as long as it keeps the result.
+    pub(super) fn held_here(&self, name: &str, token: u64) -> Option<Listening> {
+        let by_name = self.by_name.lock();
+        let (queue, _) = by_name.get(name)?;
+        let mut line = queue.line.lock();
+        line.held_for(token, Duration::ZERO, self.peers.env.now());
+        line.own_holders += 1;
+        Some(Listening { queue: queue.clone(), env: self.peers.env.clone() })
     }
 
     /// The tenure that `is_released` accepts, if a waiter has prepared for it. The future offers it to that waiter.
@@ -125,13 +195,14 @@ impl Queues {
         name: &str,
         is_released: impl Fn(&Tenure) -> bool,
     ) -> Option<(Tenure, impl Future<Output = Handover>)> {
-        let (env, queue) = (&self.env, self.by_name.lock().get(name)?.0.clone());
-        let is_recent = |heard| env.now() < heard + self.plane.allow(SILENCE, 7);
+        let env = &self.peers.env;
+        let queue = self.by_name.lock().get(name)?.0.clone();
+        let is_recent = |heard| env.now() < heard + self.peers.allow(SILENCE, 7);
         let (tenure, answered) = queue.line.lock().offer(|tenure, heard| is_recent(heard) && is_released(tenure))?;
         let notice = Notice::Offered(tenure.clone());
         Some((tenure, async move {
             self.tell(name, &notice).await;
-            match env.within(env.now() + self.plane.allow(OFFER_TIMEOUT, 4), answered).await {
+            match env.within(env.now() + self.peers.allow(OFFER_TIMEOUT, 4), answered).await {
                 Ok(Ok(handover)) => handover,
                 Ok(Err(_)) | Err(_) => Handover::Unknown,
             }
@@ -140,47 +211,56 @@ impl Queues {
 
     /// Tells the waiters of all nodes. If the message is lost, the first waiter's next claim finds the release.
     pub(super) async fn tell(&self, name: &str, notice: &Notice) {
-        let _lost = self.plane.broadcast().send(&subject(name), json(notice)).await;
+        self.peers.send(&subject(name), notice).await;
+    }
+
+    /// As [`Queues::tell`], for a caller that has won a lease. If it were dropped while it waits, the lease would block for a TTL.
+    pub(super) fn tell_now(&self, name: &str, notice: Notice) {
+        let peers = self.peers.clone();
+        let subject = subject(name);
+        let mut send = Box::pin(async move { peers.send(&subject, &notice).await });
+        // The connection usually takes the message at once. Otherwise the task ends when it has, or when it fails.
+        if send.as_mut().now_or_never().is_none() {
+            tasks::detach(send);
+        }
     }
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
-        let line = Mutex::new(Line::new(on!(&self.plane, store => store.owner()).to_owned()));
+        let line = Mutex::new(Line::new(self.peers.owner.clone()));
         let queue = Arc::new(Queue { line, announce: Notify::new(), successor: Mutex::default() });
-        let run =
-            queue.clone().run(self.env.clone(), self.plane.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
+        let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, tasks::spawn(run))
     }
 
-    #[cfg(test)]
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_name.lock().values().all(|(queue, _)| queue.line.lock().own.is_empty())
-    }
-
-    #[cfg(test)]
-    pub(super) fn listens(&self) -> bool {
-        !self.by_name.lock().is_empty()
+    #[cfg(feature = "simulation")]
+    pub(super) fn waiters_and_queues(&self) -> (usize, usize) {
+        (self.waiting.load(Ordering::Relaxed), self.by_name.lock().len())
     }
 }
 
 fn subject(name: &str) -> String {
-    format!("waiters.{}", hex(&Sha256::digest(name)[..16]))
+    Sha256::digest(name)[..16].iter().fold("waiters.".to_owned(), |mut subject, byte| {
+        write!(subject, "{byte:02x}").expect("a string takes every write");
+        subject
+    })
 }
 
 impl Queue {
     /// Exchanges places with the other nodes, until the queue is unused.
-    async fn run(self: Arc<Queue>, env: Env, plane: Plane, name: String, by_name: Weak<ByName>) {
+    async fn run(self: Arc<Queue>, peers: Arc<Peers>, name: String, by_name: Weak<ByName>) {
+        let env = &peers.env;
         let subject = subject(&name);
-        let mut listener = Topic(&env, plane.broadcast(), &subject).listener().await;
+        let mut listener = peers.listen(&subject).await;
         let mut is_announced = false;
         loop {
-            let check = self.line.lock().skip_silent(env.now(), plane.allow(SILENCE, 7));
+            let check = self.line.lock().skip_silent(env.now(), peers.allow(SILENCE, 7));
             self.line.lock().wake_first();
             tokio::select! {
                 biased;
                 () = self.announce.notified() => {
                     let notice = self.line.lock().place();
                     is_announced = matches!(notice, Notice::Waiting { since: Some(_), .. });
-                    let _lost = plane.broadcast().send(&subject, json(&notice)).await;
+                    peers.send(&subject, &notice).await;
                 }
                 Some(message) = listener.next() => {
                     if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice, env.now())) {
@@ -210,7 +290,7 @@ impl Waiter<'_> {
 
     /// Waits for a step of a release, for the first place, or until `again`. `None` if another request is ahead then.
     pub(super) async fn cue(&mut self, again: Instant) -> Option<Cue> {
-        let env = &self.queues.env;
+        let env = &self.queues.peers.env;
         loop {
             let is_due = env.now() >= again;
             {
@@ -231,14 +311,14 @@ impl Waiter<'_> {
 
     /// Takes what the node has prepared, for one claim.
     pub(super) fn successor(&self) -> (Successor, u64) {
-        let (kept, losses) =
-            (std::mem::take(&mut *self.queue.successor.lock()), self.queues.plane.broadcast().losses());
-        if kept.1 == losses { kept } else { (Successor::default(), losses) }
+        let (kept, losses_before) = std::mem::take(&mut *self.queue.successor.lock());
+        let losses = self.queues.peers.broadcast.losses();
+        (if losses_before == losses { kept } else { Successor::default() }, losses)
     }
 
     /// Repeats this node's place during a claim, so that a busy node does not look dead.
     pub(super) async fn staying<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
-        let env = &self.queues.env;
+        let env = &self.queues.peers.env;
         let until = env.now() + SLOW_CLAIM_MAX;
         while env.now() < until {
             match env.within(env.now() + SILENCE / 3, &mut claim).await {
@@ -267,7 +347,8 @@ impl Drop for Waiter<'_> {
         if line.first_own() == Some(self.since) {
             self.queue.announce.notify_one();
         }
-        line.leave(self.since, self.owner.take(), self.queues.env.now());
+        line.leave(self.since, self.owner.take(), self.queues.peers.env.now());
         line.wake_first();
+        self.queues.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -1,18 +1,22 @@
-//! The messages between the seat hosts of a fleet. Any of them may be lost.
+//! The messages between the balancers of a fleet. Any of them may be lost.
 //!
-//! Uses the fleet's broadcast. Tests: `seats/tests/placers.rs`.
+//! Uses the fleet's broadcast. Tests: `engine/node/src/seats/tests/placers.rs`.
 
 use std::collections::BTreeSet;
+use std::fmt::Write;
 use std::time::Duration;
 
+use crate::broadcast::{Broadcast, Listener, Message as Received};
+use crate::env::Env;
 use coordproto::company::Placement;
 use coordproto::placement::Node;
-use engine::broadcast::{Broadcast, Listener, Message as Received};
-use engine::env::Env;
 use serde::{Deserialize, Serialize};
 
-/// The subject of messages to every host. Each host also has a subject below it.
-pub(super) const SUBJECT: &str = "seats";
+/// Released log filters name this module of the node.
+const LOG_TARGET: &str = "crewlet::seats::messages";
+
+/// The subject of messages to every balancer. Each balancer also has a subject below it.
+pub const SUBJECT: &str = "seats";
 
 /// The most entries in a list of a message.
 pub(super) const LIST_MAX: usize = 1024;
@@ -20,7 +24,7 @@ pub(super) const LIST_MAX: usize = 1024;
 /// How long a message may take.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
 
-/// A message of a host.
+/// A message of a balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "lowercase")]
 pub(super) enum Message {
@@ -43,13 +47,6 @@ pub(super) enum Message {
         /// Whether the node gives up all of its seats.
         withdrawn: bool,
     },
-    /// Asks the holder of a seat whether it follows a pause. The answer is a [`Confirmation`].
-    Paused {
-        /// The seat's handle.
-        seat: String,
-        /// Whether the running turn has to stop, too.
-        turn_stopped: bool,
-    },
     /// To the placer, which answers at once with an [`Offer`].
     Report(Report),
     /// From the placer.
@@ -60,7 +57,7 @@ pub(super) enum Message {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) node: String,
-    /// The epoch of its company.
+    /// The version of its catalog.
     pub(super) epoch: u64,
     /// The seats that it has released, or was offered and has not claimed.
     pub(super) returned: Vec<String>,
@@ -87,34 +84,33 @@ pub(super) struct Offer {
     pub(super) placer: String,
     pub(super) number: u64,
     pub(super) seats: Vec<String>,
-    /// Whether the placer has the company of the report, and can read the store.
+    /// Whether the placer has the catalog of the report, and can read the store.
     pub(super) is_ready: bool,
 }
 
-/// The holder of a paused seat starts no turn of it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Confirmation {
-    /// The holder.
-    pub(super) node: String,
-    /// Whether a turn still runs that began before the pause.
-    pub(super) has_turn: bool,
-}
-
 impl Message {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("it has a JSON form")
     }
 
     pub(super) async fn send(&self, env: &Env, broadcast: &Broadcast, subject: &str) {
         let sent = env.within(env.now() + SEND_WITHIN, broadcast.send(subject, self.encode().into())).await;
         if !matches!(sent, Ok(Ok(()))) {
-            tracing::debug!(subject, "seat_message_not_sent");
+            tracing::debug!(target: LOG_TARGET, subject, "seat_message_not_sent");
         }
     }
 }
 
-/// Speaks for a node that has died, and whose seats are released. Only the hosts know which of them is the placer.
-pub(crate) async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, seats: Vec<String>) {
+/// The subject of one node. The id is in hexadecimal digits, because it may have dots.
+pub(super) fn subject_of(node: &str) -> String {
+    node.bytes().fold(format!("{SUBJECT}."), |mut subject, byte| {
+        write!(subject, "{byte:02x}").expect("a string takes every write");
+        subject
+    })
+}
+
+/// Speaks for a node that has died, and whose seats are released. Only the balancers know which of them is the placer.
+pub async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, seats: Vec<String>) {
     let node = Node { withdrawn: true, seats: Some(0), ..Node::default() };
     Message::Node { id: id.to_owned(), node, places: true }.send(env, broadcast, SUBJECT).await;
     for returned in seats.chunks(LIST_MAX) {
@@ -123,7 +119,7 @@ pub(crate) async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, sea
     }
 }
 
-/// Receives the messages of the other hosts.
+/// Receives the messages of the other balancers.
 pub(super) struct Messages {
     broadcast: Broadcast,
     subject: String,
@@ -135,31 +131,17 @@ impl Messages {
         Messages { broadcast, subject, listener: None }
     }
 
-    /// The next message, and what to answer to. After a failure it waits: the caller calls again at its next tick.
-    pub(super) async fn next(&mut self) -> (Message, Received) {
-        loop {
-            if self.listener.is_none() {
-                self.listener = self.broadcast.listen(&self.subject).await.ok();
-            }
-            let received = match &mut self.listener {
-                Some(listener) => listener.next().await,
-                None => std::future::pending().await,
-            };
-            let Some(received) = received else {
-                self.listener = None;
-                std::future::pending::<()>().await;
-                continue;
-            };
-            // A newer build may send others.
-            if let Ok(message) = serde_json::from_slice(&received.payload) {
-                return (message, received);
-            }
+    /// The next message. After a failure it waits: the caller calls again at its next tick.
+    pub(super) async fn next(&mut self) -> Received {
+        if self.listener.is_none() {
+            self.listener = self.broadcast.listen(&self.subject).await.ok();
         }
-    }
-
-    pub(super) async fn answer(&self, env: &Env, question: &Received, answer: &Confirmation) {
-        let answer = serde_json::to_vec(answer).expect("it has a JSON form");
-        // Without an answer, the one who asks repeats the question.
-        let _unheard = env.within(env.now() + SEND_WITHIN, self.broadcast.answer(question, answer.into())).await;
+        if let Some(listener) = &mut self.listener
+            && let Some(received) = listener.next().await
+        {
+            return received;
+        }
+        self.listener = None;
+        std::future::pending().await
     }
 }

@@ -1,28 +1,31 @@
-//! A host's reports to the placer: the seats that it has returned, and its room.
+//! A balancer's reports to the placer: the seats that it has returned, and its room.
 //!
-//! The placer is the first node by id that takes seats. A host passes over one that does not help, and ends at itself. Uses
-//! `messages`. Tests: `seats/tests/placers.rs`.
+//! The placer is the first node by id that takes seats. A balancer passes over one that does not help, and ends at itself. Uses
+//! `messages`. Tests: `engine/node/src/seats/tests/placers.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::env::Instant;
+use crate::store::Store;
 use coordproto::placement::{Node, SEATS, obstacle};
-use engine::env::Instant;
-use engine::store::Store;
 
-use super::host::Host;
 use super::messages::{Demand, LIST_MAX, Message, Offer, Report, SUBJECT};
+use super::{Balancer, Workload};
+
+/// Released log filters name this module of the node.
+const LOG_TARGET: &str = "crewlet::seats::reports";
 
 /// The least time between two reports of released seats.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// How many ticks a host waits for an answer, at first and at most. Ticks leave out the time in which this process stalled.
+/// How many ticks a balancer waits for an answer, at first and at most. Ticks leave out the time in which this process stalled.
 const SILENT_TICKS: (usize, usize) = (3, 8);
 
-/// How long a host waits for its placer to become ready. The placer may learn of a new company one poll later than this node.
+/// How long a balancer waits for its placer to become ready. The placer may learn of a new catalog one poll later than this node.
 const READY_WITHIN: Duration = Duration::from_secs(15);
 
-/// What a host has to tell its placer, and what it knows about it.
+/// What a balancer has to tell its placer, and what it knows about it.
 #[derive(Default)]
 pub(super) struct Reports {
     /// When the next report is due.
@@ -43,11 +46,11 @@ pub(super) struct Reports {
     pub(super) passed: BTreeSet<String>,
 }
 
-impl<S: Store> Host<S> {
+impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn placer_id(&self) -> &str {
         let own = self.fleet.node();
         let serves = |(id, node): &(&String, &Node)| match *id == own {
-            true => !self.is_withdrawn(),
+            true => !self.is_withdrawn,
             false => !node.withdrawn && self.placers.contains(*id),
         };
         self.nodes.iter().filter(|(id, _)| !self.reports.passed.contains(*id)).find(serves).map_or(own, |(id, _)| id)
@@ -60,11 +63,11 @@ impl<S: Store> Host<S> {
 
     /// Tells the placer that a seat is free.
     pub(super) fn released(&mut self, seat: String) {
-        let (now, own) = (self.deps.env.now(), self.fleet.node());
+        let (now, own) = (self.env.now(), self.fleet.node());
         let is_older =
             |(id, node): (&String, &Node)| id != own && !self.placers.contains(id) && node.roles.contains(SEATS);
         if self.nodes.iter().any(is_older) {
-            let (node, seat, withdrawn) = (own.to_owned(), seat.clone(), self.is_withdrawn());
+            let (node, seat, withdrawn) = (own.to_owned(), seat.clone(), self.is_withdrawn);
             self.send(SUBJECT.to_owned(), Message::Released { node, seat, withdrawn });
         }
         self.reports.returned.push(seat);
@@ -85,7 +88,7 @@ impl<S: Store> Host<S> {
             std::mem::replace(&mut self.reports.is_expected, waits) || waits
         });
         if !returned.is_empty() {
-            self.reports.returned_at = Some(self.deps.env.now());
+            self.reports.returned_at = Some(self.env.now());
         } else if !is_news {
             return;
         }
@@ -102,7 +105,7 @@ impl<S: Store> Host<S> {
     }
 
     fn empty_report(&self) -> Report {
-        Report { node: self.fleet.node().to_owned(), epoch: self.epoch(), ..Report::default() }
+        Report { node: self.fleet.node().to_owned(), epoch: self.version(), ..Report::default() }
     }
 
     fn demand(&mut self) -> Option<Demand> {
@@ -110,7 +113,7 @@ impl<S: Store> Host<S> {
             return None;
         }
         let mut demand = Demand { offer: self.reports.offer, held: self.seats.len(), ..Demand::default() };
-        if let Some(at) = self.claims.resumes_at.filter(|at| self.deps.env.now() < *at) {
+        if let Some(at) = self.claims.resumes_at.filter(|at| self.env.now() < *at) {
             self.report_at(at);
         } else if self.may_claim() {
             demand.room = self.plan().room;
@@ -131,7 +134,7 @@ impl<S: Store> Host<S> {
     }
 
     pub(super) fn take_offer(&mut self, Offer { placer, number, seats, is_ready }: Offer) {
-        let (now, reports) = (self.deps.env.now(), &mut self.reports);
+        let (now, reports) = (self.env.now(), &mut self.reports);
         if placer == reports.placer {
             reports.silent = None;
             reports.unready_since = (!is_ready).then(|| reports.unready_since.unwrap_or(now));
@@ -160,9 +163,9 @@ impl<S: Store> Host<S> {
     fn pass_placer(&mut self) {
         let placer = std::mem::take(&mut self.reports.placer);
         if !self.reports.passed.contains(&placer) {
-            tracing::info!(placer, "seat_placer_passed");
+            tracing::info!(target: LOG_TARGET, placer, "seat_placer_passed");
             self.reports.passed.insert(placer);
-            self.report_at(self.deps.env.now());
+            self.report_at(self.env.now());
         }
     }
 

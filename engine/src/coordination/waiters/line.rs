@@ -1,20 +1,22 @@
 //! What one node knows of a lease's waiters: their order, and how far a release has come.
 //!
-//! Uses [`coordproto::waiters`]. Tests: `tests/waiting.rs`, `tests/handover.rs`.
+//! Uses [`coordproto::waiters`]. Tests: those of the parent module.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::waiters::{Notice, Tenure};
-use engine::env::Instant;
-use engine::lease::Handover;
 use tokio::sync::{Notify, oneshot};
 
-use super::WAITERS_OF_LEASE_MAX;
+use crate::env::Instant;
+use crate::lease::Handover;
 
 /// For how long after a request its repeat gets the same place.
-pub(super) const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
+const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
+
+/// The most places of one lease that are kept for a repeat.
+const KEPT_PLACES_MAX: usize = 256;
 
 /// A time of arrival, and a node.
 type Place = (i64, String);
@@ -35,6 +37,8 @@ pub(super) struct Line {
     pub(super) used: Option<Instant>,
     /// Until when a holder may release through this node.
     held_until: Option<Instant>,
+    /// How many tasks of this process hold the lease, or have just held it.
+    pub(super) own_holders: usize,
     /// The step of a release that no waiter of this node has acted on, with its fencing token.
     release: Option<(Cue, u64)>,
     /// The tenure that the first waiter can replace, and when it said so.
@@ -59,7 +63,8 @@ impl Line {
     }
 
     pub(super) fn is_unused(&self, now: Instant, linger: Duration) -> bool {
-        let is_held = !linger.is_zero() && self.held_until.is_some_and(|until| now < until);
+        let may_release = self.own_holders > 0 || self.held_until.is_some_and(|until| now < until);
+        let is_held = !linger.is_zero() && may_release;
         self.own.is_empty() && !is_held && self.used.is_none_or(|used| now >= used + linger)
     }
 
@@ -111,7 +116,7 @@ impl Line {
         self.left.retain(|(.., ended)| now < *ended + PLACE_KEPT_FOR);
         let earlier = self.left.iter().position(|(other, ..)| **other == *owner).and_then(|at| self.left.remove(at));
         // A slow clock must not put a request ahead of a known one.
-        let known = self.own.keys().chain(self.left.iter().map(|(_, since, _)| since));
+        let known = self.own.keys().next_back().into_iter().chain(self.left.iter().map(|(_, since, _)| since));
         let last = known.chain(self.others.last().map(|(since, _)| since)).max();
         let new = last.map_or(clock, |last| clock.max(last.saturating_add(1)));
         let since = earlier.map_or(new, |(_, since, _)| since);
@@ -123,7 +128,7 @@ impl Line {
     pub(super) fn leave(&mut self, since: i64, owner: Option<Arc<str>>, now: Instant) {
         self.own.remove(&since);
         self.left.extend(owner.map(|owner| (owner, since, now)));
-        if self.left.len() > WAITERS_OF_LEASE_MAX {
+        if self.left.len() > KEPT_PLACES_MAX {
             self.left.pop_front();
         }
         self.used = Some(now);

@@ -1,23 +1,27 @@
-//! The placer: the host that the others report to. It offers each free seat to one node with room.
+//! The placer: the balancer that the others report to. It offers each free seat to one node with room.
 //!
-//! It lists the seats once, and follows the reports from then on. It lists again only while a node waits for seats. `docs/internals/node.md`
-//! has the reasons. Uses `map`. Tests: `seats/tests/placers.rs`, `seats/tests/counted.rs`.
+//! It lists the seats once, and follows the reports from then on. It lists again only while a node waits for seats. `docs/internals/shards.md`
+//! has the reasons. Uses `map`. Tests: `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::backoff::Backoff;
-use engine::env::Instant;
-use engine::store::Store;
-use engine::{Coordination, Error};
+use coordproto::record::brake::node_of;
 
-use super::host::{Event, Host, seat_of};
+use crate::backoff::Backoff;
+use crate::env::Instant;
+use crate::store::Store;
+use crate::{Coordination, Error};
+
 use super::map::{Map, Place};
 use super::messages::{Demand, Message, Offer, Report};
 use super::share::Groups;
 use super::sweep::SWEEP_EVERY;
-use crate::plane::node_of;
+use super::{Balancer, Event, Workload};
+
+/// Released log filters name this module of the node.
+const LOG_TARGET: &str = "crewlet::seats::placer";
 
 /// How long a node waits for seats before the placer suspects a lost message. A waiting node reports twice in this time.
 const WAIT_MAX: Duration = SWEEP_EVERY.saturating_mul(2);
@@ -34,7 +38,7 @@ const PAUSE_FACTOR: u32 = 20;
 /// After this many failed listings in a row, the placer lets the next node try.
 const FAILURES_MAX: u32 = 3;
 
-/// What a host knows as a placer. It is empty on a host that gets no reports.
+/// What a balancer knows as a placer. It is empty on a balancer that gets no reports.
 #[derive(Default)]
 pub(super) struct Placer {
     map: Option<Map>,
@@ -99,11 +103,11 @@ impl Placer {
         }
     }
 
-    pub(super) fn follow_company(&mut self, groups: &Arc<Groups>) {
+    pub(super) fn follow_catalog(&mut self, groups: &Arc<Groups>) {
         self.map = self.map.take().map(|map| Map::new(groups.clone(), map.into_places()));
     }
 
-    /// Drops what this host knows, because it has missed reports.
+    /// Drops what this balancer knows, because it has missed reports.
     pub(super) fn forget(&mut self) {
         (self.map, self.clients) = (None, BTreeMap::new());
     }
@@ -113,9 +117,9 @@ impl Placer {
     }
 }
 
-impl<S: Store> Host<S> {
+impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn take_report(&mut self, Report { node, epoch, returned, demand }: Report) {
-        let (now, placer) = (self.deps.env.now(), &mut self.placer);
+        let (now, placer) = (self.env.now(), &mut self.placer);
         placer.note(&node, &returned, false);
         if let Some(demand) = demand {
             let known = placer.clients.get(&node);
@@ -126,7 +130,7 @@ impl<S: Store> Host<S> {
             }
         }
         let fails = placer.failures >= FAILURES_MAX && placer.listed.is_some_and(|(_, next)| now < next + PAUSE.1);
-        let is_ready = !fails && self.reaches_store() && self.epoch() >= epoch;
+        let is_ready = !fails && self.reaches_store() && self.version() >= epoch;
         let answer = Offer { placer: self.fleet.node().to_owned(), is_ready, ..Offer::default() };
         self.send_to(&node, Message::Offer(answer));
         self.place();
@@ -134,7 +138,7 @@ impl<S: Store> Host<S> {
 
     /// Drops demands and offers that their nodes have not confirmed, and serves the others.
     pub(super) fn tick_placer(&mut self) {
-        let (now, ttl) = (self.deps.env.now(), self.fleet.lease_ttl());
+        let (now, ttl) = (self.env.now(), self.fleet.lease_ttl());
         let is_silent = |client: &Client| now.since(client.reported) > WAIT_MAX + PAUSE.0;
         for client in self.placer.clients.values_mut() {
             client.offer.take_if(|(_, at)| now.since(*at) > ttl);
@@ -169,7 +173,7 @@ impl<S: Store> Host<S> {
             return;
         }
         // A wrong map costs refused claims. That is better than no claims during a slow listing.
-        if self.placer.listing.as_ref().is_none_or(|listing| self.deps.env.now().since(listing.began) >= PAUSE.0) {
+        if self.placer.listing.as_ref().is_none_or(|listing| self.env.now().since(listing.began) >= PAUSE.0) {
             waiting.iter().for_each(|node| self.offer(node));
         }
     }
@@ -177,7 +181,7 @@ impl<S: Store> Host<S> {
     fn offer(&mut self, node: &str) {
         let Placer { map: Some(map), clients, .. } = &mut self.placer else { return };
         let Some(client) = clients.get_mut(node) else { return };
-        let (env, seats) = (&self.deps.env, map.choose(node, &client.demand, &self.nodes));
+        let (env, seats) = (&self.env, map.choose(node, &client.demand, &self.nodes));
         if seats.is_empty() {
             return;
         }
@@ -188,7 +192,7 @@ impl<S: Store> Host<S> {
     }
 
     fn is_listing_due(&self) -> bool {
-        let (now, placer) = (self.deps.env.now(), &self.placer);
+        let (now, placer) = (self.env.now(), &self.placer);
         if placer.listing.is_some() || placer.listed.is_some_and(|(_, next)| now < next) {
             return false;
         }
@@ -209,13 +213,13 @@ impl<S: Store> Host<S> {
             let offered = client.offer.iter().flat_map(|(offer, _)| &offer.seats);
             changes.extend(offered.map(|seat| (seat.clone(), Place { node: node.clone(), is_held: true })));
         }
-        self.placer.listing = Some(Listing { began: self.deps.env.now(), changes });
+        self.placer.listing = Some(Listing { began: self.env.now(), changes });
         let (fleet, unhinted) = (self.fleet.clone(), self.placer.map.is_none().then_some(groups));
         self.work.push(Box::pin(async move { Event::Seats(read_places(&fleet, unhinted.as_deref()).await) }));
     }
 
     pub(super) fn found_seats(&mut self, listed: Result<HashMap<String, Place>, Error>) {
-        let (now, placer) = (self.deps.env.now(), &mut self.placer);
+        let (now, placer) = (self.env.now(), &mut self.placer);
         let (Some(Listing { began, changes }), Some(groups)) = (placer.listing.take(), &self.groups) else { return };
         placer.listings += 1;
         let mut pause = placer.pause(PAUSE.0, SWEEP_EVERY).max((now.since(began) * PAUSE_FACTOR).min(SWEEP_EVERY));
@@ -230,7 +234,7 @@ impl<S: Store> Host<S> {
                 changes.into_iter().for_each(|(seat, place)| placer.note(&place.node, &[seat], place.is_held));
             }
             Err(error) => {
-                tracing::debug!(%error, "seat_sweep_skipped");
+                tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped");
                 placer.failures += 1;
                 pause *= 1 + placer.failures.min(FAILURES_MAX);
             }
@@ -245,17 +249,21 @@ async fn read_places<S: Store>(
     fleet: &Coordination<S>,
     unhinted: Option<&Groups>,
 ) -> Result<HashMap<String, Place>, Error> {
-    let place = |name: &str, node: String, is_held: bool| Some((seat_of(name)?, Place { node, is_held }));
+    let place = |name: &str, node: String, is_held: bool| {
+        Some((name.strip_prefix("seat:")?.to_owned(), Place { node, is_held }))
+    };
     let leases = fleet.list("seat").await?;
-    let mut places: HashMap<_, _> =
-        leases.into_iter().filter_map(|lease| place(lease.resource.name(), node_of(&lease.owner), true)).collect();
+    let mut places: HashMap<_, _> = leases
+        .into_iter()
+        .filter_map(|lease| place(lease.resource.name(), node_of(&lease.owner).to_owned(), true))
+        .collect();
     let Some(groups) = unhinted else { return Ok(places) };
-    let free = groups.applied.company.roles.keys().filter(|seat| !places.contains_key(*seat));
+    let free = groups.catalog.seats().map(|(seat, _)| seat).filter(|seat| !places.contains_key(*seat));
     let free: Vec<String> = free.map(|seat| format!("seat:{seat}")).collect();
     match fleet.hints_of(&free).await {
         Ok(hints) => places.extend(hints.into_iter().filter_map(|(name, node)| place(&name, node, false))),
         // Without hints the seats may go to other nodes than before.
-        Err(error) => tracing::debug!(%error, "placement_hints_unread"),
+        Err(error) => tracing::debug!(target: LOG_TARGET, %error, "placement_hints_unread"),
     }
     Ok(places)
 }

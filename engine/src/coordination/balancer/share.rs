@@ -1,6 +1,6 @@
 //! A node's share of the seats: how many it lacks, and which it gives up.
 //!
-//! A plan reads the node's own seats, not those of the company. Uses [`coordproto::placement`]. Tests: in this file.
+//! A plan reads the node's own seats, not all of the catalog. Uses [`coordproto::placement`]. Tests: in this file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use std::sync::Arc;
 use coordproto::company::Placement;
 use coordproto::placement::{Node, Obstacle, obstacle, shares};
 
-use crate::runtime::Applied;
+use super::Catalog;
 
-/// A company, and how many seats have each placement.
+/// A catalog, and how many seats have each placement.
 pub(super) struct Groups {
-    pub(super) applied: Arc<Applied>,
+    pub(super) catalog: Arc<dyn Catalog>,
     pub(super) sizes: BTreeMap<Placement, usize>,
 }
 
@@ -28,16 +28,16 @@ pub(super) struct Plan {
 }
 
 impl Groups {
-    pub(super) fn of(applied: Arc<Applied>) -> Arc<Groups> {
+    pub(super) fn of(catalog: Arc<dyn Catalog>) -> Arc<Groups> {
         let mut sizes = BTreeMap::<&Placement, usize>::new();
-        applied.company.roles.values().for_each(|role| *sizes.entry(&role.placement).or_default() += 1);
+        catalog.seats().for_each(|(_, placement)| *sizes.entry(placement).or_default() += 1);
         let sizes = sizes.into_iter().map(|(placement, size)| (placement.clone(), size)).collect();
-        Arc::new(Groups { applied, sizes })
+        Arc::new(Groups { catalog, sizes })
     }
 
-    /// `None` if the company lacks the seat.
+    /// `None` if the catalog lacks the seat.
     pub(super) fn placement(&self, seat: &str) -> Option<&Placement> {
-        self.applied.company.roles.get(seat).map(|role| &role.placement)
+        self.catalog.placement(seat)
     }
 
     /// The plan of the node `id`, which is one of `nodes`. It gives up the last of `held` first.
@@ -74,20 +74,35 @@ impl Groups {
 mod tests {
     use std::collections::BTreeSet;
 
+    use crate::env::Env;
     use coordproto::placement::{Fleet, Own};
-    use engine::env::Env;
     use serde_json::json;
 
     use super::*;
+
+    impl Catalog for BTreeMap<String, Placement> {
+        fn version(&self) -> u64 {
+            1
+        }
+
+        fn placement(&self, seat: &str) -> Option<&Placement> {
+            self.get(seat)
+        }
+
+        fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_> {
+            Box::new(self.iter().map(|(seat, placement)| (seat.as_str(), placement)))
+        }
+    }
 
     /// Nodes of older releases follow [`Fleet::plan`], and all shares must add up.
     #[tokio::test]
     async fn plan_in_random_fleets_equals_that_of_older_releases() {
         let env = Env::seeded(1);
         let placements = [json!({}), json!({"node": "n0"}), json!({"node": "n1"}), json!({"labels": {"zone": "z0"}})];
+        let placements: [Placement; 4] = placements.map(|placement| serde_json::from_value(placement).unwrap());
         for _ in 0..300 {
-            let role = |at| (format!("s{at:02}"), json!({"placement": placements[env.below(4) as usize]}));
-            let groups = Groups::of(crate::seats::tests::company(1, (0..env.below(30)).map(role).collect()));
+            let seat = |at| (format!("s{at:02}"), placements[env.below(4) as usize].clone());
+            let groups = Groups::of(Arc::new(BTreeMap::from_iter((0..env.below(30)).map(seat))));
             let node = |at| {
                 let (zone, withdrawn) = (format!("z{}", env.below(2)), env.below(4) == 0);
                 let about = json!({"roles": ["seats"], "labels": {"zone": zone}, "withdrawn": withdrawn});
@@ -96,8 +111,12 @@ mod tests {
             let nodes: BTreeMap<_, _> = (0..2 + env.below(3)).map(node).collect();
             let held: Vec<String> = (0..30).rev().filter(|_| env.below(2) == 0).map(|at| format!("s{at:02}")).collect();
             let (held, none) = (held.iter().map(String::as_str).collect::<Vec<_>>(), BTreeSet::new());
-            let roles = groups.applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
-            let older = Fleet::new(roles, &nodes).plan(Own { node: "n1", held: &held, free: &none, hinted: &none });
+            let older = Fleet::new(groups.catalog.seats(), &nodes).plan(Own {
+                node: "n1",
+                held: &held,
+                free: &none,
+                hinted: &none,
+            });
             let Plan { room, surplus, mut leave } = groups.plan(&nodes, "n1", &held);
             leave.sort_unstable();
             let room: usize = room.iter().map(|(_, room)| room).sum();

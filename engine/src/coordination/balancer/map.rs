@@ -1,6 +1,6 @@
 //! The placer's picture of who holds which seat. It may be wrong: a lease's compare-and-set decides.
 //!
-//! Uses [`coordproto::placement`], and neither the store nor a clock. Tests: `seats/tests/placers.rs`.
+//! Uses [`coordproto::placement`], and neither the store nor a clock. Tests: `engine/node/src/seats/tests/placers.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -28,9 +28,9 @@ struct Part {
 
 pub(super) struct Map {
     groups: Arc<Groups>,
-    /// By handle. It also has held seats that the company lacks.
+    /// By handle. It also has held seats that the catalog lacks.
     places: HashMap<String, Place>,
-    /// The company's seats by group and node.
+    /// The catalog's seats by group and node.
     parts: BTreeMap<Placement, BTreeMap<String, Part>>,
 }
 
@@ -38,7 +38,7 @@ impl Map {
     pub(super) fn new(groups: Arc<Groups>, mut places: HashMap<String, Place>) -> Map {
         let parts = groups.sizes.keys().map(|placement| (placement.clone(), BTreeMap::new())).collect();
         let mut map = Map { groups: groups.clone(), places: HashMap::new(), parts };
-        for seat in groups.applied.company.roles.keys() {
+        for seat in groups.catalog.seats().map(|(seat, _)| seat) {
             map.set(seat, places.remove(seat).unwrap_or_default());
         }
         map.places.extend(places.into_iter().filter(|(_, place)| place.is_held));
@@ -82,7 +82,7 @@ impl Map {
         held.map(|(seat, _)| seat.clone()).collect()
     }
 
-    /// How many of the company's seats each node holds.
+    /// How many of the catalog's seats each node holds.
     pub(super) fn counts(&self) -> BTreeMap<&str, usize> {
         let mut counts = BTreeMap::new();
         self.parts.values().flatten().for_each(|(node, part)| *counts.entry(node.as_str()).or_default() += part.held);

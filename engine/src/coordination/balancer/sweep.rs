@@ -1,22 +1,24 @@
-//! The sweep of a seat host: which nodes are live, and which seats it gives up.
+//! The sweep of a balancer: which nodes are live, and which seats it gives up.
 //!
 //! A sweep reads the names of the live nodes, in one request. It lists the nodes only for a name that it has not heard of. An
-//! unknown answer changes nothing. Uses `share`. Tests: `seats/tests.rs`.
+//! unknown answer changes nothing. Uses `share`. Tests: `engine/node/src/seats/tests.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::Error;
+use crate::env::Instant;
+use crate::lease::LeaseView;
+use crate::store::Store;
 use coordproto::placement::{Node, SEATS};
 use coordproto::presence::Presence;
-use engine::Error;
-use engine::env::Instant;
-use engine::lease::LeaseView;
-use engine::store::Store;
 
-use super::End;
-use super::host::{Event, Host};
-use super::messages::{Confirmation, Message};
+use super::messages::Message;
 use super::share::Plan;
+use super::{Balancer, Event, Recall, Workload};
+
+/// Released log filters name this module of the node.
+const LOG_TARGET: &str = "crewlet::seats::sweep";
 
 /// The longest time between two sweeps.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
@@ -35,13 +37,6 @@ const SETTLE: Duration = Duration::from_secs(2);
 const SETTLE_AFTER_JOIN: Duration = Duration::from_secs(1);
 const SETTLE_MAX: Duration = Duration::from_secs(4);
 
-/// From how many nodes on the heartbeats of their watches cost more than the write that aligns them, and how often it is made.
-const ALIGN_FROM: usize = 8;
-const ALIGN_EVERY: Duration = Duration::from_secs(14);
-
-/// How many seats above its share a node gives up in one sweep. Their turns end first.
-const GIVE_BACKS: usize = 50;
-
 /// The wait of a node that has entered the fleet's list.
 #[derive(Clone, Copy)]
 pub(super) struct Settling {
@@ -49,20 +44,20 @@ pub(super) struct Settling {
     ends: Instant,
 }
 
-impl<S: Store> Host<S> {
+impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Chooses the second of this node's regular sweeps. Those of a fleet must not all come at once.
     pub(super) fn spread_sweeps(&mut self) {
-        let env = &self.deps.env;
+        let env = &self.env;
         self.regular_sweep_at = env.now() + self.fleet.bursts().align(SWEEP_EVERY - env.jitter(SWEEP_EVERY));
     }
 
     pub(super) fn may_sweep(&self) -> bool {
-        !self.is_sweeping && !self.is_draining()
+        !self.is_sweeping && !self.is_leaving
     }
 
     /// Starts a sweep if it is time.
     pub(super) fn sweep(&mut self) {
-        let now = self.deps.env.now();
+        let now = self.env.now();
         if now < self.sweep_at || !self.may_sweep() {
             return;
         }
@@ -83,9 +78,9 @@ impl<S: Store> Host<S> {
         self.is_sweeping = false;
         let names = match names {
             Ok(names) => names.iter().filter_map(|name| node_id(name)).collect::<BTreeSet<String>>(),
-            Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
+            Err(error) => return tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped"),
         };
-        let now = self.deps.env.now();
+        let now = self.env.now();
         let silence = now.since(std::mem::replace(&mut self.named_at, now));
         if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.names.len() > 1 {
             (self.settling, self.was_away) = (None, true);
@@ -102,7 +97,7 @@ impl<S: Store> Host<S> {
         if let Some(ends) = self.fleet.first_presence_ends() {
             self.sweep_at = self
                 .sweep_at
-                .min(ends.max(now) + AFTER_AN_END + self.deps.env.jitter(AFTER_AN_END / 10 * self.names.len() as u32));
+                .min(ends.max(now) + AFTER_AN_END + self.env.jitter(AFTER_AN_END / 10 * self.names.len() as u32));
         }
         if self.knows_all() && now < self.nodes_at {
             return self.balance();
@@ -119,14 +114,14 @@ impl<S: Store> Host<S> {
     pub(super) fn found_nodes(&mut self, nodes: Result<Vec<LeaseView>, Error>) {
         self.is_sweeping = false;
         // Nodes that started together must not keep listing together.
-        let usual = LIST_EVERY * 3 / 4 + self.deps.env.jitter(LIST_EVERY / 2);
+        let usual = LIST_EVERY * 3 / 4 + self.env.jitter(LIST_EVERY / 2);
         let leases = match nodes {
             Ok(leases) => leases,
             Err(error) => {
-                tracing::debug!(%error, "seat_sweep_skipped");
+                tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped");
                 // The listing was only a check, and the names are enough for this sweep.
                 if self.has_listed && self.knows_all() {
-                    self.nodes_at = self.deps.env.now() + usual;
+                    self.nodes_at = self.env.now() + usual;
                     self.balance();
                 }
                 return;
@@ -146,7 +141,7 @@ impl<S: Store> Host<S> {
         self.keep_nodes(|id, node| listed.contains(id) || node.withdrawn);
         self.has_listed = true;
         // A new node may say something else a moment later, and its message may have come before this node listened.
-        self.nodes_at = self.deps.env.now() + if has_new { SWEEP_EVERY } else { usual };
+        self.nodes_at = self.env.now() + if has_new { SWEEP_EVERY } else { usual };
         self.balance();
     }
 
@@ -176,7 +171,7 @@ impl<S: Store> Host<S> {
         // One that restarts quickly stays in the list, and only withdraws meanwhile.
         let joins = self.nodes.insert(id, node).is_none_or(|known| known.withdrawn) && takes_seats;
         if joins {
-            self.give_at = self.deps.env.now() + SETTLE;
+            self.give_at = self.env.now() + SETTLE;
             self.forget_plan();
         }
         joins
@@ -184,14 +179,14 @@ impl<S: Store> Host<S> {
 
     /// Whether one of the last two sweeps had an answer.
     pub(super) fn reaches_store(&self) -> bool {
-        self.deps.env.now().since(self.named_at) <= 2 * SWEEP_EVERY && self.fleet.broadcast().is_connected()
+        self.env.now().since(self.named_at) <= 2 * SWEEP_EVERY && self.fleet.broadcast().is_connected()
     }
 
     /// Gives up seats above this node's share, or asks for more.
     fn balance(&mut self) {
-        let now = self.deps.env.now();
+        let now = self.env.now();
         let may_give = now >= self.give_at;
-        self.give_up(if may_give { GIVE_BACKS } else { 0 });
+        self.give_up(if may_give { self.options.recalls_per_sweep } else { 0 });
         if !may_give {
             self.sweep_at = self.sweep_at.min(self.give_at);
         }
@@ -203,34 +198,24 @@ impl<S: Store> Host<S> {
             self.nodes_at = self.nodes_at.min(ends.unwrap_or(self.nodes_at));
             return;
         }
-        self.align_watches();
+        let first = self.nodes.iter().find(|(_, node)| node.roles.contains(SEATS) && !node.withdrawn);
+        if first.is_some_and(|(id, _)| id == self.fleet.node()) {
+            self.workload.swept_as_first(self.nodes.len());
+        }
         self.resume_claims();
         self.report();
     }
 
-    /// In a large fleet, the first node that takes seats aligns the heartbeats of all watches of the pauses.
-    fn align_watches(&mut self) {
-        let (now, nodes) = (self.deps.env.now(), &self.nodes);
-        let first = nodes.iter().find(|(_, node)| node.roles.contains(SEATS) && !node.withdrawn);
-        if now < self.align_at || nodes.len() < ALIGN_FROM || first.is_none_or(|(id, _)| id != self.fleet.node()) {
-            return;
-        }
-        self.align_at = now + ALIGN_EVERY;
-        let fleet = self.fleet.clone();
-        self.work
-            .push(Box::pin(async move { Event::Aligned(fleet.pauses().align_watches().await.map_err(Error::from)) }));
-    }
-
     pub(super) fn has_settled(&self) -> bool {
-        self.settling.is_some_and(|settling| self.deps.env.now() >= settling.ends)
+        self.settling.is_some_and(|settling| self.env.now() >= settling.ends)
     }
 
     /// What this node says about itself.
     pub(super) fn own_node(&self) -> Node {
-        Node { withdrawn: self.is_withdrawn(), seats: Some(self.seats_and_claims()), ..self.options.about.clone() }
+        Node { withdrawn: self.is_withdrawn, seats: Some(self.seats_and_claims()), ..self.options.about.clone() }
     }
 
-    /// What this node lacks and gives up. Nothing while the company or the nodes are unknown.
+    /// What this node lacks and gives up. Nothing while the catalog or the nodes are unknown.
     pub(super) fn plan(&mut self) -> Plan {
         // This node counts also while its presence is missing.
         self.nodes.insert(self.fleet.node().to_owned(), self.own_node());
@@ -241,18 +226,16 @@ impl<S: Store> Host<S> {
     /// Ends the seats that this node may not hold, and some above its share.
     pub(super) fn give_up(&mut self, surplus: usize) {
         let Plan { leave, surplus: above, .. } = self.plan();
-        // A node that cannot apply the company stops its turns: they follow the old one.
-        let end = if self.admits_work() { End::Voluntary } else { End::Fenced };
-        let ends = leave.into_iter().map(|seat| (seat, end));
-        for (handle, end) in ends.chain(above.into_iter().take(surplus).map(|seat| (seat, End::Moved))) {
+        let excluded = leave.into_iter().map(|seat| (seat, Recall::Excluded));
+        for (handle, why) in excluded.chain(above.into_iter().take(surplus).map(|seat| (seat, Recall::Surplus))) {
             if let Some(held) = self.seats.get(&handle) {
-                held.seat.0.end(end);
+                self.workload.recall(&held.state, why);
             }
         }
     }
 
-    /// Takes note of a message, and returns the answer to a question.
-    pub(super) fn hear(&mut self, message: Message) -> Option<Confirmation> {
+    /// Takes note of a message.
+    pub(super) fn hear(&mut self, message: Message) {
         match message {
             Message::Node { id, .. } if id == self.fleet.node() => {}
             Message::Node { id, node, places } => self.hear_of(id, node, places),
@@ -267,18 +250,12 @@ impl<S: Store> Host<S> {
             }
             Message::Report(report) => self.take_report(report),
             Message::Offer(offer) => self.take_offer(offer),
-            Message::Paused { seat, turn_stopped } => {
-                let (held, _) = &self.seats.get(&seat)?.seat;
-                let confirmation = Confirmation { node: self.fleet.node().to_owned(), has_turn: held.state().has_turn };
-                return self.pauses.follow_one(&seat, turn_stopped).then_some(confirmation);
-            }
         }
-        None
     }
 
     /// Takes note of a node's message about itself. It may change the shares and the placer.
     fn hear_of(&mut self, id: String, node: Node, places: bool) {
-        let now = self.deps.env.now();
+        let now = self.env.now();
         let is_same = |known: &Node| *known == Node { seats: known.seats, ..node.clone() };
         if self.nodes.get(&id).is_some_and(is_same) && self.placers.contains(&id) == places {
             return;
@@ -286,7 +263,7 @@ impl<S: Store> Host<S> {
         self.heard.insert(id.clone(), now + SWEEP_EVERY);
         self.reports.passed.remove(&id);
         if self.learn(id, node, places) {
-            self.sweep_at = self.sweep_at.min(if self.is_withdrawn() { self.tick_at } else { self.give_at });
+            self.sweep_at = self.sweep_at.min(if self.is_withdrawn { self.tick_at } else { self.give_at });
             if let Some(Settling { since, ends }) = self.settling.as_mut().filter(|settling| now < settling.ends) {
                 *ends = (now + SETTLE_AFTER_JOIN).clamp(*ends, *since + SETTLE_MAX);
             }

@@ -1,0 +1,203 @@
+//! The claims of a balancer: it takes the offered seats in bursts, and notes their ends.
+//!
+//! Uses `share`. Tests: `engine/node/src/seats/tests.rs`, `engine/node/src/seats/tests/bursts.rs`, `engine/node/src/seats/tests/scale.rs`.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::backoff::Backoff;
+use crate::env::Instant;
+use crate::lease::{LeaseState, Refusal};
+use crate::store::Store;
+use crate::{Acquire, Error, Lease, Request};
+
+use super::sweep::SWEEP_EVERY;
+use super::{Balancer, Ended, Event, HeldSeat, Workload};
+
+/// Released log filters name this module of the node.
+const LOG_TARGET: &str = "crewlet::seats::claims";
+
+/// How many claims a pass begins with. Each granted claim allows one more, so a closed gate or an outage costs few requests.
+const CLAIMS_MIN: usize = 8;
+
+/// The most claims under way: of one node, and of all nodes together.
+const CLAIMS_MAX: usize = 512;
+const FLEET_CLAIMS_MAX: usize = 2048;
+
+/// The wait after a pass that missed a seat. It doubles with each such pass in a row, up to a sweep.
+const MISS_WAIT: Duration = Duration::from_millis(50);
+
+/// The claims that a balancer makes or has planned.
+#[derive(Default)]
+pub(super) struct Claims {
+    /// The seats whose claims have no answer yet, each with the number of its claim.
+    pub(super) under_way: BTreeMap<String, u64>,
+    /// The offered seats that are claimed next.
+    queue: VecDeque<String>,
+    /// Whether no look ahead has begun for them.
+    is_unread: bool,
+    /// The number of the last claim.
+    last: u64,
+    /// The granted claims since the balancer last had no room.
+    pub(super) granted: usize,
+    /// Whether this pass has missed a seat, and how many passes in a row did before.
+    has_missed: bool,
+    misses: u32,
+    /// When the balancer may ask for seats again.
+    pub(super) resumes_at: Option<Instant>,
+    /// Whether the claims wait until a sweep has reached the store.
+    is_halted: bool,
+}
+
+impl Claims {
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.is_empty() && self.queue.is_empty()
+    }
+}
+
+impl<S: Store, W: Workload<S>> Balancer<S, W> {
+    pub(super) fn may_claim(&self) -> bool {
+        // A seat that is claimed under an ended presence is never bound.
+        let has_ended = |presence: crate::lease::Lease| presence.state(&self.env) == LeaseState::Expired;
+        let is_absent = self.fleet.seat_ttl().is_some() && self.fleet.presence().is_some_and(has_ended);
+        self.has_settled() && !self.is_withdrawn && !self.claims.is_halted && !is_absent
+    }
+
+    /// Claims the offered seats that fit this node's share, and returns the others.
+    pub(super) fn claim(&mut self, offered: Vec<String>) {
+        self.forget_plan();
+        let mut room = BTreeMap::from_iter(if self.may_claim() { self.plan().room } else { Vec::new() });
+        for seat in offered {
+            if self.seats.contains_key(&seat) || self.claims.under_way.contains_key(&seat) {
+                continue;
+            }
+            let room = self.groups.as_ref().and_then(|groups| room.get_mut(groups.placement(&seat)?));
+            if let Some(room) = room.filter(|room| **room > 0) {
+                *room -= 1;
+                self.claims.queue.push_back(seat);
+            } else {
+                self.claims.has_missed = true;
+                self.reports.returned.push(seat);
+            }
+        }
+        self.claims.is_unread = true;
+        self.advance();
+    }
+
+    /// Reads the records of the offer's other seats together, once.
+    fn look_ahead(&mut self) {
+        if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
+            let (fleet, names) =
+                (self.fleet.clone(), Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}"))));
+            self.work.push(Box::pin(async move { Event::LookedAhead(fleet.look_ahead(&names).await) }));
+        }
+    }
+
+    /// Returns the seats that are not claimed yet, because the shares have changed.
+    pub(super) fn forget_plan(&mut self) {
+        if !self.claims.queue.is_empty() {
+            self.reports.returned.extend(self.claims.queue.drain(..));
+            self.report_at(self.env.now());
+        }
+    }
+
+    /// Continues after a sweep has reached the store.
+    pub(super) fn resume_claims(&mut self) {
+        self.claims.is_halted = false;
+        self.claim_next();
+    }
+
+    /// Starts more claims, or ends the pass.
+    fn advance(&mut self) {
+        self.claim_next();
+        let (now, claims) = (self.env.now(), &mut self.claims);
+        if claims.is_idle() {
+            let wait = Backoff::new(MISS_WAIT, SWEEP_EVERY).limit(claims.misses);
+            let has_missed = std::mem::take(&mut claims.has_missed);
+            (claims.resumes_at, claims.misses) =
+                if has_missed { (Some(now + wait), claims.misses + 1) } else { (None, 0) };
+            self.report_at(now);
+        }
+    }
+
+    /// Starts the next burst of claims, once half of the allowed number is free.
+    fn claim_next(&mut self) {
+        let most = (FLEET_CLAIMS_MAX / self.names.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
+        let (allowed, under_way) = (most.min(CLAIMS_MIN + self.claims.granted), self.claims.under_way.len());
+        if under_way > allowed / 2 || !self.may_claim() {
+            return;
+        }
+        for _ in under_way..allowed {
+            let Some(handle) = self.claims.queue.pop_front() else { return };
+            self.claims.last += 1;
+            self.claims.under_way.insert(handle.clone(), self.claims.last);
+            let fleet = self.fleet.clone();
+            let (ttl, preferred) = (fleet.lease_ttl(), Some(fleet.node().to_owned()));
+            let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
+            self.work.push(Box::pin(async move {
+                let answer = match fleet.presence() {
+                    Some(presence) => fleet.acquire_under(&presence, request).await,
+                    None => fleet.acquire_as(request).await,
+                };
+                Event::Claimed(handle, answer)
+            }));
+        }
+    }
+
+    pub(super) fn claimed(&mut self, handle: String, answer: Result<Acquire<S>, Error>) {
+        let number = self.claims.under_way.remove(&handle).unwrap_or(self.claims.last);
+        match answer {
+            Ok(Acquire::Held(lease)) => {
+                self.claims.granted += 1;
+                // Fresh seats need no read at all.
+                if lease.token() > 1 {
+                    self.look_ahead();
+                }
+                self.start(handle, number, lease);
+            }
+            Ok(Acquire::Refused(refusal @ Refusal::OlderProtocol { .. })) => {
+                tracing::warn!(target: LOG_TARGET, %refusal, "seat_claims_blocked_by_older_protocol");
+                self.halt(handle);
+            }
+            Ok(Acquire::Refused(_)) => self.claims.has_missed = true,
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, seat = handle, %error, "seat_claim_unknown");
+                self.halt(handle);
+            }
+        }
+        self.advance();
+    }
+
+    /// Returns a seat, and leaves the rest of the offer to the next sweep.
+    fn halt(&mut self, seat: String) {
+        self.reports.returned.push(seat);
+        (self.claims.is_halted, self.claims.has_missed, self.claims.granted) = (true, true, 0);
+    }
+
+    fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {
+        let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
+        self.resting.remove(&handle);
+        self.seats.insert(handle.clone(), HeldSeat { number, state });
+        self.work.push(Box::pin(async move { Event::Ended(handle, ended.await) }));
+    }
+
+    pub(super) fn ended(&mut self, handle: String, ended: Ended) {
+        self.seats.remove(&handle);
+        match ended {
+            // If it is within the share, it comes back to this node.
+            Ended::Released => self.released(handle),
+            // A node that reached the store meanwhile has found the seat in one of its sweeps. After an outage none did.
+            Ended::Expired => self.rest(handle, 2 * SWEEP_EVERY),
+            Ended::Lost => self.rest(handle, self.fleet.lease_ttl()),
+            Ended::ByItself => {
+                self.released(handle.clone());
+                self.rest(handle, self.fleet.lease_ttl());
+            }
+        }
+    }
+
+    /// Leaves a seat to other nodes for a while.
+    fn rest(&mut self, handle: String, wait: Duration) {
+        self.resting.insert(handle, self.env.now() + wait);
+    }
+}

@@ -1,0 +1,43 @@
+//! Releases the leases of seats that end together, in bursts.
+//!
+//! Uses [`crate::bursts`]. Tests: `engine/node/src/seats/tests/bursts.rs`.
+
+use tokio::sync::{Notify, Semaphore};
+
+use crate::store::Store;
+use crate::{Coordination, Lease};
+
+/// The most releases under way. Further ones would spend their deadline in the connection's queue.
+const RELEASES_MAX: usize = 512;
+
+/// The releases of one balancer.
+pub struct Releases<S: Store> {
+    fleet: Coordination<S>,
+    places: Semaphore,
+    /// A release got no answer. The others then stop waiting, so that an outage does not take a deadline for each burst.
+    unanswered: Notify,
+}
+
+impl<S: Store> Releases<S> {
+    pub(super) fn new(fleet: Coordination<S>) -> Releases<S> {
+        Releases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new() }
+    }
+
+    /// Releases a seat, and returns whether the store has answered. Without an answer, the lease ends after its TTL.
+    pub async fn release(&self, lease: Lease<S>) -> bool {
+        let env = self.fleet.env();
+        self.fleet.bursts().next().await;
+        let _place = tokio::select! {
+            biased;
+            () = self.unanswered.notified() => None,
+            place = self.places.acquire() => Some(place),
+        };
+        // It outlasts the election of a leader.
+        let released = env.within(env.now() + self.fleet.lease_ttl() / 3, Box::pin(lease.release())).await;
+        let is_answered = matches!(released, Ok(Ok(_)));
+        if !is_answered {
+            self.unanswered.notify_waiters();
+        }
+        is_answered
+    }
+}

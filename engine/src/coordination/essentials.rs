@@ -1,0 +1,158 @@
+//! The ten methods that a program uses. Their module is declared first, so they lead the page of [`Coordination`].
+//!
+//! Uses `waiters`, `shards` and `budget`. Tests: `tests/src/cases/coordination.rs`, `engine/examples`.
+
+use std::time::Duration;
+
+use coordproto::key::{Class, Resource};
+use coordproto::lease::{LeaseRequest, ends_by_age};
+use coordproto::record::lease::TenureValue;
+use serde_json::Value;
+
+use super::keeper::Lease;
+use super::{Acquire, Coordination, Error, JoinShards, Observer, OpenBudget, Request, Watch};
+use crate::lease::{LeaseView, check_has_deadline};
+use crate::priority::Priority;
+use crate::store::{ReadConsistency, Store};
+
+/// The longest pause between two requests for a seat or a presence that another node holds.
+const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// # For programs: locks, elections, shards and budgets
+impl<S: Store> Coordination<S> {
+    /// Requests a lease, and answers at once. The engine renews it until it is released, dropped or lost.
+    ///
+    /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most
+    /// [`Options::lease_ttl`](super::Options::lease_ttl). Any other TTL is at most three hours.
+    ///
+    /// # Errors
+    /// An invalid name or TTL; or unknown. After an unknown, the engine releases a lease that the broker may have granted.
+    pub async fn acquire(&self, name: &str, ttl: Duration) -> Result<Acquire<S>, Error> {
+        self.acquire_as(Request { ttl, ..Request::new(name) }).await
+    }
+
+    /// Waits until the lease is free, and takes it: a fair lock. To stop waiting, drop the future, for example in a timeout.
+    ///
+    /// Waiters get it in the order of their arrival, across tasks, processes and HTTP clients. A task that calls again within
+    /// five seconds of an error or a timeout keeps its place. Waiters for a seat or a node have no order.
+    ///
+    /// ```
+    #[doc = include_str!("../../examples/lock.rs")]
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Coordination::acquire`]. After an unknown, call it again.
+    pub async fn wait_for(&self, name: &str, ttl: Duration) -> Result<Lease<S>, Error> {
+        let resource = Resource::parse(name)?;
+        if !ends_by_age(resource.class()) {
+            return Ok(Box::pin(self.wait_in_line(&LeaseRequest::new(resource, self.owner(), ttl))).await?);
+        }
+        loop {
+            if let Acquire::Held(lease) = self.acquire(name, ttl).await? {
+                return Ok(lease);
+            }
+            let wait = SEAT_POLL_INTERVAL / 2 + self.0.env.jitter(SEAT_POLL_INTERVAL / 2);
+            self.0.env.sleep(wait).await;
+        }
+    }
+
+    /// Waits to become the leader of an election, as [`Coordination::wait_for`] waits for a lock.
+    ///
+    /// [Observers](Coordination::observe) see `value`, such as an address, from the grant until the tenure ends. The leader
+    /// changes it with [`Lease::proclaim`], and resigns with [`Lease::release`]. It must stop leading at [`Lease::lost`].
+    ///
+    /// ```
+    #[doc = include_str!("../../examples/election.rs")]
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Coordination::wait_for`], a seat or a node, or a value that is too large for a record.
+    pub async fn campaign(&self, name: &str, ttl: Duration, value: &str) -> Result<Lease<S>, Error> {
+        let resource = Resource::parse(name)?;
+        check_has_deadline(&resource)?;
+        let meta = Some(TenureValue::meta(self.owner(), value));
+        Ok(Box::pin(self.wait_in_line(&LeaseRequest { meta, ..LeaseRequest::new(resource, self.owner(), ttl) }))
+            .await?)
+    }
+
+    /// Follows an election: [`Observer::next`] returns each leader and each of its values.
+    ///
+    /// # Errors
+    /// An invalid name, or that of a seat or a node.
+    pub fn observe(&self, name: &str) -> Result<Observer<S>, Error> {
+        let resource = Resource::parse(name)?;
+        check_has_deadline(&resource)?;
+        Ok(Observer::new(self.clone(), resource))
+    }
+
+    /// Joins a group of processes that share these shards: partitions, tenants or devices. Await the result for
+    /// [`Shards`](super::Shards), which yields this process's share as fenced leases.
+    ///
+    /// - Shares differ by at most one. A join moves only the newcomer's share, and a leave only the leaver's.
+    /// - A holder is [asked](super::Shard::recalled) to give a shard back, and finishes its work first.
+    /// - The shards of a dead process move after [the TTL](JoinShards::ttl) and up to five more seconds.
+    /// - While the brokers do not answer, nothing moves. If that outlasts a lease, its shard is [lost](super::Shard::lost).
+    ///
+    /// Each process needs a [name](crate::Connect::node) of its own, as the random default is. A second one with the same name waits
+    /// until the first has left, or has been dead for a TTL.
+    ///
+    /// A group's name has up to 64 of `A-Z a-z 0-9 _ -`. Each group has three buckets of its own, and meets no other group or lock.
+    ///
+    /// ```
+    #[doc = include_str!("../../examples/shards.rs")]
+    /// ```
+    pub fn shards(&self, group: &str, names: impl IntoIterator<Item: ToString>) -> JoinShards<S> {
+        JoinShards::new(self.clone(), group, names.into_iter().map(|name| name.to_string()).collect())
+    }
+
+    /// Opens a spending limit that all processes share. Set its ceilings on the result, and await it for a [`Budget`](super::Budget).
+    ///
+    /// Days begin at midnight in `zone`, such as `Europe/Berlin` or `UTC`. The first process stores the zone, and another zone is
+    /// an error. The name has up to 64 of `A-Z a-z 0-9 _ -`. Each budget has a bucket of its own, so it cannot touch the spend of
+    /// a Crewlet fleet. For many tenants, use one budget with [accounts](super::Budget::account).
+    ///
+    /// ```
+    #[doc = include_str!("../../examples/budget.rs")]
+    /// ```
+    pub fn budget(&self, name: &str, zone: &str) -> OpenBudget<S> {
+        OpenBudget::new(self.clone(), name, zone)
+    }
+
+    /// The current holder of a lease.
+    ///
+    /// # Errors
+    /// An invalid name, or unknown.
+    pub async fn holder(&self, name: &str) -> Result<Option<LeaseView>, Error> {
+        Ok(self.0.leases.get(&Resource::parse(name)?).await?)
+    }
+
+    /// Every lease of a class, for example `lock`, as the leader knows them.
+    ///
+    /// # Errors
+    /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
+    pub async fn list(&self, class: &str) -> Result<Vec<LeaseView>, Error> {
+        Ok(self.0.leases.list(&Class::parse(class)?, &ReadConsistency::Leader).await?)
+    }
+
+    /// Watches the leases of a class. See [`Watch::changed`] and [`Watch::updated`].
+    ///
+    /// # Errors
+    /// An invalid class.
+    pub fn watch(&self, class: &str) -> Result<Watch<S>, Error> {
+        Ok(Watch::new(self.clone(), Class::parse(class)?))
+    }
+
+    /// Announces this node with a status. [`Coordination::list`] of `node` shows it.
+    /// A fleet of `crewlet` nodes does not count [a program](coordproto::presence::is_program) as one of them.
+    ///
+    /// # Errors
+    /// As [`Coordination::acquire`].
+    pub async fn announce(&self, status: Value) -> Result<Acquire<S>, Error> {
+        let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
+        let answer = Priority::Renewal.run(self.acquire_as(request)).await?;
+        if let Acquire::Held(presence) = &answer {
+            *self.0.announced.lock() = Some(presence.handle().clone());
+        }
+        Ok(answer)
+    }
+}

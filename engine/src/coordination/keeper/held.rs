@@ -1,0 +1,205 @@
+//! A lease that renews itself, as its holder sees it, and its release.
+//!
+//! Uses the keeper and [`waiters`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/waiters.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::lease::ends_by_age;
+use coordproto::record::lease::TenureValue;
+use serde_json::Value;
+use tokio::sync::watch;
+
+use super::{Keeper, Shared};
+use crate::coordination::waiters::{self, Listening};
+use crate::env::Instant;
+use crate::lease::{Lease as Handle, LeaseState, Release, Renew};
+use crate::store::Store;
+use crate::tasks;
+
+/// A reserved name. Dropping this frees it.
+pub(in crate::coordination) struct ReservedName<S: Store> {
+    shared: Arc<Shared<S>>,
+    name: String,
+    since: Instant,
+    /// Keeps the lease's line of waiters open until the release.
+    pub(in crate::coordination) listening: Option<Listening>,
+}
+
+impl<S: Store> ReservedName<S> {
+    pub(super) fn new(shared: Arc<Shared<S>>, name: &str) -> ReservedName<S> {
+        ReservedName { since: shared.env.now(), shared, name: name.to_owned(), listening: None }
+    }
+}
+
+impl<S: Store> Drop for ReservedName<S> {
+    fn drop(&mut self) {
+        self.shared.names.lock().remove(&self.name);
+    }
+}
+
+/// A lease that renews itself.
+///
+/// Dropping it releases it in the background. That needs a running process, so await [`Lease::release`] before `main` ends.
+/// Otherwise the lease can stay held until its TTL is over.
+#[must_use = "a lease that is dropped is released"]
+pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::Nats>> {
+    keeper: Keeper<S>,
+    id: u64,
+    handle: Handle,
+    is_lost: watch::Receiver<bool>,
+    released: Released,
+    pub(in crate::coordination) reserved: Option<ReservedName<S>>,
+}
+
+/// How far [`Lease::release`] has come.
+#[derive(Clone, Copy)]
+enum Released {
+    No,
+    Unknown,
+    Yes,
+}
+
+impl<S: Store> Lease<S> {
+    pub(super) fn new(keeper: Keeper<S>, id: u64, handle: Handle, is_lost: watch::Receiver<bool>) -> Lease<S> {
+        Lease { keeper, id, handle, is_lost, released: Released::No, reserved: None }
+    }
+
+    /// The name of the lease.
+    pub fn name(&self) -> &str {
+        self.handle.resource().name()
+    }
+
+    /// The fencing token. It grows with every holder. A guarded resource must refuse a lower token.
+    pub fn token(&self) -> u64 {
+        self.handle.epoch()
+    }
+
+    /// Whether the holder may act on the lease now.
+    pub fn is_held(&self) -> bool {
+        !*self.is_lost.borrow() && matches!(self.handle.state(&self.keeper.shared.env), LeaseState::Valid { .. })
+    }
+
+    /// Completes when the lease is lost: another node holds it, or it expired without a reply from the brokers. It
+    /// completes before another node can get the lease, or within 6 s after a suspension of the machine.
+    pub async fn lost(&self) {
+        let (env, mut is_lost) = (&self.keeper.shared.env, self.is_lost.clone());
+        loop {
+            let until = self.handle.good_until();
+            if env.now() >= until {
+                return;
+            }
+            tokio::select! {
+                // The sender is dropped with the entry when the lease ends.
+                _ = is_lost.wait_for(|lost| *lost) => return,
+                () = env.sleep_until(until) => {}
+            }
+        }
+    }
+
+    /// Sets the holder's status, which every listing shows until the tenure ends. It replaces a leader's value.
+    ///
+    /// # Errors
+    /// JSON nested deeper than 126 levels, or unknown.
+    pub async fn describe(&self, status: Value) -> Result<(), Error> {
+        self.write_meta(status).await.map(drop)
+    }
+
+    /// Changes the value that [observers](crate::Coordination::observe) of the election see. The fencing token stays. Returns
+    /// whether the lease is still held. If not, nothing has changed.
+    ///
+    /// # Errors
+    /// A value that is too large for a record; or unknown: observers may see either value, so call it again.
+    pub async fn proclaim(&self, value: &str) -> Result<bool, Error> {
+        self.write_meta(TenureValue::meta(self.handle.owner(), value)).await
+    }
+
+    /// Returns whether the lease is still held.
+    async fn write_meta(&self, meta: Value) -> Result<bool, Error> {
+        let renewed = self.keeper.shared.leases.renew_with(&self.handle, meta).await?;
+        if renewed == Renew::Lost {
+            self.end();
+        }
+        Ok(renewed == Renew::Extended)
+    }
+
+    /// Releases the lease, and hands it to the first waiter. Returns whether it was still held.
+    ///
+    /// # Errors
+    /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
+    pub async fn release(mut self) -> Result<bool, Unknown> {
+        self.released = Released::Unknown;
+        let seemed_held = self.end();
+        let release = self.keeper.shared.release(&self.handle, seemed_held, &mut self.reserved).await?;
+        self.released = Released::Yes;
+        Ok(release == Release::Released)
+    }
+
+    /// The underlying handle, for [`Leases`](crate::lease::Leases).
+    pub fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Stops the renewals. Returns whether the lease seemed held until now.
+    fn end(&self) -> bool {
+        // A holder can notice the expiry before the keeper does. Its release then follows a loss.
+        let is_loss = !self.is_held();
+        self.keeper.shared.kept.lock().end(self.id, is_loss)
+    }
+}
+
+impl<S: Store> Drop for Lease<S> {
+    fn drop(&mut self) {
+        let was_lost = *self.is_lost.borrow();
+        let seemed_held = self.end();
+        let (shared, handle) = (self.keeper.shared.clone(), self.handle.clone());
+        match self.released {
+            Released::Yes => return,
+            Released::Unknown => return shared.leases.release_later(handle),
+            Released::No if was_lost => {
+                // The renewal may still be applied, and keep a record that no work stands behind.
+                let is_abandoned = self.id <= shared.kept.lock().abandoned;
+                if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
+                    shared.leases.release_later(handle);
+                } else if handle.presence().is_some() {
+                    handle.end();
+                }
+                return;
+            }
+            Released::No => {}
+        }
+        // The name stays reserved until the release, so that the next task gets a lease of its own.
+        let mut reserved = self.reserved.take();
+        tasks::detach(async move {
+            if let Err(unknown) = shared.release(&handle, seemed_held, &mut reserved).await {
+                tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
+                shared.leases.release_later(handle);
+            }
+        });
+    }
+}
+
+impl<S: Store> Shared<S> {
+    /// Releases a lease, and then frees its name. If it `seemed_held`, only the reply can show that it was lost since its last
+    /// renewal.
+    async fn release(
+        &self,
+        handle: &Handle,
+        seemed_held: bool,
+        reserved: &mut Option<ReservedName<S>>,
+    ) -> Result<Release, Unknown> {
+        let release = match self.queues.as_ref().filter(|_| !ends_by_age(handle.resource().class())) {
+            Some(queues) => {
+                let tenure = reserved.as_ref().map_or(Duration::ZERO, |reserved| self.env.now().since(reserved.since));
+                let free_name = || drop(reserved.take());
+                Box::pin(waiters::release(queues, &self.leases, handle, tenure, free_name)).await?
+            }
+            None => self.leases.release(handle).await?,
+        };
+        if seemed_held && release == Release::NotHeld {
+            self.kept.lock().count_loss(handle);
+        }
+        Ok(release)
+    }
+}

@@ -1,0 +1,192 @@
+//! Shares named shards among the processes of a group, each as a lease with a fencing token.
+//!
+//! A group is a fleet of its own, below its own prefix, and a shard is a seat there. Uses the [`balancer`](super::balancer).
+//! Tests: `engine/tests/engine/shards.rs`, `loadgen shards`.
+
+mod member;
+mod shard;
+
+use std::collections::BTreeSet;
+use std::future::IntoFuture;
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::BadArgument;
+use coordproto::company::Placement;
+use coordproto::key::Resource;
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, oneshot, watch};
+
+pub use self::shard::Shard;
+use super::balancer::Catalog;
+use super::{Coordination, Error};
+use crate::slots::buckets::Buckets;
+use crate::store::Store;
+use crate::store::nats::Nats;
+use crate::tasks;
+
+/// How long the record of a shard lasts while its process renews only once. It is at least four TTLs.
+const BOUND_TTL: Duration = Duration::from_secs(15 * 60);
+
+/// The settings with which a process joins a group. Await it to join. See [`Coordination::shards`].
+#[must_use = "await it to join the group"]
+pub struct JoinShards<S: Store = Buckets<Nats>> {
+    coordination: Coordination<S>,
+    group: String,
+    names: BTreeSet<String>,
+    version: u64,
+    ttl: Duration,
+    renews_once: bool,
+}
+
+impl<S: Store> JoinShards<S> {
+    pub(super) fn new(coordination: Coordination<S>, group: &str, names: BTreeSet<String>) -> JoinShards<S> {
+        let ttl = coordination.lease_ttl();
+        JoinShards { coordination, group: group.to_owned(), names, version: 0, ttl, renews_once: false }
+    }
+
+    /// The version of these names. Default: 0. Raise it whenever the names change: see [`Shards::set_names`].
+    pub fn version(mut self, version: u64) -> JoinShards<S> {
+        self.version = version;
+        self
+    }
+
+    /// How long the shards of a dead process stay held. Default: the handle's [lease TTL](crate::Connect::lease_ttl), 45 s.
+    ///
+    /// The first process of a group sets it for all, and later ones log a difference. An outage of the brokers can end every
+    /// lease if it lasts two thirds of the TTL, and their election takes up to 10 s.
+    pub fn ttl(mut self, ttl: Duration) -> JoinShards<S> {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Renews all shards of a process with one write. Otherwise each shard takes three writes in each TTL.
+    ///
+    /// It applies to the whole group from then on. A crash still costs one TTL.
+    pub fn renew_once_per_process(mut self) -> JoinShards<S> {
+        self.renews_once = true;
+        self
+    }
+
+    async fn join(self) -> Result<Shards, Error> {
+        let names = watch::Sender::new(Arc::new(ShardNames::checked(self.version, self.names)?));
+        let group = self.coordination.open_group(&self.group, self.ttl).await?;
+        if self.renews_once {
+            group.bind_seats(BOUND_TTL.max(4 * group.lease_ttl())).await?;
+        }
+        let (grant, granted) = mpsc::unbounded_channel();
+        let (has_left, left) = oneshot::channel::<()>();
+        let member = member::run(group, names.subscribe(), grant);
+        // The member outlives a dropped handle until its shards are given back, and keeps an embedded broker alive until then.
+        tasks::detach(async move {
+            Box::pin(member).await;
+            drop((self.coordination, has_left));
+        });
+        Ok(Shards { names, granted, left })
+    }
+}
+
+impl<S: Store> IntoFuture for JoinShards<S> {
+    type Output = Result<Shards, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.join())
+    }
+}
+
+/// This process as a member of a group. [`Shards::next`] yields its share, one [`Shard`] at a time.
+///
+/// Dropping it leaves the group in the background. That needs a running process, so await [`Shards::leave`] before `main` ends.
+/// Otherwise its shards can stay without a worker for a TTL.
+#[must_use = "dropping it leaves the group"]
+pub struct Shards {
+    /// The member leaves when this is dropped.
+    names: watch::Sender<Arc<ShardNames>>,
+    granted: mpsc::UnboundedReceiver<Shard>,
+    left: oneshot::Receiver<()>,
+}
+
+impl Shards {
+    /// Waits for the next shard that this process gets. The first comes after about two seconds, so that processes that start
+    /// together take only their shares. While the brokers do not answer, it keeps waiting.
+    ///
+    /// Keep calling it: a shard that waits here is held, and cannot move. Dropping the future loses nothing.
+    ///
+    /// # Panics
+    /// If the runtime in which the process joined has ended.
+    pub async fn next(&mut self) -> Shard {
+        loop {
+            let shard = self.granted.recv().await.expect("the member runs for as long as its handle exists");
+            if !shard.is_recalled() {
+                return shard;
+            }
+        }
+    }
+
+    /// Changes the names of the group's shards. A shard that is no longer among them is [recalled](Shard::recalled).
+    ///
+    /// The names are not stored, so give each process the same ones under the same version. Until all have them, shares can be
+    /// uneven, and a new shard can be without a holder. No shard ever has two.
+    ///
+    /// # Errors
+    /// An invalid name, a lower version than this process has, or other names under its version. Nothing changes then.
+    pub fn set_names(&self, version: u64, names: impl IntoIterator<Item: ToString>) -> Result<(), Error> {
+        let next = ShardNames::checked(version, names.into_iter().map(|name| name.to_string()).collect())?;
+        let mut result = Ok(());
+        self.names.send_if_modified(|known| {
+            let is_newer = next.version > known.version;
+            if is_newer {
+                *known = Arc::new(next);
+            } else if next != **known {
+                let rule = format!("a change needs a version above {}", known.version);
+                result = Err(BadArgument::new("version", version.to_string(), rule).into());
+            }
+            is_newer
+        });
+        result
+    }
+
+    /// Leaves the group: recalls each shard, waits until its [`Shard`] is dropped, and hands it to the other processes.
+    ///
+    /// It waits without a limit, so the calling task must not own a [`Shard`] itself. A shard whose release gets no answer moves
+    /// after its TTL.
+    pub async fn leave(self) {
+        let Shards { names, granted, left } = self;
+        drop((names, granted));
+        let _has_left = left.await;
+    }
+}
+
+/// One version of a group's names.
+#[derive(PartialEq)]
+struct ShardNames {
+    version: u64,
+    names: BTreeSet<String>,
+    /// Every process may hold every shard.
+    anywhere: Placement,
+}
+
+impl ShardNames {
+    fn checked(version: u64, names: BTreeSet<String>) -> Result<ShardNames, BadArgument> {
+        for name in &names {
+            Resource::parse(&format!("seat:{name}"))
+                .map_err(|error| BadArgument::new("shard", name.as_str(), error.rule))?;
+        }
+        Ok(ShardNames { version, names, anywhere: Placement::default() })
+    }
+}
+
+impl Catalog for ShardNames {
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn placement(&self, seat: &str) -> Option<&Placement> {
+        self.names.contains(seat).then_some(&self.anywhere)
+    }
+
+    fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_> {
+        Box::new(self.names.iter().map(|name| (name.as_str(), &self.anywhere)))
+    }
+}

@@ -1,0 +1,136 @@
+//! One process in a group: its presence there, and the loop of its balancer.
+//!
+//! Uses the [`Balancer`]. Tests: `engine/tests/engine/shards.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::placement::SEATS;
+use coordproto::presence::Presence;
+use tokio::sync::{mpsc, watch};
+
+use super::ShardNames;
+use super::shard::{Grants, Shard};
+use crate::coordination::balancer::{self, Balancer};
+use crate::store::Store;
+use crate::{Acquire, Coordination, Lease, tasks};
+
+/// The longest pause between two attempts to write the presence.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the release of the presence may take. Without it, the presence ends after its TTL.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Membership {
+    /// The process has had no presence yet.
+    Joining,
+    Joined,
+    /// It gives its shards back.
+    Leaving,
+    Left,
+}
+
+/// Holds this process's share until the sender of `names` is dropped, and then gives it back.
+pub(super) async fn run<S: Store>(
+    group: Coordination<S>,
+    mut names: watch::Receiver<Arc<ShardNames>>,
+    to_program: mpsc::UnboundedSender<Shard>,
+) {
+    let membership = watch::Sender::new(Membership::Joining);
+    let presence = tasks::spawn(Box::pin(stay_present(group.clone(), membership.clone())));
+    // A process without a presence may share its name with another, and would take that one's messages for its own.
+    let has_joined = tokio::select! {
+        () = reached(&membership, Membership::Joined) => true,
+        () = async { while names.changed().await.is_ok() {} } => false,
+    };
+    if has_joined {
+        let options = balancer::Options { about: about(false).placement(), recalls_per_sweep: usize::MAX };
+        let grants = Grants { env: group.env().clone(), to_program };
+        let catalog = names.borrow_and_update().clone();
+        let mut balancer = Balancer::new(group, options, Some(catalog), grants);
+        balancer.set_withdrawn(false);
+        loop {
+            tokio::select! {
+                _ = balancer.step() => {}
+                changed = names.changed() => match changed {
+                    Ok(()) => balancer.set_catalog(Some(names.borrow_and_update().clone())),
+                    Err(_handle_is_dropped) => break,
+                },
+            }
+        }
+        membership.send_replace(Membership::Leaving);
+        balancer.leave();
+        while !balancer.has_left() {
+            balancer.step().await;
+        }
+    }
+    membership.send_replace(Membership::Left);
+    presence.join().await;
+}
+
+async fn reached(membership: &watch::Sender<Membership>, least: Membership) {
+    let _the_sender_lives = membership.subscribe().wait_for(|now| *now >= least).await.map(drop);
+}
+
+/// What a member says about itself.
+fn about(is_leaving: bool) -> Presence {
+    let mut about = Presence::default();
+    about.roles = Some(vec![SEATS.to_owned()]);
+    about.withdrawn = Some(is_leaving);
+    about.places = Some(true);
+    about
+}
+
+/// Keeps the process in the group's list of members, until it has left.
+async fn stay_present<S: Store>(group: Coordination<S>, membership: watch::Sender<Membership>) {
+    let env = group.env();
+    loop {
+        let presence = tokio::select! {
+            presence = announce(&group, &membership) => presence,
+            () = reached(&membership, Membership::Left) => return,
+        };
+        membership.send_if_modified(|now| {
+            let is_first = *now == Membership::Joining;
+            if is_first {
+                *now = Membership::Joined;
+            }
+            is_first
+        });
+        let show_leaving = async {
+            reached(&membership, Membership::Leaving).await;
+            while presence.describe(about(true).meta()).await.is_err() {
+                env.sleep(RETRY_INTERVAL).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            biased;
+            () = reached(&membership, Membership::Left) => {
+                let _ends_after_its_ttl = env.within(env.now() + RELEASE_TIMEOUT, presence.release()).await;
+                return;
+            }
+            () = presence.lost() => tracing::warn!(member = group.node(), "shard_membership_lost"),
+            () = show_leaving => unreachable!("it never ends"),
+        }
+    }
+}
+
+async fn announce<S: Store>(group: &Coordination<S>, membership: &watch::Sender<Membership>) -> Lease<S> {
+    let env = group.env();
+    let mut warn_at = env.now();
+    loop {
+        let is_leaving = *membership.borrow() >= Membership::Leaving;
+        match group.announce(about(is_leaving).meta()).await {
+            Ok(Acquire::Held(presence)) => return presence,
+            // After a crash, the presence of the earlier process has to end first.
+            Ok(Acquire::Refused(by)) if env.now() >= warn_at => {
+                tracing::warn!(member = group.node(), %by, "shard_member_name_in_use");
+                warn_at = env.now() + group.lease_ttl();
+            }
+            Ok(Acquire::Refused(_)) => {}
+            Err(error) => tracing::debug!(%error, "shard_membership_unknown"),
+        }
+        env.sleep(RETRY_INTERVAL / 2 + env.jitter(RETRY_INTERVAL / 2)).await;
+    }
+}

@@ -1,0 +1,142 @@
+//! One held shard: what its worker sees, and the task that keeps its lease.
+//!
+//! Uses the balancer's [`Workload`]. Tests: `engine/tests/engine/shards.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{mpsc, watch};
+
+use crate::coordination::balancer::{Ended, Readiness, Recall, Releases, Workload};
+use crate::env::Env;
+use crate::lease::{Lease as Handle, LeaseState};
+use crate::store::Store;
+use crate::{Lease, tasks};
+
+/// How long a shard rests that was dropped without a recall. A worker that fails at once must not claim in a tight loop.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+
+/// A shard that this process holds. Move it into the task that works on it, and drop it when that work has stopped.
+///
+/// Dropping it gives the shard back. If it was not [recalled](Shard::recalled), as after a panic of its worker, it comes out of
+/// [`Shards::next`](super::Shards::next) again after a second, with a higher fencing token.
+#[must_use = "dropping it gives the shard back"]
+pub struct Shard {
+    lease: Handle,
+    env: Env,
+    /// The lease's task waits until this receiver is dropped.
+    phase: watch::Receiver<ShardPhase>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ShardPhase {
+    Held,
+    Recalled,
+    Lost,
+}
+
+impl Shard {
+    /// The shard's name.
+    pub fn name(&self) -> &str {
+        &self.lease.resource().name()["seat:".len()..]
+    }
+
+    /// The fencing token. It grows with every holder of this shard. Send it with every write, and let the receiver refuse a
+    /// lower one.
+    pub fn token(&self) -> u64 {
+        self.lease.epoch()
+    }
+
+    /// Whether the worker may act on the shard now. A recalled shard is held until it is dropped or lost.
+    pub fn is_held(&self) -> bool {
+        *self.phase.borrow() != ShardPhase::Lost && matches!(self.lease.state(&self.env), LeaseState::Valid { .. })
+    }
+
+    /// Whether the worker should begin no new work: the shard is wanted elsewhere, or its lease is lost.
+    pub fn is_recalled(&self) -> bool {
+        *self.phase.borrow() >= ShardPhase::Recalled
+    }
+
+    /// Completes when the shard [is recalled](Shard::is_recalled). Finish the work under way, and then drop the shard. No other
+    /// process gets it before that, unless it is [lost](Shard::lost).
+    pub async fn recalled(&self) {
+        self.reached(ShardPhase::Recalled).await;
+    }
+
+    /// Completes when the lease is lost, as [`Lease::lost`] does: before another process can get the shard. Stop at once.
+    pub async fn lost(&self) {
+        self.reached(ShardPhase::Lost).await;
+    }
+
+    async fn reached(&self, phase: ShardPhase) {
+        // Without its sender, no task keeps the lease either.
+        let _ended = self.phase.clone().wait_for(|now| *now >= phase).await.map(drop);
+    }
+}
+
+impl std::fmt::Debug for Shard {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Shard").field("name", &self.name()).field("token", &self.token()).finish_non_exhaustive()
+    }
+}
+
+/// Passes each granted shard to the program.
+pub(super) struct Grants {
+    pub(super) env: Env,
+    pub(super) to_program: mpsc::UnboundedSender<Shard>,
+}
+
+impl<S: Store> Workload<S> for Grants {
+    type Held = watch::Sender<ShardPhase>;
+
+    fn start(
+        &mut self,
+        _name: &str,
+        lease: Lease<S>,
+        releases: Arc<Releases<S>>,
+        is_leaving: bool,
+    ) -> (Self::Held, BoxFuture<'static, Ended>) {
+        let (held, phase) = watch::channel(if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held });
+        // A program that has left takes no shard, and the drop gives it back.
+        let _has_left = self.to_program.send(Shard { lease: lease.handle().clone(), env: self.env.clone(), phase });
+        let task = tasks::spawn(keep(self.env.clone(), lease, held.clone(), releases));
+        (held, Box::pin(task.join()))
+    }
+
+    fn recall(&self, held: &Self::Held, _why: Recall) {
+        advance(held, ShardPhase::Recalled);
+    }
+
+    fn readiness(&self, held: &Self::Held) -> Readiness {
+        Readiness { is_ending: *held.borrow() >= ShardPhase::Recalled, is_idle: true }
+    }
+}
+
+fn advance(phase: &watch::Sender<ShardPhase>, to: ShardPhase) {
+    phase.send_if_modified(|now| std::mem::replace(now, to.max(*now)) < to);
+}
+
+/// Keeps the lease until the program drops the shard, and then releases it.
+async fn keep<S: Store>(
+    env: Env,
+    lease: Lease<S>,
+    phase: watch::Sender<ShardPhase>,
+    releases: Arc<Releases<S>>,
+) -> Ended {
+    tokio::select! {
+        biased;
+        () = lease.lost() => {
+            advance(&phase, ShardPhase::Lost);
+            tracing::debug!(shard = lease.name(), "shard_lease_lost");
+            return Ended::by_loss(&lease, &env);
+        }
+        () = phase.closed() => {}
+    }
+    let mut recall = phase.subscribe();
+    let _either =
+        env.within(env.now() + RESTART_PAUSE, recall.wait_for(|now| *now >= ShardPhase::Recalled)).await.map(drop);
+    // On the heap, so that a held shard does not pay for the memory of its release.
+    let _is_answered = Box::pin(releases.release(lease)).await;
+    Ended::Released
+}

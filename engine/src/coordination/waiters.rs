@@ -1,0 +1,288 @@
+//! One line of waiters for each lease, in the order of arrival. Tasks of this process and clients of a node's API share it.
+//!
+//! Uses `queue` and [`Successor`](crate::lease::Successor). Protocol: "Waiting in line" in `docs/internals/leases.md`.
+//! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
+
+mod line;
+mod queue;
+mod queued;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::lease::LeaseRequest;
+use coordproto::waiters::{Notice, Tenure};
+use futures_util::FutureExt;
+
+use self::line::Cue;
+use self::queue::Waiter;
+pub(super) use self::queue::{Listening, Peers, Queues};
+pub use self::queued::Queued;
+use super::Coordination;
+use super::keeper::{Lease, ReservedName};
+use crate::env::{Env, Instant};
+use crate::lease::{Claim, ClaimMode, Handover, Keeping, Lease as Handle, Leases, Release};
+use crate::store::Store;
+
+/// The longest pause between two claims of the first waiter. No message announces an expiry, and any message may be lost.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should take a token.
+const FIRST_PAUSE: Duration = Duration::from_millis(5);
+
+/// How often a node's first waiter reads the lease while other nodes are ahead. It learns of an outage from that, and a client
+/// learns that an earlier attempt has won.
+const CHECK_OWNER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The deadline of a wait without one.
+const ENDLESS: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+
+/// On average, one release is silent for this much time of holding, and at most one in `SILENT_RELEASE_SHARE`.
+const SILENT_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+const SILENT_RELEASE_SHARE: u32 = 8;
+
+/// The most requests that may wait in one process.
+#[derive(Clone, Copy, Debug)]
+pub struct WaitLimits {
+    /// For one lease.
+    pub of_one_lease: usize,
+    /// For all leases together.
+    pub of_all_leases: usize,
+}
+
+/// Why a wait ended with neither a yes nor a no.
+#[derive(Debug, PartialEq)]
+pub enum WaitError {
+    /// The process stops.
+    Stopping,
+    /// [`WaitLimits::of_one_lease`] is reached.
+    LimitOfOneLease,
+    /// [`WaitLimits::of_all_leases`] is reached.
+    LimitOfAllLeases,
+    /// A bad argument, or unknown.
+    Store(Error),
+}
+
+impl<E: Into<Error>> From<E> for WaitError {
+    fn from(error: E) -> WaitError {
+        WaitError::Store(error.into())
+    }
+}
+
+/// One request for a lease, from its arrival to its answer.
+struct Wait<'a, S: Store> {
+    coordination: &'a Coordination<S>,
+    terms: &'a LeaseRequest,
+    keeping: Keeping,
+    /// A request that comes again under this name keeps its place.
+    caller: Arc<str>,
+    until: Instant,
+    limits: WaitLimits,
+    is_stopping: &'a (dyn Fn() -> bool + Sync),
+}
+
+/// The answer to one claim. A task of this process gets the lease's name with its grant.
+struct Claimed<S: Store> {
+    claim: Claim,
+    reserved: Option<ReservedName<S>>,
+}
+
+impl<S: Store> Claimed<S> {
+    fn token(&self) -> Option<u64> {
+        match &self.claim {
+            Claim::Held(lease) => Some(lease.epoch()),
+            Claim::Refused(_) => None,
+        }
+    }
+}
+
+impl<S: Store> Coordination<S> {
+    /// Waits in line for a lease that has its own deadline.
+    pub(super) async fn wait_in_line(&self, terms: &LeaseRequest) -> Result<Lease<S>, Error> {
+        // A request that lines up makes no claim for a long time.
+        self.0.leases.check_terms(terms)?;
+        loop {
+            let wait = Wait {
+                coordination: self,
+                terms,
+                keeping: Keeping::Own,
+                // All tasks have one owner, and a task must not get the place that another has left.
+                caller: format!("{:?}", tokio::task::try_id()).into(),
+                until: self.0.env.now() + ENDLESS,
+                limits: WaitLimits { of_one_lease: usize::MAX, of_all_leases: usize::MAX },
+                is_stopping: &|| false,
+            };
+            match wait.run().await {
+                Ok(Claimed { claim: Claim::Held(handle), reserved: Some(mut reserved) }) => {
+                    reserved.listening = self.0.queues.held_here(terms.resource.name(), handle.epoch());
+                    return Ok(self.keep(handle, terms.ttl, reserved));
+                }
+                Ok(_) => {}
+                Err(WaitError::Store(error)) => return Err(error),
+                Err(other) => unreachable!("it has no limit, and never stops: {other:?}"),
+            }
+        }
+    }
+}
+
+impl<S: Store> Wait<'_, S> {
+    fn env(&self) -> &Env {
+        &self.coordination.0.env
+    }
+
+    fn queues(&self) -> &Queues {
+        &self.coordination.0.queues
+    }
+
+    fn leases(&self) -> &Leases<S> {
+        &self.coordination.0.leases
+    }
+
+    /// Claims the lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
+    async fn run(&self) -> Result<Claimed<S>, WaitError> {
+        let name = self.terms.resource.name();
+        let join = || self.queues().join(name, self.caller.clone(), self.limits);
+        // A client's repeat may find its own lease, so it does not line up behind those who wait for that.
+        let lines_up = self.env().now() < self.until
+            && self.queues().has_waiters(name)
+            && (self.keeping == Keeping::Own || !self.leases().delegated().names_owner(self.terms).await?);
+        let waiter = if lines_up && let Ok(waiter) = join() {
+            waiter
+        } else {
+            let first = self.claim(None).await?;
+            if first.token().is_some() || self.env().now() >= self.until {
+                return Ok(first);
+            }
+            join()?
+        };
+        Box::pin(self.advance_in_line(waiter)).await
+    }
+
+    async fn advance_in_line(&self, mut waiter: Waiter<'_>) -> Result<Claimed<S>, WaitError> {
+        let env = self.env();
+        let mut checked = env.now();
+        let mut pause = self.queues().peers().allow(FIRST_PAUSE, 1);
+        loop {
+            let _late = env.within(self.until, waiter.front()).await;
+            if (self.is_stopping)() {
+                return Err(WaitError::Stopping);
+            }
+            // A request whose time is over may not be the first, so it must not take the first one's cue.
+            let cue = if env.now() < self.until { waiter.cue(self.until.min(env.now() + pause)).await } else { None };
+            pause = match cue {
+                // If another claim came first, this one has prepared nothing yet.
+                Some(Cue::Released) => Duration::ZERO,
+                _ => POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2),
+            };
+            let claimed = match cue {
+                Some(cue) => waiter.staying(Box::pin(self.claim(Some((&waiter, cue))))).await?,
+                None if env.now() >= self.until => self.claim(None).await?,
+                None if env.now() < checked + CHECK_OWNER_INTERVAL => continue,
+                None => {
+                    let names_owner = self.leases().delegated().names_owner(self.terms).await?;
+                    checked = env.now();
+                    // For a task, the owner in the record is another task of its process.
+                    if !names_owner || self.keeping == Keeping::Own {
+                        continue;
+                    }
+                    self.claim(None).await?
+                }
+            };
+            if let Some(token) = claimed.token() {
+                waiter.granted(token);
+            }
+            if claimed.token().is_some() || env.now() >= self.until {
+                return Ok(claimed);
+            }
+        }
+    }
+
+    /// One claim: of the fleet's first waiter with its cue, or outside the line.
+    async fn claim(&self, first: Option<(&Waiter<'_>, Cue)>) -> Result<Claimed<S>, Error> {
+        let mut reserved = None;
+        if self.keeping == Keeping::Own {
+            match self.coordination.reserve_name(self.terms.resource.name()) {
+                Ok(name) => reserved = Some(name),
+                Err(refusal) => {
+                    first.inspect(|(waiter, _)| waiter.stay(waiter.successor()));
+                    return Ok(Claimed { claim: Claim::Refused(refusal), reserved });
+                }
+            }
+        }
+        let mode = ClaimMode::with_own_meta(self.keeping);
+        let claim = match first {
+            Some((waiter, cue)) => self.claim_as_first(waiter, cue, mode).await?,
+            None => Box::pin(self.leases().claim_as(self.terms, mode)).await?,
+        };
+        let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
+        Ok(Claimed { claim, reserved })
+    }
+
+    /// After a refusal, it tells the holder's process what it has prepared.
+    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue, mode: ClaimMode) -> Result<Claim, Error> {
+        let name = self.terms.resource.name();
+        let (mut successor, losses) = waiter.successor();
+        if let Cue::Offered(tenure) = &cue
+            && let Some(lease) = self.leases().take_over(self.terms, &mut successor, tenure, mode).await?
+        {
+            self.queues().tell_now(name, Notice::Replaced(tenure.token));
+            return Ok(Claim::Held(lease));
+        }
+        let claim = match cue {
+            Cue::Released => self.leases().claim_prepared(self.terms, &mut successor, mode).await?,
+            _ => self.leases().claim_or_prepare(self.terms, &mut successor, mode).await?,
+        };
+        if matches!(claim, Claim::Refused(_)) {
+            let prepared = successor.tenure();
+            waiter.stay((successor, losses));
+            if let Some(tenure) = prepared {
+                self.queues().tell(name, &Notice::Prepared(tenure)).await;
+            }
+        }
+        Ok(claim)
+    }
+}
+
+/// Releases a lease that a task of this process has held for `tenure`, and hands it to the first waiter.
+///
+/// It calls `free_name` before it wakes that waiter, which may be another task of this process.
+pub(super) async fn release<S: Store>(
+    queues: &Queues,
+    leases: &Leases<S>,
+    lease: &Handle,
+    tenure: Duration,
+    free_name: impl FnOnce(),
+) -> Result<Release, Unknown> {
+    let name = lease.resource().name();
+    let has_waiters = queues.known_waiters(name);
+    if has_waiters == Some(true) && is_release_silent(&queues.peers().env, tenure) {
+        return leases.release(lease).await;
+    }
+    let is_own_record = |prepared: &Tenure| {
+        prepared.owner == lease.owner() && prepared.token == lease.epoch() && prepared.revision == lease.revision()
+    };
+    let mut handover = Handover::Unknown;
+    let release = match queues.offer(name, is_own_record) {
+        Some((_, offer)) => leases.hand_over(lease, offer.inspect(|answer| handover = *answer)).await?,
+        None => {
+            if has_waiters.is_some() {
+                queues.tell(name, &Notice::Releasing(lease.epoch())).await;
+            }
+            leases.release(lease).await?
+        }
+    };
+    free_name();
+    if handover != Handover::Stored {
+        queues.tell(name, &Notice::Released(lease.epoch())).await;
+    }
+    Ok(release)
+}
+
+/// Whether a release leaves the lease free until the first waiter's next poll.
+///
+/// A lease that is handed over is never free, so a waiter that only polls would starve: one of release 0.4.0 or older, or one
+/// without broadcasts. Its refused claims are reads, which no holder notices.
+fn is_release_silent(env: &Env, tenure: Duration) -> bool {
+    env.jitter(SILENT_RELEASE_INTERVAL) < tenure.min(SILENT_RELEASE_INTERVAL / SILENT_RELEASE_SHARE)
+}

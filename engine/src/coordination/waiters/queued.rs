@@ -1,0 +1,132 @@
+//! The line of waiters for holders outside this process, such as the clients of a node's API.
+//!
+//! Uses [`Delegated`](crate::lease::Delegated). Tests: `engine/node/src/http/services/leases/tests`.
+
+use std::time::Duration;
+
+use coordproto::answer::Error;
+use coordproto::key::Resource;
+use coordproto::lease::LeaseRequest;
+use coordproto::waiters::{Notice, Tenure};
+use futures_util::FutureExt;
+
+use super::{Queues, Wait, WaitError, WaitLimits};
+use crate::coordination::Coordination;
+use crate::env::Instant;
+use crate::lease::{Grant, Handover, Keeping, Occupant, check_has_deadline};
+use crate::store::Store;
+
+/// Yes with the stored write, or no with the lease's holder.
+type Answer = Result<Grant, Occupant>;
+
+/// As [`Delegated`](crate::lease::Delegated), with waiting and handing over.
+pub struct Queued<'a, S: Store>(pub(in crate::coordination) &'a Coordination<S>);
+
+impl<S: Store> Queued<'_, S> {
+    fn queues(&self) -> &Queues {
+        &self.0.0.queues
+    }
+
+    /// Claims a lease, and waits in line up to `until`. A repeat with the same owner keeps its place.
+    ///
+    /// # Errors
+    /// Those of a claim, a limit, or a process that `is_stopping`.
+    pub async fn acquire(
+        &self,
+        terms: &LeaseRequest,
+        until: Instant,
+        limits: WaitLimits,
+        is_stopping: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Answer, WaitError> {
+        check_has_deadline(&terms.resource)?;
+        let caller = terms.owner.clone();
+        let wait =
+            Wait { coordination: self.0, terms, keeping: Keeping::Delegated, caller, until, limits, is_stopping };
+        let answer = wait.run().await?.claim.delegated(terms);
+        Ok(answer.inspect(|grant| self.queues().held_for(terms.resource.name(), grant.epoch, grant.lasts)))
+    }
+
+    /// See [`Delegated::renew`](crate::lease::Delegated::renew).
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown.
+    pub async fn renew(
+        &self,
+        resource: &Resource,
+        token: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Answer, Error> {
+        let answer = self.0.delegated().renew(resource, token, is_holder).await?;
+        Ok(answer.inspect(|grant| self.queues().held_for(resource.name(), grant.epoch, grant.lasts)))
+    }
+
+    /// Releases a lease for its holder, and hands it to the first waiter.
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown.
+    pub async fn release(
+        &self,
+        resource: &Resource,
+        token: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Answer, Error> {
+        let name = resource.name();
+        let is_released = |tenure: &Tenure| tenure.token == token && is_holder(&tenure.owner, tenure.ttl());
+        let answer = match self.queues().offer(name, is_released) {
+            Some((tenure, offer)) => {
+                let mut handover = Handover::Unknown;
+                let offer = offer.inspect(|answer| handover = *answer);
+                let answer = self.0.delegated().hand_over(resource, &tenure, offer).await?;
+                if answer.is_ok() && handover != Handover::Stored {
+                    self.queues().tell(name, &Notice::Released(token)).await;
+                }
+                answer
+            }
+            None => self.write_release(resource, token, &is_holder).await?,
+        };
+        Ok(answer.inspect(|_| self.queues().held_for(name, token, Duration::ZERO)))
+    }
+
+    /// Releases a lease for any holder, which may still work.
+    ///
+    /// # Errors
+    /// A seat or a presence; or unknown.
+    pub async fn end(&self, resource: &Resource, token: u64) -> Result<Answer, Error> {
+        self.write_release(resource, token, |_, _| true).await
+    }
+
+    /// Releases a lease without an offer, and tells the waiters.
+    async fn write_release(
+        &self,
+        resource: &Resource,
+        token: u64,
+        is_holder: impl Fn(&str, Duration) -> bool,
+    ) -> Result<Answer, Error> {
+        self.queues().tell(resource.name(), &Notice::Releasing(token)).await;
+        let answer = self.0.delegated().release(resource, token, is_holder).await?;
+        if answer.is_ok() {
+            self.queues().tell(resource.name(), &Notice::Released(token)).await;
+        }
+        Ok(answer)
+    }
+}
+
+/// For the tests of this workspace.
+#[cfg(feature = "simulation")]
+impl<'a, S: Store> Queued<'a, S> {
+    /// Sends a notice to the waiters of a lease.
+    pub async fn tell(&self, name: &str, notice: &Notice) {
+        self.queues().tell(name, notice).await;
+    }
+
+    /// How many requests wait in this process, and for how many leases it listens.
+    pub fn waiters_and_queues(&self) -> (usize, usize) {
+        self.queues().waiters_and_queues()
+    }
+
+    /// Takes a place in a line, until the result is dropped.
+    pub fn occupy_place(&self, name: &str) -> impl Sized + use<'a, S> {
+        let limits = WaitLimits { of_one_lease: usize::MAX, of_all_leases: usize::MAX };
+        self.0.0.queues.join(name, "crowd".into(), limits)
+    }
+}

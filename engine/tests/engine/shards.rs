@@ -1,0 +1,297 @@
+//! Processes that share shards, on a store in memory. `loadgen shards` and the simulation also kill them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use engine::env::Env;
+use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::memory::Memory;
+use engine::tasks::{self, Task};
+use engine::{Error, Shard, Shards};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use crate::elections::{SECOND, TTL};
+use crate::processes::Processes;
+
+/// What the workers of all processes hold. It fails on two holders, and on a token that does not grow.
+#[derive(Default)]
+struct Ledger {
+    held: BTreeMap<String, (&'static str, Arc<Shard>)>,
+    tokens: BTreeMap<String, u64>,
+    /// The receiver of each grant since the last look.
+    grants: Vec<&'static str>,
+    wrong: Vec<String>,
+}
+
+struct Group {
+    processes: Processes,
+    ledger: Arc<Mutex<Ledger>>,
+    /// How long a worker takes to finish.
+    finishes_in: Duration,
+    renews_once: bool,
+}
+
+/// A process whose workers give their shards back when they are asked.
+struct Member {
+    link: Faulty<Memory>,
+    /// Dropping it makes the process leave.
+    names: mpsc::UnboundedSender<(u64, Range<u32>)>,
+    running: Task<()>,
+}
+
+impl Member {
+    async fn leave(self) {
+        drop(self.names);
+        self.running.join().await;
+    }
+}
+
+async fn work(env: Env, ledger: Arc<Mutex<Ledger>>, member: &'static str, shard: Shard, finishes_in: Duration) {
+    let shard = Arc::new(shard);
+    let name = shard.name().to_owned();
+    {
+        let mut ledger = ledger.lock();
+        ledger.grants.push(member);
+        let has_grown = ledger.tokens.insert(name.clone(), shard.token()) < Some(shard.token());
+        let before = ledger.held.insert(name.clone(), (member, shard.clone()));
+        if !has_grown || before.as_ref().is_some_and(|(_, before)| before.is_held()) {
+            ledger.wrong.push(format!("{shard:?} follows {before:?}"));
+        }
+    }
+    shard.recalled().await;
+    let _finished = env.within(env.now() + finishes_in, shard.lost()).await;
+    let mut ledger = ledger.lock();
+    if ledger.held.get(&name).is_some_and(|(_, held)| Arc::ptr_eq(held, &shard)) {
+        ledger.held.remove(&name);
+    }
+}
+
+impl Group {
+    fn new() -> Group {
+        Group { processes: Processes::new(), ledger: Arc::default(), finishes_in: Duration::ZERO, renews_once: false }
+    }
+
+    fn env(&self) -> &Env {
+        &self.processes.env
+    }
+
+    async fn join(&self, member: &'static str, shards: u32) -> Member {
+        let link = self.processes.link();
+        let joining = self.processes.open_over(member, &link).await.shards("orders", 0..shards);
+        let mut shards = if self.renews_once { joining.renew_once_per_process() } else { joining }.await.unwrap();
+        let (names, mut changes) = mpsc::unbounded_channel::<(u64, Range<u32>)>();
+        let env = self.env().clone();
+        let ledger = self.ledger.clone();
+        let finishes_in = self.finishes_in;
+        let running = tasks::spawn(async move {
+            loop {
+                tokio::select! {
+                    shard = shards.next() => tasks::detach(work(env.clone(), ledger.clone(), member, shard, finishes_in)),
+                    change = changes.recv() => match change {
+                        Some((version, names)) => shards.set_names(version, names).unwrap(),
+                        None => return shards.leave().await,
+                    },
+                }
+            }
+        });
+        Member { link, names, running }
+    }
+
+    fn shares(&self) -> BTreeMap<&'static str, usize> {
+        let mut shares = BTreeMap::new();
+        for (member, _) in self.ledger.lock().held.values().filter(|(_, shard)| shard.is_held()) {
+            *shares.entry(*member).or_default() += 1;
+        }
+        shares
+    }
+
+    /// Waits until these members hold all shards evenly, and then a TTL more. Returns the receiver of each grant.
+    async fn balanced(&self, members: &[&str], shards: usize, within: Duration) -> Vec<&'static str> {
+        let is_balanced = || {
+            let shares = self.shares();
+            let even = shards / members.len()..=shards.div_ceil(members.len());
+            let of_members = members.iter().map(|member| shares.get(member).copied().unwrap_or(0));
+            of_members.clone().sum::<usize>() == shards && { of_members }.all(|share| even.contains(&share))
+        };
+        let by = self.env().now() + within;
+        while !is_balanced() {
+            assert!(self.env().now() < by, "{:?} after {within:?}", self.shares());
+            self.env().sleep(SECOND / 4).await;
+        }
+        self.env().sleep(TTL).await;
+        assert!(is_balanced(), "{:?}", self.shares());
+        let mut ledger = self.ledger.lock();
+        assert_eq!(ledger.wrong, [""; 0]);
+        std::mem::take(&mut ledger.grants)
+    }
+}
+
+async fn join_alone(processes: &Processes, member: &str, group: &str, shards: u32) -> Shards {
+    processes.open(member).await.shards(group, 0..shards).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn join_moves_only_the_newcomers_share_and_leave_only_the_leavers() {
+    for renews_once in [false, true] {
+        let group = Group { renews_once, ..Group::new() };
+        let [a, _b, _c] = [group.join("a", 101).await, group.join("b", 101).await, group.join("c", 101).await];
+        assert_eq!(group.balanced(&["a", "b", "c"], 101, SECOND * 5).await.len(), 101);
+
+        let _d = group.join("d", 101).await;
+        let grants = group.balanced(&["a", "b", "c", "d"], 101, SECOND * 5).await;
+        assert_eq!(grants, ["d"; 25]);
+
+        let share = group.shares()["a"];
+        a.leave().await;
+        assert_eq!(group.balanced(&["b", "c", "d"], 101, SECOND * 2).await.len(), share);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_process_beside_ten_thousand_shards_has_its_half_within_seconds() {
+    let group = Group { renews_once: true, ..Group::new() };
+    let _a = group.join("a", 10_000).await;
+    group.balanced(&["a"], 10_000, SECOND * 5).await;
+    let _b = group.join("b", 10_000).await;
+    assert_eq!(group.balanced(&["a", "b"], 10_000, SECOND * 5).await.len(), 5_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn recalled_shard_stays_held_until_its_work_is_finished() {
+    let group = Group { finishes_in: TTL * 3, ..Group::new() };
+    let a = group.join("a", 4).await;
+    group.balanced(&["a"], 4, SECOND * 5).await;
+    let _b = group.join("b", 4).await;
+    group.env().sleep(TTL * 3).await;
+    assert_eq!(group.shares(), [("a", 4)].into());
+    assert_eq!(group.ledger.lock().held.values().filter(|(_, shard)| shard.is_recalled()).count(), 2);
+    assert_eq!(group.balanced(&["a", "b"], 4, SECOND * 5).await, ["b"; 2]);
+
+    let began = group.env().now();
+    a.leave().await;
+    assert!(group.env().now().since(began) >= TTL * 3);
+    group.balanced(&["b"], 4, SECOND * 2).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_of_a_cut_off_process_move_after_a_ttl_and_a_sweep() {
+    for (renews_once, cut_off) in [(false, 0), (false, 2), (true, 0), (true, 2)] {
+        let group = Group { renews_once, ..Group::new() };
+        let mut names = vec!["a", "b", "c"];
+        let members = [group.join("a", 30).await, group.join("b", 30).await, group.join("c", 30).await];
+        group.balanced(&names, 30, SECOND * 5).await;
+        members[cut_off].link.choose(|_| Fault::DropRequest);
+        let name = names.remove(cut_off);
+        assert_eq!(group.balanced(&names, 30, TTL + SECOND * 6).await.len(), 10);
+
+        members[cut_off].link.choose(|_| Fault::None);
+        assert_eq!(group.balanced(&["a", "b", "c"], 30, SECOND * 20).await, [name; 10]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_moves_while_the_store_is_unknown() {
+    let group = Group::new();
+    let members = [group.join("a", 10).await, group.join("b", 10).await];
+    group.balanced(&["a", "b"], 10, SECOND * 5).await;
+    members.iter().for_each(|member| member.link.choose(|_| Fault::DropRequest));
+    group.env().sleep(TTL * 2 / 5).await;
+    assert!(group.ledger.lock().held.values().all(|(_, shard)| !shard.is_recalled()));
+    members.iter().for_each(|member| member.link.choose(|_| Fault::None));
+    assert_eq!(group.balanced(&["a", "b"], 10, SECOND).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_that_disagree_about_the_names_never_hold_a_shard_twice() {
+    for first in 0..2 {
+        let group = Group::new();
+        let members = [group.join("a", 10).await, group.join("b", 10).await];
+        group.balanced(&["a", "b"], 10, SECOND * 5).await;
+        members[first].names.send((1, 4..20)).unwrap();
+        group.env().sleep(TTL * 2).await;
+        members[1 - first].names.send((1, 4..20)).unwrap();
+        group.env().sleep(SECOND * 6).await;
+        group.balanced(&["a", "b"], 16, SECOND * 6).await;
+        let held: BTreeSet<String> = group.ledger.lock().held.keys().cloned().collect();
+        assert_eq!(held, (4..20).map(|name| name.to_string()).collect());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn group_at_rest_lists_no_shards_and_can_renew_once_for_each_process() {
+    for (renews_once, writes_in_a_ttl) in [(false, 590..=620), (true, 6..=40)] {
+        let group = Group { renews_once, ..Group::new() };
+        let members = [group.join("a", 200).await, group.join("b", 200).await];
+        group.balanced(&["a", "b"], 200, SECOND * 5).await;
+        let writes = Arc::new(AtomicUsize::new(0));
+        let listings = Arc::new(AtomicUsize::new(0));
+        for member in &members {
+            let writes = writes.clone();
+            let listings = listings.clone();
+            member.link.choose(move |call| {
+                match call.verb {
+                    Verb::Put => drop(writes.fetch_add(1, Ordering::Relaxed)),
+                    _ if call.about.starts_with("seat") => drop(listings.fetch_add(1, Ordering::Relaxed)),
+                    _ => {}
+                }
+                Fault::None
+            });
+        }
+        group.env().sleep(TTL * 30).await;
+        assert_eq!(listings.load(Ordering::Relaxed), 0);
+        assert!(writes_in_a_ttl.contains(&(writes.load(Ordering::Relaxed) / 30)), "{writes:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_and_the_fleet_do_not_meet() {
+    let processes = Processes::new();
+    let mut orders = join_alone(&processes, "a", "orders", 1).await;
+    let mut devices = join_alone(&processes, "b", "devices", 1).await;
+    let held = [orders.next().await, devices.next().await];
+    assert_eq!(held.each_ref().map(|shard| (shard.name(), shard.token())), [("0", 1); 2]);
+    let node = processes.open("n").await;
+    assert_eq!([node.list("seat").await.unwrap(), node.list("node").await.unwrap()], [[], []]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_dropped_without_a_recall_returns_with_a_higher_token() {
+    let processes = Processes::new();
+    let mut shards = join_alone(&processes, "a", "orders", 1).await;
+    let token = shards.next().await.token();
+    let dropped = processes.env.now();
+    assert!(shards.next().await.token() > token);
+    assert!((SECOND..SECOND * 2).contains(&processes.env.now().since(dropped)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn second_process_with_the_same_name_waits_for_the_first() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let mut first = join_alone(&processes, "a", "orders", 2).await;
+    let held = [first.next().await, first.next().await];
+    let mut second = join_alone(&processes, "a", "orders", 2).await;
+    assert!(env.within(env.now() + TTL * 2, second.next()).await.is_err());
+    assert!(held.iter().all(|shard| !shard.is_recalled()));
+    drop(held);
+    first.leave().await;
+    assert!(env.within(env.now() + SECOND * 5, second.next()).await.unwrap().token() > 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn invalid_group_names_ttl_and_version_are_refused() {
+    let processes = Processes::new();
+    let node = processes.open("a").await;
+    assert!(matches!(node.shards("a b", 0..1).await, Err(Error::BadArgument(_))));
+    assert!(matches!(node.shards("orders", [""]).await, Err(Error::BadArgument(_))));
+    assert!(matches!(node.shards("orders", 0..1).ttl(Duration::ZERO).await, Err(Error::BadArgument(_))));
+    let shards = node.shards("orders", 0..1).version(2).await.unwrap();
+    shards.set_names(2, 0..1).unwrap();
+    for version in [1, 2] {
+        assert!(matches!(shards.set_names(version, 0..2), Err(Error::BadArgument(_))));
+    }
+}

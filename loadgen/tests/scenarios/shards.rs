@@ -1,0 +1,21 @@
+//! `loadgen shards`, tested through the binary.
+
+use crate::support::{Running, no_anomaly, valid};
+
+#[test]
+fn each_change_moves_one_share_and_a_kill_takes_the_ttl() {
+    let ended = Running::scenario("shards", "--shards 120 --handles 3 --ttl 9s --brokers 1").end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    let steps = report["params"]["figures"]["steps"].as_array().unwrap();
+    let changes: Vec<_> = steps.iter().map(|step| step["change"].as_str().unwrap()).collect();
+    assert_eq!(changes, ["start", "join", "leave", "join", "kill"]);
+    // A stalled machine can cost leases, which are granted again.
+    for step in steps[1..].iter().filter(|step| step["lost"] == 0) {
+        assert_eq!(step["grants"], 30, "{step}");
+    }
+    assert!(steps[4]["balanced_ns"].as_u64().unwrap() > 3_000_000_000, "a killed handle releases nothing");
+    assert!(ended.stdout.contains("kill: "), "{}", ended.stdout);
+}

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::keyed::{Keyed, key_of};
 use crate::answer::BadArgument;
 use crate::key::{Class, Filter, Key};
+pub use crate::lease::node_of;
 use crate::slot::{CHANGES, Slot};
 
 /// How many ended processes brake a seat.
@@ -61,11 +62,6 @@ pub struct Live {
     pub process: String,
     /// When it started, if it says so.
     pub started_at: Option<Timestamp>,
-}
-
-/// The node of a process: an owner of leases is a node and a random number.
-pub fn node_of(process: &str) -> &str {
-    process.rsplit_once(':').map_or(process, |(node, _)| node)
 }
 
 impl AtWork {

@@ -31,11 +31,12 @@ pub use self::releases::Releases;
 use self::reports::Reports;
 use self::share::Groups;
 use self::sweep::Settling;
+use super::keeper::Lease;
+use super::{Acquire, Coordination, Error};
 use crate::broadcast::Message as Received;
 use crate::env::{Env, Instant};
 use crate::lease::LeaseView;
 use crate::store::Store;
-use crate::{Acquire, Coordination, Error, Lease};
 
 /// How often the balancer checks for silent peers.
 pub const TICK: Duration = Duration::from_secs(1);

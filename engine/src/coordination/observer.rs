@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use coordproto::answer::{Error as StoreError, Unknown};
 use coordproto::key::Resource;
-use coordproto::lease::split_bar;
+use coordproto::lease::{node_of, split_bar};
 use coordproto::listing::Version;
-use coordproto::record::brake::node_of;
 use coordproto::record::lease::{LeaseRecord, TenureValue};
 use serde_json::Value;
 
@@ -85,6 +84,7 @@ impl<S: Store> Observer<S> {
     /// call returns the current state.
     ///
     /// Dropping the future loses nothing. After an outage, or more than 1,024 unread changes, the observer skips to the current state.
+    /// It can also skip a change that the next one replaces within a round trip.
     ///
     /// # Errors
     /// Unknown: the last result may be outdated. Call it again.

@@ -94,13 +94,6 @@ impl Nats {
         self.left_to_others.as_ref().is_none_or(|start| !spec.name.starts_with(&**start))
     }
 
-    /// The `max_bytes` of a limited bucket.
-    fn max_bytes(&self, bucket: &str) -> Option<i64> {
-        let is_own_slot = |slot: &str| bucket.strip_suffix(slot).is_some_and(|prefix| prefix.ends_with('_'));
-        let (_, bytes) = self.sizes.iter().find(|(slot, _)| is_own_slot(slot))?;
-        Some(i64::try_from(*bytes).unwrap_or(i64::MAX))
-    }
-
     /// The connection.
     pub fn jetstream(&self) -> &Jetstream {
         &self.jetstream
@@ -163,23 +156,6 @@ impl Nats {
         let mut config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
         config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
         self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await
-    }
-
-    /// Raises the size of an existing bucket to the requested one. A lower limit would make the server delete records.
-    async fn raise_size(&self, bucket: &str, config: &mut StreamConfig) -> Result<(), OpenError> {
-        let (in_force, Some(configured)) = (config.max_bytes, self.max_bytes(bucket)) else { return Ok(()) };
-        if (1..configured).contains(&in_force) {
-            config.max_bytes = configured;
-            let updated = self.jetstream.update_unless_refused(config, self.jetstream.deadline()).await;
-            if let Some(refusal) = updated.map_err(|unknown| unknown.during("raise size", bucket))? {
-                return Err(refused_bucket(bucket, &refusal));
-            }
-            tracing::info!(bucket, from = in_force, to = configured, "bucket_size_raised");
-        } else if in_force != configured {
-            let effect = "the bucket keeps its larger size";
-            tracing::warn!(bucket, setting = "max_bytes", in_force, configured, effect, "bucket_setting_differs");
-        }
-        Ok(())
     }
 
     /// Checks that a write from this connection reaches the leader. After a stream's creation, other members may not yet know

@@ -23,10 +23,14 @@ async fn observer_sees_each_leader_and_each_value_also_when_it_reads_late() {
     let mut observer = processes.open("o").await.observe(ELECTION).unwrap();
     assert_eq!(next(&mut observer).await, None);
 
+    // The store keeps one version of a lease, and answers here without a delay.
+    let delivery = || processes.env.sleep(SECOND / 1000);
     let first = Box::pin(a.campaign(ELECTION, TTL, "a:1")).await.unwrap();
     let lead = async {
-        assert!(first.proclaim("a:2").await.unwrap());
-        assert!(first.proclaim("a:3").await.unwrap());
+        for value in ["a:2", "a:3"] {
+            delivery().await;
+            assert!(first.proclaim(value).await.unwrap());
+        }
         // Renewals keep the value, and are no change.
         processes.env.sleep(TTL).await;
         first.release().await.unwrap();
@@ -34,14 +38,15 @@ async fn observer_sees_each_leader_and_each_value_also_when_it_reads_late() {
     let (second, ()) = tokio::join!(Box::pin(b.campaign(ELECTION, TTL, "b:1")), Box::pin(lead));
     let second = second.unwrap();
     assert_eq!(a.holder(ELECTION).await.unwrap().unwrap().value(), Some("b:1"));
+    delivery().await;
     second.release().await.unwrap();
 
     let mut seen = Vec::new();
-    while seen.last().is_none_or(|leader| leader != "b=b:1") {
-        seen.extend(next(&mut observer).await);
+    while let Ok(leader) = processes.env.within(processes.env.now() + TTL, next(&mut observer)).await {
+        seen.push(leader);
     }
-    assert_eq!(seen, ["a=a:1", "a=a:2", "a=a:3", "b=b:1"]);
-    assert_eq!(next(&mut observer).await, None);
+    assert_eq!(seen.pop(), Some(None));
+    assert_eq!(seen.into_iter().flatten().collect::<Vec<_>>(), ["a=a:1", "a=a:2", "a=a:3", "b=b:1"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,10 +6,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::backoff::Backoff;
+use crate::coordination::keeper::Lease;
+use crate::coordination::{Acquire, Error, Request};
 use crate::env::Instant;
 use crate::lease::{LeaseState, Refusal};
 use crate::store::Store;
-use crate::{Acquire, Error, Lease, Request};
 
 use super::sweep::SWEEP_EVERY;
 use super::{Balancer, Ended, Event, HeldSeat, Workload};

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::record::brake::node_of;
+use coordproto::lease::node_of;
 
 use crate::backoff::Backoff;
+use crate::coordination::{Coordination, Error};
 use crate::env::Instant;
 use crate::store::Store;
-use crate::{Coordination, Error};
 
 use super::map::{Map, Place};
 use super::messages::{Demand, Message, Offer, Report};

@@ -4,8 +4,9 @@
 
 use tokio::sync::{Notify, Semaphore};
 
+use crate::coordination::Coordination;
+use crate::coordination::keeper::Lease;
 use crate::store::Store;
-use crate::{Coordination, Lease};
 
 /// The most releases under way. Further ones would spend their deadline in the connection's queue.
 const RELEASES_MAX: usize = 512;

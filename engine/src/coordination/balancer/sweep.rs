@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::Error;
+use crate::coordination::Error;
 use crate::env::Instant;
 use crate::lease::LeaseView;
 use crate::store::Store;

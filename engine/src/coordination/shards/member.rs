@@ -12,8 +12,10 @@ use tokio::sync::{mpsc, watch};
 use super::ShardNames;
 use super::shard::{Grants, Shard};
 use crate::coordination::balancer::{self, Balancer};
+use crate::coordination::keeper::Lease;
+use crate::coordination::{Acquire, Coordination};
 use crate::store::Store;
-use crate::{Acquire, Coordination, Lease, tasks};
+use crate::tasks;
 
 /// The longest pause between two attempts to write the presence.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,10 +9,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use crate::coordination::balancer::{Ended, Readiness, Recall, Releases, Workload};
+use crate::coordination::keeper::Lease;
 use crate::env::Env;
 use crate::lease::{Lease as Handle, LeaseState};
 use crate::store::Store;
-use crate::{Lease, tasks};
+use crate::tasks;
 
 /// How long a shard rests that was dropped without a recall. A worker that fails at once must not claim in a tight loop.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);

@@ -7,9 +7,10 @@ use std::time::Duration;
 use coordproto::answer::Unknown;
 use coordproto::api::Info;
 use coordproto::api::ages::change_age;
+use coordproto::api::requests::StreamConfig;
 
-use super::NatsBucket;
-use crate::store::Bucket;
+use super::{Nats, NatsBucket, refused_bucket};
+use crate::store::{Bucket, OpenError};
 
 /// What one replica of a bucket holds, and its limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,32 @@ pub struct BucketSize {
     pub max_bytes: Option<u64>,
     /// How long a record stays. `None` is until its removal.
     pub age: Option<Duration>,
+}
+
+impl Nats {
+    /// The `max_bytes` of a limited bucket.
+    pub(super) fn max_bytes(&self, bucket: &str) -> Option<i64> {
+        let is_own_slot = |slot: &str| bucket.strip_suffix(slot).is_some_and(|prefix| prefix.ends_with('_'));
+        let (_, bytes) = self.sizes.iter().find(|(slot, _)| is_own_slot(slot))?;
+        Some(i64::try_from(*bytes).unwrap_or(i64::MAX))
+    }
+
+    /// Raises the size of an existing bucket to the requested one. A lower limit would make the server delete records.
+    pub(super) async fn raise_size(&self, bucket: &str, config: &mut StreamConfig) -> Result<(), OpenError> {
+        let (in_force, Some(configured)) = (config.max_bytes, self.max_bytes(bucket)) else { return Ok(()) };
+        if (1..configured).contains(&in_force) {
+            config.max_bytes = configured;
+            let updated = self.jetstream.update_unless_refused(config, self.jetstream.deadline()).await;
+            if let Some(refusal) = updated.map_err(|unknown| unknown.during("raise size", bucket))? {
+                return Err(refused_bucket(bucket, &refusal));
+            }
+            tracing::info!(bucket, from = in_force, to = configured, "bucket_size_raised");
+        } else if in_force != configured {
+            let effect = "the bucket keeps its larger size";
+            tracing::warn!(bucket, setting = "max_bytes", in_force, configured, effect, "bucket_setting_differs");
+        }
+        Ok(())
+    }
 }
 
 impl NatsBucket {

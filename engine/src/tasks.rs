@@ -28,7 +28,10 @@ impl<T> Task<T> {
             Ok(value) => value,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                Err(error) => panic!("a task was ended from outside while it was waited for: {error}"),
+                Err(error) => {
+                    end_with_runtime().await;
+                    panic!("a task was ended from outside while it was waited for: {error}")
+                }
             },
         }
     }
@@ -53,6 +56,15 @@ where
     F::Output: Send + 'static,
 {
     Task(tokio::task::spawn(work))
+}
+
+/// Never returns if the caller's runtime is shutting down. That ends its tasks in any order, so one can see the end of another.
+pub(crate) async fn end_with_runtime() {
+    // Such a runtime refuses new tasks before it ends the first.
+    let mut probe = spawn(async {});
+    if (&mut probe.0).await.is_err() {
+        std::future::pending::<()>().await;
+    }
 }
 
 /// Starts a task that outlives its caller. The work must end by itself.
@@ -109,6 +121,27 @@ mod tests {
     #[test]
     fn work_detached_without_a_runtime_is_left_undone() {
         detach(async { unreachable!("nothing runs it") });
+    }
+
+    #[test]
+    fn waiting_for_a_task_does_not_panic_while_the_runtime_ends() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
+        let entered = runtime.enter();
+        let awaited = spawn(std::future::pending::<()>());
+        let (report, reports) = std::sync::mpsc::channel();
+        let _waiting = spawn(async move {
+            report.send("runs").unwrap();
+            // It keeps its worker until the other worker has ended the awaited task.
+            while !awaited.is_finished() {
+                std::thread::yield_now();
+            }
+            assert_eq!(futures_util::FutureExt::now_or_never(awaited.join()), None);
+            report.send("waits").unwrap();
+        });
+        assert_eq!(reports.recv(), Ok("runs"));
+        drop(entered);
+        drop(runtime);
+        assert_eq!(reports.recv(), Ok("waits"));
     }
 
     #[tokio::test]

@@ -9,6 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Landing};
 use coordproto::key::Key;
+use coordproto::record::budget::Scope;
+use coordproto::reserve::{Hold, check_tokens};
 use coordproto::slot::{BUDGETS, days};
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::window::{ByPeriod, Period, Windows, Zone};
@@ -31,7 +33,7 @@ const ZONE_REFRESH_INTERVAL: Duration = days(1);
 
 /// The settings of a [`Budget`]. Await it to open the budget. See [`Coordination::budget`].
 ///
-/// A period without a ceiling is counted too. The ceilings are not stored, so give each process the same ones.
+/// A ceiling is at least 1. A period without one is counted too. The ceilings are not stored, so give each process the same ones.
 #[must_use = "await it to open the budget"]
 pub struct OpenBudget<S: Store = Buckets<Nats>> {
     coordination: Coordination<S>,
@@ -90,7 +92,8 @@ impl<S: Store> OpenBudget<S> {
         self
     }
 
-    /// After this time without a settlement, a reservation counts as spent in full. Default: five minutes.
+    /// After this time without a settlement, a reservation counts as spent in full. From a second to two hours. Default: five
+    /// minutes.
     pub fn reservation_ttl(mut self, ttl: Duration) -> OpenBudget<S> {
         self.reservation_ttl = Some(ttl);
         self
@@ -98,6 +101,10 @@ impl<S: Store> OpenBudget<S> {
 
     async fn open(self) -> Result<Budget<S>, Error> {
         let zone = Zone::parse("zone", &self.zone)?;
+        if let Some(ttl) = self.reservation_ttl {
+            Hold::new(0, ttl, self.coordination.env().wall())
+                .map_err(|error| BadArgument { what: "reservation_ttl", ..error })?;
+        }
         let caps = Caps { org: ceilings(&self.total)?, seat: ceilings(&self.of_each_account)? };
         let settings = self.coordination.own_settings("budget", &self.name)?;
         let store = &self.coordination.0.store;
@@ -189,17 +196,24 @@ impl<S: Store> Budget<S> {
         Budget { shared: self.shared.clone(), account: Some(name.into()) }
     }
 
+    fn checked_account(&self) -> Result<Option<&str>, BadArgument> {
+        let Some(account) = self.account.as_deref() else { return Ok(None) };
+        Scope::Seat(account.into()).key().map_err(|error| BadArgument { what: "account", ..error })?;
+        Ok(Some(account))
+    }
+
     /// Counts tokens that are already spent. Returns what is [used](Budget::used) now, or the ceiling that they have passed.
     ///
     /// The tokens count in both cases. To stay below a ceiling, [reserve](Budget::reserve) instead.
     ///
     /// # Errors
-    /// An invalid account; or unknown. Then stop spending, but do not report the budget as spent. The tokens may be counted, so a
+    /// An invalid account, or more than 10^15 tokens; or unknown. Then stop spending, but do not report the budget as spent. The tokens may be counted, so a
     /// repeat can count them twice.
     pub async fn charge(&self, tokens: u64) -> Result<Result<Usage, Refused>, Error> {
+        check_tokens(tokens)?;
         let SharedBudget { budgets, caps, .. } = &*self.shared;
         let (now, windows) = self.shared.windows().await?;
-        let (gate, usage) = match &self.account {
+        let (gate, usage) = match self.checked_account()? {
             None => Box::pin(budgets.charge_org(tokens, &windows, caps.org, now)).await?,
             Some(account) => match Box::pin(budgets.charge(account, tokens, &windows, caps, now)).await {
                 Ok(charge) => (charge.gate, charge.counters.seat),
@@ -221,7 +235,7 @@ impl<S: Store> Budget<S> {
     /// An invalid account or amount; or unknown. Do not make the call. Tokens in doubt may later count as spent.
     pub async fn reserve(&self, tokens: u64) -> Result<Result<Reserved<S>, NoRoom>, Error> {
         let (now, windows) = self.shared.windows().await?;
-        let mut terms = Terms::new(self.account.as_deref(), tokens, self.shared.caps);
+        let mut terms = Terms::new(self.checked_account()?, tokens, self.shared.caps);
         terms.ttl = self.shared.reservation_ttl.unwrap_or(terms.ttl);
         let reservation = Box::pin(self.shared.budgets.reserve(&terms, &windows, now)).await?;
         Ok(reservation.map(|reservation| Reserved { shared: self.shared.clone(), reservation }))
@@ -233,7 +247,7 @@ impl<S: Store> Budget<S> {
     /// An invalid account, or unknown.
     pub async fn used(&self) -> Result<Usage, Error> {
         let (_, windows) = self.shared.windows().await?;
-        Ok(match &self.account {
+        Ok(match self.checked_account()? {
             None => self.shared.budgets.used_org(&windows).await?,
             Some(account) => self.shared.budgets.used(account, &windows).await?.seat,
         })
@@ -251,8 +265,9 @@ impl<S: Store> Reserved<S> {
     /// Counts what the call has really cost, also above the reservation, and frees the rest.
     ///
     /// # Errors
-    /// Unknown. The whole reservation may then count as spent.
+    /// More than 10^15 tokens, or unknown. The whole reservation may then count as spent.
     pub async fn settle(self, tokens: u64) -> Result<(), Error> {
+        check_tokens(tokens)?;
         let (now, windows) = self.shared.windows().await?;
         Ok(Box::pin(self.shared.budgets.settle(self.reservation, tokens, &windows, now)).await?)
     }

@@ -23,7 +23,7 @@ impl<S: Store> Coordination<S> {
     /// Requests a lease, and answers at once. The engine renews it until it is released, dropped or lost.
     ///
     /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most
-    /// [`Options::lease_ttl`](super::Options::lease_ttl). Any other TTL is at most three hours.
+    /// [`Options::lease_ttl`](super::Options::lease_ttl). Any other TTL is at most three hours. Each is in whole milliseconds.
     ///
     /// # Errors
     /// An invalid name or TTL; or unknown. After an unknown, the engine releases a lease that the broker may have granted.
@@ -34,7 +34,8 @@ impl<S: Store> Coordination<S> {
     /// Waits until the lease is free, and takes it: a fair lock. To stop waiting, drop the future, for example in a timeout.
     ///
     /// Waiters get it in the order of their arrival, across tasks, processes and HTTP clients. A task that calls again within
-    /// five seconds of an error or a timeout keeps its place. Waiters for a seat or a node have no order.
+    /// five seconds of an error or a timeout keeps its place, unless it was first and left no time for a claim. Waiters for a
+    /// seat or a node have no order.
     ///
     /// ```
     #[doc = include_str!("../../examples/lock.rs")]
@@ -66,7 +67,7 @@ impl<S: Store> Coordination<S> {
     /// ```
     ///
     /// # Errors
-    /// As [`Coordination::wait_for`], a seat or a node, or a value that is too large for a record.
+    /// As [`Coordination::wait_for`], a seat or a node, or a value that is too large for a record, which holds about 1 MB.
     pub async fn campaign(&self, name: &str, ttl: Duration, value: &str) -> Result<Lease<S>, Error> {
         let resource = Resource::parse(name)?;
         check_has_deadline(&resource)?;
@@ -79,7 +80,7 @@ impl<S: Store> Coordination<S> {
     ///
     /// # Errors
     /// An invalid name, or that of a seat or a node.
-    pub fn observe(&self, name: &str) -> Result<Observer<S>, Error> {
+    pub fn observe(&self, name: &str) -> Result<Observer, Error> {
         let resource = Resource::parse(name)?;
         check_has_deadline(&resource)?;
         Ok(Observer::new(self.clone(), resource))
@@ -97,6 +98,7 @@ impl<S: Store> Coordination<S> {
     /// until the first has left, or has been dead for a TTL.
     ///
     /// A group's name has up to 64 of `A-Z a-z 0-9 _ -`. Each group has three buckets of its own, and meets no other group or lock.
+    /// A shard's name is any text without an empty part before or after a `:`. A name that is given twice counts once.
     ///
     /// ```
     #[doc = include_str!("../../examples/shards.rs")]

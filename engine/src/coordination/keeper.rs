@@ -6,8 +6,9 @@
 //! process starts its bursts at a random time, so that a fleet spreads them over the interval. `beats` has the times.
 
 mod held;
+mod names;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub use self::held::Lease;
-pub(super) use self::held::ReservedName;
+use self::names::Names;
+pub(super) use self::names::ReservedName;
 pub use super::beats::seats_per_burst;
 use super::beats::{Beats, Groups};
 use super::waiters::Queues;
@@ -95,8 +97,6 @@ struct Shared<S: Store> {
     /// The waiters that a release hands its lease to.
     queues: Option<Queues>,
     kept: Mutex<Kept>,
-    /// The names that tasks of this process hold or request.
-    names: Mutex<HashSet<String>>,
     /// Wakes the task: a renewal is due earlier than planned.
     sooner: Notify,
     observer: Mutex<Option<mpsc::UnboundedSender<Burst>>>,
@@ -113,6 +113,7 @@ struct Kept {
     /// How many leases ended before their holder released them.
     lost: ByClass,
     groups: Groups,
+    names: Names,
 }
 
 impl Kept {
@@ -123,6 +124,7 @@ impl Kept {
         entry.group.inspect(|group| self.groups.leave(*group));
         if is_loss {
             self.count_loss(&entry.handle);
+            self.names.note_loss(&entry.handle);
         }
         if entry.handle.has_seats() {
             // Its seats never return, so the tenure must not either.
@@ -189,7 +191,6 @@ impl<S: Store> Keeper<S> {
             beats,
             queues,
             kept: Mutex::default(),
-            names: Mutex::default(),
             sooner: Notify::new(),
             observer: Mutex::new(observer),
         };
@@ -206,8 +207,7 @@ impl<S: Store> Keeper<S> {
 
     /// Reserves a name for one task. The store sees the process as one owner, and would grant a second task the same lease.
     pub(super) fn reserve(&self, name: &str) -> Option<ReservedName<S>> {
-        let is_free = self.shared.names.lock().insert(name.to_owned());
-        is_free.then(|| ReservedName::new(self.shared.clone(), name))
+        ReservedName::new(&self.shared, name)
     }
 
     /// The leases that are held now, and those that were lost.

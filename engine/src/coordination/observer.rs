@@ -12,14 +12,14 @@ use coordproto::key::Resource;
 use coordproto::lease::{node_of, split_bar};
 use coordproto::listing::Version;
 use coordproto::record::lease::{LeaseRecord, TenureValue};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use serde_json::Value;
 
 use super::Coordination;
 use crate::env::{Env, Instant};
 use crate::lease::{LeaseEvent, LeaseEvents};
-use crate::slots::buckets::Buckets;
 use crate::store::Store;
-use crate::store::nats::Nats;
+use crate::tasks;
 
 /// The longest time between two reads.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
@@ -54,7 +54,34 @@ impl Leader {
 }
 
 /// Follows one election. [`Coordination::observe`] returns it.
-pub struct Observer<S: Store = Buckets<Nats>> {
+pub struct Observer {
+    results: BoxStream<'static, Result<Option<Leader>, Unknown>>,
+}
+
+impl Observer {
+    pub(super) fn new<S: Store>(coordination: Coordination<S>, resource: Resource) -> Observer {
+        // Each result is found in a task, so a caller that often drops its future does not begin the same read again.
+        let results = stream::unfold(Election::new(coordination, resource), |mut election| {
+            tasks::spawn(Box::pin(async move { Some((election.next().await, election)) })).join()
+        });
+        Observer { results: results.boxed() }
+    }
+
+    /// Waits for the next leader, the leader's next value, or the end of a tenure without a successor, which is `None`. The first
+    /// call returns the current state. Dropping the future loses nothing.
+    ///
+    /// The observer keeps 1,024 unread changes. After those, or after an outage, it skips to the current state. It can also skip a
+    /// change that the next one replaces within a round trip.
+    ///
+    /// # Errors
+    /// Unknown: the last result may be outdated. Call it again.
+    pub async fn next(&mut self) -> Result<Option<Leader>, Unknown> {
+        self.results.next().await.expect("each result has a next one")
+    }
+}
+
+/// What an observer knows of its election.
+struct Election<S: Store> {
     coordination: Coordination<S>,
     resource: Resource,
     /// The last result. `None` before the first.
@@ -74,21 +101,13 @@ struct PlannedRead {
     follows_events: bool,
 }
 
-impl<S: Store> Observer<S> {
-    pub(super) fn new(coordination: Coordination<S>, resource: Resource) -> Observer<S> {
+impl<S: Store> Election<S> {
+    fn new(coordination: Coordination<S>, resource: Resource) -> Election<S> {
         let next_read = PlannedRead { at: coordination.env().now(), pause: CONFIRM_INTERVAL, follows_events: false };
-        Observer { coordination, resource, reported: None, revision: 0, events: None, next_read }
+        Election { coordination, resource, reported: None, revision: 0, events: None, next_read }
     }
 
-    /// Waits for the next leader, the leader's next value, or the end of a tenure without a successor, which is `None`. The first
-    /// call returns the current state.
-    ///
-    /// Dropping the future loses nothing. After an outage, or more than 1,024 unread changes, the observer skips to the current state.
-    /// It can also skip a change that the next one replaces within a round trip.
-    ///
-    /// # Errors
-    /// Unknown: the last result may be outdated. Call it again.
-    pub async fn next(&mut self) -> Result<Option<Leader>, Unknown> {
+    async fn next(&mut self) -> Result<Option<Leader>, Unknown> {
         let env = self.env();
         loop {
             if self.events.is_none() && !self.next_read.follows_events {

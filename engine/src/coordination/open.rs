@@ -127,7 +127,7 @@ impl<S: Store> Coordination<S> {
     pub(super) async fn open_group(&self, name: &str, lease_ttl: Duration) -> Result<Coordination<S>, Error> {
         let mut settings = self.own_settings("group", name)?;
         settings.retention.lease_ttl = lease_ttl;
-        settings.check()?;
+        settings.check().map_err(|error| BadArgument::new("ttl", format!("{lease_ttl:?}"), error.rule))?;
         let opening = Opening { is_leases_only: true, own_replicas: settings.replicas, embedded: None };
         Coordination::over(self.0.env.clone(), self.0.store.clone(), self.0.node.clone(), settings, opening).await
     }

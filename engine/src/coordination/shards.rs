@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use coordproto::answer::BadArgument;
 use coordproto::company::Placement;
-use coordproto::key::Resource;
+use coordproto::key::{Key, Resource};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -52,6 +52,7 @@ impl<S: Store> JoinShards<S> {
     }
 
     /// How long the shards of a dead process stay held. Default: the handle's [lease TTL](crate::Connect::lease_ttl), 45 s.
+    /// It is at least 100 ms.
     ///
     /// The first process of a group sets it for all, and later ones log a difference. An outage of the brokers can end every
     /// lease if it lasts two thirds of the TTL, and their election takes up to 10 s.
@@ -117,7 +118,10 @@ impl Shards {
     /// If the runtime in which the process joined has ended.
     pub async fn next(&mut self) -> Shard {
         loop {
-            let shard = self.granted.recv().await.expect("the member runs for as long as its handle exists");
+            let Some(shard) = self.granted.recv().await else {
+                tasks::end_with_runtime().await;
+                panic!("the runtime in which this process joined its group has ended");
+            };
             if !shard.is_recalled() {
                 return shard;
             }
@@ -170,6 +174,8 @@ struct ShardNames {
 impl ShardNames {
     fn checked(version: u64, names: BTreeSet<String>) -> Result<ShardNames, BadArgument> {
         for name in &names {
+            // The first check counts the bytes of its error from the start of the shard's own name.
+            Key::from_segments("shard", name, name.split(':'))?;
             Resource::parse(&format!("seat:{name}"))
                 .map_err(|error| BadArgument::new("shard", name.as_str(), error.rule))?;
         }

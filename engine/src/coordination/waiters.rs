@@ -176,8 +176,8 @@ impl<S: Store> Wait<'_, S> {
                 _ => POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2),
             };
             let claimed = match cue {
-                Some(cue) => waiter.staying(Box::pin(self.claim(Some((&waiter, cue))))).await?,
-                None if env.now() >= self.until => self.claim(None).await?,
+                Some(cue) => waiter.staying(Box::pin(self.claim(Some((&waiter, cue))))).await,
+                None if env.now() >= self.until => self.claim(None).await,
                 None if env.now() < checked + CHECK_OWNER_INTERVAL => continue,
                 None => {
                     let names_owner = self.leases().delegated().names_owner(self.terms).await?;
@@ -186,9 +186,11 @@ impl<S: Store> Wait<'_, S> {
                     if !names_owner || self.keeping == Keeping::Own {
                         continue;
                     }
-                    self.claim(None).await?
+                    self.claim(None).await
                 }
             };
+            waiter.note_claim();
+            let claimed = claimed?;
             if let Some(token) = claimed.token() {
                 waiter.granted(token);
             }

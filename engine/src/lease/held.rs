@@ -138,6 +138,13 @@ impl Lease {
         self.presence().map_or(own, |presence| own.min(presence.good_until()))
     }
 
+    /// Completes once [`Lease::good_until`] has passed. It needs no other task, so it is ready at once after a freeze.
+    pub(crate) async fn expired(&self, env: &Env) {
+        while env.now() < self.good_until() {
+            env.sleep_until(self.good_until()).await;
+        }
+    }
+
     /// When the last successful request was sent. For a bound seat, that of its presence.
     pub fn confirmed(&self) -> Instant {
         match self.presence() {

@@ -14,6 +14,7 @@ use coordproto::record::lease::{LeaseRecord, TenureValue};
 use coordproto::slot::DUTY_TTL_MAX;
 use futures_util::StreamExt;
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::crowded::watch_all;
@@ -24,7 +25,7 @@ use crate::env::{Env, Instant};
 use crate::store::{Bucket, Store};
 use crate::tasks::{self, Task};
 
-/// The most events of one lease that wait for their reader. Later ones are dropped.
+/// The most events of one lease that wait for their reader. One more ends the events.
 const EVENTS_MAX: usize = 1024;
 
 /// Which changes a follower reports, beside a new holder, a release and a deadline.
@@ -87,8 +88,10 @@ impl<S: Store> Leases<S> {
         let filter = Filter::only(resource.key());
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let task = tasks::spawn(Box::pin(async move {
-            // The reader's own reads find a change that was dropped, and report an outage.
-            let _ended = inner.follow(&filter, false, Interest::Values, |_, event| drop(sender.try_send(event))).await;
+            let sender = Mutex::new(Some(sender));
+            let pass_on = |_, event| drop(sender.lock().take_if(|sender| sender.try_send(event).is_err()));
+            // The reader's own reads find the changes after the end, and report an outage.
+            let _ended = inner.follow(&filter, false, Interest::Values, pass_on).await;
         }));
         LeaseEvents { events, _task: task }
     }
@@ -104,7 +107,7 @@ pub(crate) enum LeaseEvent {
     Overdue,
 }
 
-/// The events of one lease. The channel closes when the follower fails.
+/// The events of one lease. The channel closes when the follower fails, or finds it full.
 pub(crate) struct LeaseEvents {
     pub(crate) events: mpsc::Receiver<LeaseEvent>,
     _task: Task<()>,

@@ -1,5 +1,7 @@
 //! A program's own budget, on a store in memory.
 
+use std::time::Duration;
+
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
 use engine::Error;
@@ -64,7 +66,12 @@ async fn outage_is_unknown_and_bad_settings_are_refused() {
     for (name, zone) in [("", "UTC"), ("a.b", "UTC"), ("models", "Mars/Base")] {
         assert!(matches!(node.budget(name, zone).await, Err(Error::BadArgument(_))), "{name} {zone}");
     }
+    let blames = |error: Option<Error>, argument: &str| matches!(error, Some(Error::BadArgument(error)) if error.what == argument);
+    assert!(blames(node.budget("models", "UTC").reservation_ttl(Duration::ZERO).await.err(), "reservation_ttl"));
     let budget = node.budget("models", "UTC").per_day(10).await.unwrap();
+    assert!(blames(budget.account("").charge(1).await.err(), "account"));
+    assert!(blames(budget.charge(u64::MAX).await.err(), "tokens"));
+    assert!(blames(budget.reserve(1).await.unwrap().unwrap().settle(u64::MAX).await.err(), "tokens"));
     link.choose(|_| Fault::DropRequest);
     assert!(matches!(budget.charge(1).await, Err(Error::Unknown(_))));
     assert!(matches!(budget.reserve(1).await, Err(Error::Unknown(_))));

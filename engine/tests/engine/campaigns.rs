@@ -1,7 +1,7 @@
 //! Candidates, their values, and what observers and watchers see, on a store in memory.
 
 use engine::store::faulty::Fault;
-use engine::store::{Store, memory::Memory};
+use engine::store::memory::Memory;
 use engine::{Error, Observer};
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use crate::processes::Processes;
 const ELECTION: &str = "leader:api";
 
 /// The next result, as `holder=value`.
-async fn next<S: Store>(observer: &mut Observer<S>) -> Option<String> {
+async fn next(observer: &mut Observer) -> Option<String> {
     let leader = Box::pin(observer.next()).await.unwrap()?;
     Some(format!("{}={}", leader.holder, leader.value.unwrap_or_default()))
 }
@@ -67,6 +67,46 @@ async fn value_ends_with_the_tenure_of_a_dead_leader() {
     assert_eq!(next(&mut observer).await.unwrap(), "b=");
     link.choose(|_| Fault::None);
     assert!(!lease.proclaim("a:2").await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_that_is_often_interrupted_sees_the_death_of_the_leader() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let link = processes.link();
+    let _lease = Box::pin(processes.open_over("a", &link).await.campaign(ELECTION, TTL, "a:1")).await.unwrap();
+    let slow = processes.link();
+    let mut observer = processes.open_over("o", &slow).await.observe(ELECTION).unwrap();
+    assert_eq!(next(&mut observer).await.unwrap(), "a=a:1");
+
+    slow.choose(|_| Fault::Delay(SECOND / 10));
+    link.choose(|_| Fault::DropRequest);
+    let interrupted = async {
+        loop {
+            if let Ok(leader) = env.within(env.now() + SECOND / 20, next(&mut observer)).await {
+                return leader;
+            }
+        }
+    };
+    assert_eq!(env.within(env.now() + TTL + SECOND * 3, interrupted).await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn observer_with_too_many_unread_changes_skips_to_the_current_value() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let node = processes.open("a").await;
+    let lease = Box::pin(node.campaign(ELECTION, TTL, "0")).await.unwrap();
+    let mut observer = node.observe(ELECTION).unwrap();
+    assert_eq!(next(&mut observer).await.unwrap(), "a=0");
+    for value in 1..=1_100 {
+        assert!(lease.proclaim(&value.to_string()).await.unwrap());
+        env.sleep(SECOND / 1000).await;
+    }
+    for value in 1..=1_024 {
+        assert_eq!(next(&mut observer).await.unwrap(), format!("a={value}"));
+    }
+    assert_eq!(env.within(env.now() + SECOND * 2, next(&mut observer)).await.unwrap().unwrap(), "a=1100");
 }
 
 #[tokio::test(start_paused = true)]

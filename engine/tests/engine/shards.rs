@@ -11,6 +11,7 @@ use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::tasks::{self, Task};
 use engine::{Error, Shard, Shards};
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
@@ -294,4 +295,16 @@ async fn invalid_group_names_ttl_and_version_are_refused() {
     for version in [1, 2] {
         assert!(matches!(shards.set_names(version, 0..2), Err(Error::BadArgument(_))));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn worker_that_runs_first_after_a_freeze_sees_its_shard_as_lost() {
+    let processes = Processes::new();
+    let mut shards = join_alone(&processes, "a", "orders", 1).await;
+    let shard = shards.next().await;
+    // One poll moves the clock, and no other task runs before the checks.
+    assert_eq!(tokio::time::advance(TTL * 2).now_or_never(), None);
+    assert!(shard.is_recalled());
+    assert_eq!(shard.recalled().now_or_never(), Some(()));
+    assert_eq!(shard.lost().now_or_never(), Some(()));
 }

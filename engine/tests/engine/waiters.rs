@@ -207,3 +207,97 @@ async fn waiter_for_a_seat_polls_until_its_release() {
     let (lease, ()) = tokio::join!(Box::pin(other.wait_for("seat:ada", TTL)), Box::pin(release));
     assert!(lease.unwrap().token() > 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn task_that_keeps_its_lost_lease_gets_the_next_and_is_its_only_holder() {
+    for name in [LOCK, "seat:ada"] {
+        let processes = Processes::new();
+        let env = &processes.env;
+        let link = processes.link();
+        let node = processes.open_over("a", &link).await;
+        let lost = hold(&node, name).await;
+        link.choose(|_| Fault::DropRequest);
+        lost.lost().await;
+        link.choose(|_| Fault::None);
+
+        let next = env.within(env.now() + SECOND * 10, Box::pin(node.wait_for(name, TTL))).await.unwrap().unwrap();
+        assert!(next.token() > lost.token());
+        drop(lost);
+        env.sleep(TTL * 2).await;
+        assert!(next.is_held());
+        assert!(matches!(node.acquire(name, TTL).await.unwrap(), Acquire::Refused(_)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_whose_timeout_is_shorter_than_a_claim_does_not_block_the_line() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let first = hold(&processes.open("a").await, LOCK).await;
+    let slow = processes.link();
+    let impatient = processes.open_over("b", &slow).await;
+    let patient = processes.open("c").await;
+    // It takes the first place while its claims are still answered in time.
+    let retry = async {
+        loop {
+            let _won = env.within(env.now() + SECOND / 50, Box::pin(impatient.wait_for(LOCK, TTL))).await;
+        }
+    };
+    let release = async {
+        env.sleep(SECOND * 2).await;
+        slow.choose(|_| Fault::Delay(SECOND / 10));
+        env.sleep(SECOND).await;
+        first.release().await.unwrap();
+    };
+    let wait = async {
+        env.sleep(SECOND).await;
+        env.set_forward(SECOND);
+        env.within(env.now() + SECOND * 5, Box::pin(patient.wait_for(LOCK, TTL))).await
+    };
+    tokio::select! {
+        _ = Box::pin(retry) => unreachable!("it never ends"),
+        (lease, ()) = async { tokio::join!(Box::pin(wait), Box::pin(release)) } => assert!(lease.unwrap().unwrap().is_held()),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiter_that_times_out_again_and_again_keeps_its_place() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let nodes = join_all(["a", "b", "c"].map(|name| processes.open(name))).await;
+    let turns = Turns::default();
+    let retry = async {
+        while turns.holders.borrow().len() < 60 {
+            if let Ok(lease) = env.within(env.now() + WORK / 3, Box::pin(nodes[2].wait_for(LOCK, TTL))).await {
+                Box::pin(turns.work(&processes, "c", lease.unwrap())).await;
+            }
+        }
+    };
+    let line = [0, 1].map(|node| turns.repeat(&processes, &nodes[node], ["a", "b"][node], 60));
+    tokio::join!(join_all(line), Box::pin(retry));
+    assert!(turns.of("c") >= 18, "{:?}", turns.holders);
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_that_is_dropped_still_wakes_the_first_waiter() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let link = processes.link();
+    let node = processes.open_over("a", &link).await;
+    let other = processes.open("b").await;
+    link.choose(|_| Fault::Delay(SECOND / 1000));
+    let mut idle = Duration::ZERO;
+    for _ in 0..20 {
+        // This holder does not listen to the line, so its release makes no offer.
+        let lease = hold(&node, LOCK).await;
+        let release = async {
+            env.sleep(SECOND / 20).await;
+            let _dropped = futures_util::FutureExt::now_or_never(Box::pin(lease.release()));
+            env.now()
+        };
+        let (next, released) = tokio::join!(Box::pin(other.wait_for(LOCK, TTL)), Box::pin(release));
+        idle += env.now().since(released);
+        next.unwrap().release().await.unwrap();
+    }
+    assert!(idle < SECOND / 2, "it was free for {idle:?}");
+}

@@ -2,7 +2,6 @@
 //!
 //! Uses the keeper and [`waiters`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/waiters.rs`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
@@ -11,33 +10,11 @@ use coordproto::record::lease::TenureValue;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{Keeper, Shared};
-use crate::coordination::waiters::{self, Listening};
-use crate::env::Instant;
+use super::{Keeper, ReservedName, Shared};
+use crate::coordination::waiters;
 use crate::lease::{Lease as Handle, LeaseState, Release, Renew};
 use crate::store::Store;
 use crate::tasks;
-
-/// A reserved name. Dropping this frees it.
-pub(in crate::coordination) struct ReservedName<S: Store> {
-    shared: Arc<Shared<S>>,
-    name: String,
-    since: Instant,
-    /// Keeps the lease's line of waiters open until the release.
-    pub(in crate::coordination) listening: Option<Listening>,
-}
-
-impl<S: Store> ReservedName<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, name: &str) -> ReservedName<S> {
-        ReservedName { since: shared.env.now(), shared, name: name.to_owned(), listening: None }
-    }
-}
-
-impl<S: Store> Drop for ReservedName<S> {
-    fn drop(&mut self) {
-        self.shared.names.lock().remove(&self.name);
-    }
-}
 
 /// A lease that renews itself.
 ///
@@ -57,6 +34,8 @@ pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::N
 #[derive(Clone, Copy)]
 enum Released {
     No,
+    /// Its future was dropped.
+    Begun,
     Unknown,
     Yes,
 }
@@ -84,17 +63,12 @@ impl<S: Store> Lease<S> {
     /// Completes when the lease is lost: another node holds it, or it expired without a reply from the brokers. It
     /// completes before another node can get the lease, or within 6 s after a suspension of the machine.
     pub async fn lost(&self) {
-        let (env, mut is_lost) = (&self.keeper.shared.env, self.is_lost.clone());
-        loop {
-            let until = self.handle.good_until();
-            if env.now() >= until {
-                return;
-            }
-            tokio::select! {
-                // The sender is dropped with the entry when the lease ends.
-                _ = is_lost.wait_for(|lost| *lost) => return,
-                () = env.sleep_until(until) => {}
-            }
+        let mut is_lost = self.is_lost.clone();
+        tokio::select! {
+            biased;
+            () = self.handle.expired(&self.keeper.shared.env) => {}
+            // The sender is dropped with the entry when the lease ends.
+            _ = is_lost.wait_for(|lost| *lost) => {}
         }
     }
 
@@ -129,11 +103,14 @@ impl<S: Store> Lease<S> {
     /// # Errors
     /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
     pub async fn release(mut self) -> Result<bool, Unknown> {
-        self.released = Released::Unknown;
+        self.released = Released::Begun;
         let seemed_held = self.end();
-        let release = self.keeper.shared.release(&self.handle, seemed_held, &mut self.reserved).await?;
-        self.released = Released::Yes;
-        Ok(release == Release::Released)
+        let release = self.keeper.shared.release(&self.handle, seemed_held, &mut self.reserved).await;
+        self.released = match release {
+            Ok(_) => Released::Yes,
+            Err(_) => Released::Unknown,
+        };
+        Ok(release? == Release::Released)
     }
 
     /// The underlying handle, for [`Leases`](crate::lease::Leases).
@@ -167,7 +144,7 @@ impl<S: Store> Drop for Lease<S> {
                 }
                 return;
             }
-            Released::No => {}
+            Released::No | Released::Begun => {}
         }
         // The name stays reserved until the release, so that the next task gets a lease of its own.
         let mut reserved = self.reserved.take();

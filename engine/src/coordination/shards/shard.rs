@@ -56,7 +56,7 @@ impl Shard {
 
     /// Whether the worker should begin no new work: the shard is wanted elsewhere, or its lease is lost.
     pub fn is_recalled(&self) -> bool {
-        *self.phase.borrow() >= ShardPhase::Recalled
+        !self.is_held() || *self.phase.borrow() >= ShardPhase::Recalled
     }
 
     /// Completes when the shard [is recalled](Shard::is_recalled). Finish the work under way, and then drop the shard. No other
@@ -71,8 +71,13 @@ impl Shard {
     }
 
     async fn reached(&self, phase: ShardPhase) {
-        // Without its sender, no task keeps the lease either.
-        let _ended = self.phase.clone().wait_for(|now| *now >= phase).await.map(drop);
+        let mut current = self.phase.clone();
+        tokio::select! {
+            biased;
+            () = self.lease.expired(&self.env) => {}
+            // Without its sender, no task keeps the lease either.
+            _ = current.wait_for(|now| *now >= phase) => {}
+        }
     }
 }
 

@@ -100,6 +100,8 @@ pub(super) struct Waiter<'a> {
     owner: Option<Arc<str>>,
     /// Whether it was the fleet's first when it last looked.
     was_first: bool,
+    /// Whether one of its claims has ended.
+    has_claimed: bool,
 }
 
 /// Keeps a queue open while a task of this process holds its lease. Its release then finds the first waiter, and its next
@@ -169,6 +171,7 @@ impl Queues {
             wake,
             owner: Some(owner),
             was_first: line.is_first(since),
+            has_claimed: false,
         })
     }
 
@@ -335,6 +338,10 @@ impl Waiter<'_> {
         self.queue.announce.notify_one();
     }
 
+    pub(super) fn note_claim(&mut self) {
+        self.has_claimed = true;
+    }
+
     /// Spares the next waiter a claim for the release that this one has used.
     pub(super) fn granted(&mut self, token: u64) {
         (self.queue.line.lock().granted, self.owner) = (token, None);
@@ -347,7 +354,9 @@ impl Drop for Waiter<'_> {
         if line.first_own() == Some(self.since) {
             self.queue.announce.notify_one();
         }
-        line.leave(self.since, self.owner.take(), self.queues.peers.env.now());
+        // A caller whose timeout is shorter than a claim would stay first, and keep a free lease from all others.
+        let keeps_place = self.has_claimed || !line.is_first(self.since);
+        line.leave(self.since, self.owner.take().filter(|_| keeps_place), self.queues.peers.env.now());
         line.wake_first();
         self.queues.waiting.fetch_sub(1, Ordering::Relaxed);
     }

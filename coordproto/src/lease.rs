@@ -181,11 +181,6 @@ impl LeaseRecord {
 /// What a bar appends to the owner.
 const BARRED: &str = " (barred)";
 
-/// The node of a process: an owner of leases is a node and a random number.
-pub fn node_of(process: &str) -> &str {
-    process.rsplit_once(':').map_or(process, |(node, _)| node)
-}
-
 /// The holder that a record's owner names, and whether its renewals are barred.
 pub fn split_bar(owner: &str) -> (&str, bool) {
     owner.strip_suffix(BARRED).map_or((owner, false), |holder| (holder, true))

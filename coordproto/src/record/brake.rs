@@ -10,9 +10,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::keyed::{Keyed, key_of};
+pub use super::lease::node_of;
 use crate::answer::BadArgument;
 use crate::key::{Class, Filter, Key};
-pub use crate::lease::node_of;
 use crate::slot::{CHANGES, Slot};
 
 /// How many ended processes brake a seat.

@@ -216,6 +216,11 @@ fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Cause> {
     serde_json::from_slice(value).map_err(Cause::undecodable)
 }
 
+/// The node of a process: an owner of leases is a node and a random number.
+pub fn node_of(process: &str) -> &str {
+    process.rsplit_once(':').map_or(process, |(node, _)| node)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

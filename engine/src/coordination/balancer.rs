@@ -1,4 +1,4 @@
-//! Shares named seats evenly among the processes of a fleet. [Shards](super::shards) and the node's seat host both run on it.
+//! Shares named seats evenly among the processes of a fleet. [Shards](super::Shards) and the node's seat host both run on it.
 //!
 //! One loop owns the state and never waits for the store itself, so it always reacts. A [`Workload`] says what a held seat does.
 //! Protocol: `docs/internals/shards.md`. Uses [`coordproto::placement`].

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use coordproto::answer::{Error as StoreError, Unknown};
 use coordproto::key::Resource;
-use coordproto::lease::{node_of, split_bar};
+use coordproto::lease::split_bar;
 use coordproto::listing::Version;
-use coordproto::record::lease::{LeaseRecord, TenureValue};
+use coordproto::record::lease::{LeaseRecord, TenureValue, node_of};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use serde_json::Value;
 

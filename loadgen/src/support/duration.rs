@@ -16,8 +16,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     if duration.is_zero() { Err(wrong("it must be longer than zero")) } else { Ok(duration) }
 }
 
-/// Parses a duration that a node's file takes in seconds.
-#[cfg(feature = "rollout")]
+/// Parses a duration in whole seconds.
 pub(crate) fn whole_seconds(text: &str) -> Result<Duration, String> {
     match parse(text)? {
         whole if whole.subsec_nanos() == 0 => Ok(whole),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::lease::node_of;
+use coordproto::record::lease::node_of;
 
 use crate::backoff::Backoff;
 use crate::coordination::{Coordination, Error};

@@ -119,7 +119,7 @@ pub enum ChargeError {
     #[error(transparent)]
     BadArgument(#[from] BadArgument),
     /// The company's write has no trustworthy reply, and the seat's write was not sent. The error says whether the
-    /// company's write may still be applied.
+    /// company's write may still be applied. If it is known to count, and only its verdict is unknown, the seat is charged too.
     #[error(transparent)]
     Unknown(#[from] Unknown),
     /// The company counted the charge. The seat did not, or its write is unknown. Retry only the seat's part.
@@ -416,14 +416,18 @@ impl<S: Store> Budgets<S> {
         let (counter, seat) = (self.counter.clone(), seat.clone());
         let counted = outliving(|caller| async move {
             let company = counter.count(&org.key, Job::Charge(org_share), Some(caller)).await;
-            let company = company.map_err(|unknown| org.told(op, unknown))?;
+            let company = match company {
+                Err(unknown) if unknown.op != company::JUDGE_COUNTED => return Err(org.told(op, unknown).into()),
+                counted => counted.map_err(|unknown| org.told(op, unknown)),
+            };
             let tokens = seat_share.tokens;
             match counter.count(&seat.key, Job::Charge(seat_share), None).await {
-                Ok(own) => Ok((company, own)),
+                Ok(own) => Ok((company?, own)),
                 Err(unknown) => {
                     let unknown = seat.told(op, unknown);
                     // Log it here: the caller may have dropped the future.
                     tracing::error!(scope = %seat.scope, tokens, %unknown, "coord_kv_budget_spend_uncounted");
+                    let company = company?;
                     let Scope::Seat(seat) = seat.scope else { unreachable!("it is a seat's") };
                     Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(company.usage), unknown })
                 }

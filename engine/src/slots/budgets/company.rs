@@ -53,6 +53,9 @@ const COLLECTS_FOR: Duration = Duration::from_millis(200);
 /// After how many missing replies a sender writes beside a process that is alive.
 const SILENCES: u32 = 3;
 
+/// The operation of an unknown whose batch is counted. Its reply was lost, and the window that judged it has ended since.
+pub(super) const JUDGE_COUNTED: &str = "judge counted charge";
+
 /// The company's record, as one process writes it.
 pub(super) struct Company<B> {
     bucket: B,
@@ -174,7 +177,9 @@ impl<B: Bucket> Company<B> {
                 Reply::Forgotten => {
                     // The next batch is written here first, and learns a newer revision.
                     self.state.lock().counter = None;
-                    return Err(unknown(Landing::InFlight, Cause::Refused));
+                    let unjudged = unknown(Landing::InFlight, Cause::Refused);
+                    let is_named = self.is_named(&order).await.map_err(|unknown| unknown.after(Landing::InFlight))?;
+                    return Err(if is_named { Unknown { op: JUDGE_COUNTED, ..unjudged } } else { unjudged });
                 }
             }
             if env.now() >= until {
@@ -182,6 +187,15 @@ impl<B: Bucket> Company<B> {
                 return Err(unknown(landing, Cause::Timeout));
             }
         }
+    }
+
+    /// Whether the record names this batch as counted.
+    async fn is_named(&self, order: &Order) -> Result<bool, Unknown> {
+        let found = self.bucket.get(&self.key).await?;
+        let record = record(found.as_ref().and_then(|version| version.value.as_ref()))
+            .map_err(|cause| Unknown::settled("charge", self.key.as_str(), cause))?;
+        let mut counted = record.iter().flat_map(|record| &record.batches.last);
+        Ok(counted.any(|last| last.sender == self.name && last.number == order.batch.number))
     }
 
     /// Sends a batch to the process that counts.

@@ -195,6 +195,33 @@ async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
     assert_eq!(names(counter).await.forgotten, 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
+    let env = Env::seeded(1);
+    let memory = Memory::new(env.clone());
+    let open = async || {
+        let store = Faulty::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+        (Budgets::open(&store, &settings()).await.unwrap(), store)
+    };
+    let nodes = join_all((0..4).map(|_| open())).await;
+    for _ in 0..20 {
+        join_all(nodes.iter().map(|(node, _)| charge(node, "a", 1))).await;
+    }
+    let (counter, _) = nodes.iter().find(|(node, _)| node.counts_for_others()).unwrap();
+    let (sender, link) = nodes.iter().find(|(node, _)| !node.counts_for_others()).unwrap();
+    link.choose(|call| if call.verb == Verb::Ask { Fault::DropReply } else { Fault::None });
+    let next_day = async {
+        env.sleep(Duration::from_millis(60)).await;
+        let now = "2026-09-24T00:00:01Z".parse().unwrap();
+        let windows = Windows::at(now, &Zone::parse("timezone", "UTC").unwrap()).unwrap();
+        assert_eq!(counter.charge("a", 1, &windows, &Caps::default(), now).await.unwrap().gate, Gate::Admitted);
+    };
+    let (charged, ()) = join(charge(sender, "b", 7), next_day).await;
+    assert!(matches!(charged, Err(ChargeError::Unknown(_))), "{charged:?}");
+    let used = counter.used("b", &windows()).await.unwrap();
+    assert_eq!((used.org.month.spent, used.seat.month.spent), (80 + 7 + 1, 7));
+}
+
 /// One node counts for all and freezes, while an older build writes the same record all the time.
 #[tokio::test(start_paused = true)]
 async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {

@@ -84,6 +84,7 @@ pub trait Workload<S: Store> {
 
 /// Why a seat is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Recall {
     /// It is above the node's share.
     Surplus,
@@ -95,6 +96,7 @@ pub enum Recall {
 
 /// Of two seats, the greater one is given up first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct Readiness {
     /// Whether it ends already.
     pub is_ending: bool,
@@ -102,8 +104,16 @@ pub struct Readiness {
     pub is_idle: bool,
 }
 
+impl Readiness {
+    /// A readiness from its parts.
+    pub fn new(is_ending: bool, is_idle: bool) -> Readiness {
+        Readiness { is_ending, is_idle }
+    }
+}
+
 /// How the work of a seat ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Ended {
     /// This node gave the seat up.
     Released,
@@ -123,6 +133,7 @@ impl Ended {
 }
 
 /// The settings of a balancer.
+#[non_exhaustive]
 pub struct Options {
     /// This node's roles and labels.
     pub about: Node,
@@ -130,7 +141,15 @@ pub struct Options {
     pub recalls_per_sweep: usize,
 }
 
+impl Options {
+    /// Settings from their parts.
+    pub fn new(about: Node, recalls_per_sweep: usize) -> Options {
+        Options { about, recalls_per_sweep }
+    }
+}
+
 /// What [`Balancer::step`] has done.
+#[non_exhaustive]
 pub enum Step {
     /// It has reacted to a reply or a message.
     Reacted,

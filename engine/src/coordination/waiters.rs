@@ -44,6 +44,7 @@ const SILENT_RELEASE_SHARE: u32 = 8;
 
 /// The most requests that may wait in one process.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub struct WaitLimits {
     /// For one lease.
     pub of_one_lease: usize,
@@ -51,8 +52,16 @@ pub struct WaitLimits {
     pub of_all_leases: usize,
 }
 
+impl WaitLimits {
+    /// Limits from their parts.
+    pub fn new(of_one_lease: usize, of_all_leases: usize) -> WaitLimits {
+        WaitLimits { of_one_lease, of_all_leases }
+    }
+}
+
 /// Why a wait ended with neither a yes nor a no.
 #[derive(Debug, PartialEq)]
+#[non_exhaustive]
 pub enum WaitError {
     /// The process stops.
     Stopping,

@@ -74,6 +74,7 @@ impl<S: Store> Workload<S> for Agents<S> {
                 Ended::Released => {}
                 Ended::Expired | Ended::Lost => tracing::warn!(seat = seat.handle(), "seat_lease_lost"),
                 Ended::ByItself => tracing::error!(seat = seat.handle(), "seat_worker_ended"),
+                _ => unreachable!("this build knows every end"),
             }
             ended
         };
@@ -86,12 +87,13 @@ impl<S: Store> Workload<S> for Agents<S> {
             // A node that cannot apply the company stops its turns: they follow the old one.
             Recall::Excluded if !self.admits_work() => End::Fenced,
             Recall::Excluded | Recall::Leaving => End::Voluntary,
+            _ => unreachable!("this build knows every recall"),
         });
     }
 
     fn readiness(&self, held: &HeldSeat) -> Readiness {
         let state = held.seat.state();
-        Readiness { is_ending: state.end.is_some(), is_idle: !state.has_turn }
+        Readiness::new(state.end.is_some(), !state.has_turn)
     }
 
     /// In a large fleet, one node aligns the heartbeats of all watches of the pauses.

@@ -141,7 +141,7 @@ impl<S: Store> Host<S> {
         let mut company = deps.runtime.watch();
         let mut posture = deps.posture.clone();
         let turn_within = options.turn_within;
-        let pace = balancer::Options { about: options.about.clone(), recalls_per_sweep: RECALLS_PER_SWEEP };
+        let pace = balancer::Options::new(options.about.clone(), RECALLS_PER_SWEEP);
         let agents = Agents::new(fleet.clone(), deps.env.clone(), options, posture.borrow_and_update().posture);
         let balancer = Balancer::new(fleet.clone(), pace, catalog(&mut company), agents);
         let host = RunningHost { fleet, deps, handle, balancer, turn_within, cannot_read: false, drain: None };
@@ -185,6 +185,7 @@ impl<S: Store> RunningHost<S> {
                         self.tick();
                     }
                     Step::Foreign(question) => self.confirm_pause(&question).await,
+                    _ => unreachable!("this build knows every step"),
                 },
                 () = changed(&mut posture) => {
                     let posture = posture.borrow_and_update().posture;

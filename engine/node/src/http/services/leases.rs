@@ -86,6 +86,7 @@ impl From<WaitError> for LeaseError {
             WaitError::LimitOfOneLease => LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" },
             WaitError::LimitOfAllLeases => LeaseError::Busy { most: WAITERS_MAX, what: "any lease" },
             WaitError::Store(error) => LeaseError::Store(error),
+            _ => unreachable!("this build knows every end of a wait"),
         }
     }
 }
@@ -202,7 +203,7 @@ impl Leases {
         is_stopping: impl Fn() -> bool + Sync,
     ) -> Result<Answer, LeaseError> {
         let request = terms.request(name)?;
-        let limits = WaitLimits { of_one_lease: WAITERS_OF_LEASE_MAX, of_all_leases: WAITERS_MAX };
+        let limits = WaitLimits::new(WAITERS_OF_LEASE_MAX, WAITERS_MAX);
         Ok(on!(&self.plane, store => store.queued().acquire(&request, until, limits, &is_stopping).await)?)
     }
 

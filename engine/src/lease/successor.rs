@@ -121,7 +121,8 @@ impl<S: Store> Delegated<'_, S> {
         offer: impl Future<Output = Handover>,
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(resource)?;
-        let (inner, epoch) = (&self.0.inner, tenure.token);
+        let inner = &self.0.inner;
+        let epoch = tenure.token;
         let grant = Grant { owner: tenure.owner.clone(), epoch, sent: inner.env.now(), lasts: lasts(tenure.ttl()) };
         let release = Box::pin(async {
             let offered = if inner.clock.is_before(tenure.ends_at, &inner.env) { Some(offer.await) } else { None };
@@ -200,7 +201,8 @@ impl<S: Store> Leases<S> {
         mode: ClaimMode,
     ) -> Result<Option<Lease>, Error> {
         self.check_successor(terms, successor)?;
-        let (inner, resource) = (&self.inner, &terms.resource);
+        let inner = &self.inner;
+        let resource = &terms.resource;
         if successor.tenure().as_ref() != Some(released) {
             return Ok(None);
         }
@@ -256,7 +258,8 @@ impl<S: Store> Leases<S> {
     }
 
     async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {
-        let (inner, resource) = (&self.inner, &terms.resource);
+        let inner = &self.inner;
+        let resource = &terms.resource;
         let (notes, env) = (inner.epochs.notes(), &inner.env);
         let (restarts, confirmed) = (self.restarts(), Sent::now(env));
         let by = confirmed.at + notes.distance.allow(TOKEN_TIMEOUT, 4);

@@ -88,8 +88,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Reads the records of the offer's other seats together, once.
     fn look_ahead(&mut self) {
         if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
-            let (fleet, names) =
-                (self.fleet.clone(), Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}"))));
+            let fleet = self.fleet.clone();
+            let names = Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}")));
             self.work.push(Box::pin(async move { Event::LookedAhead(fleet.look_ahead(&names).await) }));
         }
     }
@@ -111,7 +111,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Starts more claims, or ends the pass.
     fn advance(&mut self) {
         self.claim_next();
-        let (now, claims) = (self.env.now(), &mut self.claims);
+        let now = self.env.now();
+        let claims = &mut self.claims;
         if claims.is_idle() {
             let wait = Backoff::new(MISS_WAIT, SWEEP_EVERY).limit(claims.misses);
             let has_missed = std::mem::take(&mut claims.has_missed);
@@ -124,7 +125,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Starts the next burst of claims, once half of the allowed number is free.
     fn claim_next(&mut self) {
         let most = (FLEET_CLAIMS_MAX / self.names.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
-        let (allowed, under_way) = (most.min(CLAIMS_MIN + self.claims.granted), self.claims.under_way.len());
+        let allowed = most.min(CLAIMS_MIN + self.claims.granted);
+        let under_way = self.claims.under_way.len();
         if under_way > allowed / 2 || !self.may_claim() {
             return;
         }
@@ -133,7 +135,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.claims.last += 1;
             self.claims.under_way.insert(handle.clone(), self.claims.last);
             let fleet = self.fleet.clone();
-            let (ttl, preferred) = (fleet.lease_ttl(), Some(fleet.node().to_owned()));
+            let ttl = fleet.lease_ttl();
+            let preferred = Some(fleet.node().to_owned());
             let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
             self.work.push(Box::pin(async move {
                 let answer = match fleet.presence() {

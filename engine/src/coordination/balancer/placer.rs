@@ -119,7 +119,8 @@ impl Placer {
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn take_report(&mut self, Report { node, epoch, returned, demand }: Report) {
-        let (now, placer) = (self.env.now(), &mut self.placer);
+        let now = self.env.now();
+        let placer = &mut self.placer;
         placer.note(&node, &returned, false);
         if let Some(demand) = demand {
             let known = placer.clients.get(&node);
@@ -138,7 +139,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Drops demands and offers that their nodes have not confirmed, and serves the others.
     pub(super) fn tick_placer(&mut self) {
-        let (now, ttl) = (self.env.now(), self.fleet.lease_ttl());
+        let now = self.env.now();
+        let ttl = self.fleet.lease_ttl();
         let is_silent = |client: &Client| now.since(client.reported) > WAIT_MAX + PAUSE.0;
         for client in self.placer.clients.values_mut() {
             client.offer.take_if(|(_, at)| now.since(*at) > ttl);
@@ -181,7 +183,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn offer(&mut self, node: &str) {
         let Placer { map: Some(map), clients, .. } = &mut self.placer else { return };
         let Some(client) = clients.get_mut(node) else { return };
-        let (env, seats) = (&self.env, map.choose(node, &client.demand, &self.nodes));
+        let env = &self.env;
+        let seats = map.choose(node, &client.demand, &self.nodes);
         if seats.is_empty() {
             return;
         }
@@ -192,7 +195,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     fn is_listing_due(&self) -> bool {
-        let (now, placer) = (self.env.now(), &self.placer);
+        let now = self.env.now();
+        let placer = &self.placer;
         if placer.listing.is_some() || placer.listed.is_some_and(|(_, next)| now < next) {
             return false;
         }
@@ -219,7 +223,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     pub(super) fn found_seats(&mut self, listed: Result<HashMap<String, Place>, Error>) {
-        let (now, placer) = (self.env.now(), &mut self.placer);
+        let now = self.env.now();
+        let placer = &mut self.placer;
         let (Some(Listing { began, changes }), Some(groups)) = (placer.listing.take(), &self.groups) else { return };
         placer.listings += 1;
         let mut pause = placer.pause(PAUSE.0, SWEEP_EVERY).max((now.since(began) * PAUSE_FACTOR).min(SWEEP_EVERY));

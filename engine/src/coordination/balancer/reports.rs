@@ -63,11 +63,14 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Tells the placer that a seat is free.
     pub(super) fn released(&mut self, seat: String) {
-        let (now, own) = (self.env.now(), self.fleet.node());
+        let now = self.env.now();
+        let own = self.fleet.node();
         let is_older =
             |(id, node): (&String, &Node)| id != own && !self.placers.contains(id) && node.roles.contains(SEATS);
         if self.nodes.iter().any(is_older) {
-            let (node, seat, withdrawn) = (own.to_owned(), seat.clone(), self.is_withdrawn);
+            let node = own.to_owned();
+            let seat = seat.clone();
+            let withdrawn = self.is_withdrawn;
             self.send(SUBJECT.to_owned(), Message::Released { node, seat, withdrawn });
         }
         self.reports.returned.push(seat);
@@ -134,7 +137,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     pub(super) fn take_offer(&mut self, Offer { placer, number, seats, is_ready }: Offer) {
-        let (now, reports) = (self.env.now(), &mut self.reports);
+        let now = self.env.now();
+        let reports = &mut self.reports;
         if placer == reports.placer {
             reports.silent = None;
             reports.unready_since = (!is_ready).then(|| reports.unready_since.unwrap_or(now));

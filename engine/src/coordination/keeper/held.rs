@@ -130,7 +130,8 @@ impl<S: Store> Drop for Lease<S> {
     fn drop(&mut self) {
         let was_lost = *self.is_lost.borrow();
         let seemed_held = self.end();
-        let (shared, handle) = (self.keeper.shared.clone(), self.handle.clone());
+        let shared = self.keeper.shared.clone();
+        let handle = self.handle.clone();
         match self.released {
             Released::Yes => return,
             Released::Unknown => return shared.leases.release_later(handle),

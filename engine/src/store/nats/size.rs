@@ -36,7 +36,8 @@ impl Nats {
 
     /// Raises the size of an existing bucket to the requested one. A lower limit would make the server delete records.
     pub(super) async fn raise_size(&self, bucket: &str, config: &mut StreamConfig) -> Result<(), OpenError> {
-        let (in_force, Some(configured)) = (config.max_bytes, self.max_bytes(bucket)) else { return Ok(()) };
+        let in_force = config.max_bytes;
+        let Some(configured) = self.max_bytes(bucket) else { return Ok(()) };
         if (1..configured).contains(&in_force) {
             config.max_bytes = configured;
             let updated = self.jetstream.update_unless_refused(config, self.jetstream.deadline()).await;

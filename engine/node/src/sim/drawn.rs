@@ -18,6 +18,9 @@ const FAULTS_FOR: Duration = Duration::from_secs(180);
 /// How long the requests of a fleet at rest are counted.
 const REST: Duration = Duration::from_secs(20);
 
+/// The baseline is the mean of this many such periods. A single one can fall between two runs of the slower periodic jobs.
+const BASELINE_PERIODS: u64 = 3;
+
 /// The writes that faults aim at: a slot, and the start of a key.
 const AIMS: [&str; 13] = [
     "duties lock",
@@ -90,7 +93,8 @@ pub(super) async fn run(world: &World) {
     world.programs.renew_once.set(world.below(2) == 0);
     world.bring_up().await;
     world.sleep(SECOND * 5).await;
-    let (calm, ends) = (requests(world, &[0, 1, 2]).await, world.now() + FAULTS_FOR);
+    let calm = requests_at_rest(world).await;
+    let ends = world.now() + FAULTS_FOR;
     let noise = [0, 5, 30][world.below(3)];
     world.brokers.net().noise = noise;
     let clients = join(join_all((0..60 + world.below(60)).map(|number| sender(world, number))), operator(world, ends));
@@ -115,6 +119,15 @@ pub(super) async fn run(world: &World) {
     let is_calm = async || requests(world, &sound).await <= calm * 5 / 4;
     world.until("the requests return to their rate at rest", REST * 4, is_calm).await;
     world.finish(&sound).await;
+}
+
+/// How many requests all nodes send in [`REST`] on average, before any traffic or fault.
+async fn requests_at_rest(world: &World) -> u64 {
+    let mut total = 0;
+    for _ in 0..BASELINE_PERIODS {
+        total += requests(world, &[0, 1, 2]).await;
+    }
+    total / BASELINE_PERIODS
 }
 
 /// How many requests these nodes send in [`REST`].

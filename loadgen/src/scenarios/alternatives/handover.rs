@@ -125,6 +125,10 @@ async fn measure(env: &Env, lock: &impl Lock) -> Result<Vec<(Instant, Instant)>,
         (holder, (proof, token)) = (waiter, next);
         times.push((released, granted));
     }
+    // A dropped lease would keep trying to release itself after its cluster has stopped.
+    if !in_time(env, lock.release(holder, proof)).await? {
+        return Err(Failure::Lost);
+    }
     Ok(times.split_off(CYCLE.len()))
 }
 

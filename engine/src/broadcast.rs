@@ -11,9 +11,9 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
-use crate::jetstream::{Jetstream, Kind, Tally};
+use crate::jetstream::{Jetstream, Kind, Link, Tally};
 
 /// The most messages that wait for one listener in memory. Later ones are lost, as on a broker.
 const WAITING: usize = 1024;
@@ -39,6 +39,7 @@ enum Medium {
 pub(crate) trait Carrier: Send + Sync {
     fn is_connected(&self) -> bool;
     fn losses(&self) -> u64;
+    fn link(&self) -> watch::Receiver<Link>;
     fn timeouts(&self) -> u64;
     fn carry(&self, subject: String, message: Message) -> Result<(), Unknown>;
 }
@@ -66,6 +67,28 @@ enum Source {
     Nats(Subscriber, Arc<Tally>),
     /// Each message comes with its subject.
     Memory(mpsc::Receiver<(String, Message)>),
+}
+
+/// Signals each return of a lost connection.
+#[non_exhaustive]
+pub struct Reconnects {
+    /// `None` in memory, where no connection can be lost.
+    link: Option<watch::Receiver<Link>>,
+    /// The state at the last signal, or at the beginning.
+    seen: Link,
+}
+
+impl Reconnects {
+    /// Waits until the connection is back after a loss. Several losses between two calls count as one. Cancel safe.
+    pub async fn next(&mut self) {
+        if let Some(link) = &mut self.link
+            && let Ok(now) = link.wait_for(|now| now.up && *now != self.seen).await
+        {
+            self.seen = *now;
+            return;
+        }
+        std::future::pending().await
+    }
 }
 
 impl Broadcast {
@@ -124,6 +147,18 @@ impl Broadcast {
             Medium::Simulated(_, link) => link.losses(),
             Medium::Memory(_) => 0,
         }
+    }
+
+    /// The reconnects from now on. A [`Listener`] keeps working after one, but lacks the messages that were sent meanwhile.
+    pub fn reconnects(&self) -> Reconnects {
+        let link = match &self.medium {
+            Medium::Nats(jetstream) => Some(jetstream.link()),
+            #[cfg(feature = "simulation")]
+            Medium::Simulated(_, carrier) => Some(carrier.link()),
+            Medium::Memory(_) => None,
+        };
+        let seen = link.as_ref().map(|link| *link.borrow()).unwrap_or_default();
+        Reconnects { link, seen }
     }
 
     /// How many requests of the connection got no reply in time. A message from that time may be missing, too.
@@ -315,6 +350,19 @@ mod tests {
         }
         let (name, message) = listener.next_named().await.unwrap();
         assert_eq!((&*name, &*message.payload), ("ada", &b"a.ada"[..]));
+    }
+
+    #[test]
+    fn reconnects_signal_once_when_the_connection_is_back() {
+        use futures_util::FutureExt;
+
+        let link = watch::Sender::new(Link { up: true, losses: 0 });
+        let mut reconnects = Reconnects { link: Some(link.subscribe()), seen: *link.borrow() };
+        for (up, losses, signals) in [(true, 0, false), (false, 1, false), (true, 1, true), (true, 3, true)] {
+            link.send_replace(Link { up, losses });
+            assert_eq!(reconnects.next().now_or_never().is_some(), signals, "{up} after {losses}");
+            assert!(reconnects.next().now_or_never().is_none());
+        }
     }
 
     #[tokio::test]

@@ -181,6 +181,10 @@ impl Carrier for Link {
         *self.brokers.net().wires[self.wire].losses.borrow()
     }
 
+    fn link(&self) -> watch::Receiver<crate::jetstream::Link> {
+        self.brokers.net().wires[self.wire].reconnected.subscribe()
+    }
+
     fn timeouts(&self) -> u64 {
         self.brokers.net().wires[self.wire].timeouts
     }

@@ -63,6 +63,8 @@ pub(super) struct Wire {
     pub(super) is_down: bool,
     pub(super) has_ended: bool,
     pub(super) losses: watch::Sender<u64>,
+    /// The state at its last reconnect.
+    pub(super) reconnected: watch::Sender<crate::jetstream::Link>,
     pub(super) timeouts: u64,
     pub(super) requests: u64,
     /// When its last message arrives at the member, and at the process. Later ones stay behind it.
@@ -234,7 +236,12 @@ impl Net {
     fn reconnect(&mut self, wire: usize) {
         if let Wire { is_down: true, has_ended: false, roams, member, .. } = self.wires[wire] {
             let member = if roams { self.below(self.health.len()) } else { member };
-            (self.wires[wire].member, self.wires[wire].is_down) = (member, self.health[member] == Health::Dead);
+            let wire = &mut self.wires[wire];
+            wire.member = member;
+            wire.is_down = self.health[member] == Health::Dead;
+            if !wire.is_down {
+                wire.reconnected.send_replace(crate::jetstream::Link { up: true, losses: *wire.losses.borrow() });
+            }
         }
     }
 }

@@ -12,7 +12,7 @@ use engine::slots::config::Target;
 
 use super::{BootError, Reconciler, Shared};
 use crate::local::{Active, LocalError};
-use crate::plane::ask::Topic;
+use crate::plane::ask::{Topic, TopicEvent};
 use crate::plane::on;
 
 /// The subject of the message after an activation.
@@ -149,15 +149,18 @@ impl Shared {
         Ok(())
     }
 
-    /// Wakes the poll after each activation that this node hears of.
+    /// Wakes the poll after each activation that this node hears of, or may have missed.
     async fn listen(&self) {
         if !self.options.nudges {
             return;
         }
-        let mut activations = self.topic(ACTIVATED).listener().await;
-        while activations.next().await.is_some() {
-            self.wake.notify_one();
-        }
+        let heard = |event| match event {
+            // The first poll follows anyway.
+            TopicEvent::Subscribed => {}
+            TopicEvent::Reconnected | TopicEvent::Message(..) => self.wake.notify_one(),
+        };
+        let failed = |unknown| tracing::warn!(subject = ACTIVATED, %unknown, "broadcast_unavailable");
+        self.topic(ACTIVATED).hear(heard, failed).await;
     }
 
     pub(super) fn topic(&self, subject: &'static str) -> Topic<'_> {

@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
 use coordproto::record::delivery::Announcement;
-use engine::broadcast::Message;
 use engine::env::Env;
 use engine::tasks::{self, Task};
 use parking_lot::Mutex;
@@ -15,7 +14,7 @@ use parking_lot::Mutex;
 use super::wake::{Wake, listen};
 use super::{SUBJECT, subject};
 use crate::plane::Plane;
-use crate::plane::ask::Topic;
+use crate::plane::ask::{Topic, TopicEvent};
 
 /// This many seats of a node always get a subscription of their own.
 const OWN_MIN: usize = 1024;
@@ -93,14 +92,17 @@ impl Listeners {
 
 /// As [`listen`], for all `seats`.
 async fn listen_for_all(env: Env, plane: Plane, seats: Arc<Mutex<Seats>>) {
-    let heard = |heard: Option<(String, Message)>| {
-        let mut seats = seats.lock();
-        seats.has_begun = true;
-        let Some((seat, message)) = heard else {
-            return seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
-        };
-        if let Some(wake) = seats.wakes.get(&seat).and_then(Weak::upgrade) {
-            wake.tell(Announcement::decode(&message.payload));
+    let heard = |event| match event {
+        TopicEvent::Subscribed => {
+            let mut seats = seats.lock();
+            seats.has_begun = true;
+            seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
+        }
+        TopicEvent::Reconnected => {}
+        TopicEvent::Message(seat, message) => {
+            if let Some(wake) = seats.lock().wakes.get(&seat).and_then(Weak::upgrade) {
+                wake.tell(Announcement::decode(&message.payload));
+            }
         }
     };
     let not_heard = |unknown| tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard");

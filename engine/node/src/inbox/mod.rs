@@ -28,10 +28,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use coordproto::answer::{Cause, Error};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
+use engine::backoff::Backoff;
 use engine::election;
 use engine::env::{Env, Instant};
 use parking_lot::Mutex;
@@ -58,6 +59,9 @@ use crate::turn::{Attempt, Ended, Places, Stop};
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 pub(crate) const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
+
+/// The first wait when that request has failed after a reconnect.
+const RETRY_AFTER_RECONNECT: Duration = Duration::from_millis(250);
 
 /// Where the node that verifies webhooks hears of new ones.
 pub(crate) const HOOKS: &str = "hooks";
@@ -144,41 +148,61 @@ impl Inboxes {
     }
 
     /// Wakes the seats whose deliveries were not announced, because a message was lost. It costs the node at most two requests a
-    /// minute, and none without seats. It never ends.
+    /// minute and one after a reconnect, and none without seats. It never ends.
     pub async fn run(&self) {
         self.run_with(&Notify::new()).await;
     }
 
     /// As [`Inboxes::run`], and also at each signal that messages may be lost.
     pub(crate) async fn run_with(&self, lossy: &Notify) {
-        let Shared { env, plane, seats, .. } = &*self.0;
+        let Shared { env, plane, .. } = &*self.0;
+        let mut reconnects = plane.broadcast().reconnects();
+        // `Some` from a reconnect to the next answer. The broker that was lost may have led the inbox.
+        let mut retry: Option<Backoff> = None;
         loop {
-            let usual = plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0));
-            unless(lossy.notified(), env.sleep(usual)).await;
+            let due = async {
+                match &mut retry {
+                    Some(retry) => retry.wait(env).await,
+                    None => env.sleep(plane.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0))).await,
+                }
+            };
+            if unless(reconnects.next(), unless(lossy.notified(), due)).await.is_none() {
+                retry = Some(Backoff::new(RETRY_AFTER_RECONNECT, ASK_AFTER.0));
+            }
             if plane.is_overloaded() {
                 // The reply names every delivery of the fleet, so it is largest now.
                 env.sleep(ASK_AFTER.1 + env.jitter(ASK_AFTER.1)).await;
             }
-            let held: Vec<(String, Arc<Wake>)> = {
-                let mut seats = seats.lock();
-                seats.retain(|_, wake| wake.strong_count() > 0);
-                seats.iter().filter_map(|(handle, wake)| Some((handle.clone(), wake.upgrade()?))).collect()
-            };
-            if held.is_empty() {
-                continue;
-            }
-            let waiting = on!(plane, store => engine::Priority::Listing.run(store.inbox().seats_waiting()).await);
-            for (handle, wake) in held {
-                let has_some = match &waiting {
-                    Ok(waiting) => waiting.contains(&handle),
-                    // If more deliveries wait than one answer can name, each seat looks by itself.
-                    Err(unknown) => matches!(unknown.cause, Cause::TooMany { .. }),
-                };
-                if has_some {
-                    wake.tell(None);
-                }
+            match self.wake_waiting_seats().await {
+                Ok(()) => retry = None,
+                Err(unknown) => tracing::debug!(%unknown, "inbox_not_heard"),
             }
         }
+    }
+
+    /// Wakes each seat of this node that has a delivery.
+    async fn wake_waiting_seats(&self) -> Result<(), Unknown> {
+        let Shared { plane, seats, .. } = &*self.0;
+        let held: Vec<(String, Arc<Wake>)> = {
+            let mut seats = seats.lock();
+            seats.retain(|_, wake| wake.strong_count() > 0);
+            seats.iter().filter_map(|(handle, wake)| Some((handle.clone(), wake.upgrade()?))).collect()
+        };
+        if held.is_empty() {
+            return Ok(());
+        }
+        let waiting = match on!(plane, store => engine::Priority::Listing.run(store.inbox().seats_waiting()).await) {
+            Ok(waiting) => Some(waiting),
+            // If more deliveries wait than one answer can name, each seat looks by itself.
+            Err(Unknown { cause: Cause::TooMany { .. }, .. }) => None,
+            Err(unknown) => return Err(unknown),
+        };
+        for (handle, wake) in held {
+            if waiting.as_ref().is_none_or(|waiting| waiting.contains(&handle)) {
+                wake.tell(None);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::plane::Plane;
-use crate::plane::ask::Topic;
+use crate::plane::ask::{Topic, TopicEvent};
 
 /// Wakes the reader of one queue.
 #[derive(Default)]
@@ -70,8 +70,14 @@ impl Wake {
 }
 
 /// Tells `wake` of each announcement. It never ends.
+///
+/// A reconnect wakes no reader here, because each seat would send a request. `Inboxes::run` sends one for all of them.
 pub(crate) async fn listen(env: &Env, plane: &Plane, subject: &str, wake: &Wake) {
+    let heard = |event| match event {
+        TopicEvent::Subscribed => wake.tell(None),
+        TopicEvent::Reconnected => {}
+        TopicEvent::Message(_, message) => wake.tell(Announcement::decode(&message.payload)),
+    };
     let not_heard = |unknown| tracing::debug!(subject, %unknown, "inbox_not_heard");
-    let read = |(_, message): (String, engine::broadcast::Message)| Announcement::decode(&message.payload);
-    Topic(env, plane.broadcast(), subject).hear(|heard| wake.tell(heard.and_then(read)), not_heard).await;
+    Topic(env, plane.broadcast(), subject).hear(heard, not_heard).await;
 }

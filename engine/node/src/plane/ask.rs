@@ -12,6 +12,8 @@ use engine::env::{Env, Instant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::support::race::unless;
+
 /// One subject of the fleet.
 #[derive(Clone, Copy)]
 pub(crate) struct Topic<'a>(pub(crate) &'a Env, pub(crate) &'a Broadcast, pub(crate) &'a str);
@@ -21,6 +23,16 @@ pub(crate) struct Answers<'a> {
     env: &'a Env,
     listener: Listener,
     pub(crate) by: Instant,
+}
+
+/// What [`Topic::hear`] reports.
+pub(crate) enum TopicEvent {
+    /// The subscription has begun, or an attempt has failed. Earlier messages are missing.
+    Subscribed,
+    /// The connection is back. The messages that were sent during its loss are missing.
+    Reconnected,
+    /// A message, with the last part of its subject.
+    Message(String, Message),
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Bytes {
@@ -60,21 +72,25 @@ impl<'a> Topic<'a> {
         }
     }
 
-    /// Passes on each message with the last part of its subject, and `None` when some may have been missed. It never ends.
-    pub(crate) async fn hear(self, heard: impl Fn(Option<(String, Message)>), not_heard: impl Fn(Unknown)) {
+    /// Passes on each message, and each moment after which some may be missing. It never ends.
+    pub(crate) async fn hear(self, heard: impl Fn(TopicEvent), not_heard: impl Fn(Unknown)) {
+        let Topic(env, broadcast, subject) = self;
         let mut retry = Backoff::default();
         loop {
-            let listener = self.1.listen(self.2).await;
-            heard(None);
+            let mut reconnects = broadcast.reconnects();
+            let listener = broadcast.listen(subject).await;
+            heard(TopicEvent::Subscribed);
             match listener {
-                Ok(mut listener) => {
-                    while let message @ Some(_) = listener.next_named().await {
-                        heard(message);
+                Ok(mut listener) => loop {
+                    match unless(reconnects.next(), listener.next_named()).await {
+                        Some(Some((name, message))) => heard(TopicEvent::Message(name, message)),
+                        Some(None) => break,
+                        None => heard(TopicEvent::Reconnected),
                     }
-                }
+                },
                 Err(unknown) => not_heard(unknown),
             }
-            retry.wait(self.0).await;
+            retry.wait(env).await;
         }
     }
 }

@@ -25,7 +25,7 @@ use super::wraps::{register, wrap};
 use super::{Keyring, SealError, fleet, generate, material, sealed_with, stopped};
 use crate::local::Local;
 use crate::observe::faults::{ACCEPT_LOSS, Faults};
-use crate::plane::ask::Topic;
+use crate::plane::ask::{Topic, TopicEvent};
 use crate::plane::{Plane, bucket_of, on};
 use crate::support::race::unless;
 
@@ -112,8 +112,12 @@ impl Keeper {
     /// Looks again when a record did not open, when another node says so, and from time to time. It never ends.
     pub(crate) async fn run(mut self) {
         let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
-        let listen =
-            Topic(&env, plane.broadcast(), CHANGED).hear(|heard| heard.iter().for_each(|_| keyring.look_again()), drop);
+        let heard = |event| match event {
+            // The first look follows anyway.
+            TopicEvent::Subscribed => {}
+            TopicEvent::Reconnected | TopicEvent::Message(..) => keyring.look_again(),
+        };
+        let listen = Topic(&env, plane.broadcast(), CHANGED).hear(heard, drop);
         let look = async {
             let (mut retry, mut was_at_rest) = (Backoff::default(), false);
             loop {

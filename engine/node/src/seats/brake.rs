@@ -202,6 +202,7 @@ impl Shared {
     async fn lifted(&self, seat: &str, revision: u64) {
         // Without a listener, the seat only looks less often.
         let mut messages = self.plane.broadcast().listen(&subject(seat)).await.ok();
+        let mut reconnects = self.plane.broadcast().reconnects();
         loop {
             match on!(&self.plane, store => store.brakes().get(seat).await) {
                 Ok(row) if row.as_ref().map_or(0, |row| row.revision) != revision => return,
@@ -214,7 +215,7 @@ impl Shared {
                     None => std::future::pending().await,
                 }
             };
-            unless(message, self.env.sleep(LOOK_EVERY)).await;
+            unless(unless(reconnects.next(), message), self.env.sleep(LOOK_EVERY)).await;
         }
     }
 }

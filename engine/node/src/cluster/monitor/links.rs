@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Options;
-use crate::plane::ask::{Topic, json};
+use crate::plane::ask::{Topic, TopicEvent, json};
 use crate::support::race::unless;
 
 /// How long the members may take to answer. Each waits 2 s for a silent broker.
@@ -85,8 +85,12 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
 pub(super) async fn signal_losses(options: &Options, broadcast: &Broadcast) {
     let (Options { env, faults, .. }, heard) = (options, Notify::new());
     let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
-    let listen =
-        Topic(env, broadcast, LINK_MISSING).hear(|message| message.iter().for_each(|_| heard.notify_one()), failed);
+    let note = |event| {
+        if matches!(event, TopicEvent::Message(..)) {
+            heard.notify_one();
+        }
+    };
+    let listen = Topic(env, broadcast, LINK_MISSING).hear(note, failed);
     let signal = async {
         let mut all = faults.watch();
         loop {

@@ -33,6 +33,7 @@ pub use document::{
     Agent, Company, Integration, KeySource, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role,
     Schedule, Scheme,
 };
+pub use ignore::is_own_slack_post;
 pub use plan::{BudgetChange, Change, ChildChange, Plan, REMOVED_PERCENT_MAX, SeatMove, plan};
 pub use preview::{FieldChange, Preview};
 pub use problem::{Problem, Problems, nearest};
@@ -44,7 +45,7 @@ use problem::At;
 use shape::{Shape, Unknown};
 
 /// The newest version of the document that this build knows. A new field raises it.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 
 /// Reads a schedule's pattern as [`Company::read`] does. `None` for a pattern that it refuses.
 pub fn cron(pattern: &str) -> Option<croner::Cron> {

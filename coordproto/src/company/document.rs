@@ -59,6 +59,9 @@ pub struct Company {
     /// The integrations with `own_posts`.
     #[serde(skip)]
     pub(super) own_posts: BTreeSet<String>,
+    /// The integrations with `follow_threads`.
+    #[serde(skip)]
+    following: BTreeSet<String>,
     /// Each `ignore`, by integration.
     #[serde(skip)]
     pub(super) ignore: BTreeMap<String, Vec<IgnoreRule>>,
@@ -264,6 +267,8 @@ pub struct Agent {
     /// Whether the shared history keeps tool calls too.
     #[serde(default)]
     pub remember_shared_calls: bool,
+    /// Whether any history keeps tool calls. `None` stands for true.
+    pub remember_calls: Option<bool>,
 }
 
 /// The nodes that may hold a seat. Every node may, by default.
@@ -329,6 +334,9 @@ impl Company {
             if integration["own_posts"] == true {
                 company.own_posts.insert(name.clone());
             }
+            if integration["follow_threads"] == true {
+                company.following.insert(name.clone());
+            }
             if let Some(source) = integration["conversation"].as_str().and_then(KeySource::read) {
                 company.key_sources.insert(name.clone(), source);
             }
@@ -365,6 +373,11 @@ impl Company {
     /// The events that an integration takes. `None` if it names none, and takes all.
     pub fn events(&self, integration: &str) -> Option<&[String]> {
         self.events.get(integration).map(Vec::as_slice)
+    }
+
+    /// The `follow_threads` of an integration.
+    pub fn follows_threads(&self, integration: &str) -> bool {
+        self.following.contains(integration)
     }
 
     /// The `conversation` of an integration.

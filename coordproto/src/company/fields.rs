@@ -137,6 +137,12 @@ const INTEGRATION: Shape = Shape::Fields(&[
     field("own_posts", Shape::Flag, "Whether a message of the Slack app itself starts a turn. false by default.")
         .since(4),
     field(
+        "follow_threads",
+        Shape::Flag,
+        "In Slack channels, the seat gets only mentions, and replies in threads that have a mention or a post of its own. false by default.",
+    )
+    .since(5),
+    field(
         "conversation",
         Shape::Text(Format::Conversation),
         "Where a webhook names its conversation. By default, all share one history.",
@@ -194,6 +200,8 @@ const ROLE: Shape = Shape::Fields(&[
     .since(4),
     field("require_conversation", Shape::Flag, "Refuses a message without a conversation key. false by default.")
         .since(4),
+    field("remember_calls", Shape::Flag, "With false, no history keeps tool calls or their results. true by default.")
+        .since(5),
     field(
         "remember_shared_calls",
         Shape::Flag,

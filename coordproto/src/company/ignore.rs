@@ -28,6 +28,31 @@ static SLACK_PREVIEW: LazyLock<IgnoreRule> = LazyLock::new(|| {
     built_in(&format!("/event/subtype = message_changed and {keeps_text} and /event/message/bot_id = null"))
 });
 
+/// Whether a Slack event reports a post of the app that receives it. `field` returns the value at a JSON pointer, as a text.
+pub fn is_own_slack_post(field: impl Fn(&str) -> Option<String>) -> bool {
+    SLACK_OWN_POSTS.iter().any(|rule| rule.matches(&field))
+}
+
+/// Why a JSON pointer probably finds nothing.
+pub(super) fn pointer_surprise(pointer: &str) -> Option<&'static str> {
+    let is_path_of_another_syntax = pointer.contains(['.', '[', '*']) || pointer.ends_with('/');
+    is_path_of_another_syntax
+        .then_some("a pointer has one / before each key or index, as in /sender/login or /labels/0/name")
+}
+
+fn value_surprise(value: &str) -> Option<&'static str> {
+    let is_other_spelling = |word: &&str| value != *word && value.eq_ignore_ascii_case(word);
+    if value.contains('*') || value.starts_with('^') {
+        Some("a value is compared letter for letter, and is no pattern. Give each value a rule of its own")
+    } else if ["true", "false", "null"].iter().any(is_other_spelling) || value == "None" {
+        Some("this matches only a text. For the values of JSON, write true, false or null")
+    } else if value.contains([',', '|']) && !value.contains(' ') {
+        Some("this is one value. Give each value a rule of its own")
+    } else {
+        None
+    }
+}
+
 fn built_in(rule: &str) -> IgnoreRule {
     IgnoreRule::read(rule).expect("a default rule is valid")
 }
@@ -71,6 +96,16 @@ impl IgnoreRule {
         }
     }
 
+    /// Why the rule probably does not match what its author means.
+    pub(super) fn surprise(&self) -> Option<&'static str> {
+        self.0.iter().find_map(|(pointer, condition)| {
+            pointer_surprise(pointer).or_else(|| match condition {
+                Condition::Is(value) | Condition::IsNot(value) => value_surprise(value.as_deref()?),
+                Condition::SameAs(other) => pointer_surprise(other),
+            })
+        })
+    }
+
     fn matches(&self, field: &impl Fn(&str) -> Option<String>) -> bool {
         self.0.iter().all(|(pointer, condition)| match (field(pointer), condition) {
             (found, Condition::Is(value)) => found == *value,
@@ -108,7 +143,7 @@ impl Company {
         if self.integrations.get(integration)?.scheme != Scheme::Slack {
             return None;
         }
-        if !self.own_posts.contains(integration) && SLACK_OWN_POSTS.iter().any(|rule| rule.matches(&field)) {
+        if !self.own_posts.contains(integration) && is_own_slack_post(&field) {
             return Some("the default for the app's own posts".to_owned());
         }
         let takes_changes =

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::document::Company;
+use super::document::{Company, Scheme};
 use super::problem::{At, Problem, nearest};
 
 /// How many problems get a hint. Thousands of wrong names among thousands of seats must not take seconds.
@@ -74,6 +74,12 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             && readable(&at_key.to_string())
         {
             found.push(at_key.problem("missing; its seat has require_conversation"));
+        }
+        if company.follows_threads(name)
+            && integration.scheme != Scheme::Slack
+            && readable(&at.key("scheme").to_string())
+        {
+            found.push(at.key("follow_threads").problem("needs the scheme slack"));
         }
         if integration.register.is_some() && company.public_url.is_none() && readable("public_url") {
             found.push(at.key("register").problem("needs public_url, which the sender has to call"));

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::document::{Company, KeySource, Scheme};
 use super::fields::COMPANY;
 use super::format::Format;
+use super::ignore::{IgnoreRule, pointer_surprise};
 use super::problem::{At, Problem};
 use super::shape::{Shape, is_note};
 use super::{cron, each_part, template};
@@ -101,6 +102,9 @@ fn seats(company: &Company, found: &mut Found) {
         }
         if company.template(handle).is_none_or(|template| template.budget != role.budget) {
             budget(&role.budget, Some(&company.budget), &at.key("budget"), found);
+        }
+        if company.agent(handle).remember_shared_calls && company.agent(handle).remember_calls == Some(false) {
+            found.add(&at.key("remember_shared_calls"), "no effect, because remember_calls is false");
         }
         let Some(tools) = &company.agent(handle).tools else { continue };
         let used: BTreeSet<&str> = tools.iter().filter_map(|tool| tool.split('/').next()).collect();
@@ -257,6 +261,8 @@ fn of_text(format: Format, text: &str, secret: bool, at: &At) -> Option<&'static
     let mut references = template::references(text);
     match format {
         Format::Cron => cron::surprise(text),
+        Format::IgnoreRule => IgnoreRule::read(text)?.surprise(),
+        Format::Conversation => text.split(' ').find_map(pointer_surprise),
         Format::Tool if text.contains(['*', ',', ' ']) => {
             Some("names one tool, letter for letter. Give each tool an item, or write SERVER for all of its tools")
         }

@@ -152,6 +152,9 @@ pub struct Round {
     pub end: Option<End>,
     /// The MCP servers whose tools the request lacked.
     pub missing_servers: Vec<String>,
+    /// Whether the request lacked a part of the history or of the tools' results.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prompt_shortened: bool,
 }
 
 impl Round {
@@ -170,7 +173,15 @@ impl Round {
             answer.returned.clear();
             answer.text.truncate(answer.text.floor_char_boundary(REPLY_BYTES_MAX));
         }
-        Round { at, provider: provider.to_owned(), answer, text_bytes, end, missing_servers: missing }
+        Round {
+            at,
+            provider: provider.to_owned(),
+            answer,
+            text_bytes,
+            end,
+            missing_servers: missing,
+            prompt_shortened: false,
+        }
     }
 }
 
@@ -225,6 +236,7 @@ pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) 
     for (position, round) in rounds(entries) {
         (tokens, count) = (tokens.saturating_add(round.answer.tokens), count + 1);
         outcome.missing_servers.extend_from_slice(&round.missing_servers);
+        outcome.prompt_shortened |= round.prompt_shortened;
         let Some(turn) = turn else { continue };
         for (position, call) in (position + 1..).zip(&round.answer.calls) {
             let result = match entries.get(position) {

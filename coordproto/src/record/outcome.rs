@@ -145,6 +145,9 @@ pub struct Outcome {
     /// The conversation of the turn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversation: Option<ConversationKey>,
+    /// Whether a request of the turn lacked a part of the history or of the tools' results, because it was too long.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prompt_shortened: bool,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -167,6 +170,7 @@ impl Outcome {
             missing_servers: Vec::new(),
             follows: Vec::new(),
             conversation: None,
+            prompt_shortened: false,
         }
     }
 

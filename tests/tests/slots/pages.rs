@@ -50,7 +50,7 @@ marker. The last column has the safe default for an unknown answer. Callers get 
 const USES: &str = "
 ## What a node stores
 
-Follows, rebases, sandbox runs, objects and the state log's positions serve subsystems that no node has. They are for programs that use
+Rebases, sandbox runs, objects and the state log's positions serve subsystems that no node has. They are for programs that use
 [the library](../../engine/README.md). A node opens their buckets, and a backup copies their records.
 
 | slot | a node stores | only the library has |

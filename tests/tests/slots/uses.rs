@@ -21,6 +21,7 @@ const NODE: &[(&str, &str, &str)] = &[
     ("secrets", "the company's secrets", ".secrets()"),
     ("integrations", "the status of each integration", ".integrations()"),
     ("mailboxes", "the seats that left the company", ".mailboxes()"),
+    ("follows", "the Slack threads that a seat follows", ".follows()"),
     ("custody", "the keeper of each batch of events", ".custody()"),
     ("objects", "the fleet's keys, the marker of a restore, and the time of the last backup", ".keys()"),
     ("positions", "the paused seats", ".pauses()"),
@@ -33,7 +34,6 @@ const NODE: &[(&str, &str, &str)] = &[
 const LIBRARY: &[(&str, &str)] = &[
     ("rebases", "rebases"),
     ("sandbox_runs", "sandbox runs"),
-    ("follows", "follows"),
     ("objects", "the object store's backend, and its collector's report"),
     ("positions", "the state log's positions, holds, floors and operations"),
 ];

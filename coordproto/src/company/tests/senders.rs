@@ -104,3 +104,41 @@ fn fields_about_conversations_raise_the_version_and_show_in_the_plan() {
         assert_eq!(problems(&document).len(), 1, "{name}");
     }
 }
+
+#[test]
+fn ignore_rule_or_pointer_that_probably_never_matches_is_a_warning() {
+    for (rule, advice) in [
+        ("/a = *[bot]", "no pattern"),
+        ("/a != ^refs/tags", "no pattern"),
+        ("/a = True", "true, false or null"),
+        ("/a = b and /c != None", "true, false or null"),
+        ("/a = b,c", "one value"),
+        ("/sender.login = bot", "/sender/login"),
+        ("/a same as /labels[0]", "/labels/0"),
+    ] {
+        let found = warnings(&with(json!({"ignore": [rule]})));
+        assert!(found.starts_with("integrations.i.ignore[0]: ") && found.contains(advice), "{rule}: {found}");
+    }
+    assert!(warnings(&with(json!({"conversation": "/a /ticket.id"}))).starts_with("integrations.i.conversation: "));
+    for rule in ["/sender/login = acme[bot]", "/a = true and /b != null", r#"/name = "Doe, Jo""#, "/ref = v1.2"] {
+        assert_eq!(warnings(&with(json!({"ignore": [rule]}))), "", "{rule}");
+    }
+}
+
+#[test]
+fn follow_threads_needs_slack_and_raises_the_version() {
+    let document = with(json!({"scheme": "slack", "follow_threads": true}));
+    assert!(version(&document) == 5 && Company::read(&document).unwrap().follows_threads("i"));
+    assert_eq!(
+        problems(&with(json!({"follow_threads": true}))),
+        ["integrations.i.follow_threads: needs the scheme slack"]
+    );
+}
+
+#[test]
+fn remember_calls_raises_the_version_and_overrides_shared_calls() {
+    let mut document = with(json!({}));
+    document["roles"]["ada"] = json!({"remember_calls": false, "remember_shared_calls": true});
+    assert_eq!(version(&document), 5);
+    assert!(warnings(&document).starts_with("roles.ada.remember_shared_calls: no effect"));
+}

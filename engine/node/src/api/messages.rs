@@ -76,6 +76,9 @@ pub struct OutcomeView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub conversation: Option<String>,
+    /// Present if the model lacked a part of the history or of the tools' results, because the request was too long.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub prompt_shortened: bool,
 }
 
 /// Some conversations of a seat, by key.

@@ -108,6 +108,9 @@ fn judge(outcome: &OutcomeView, names: &str) -> Exit {
     if !outcome.missing_servers.is_empty() {
         tell!("The turn ran without the tools of: {}", outcome.missing_servers.join(", "));
     }
+    if outcome.prompt_shortened {
+        tell!("The request was too long, so the model lacked a part of the history or of the tools' results.");
+    }
     if let (Some(whole), Some(kept)) = (outcome.reply_bytes, &outcome.reply) {
         tell!("The reply had {whole} bytes. Only the first {} were kept.", kept.len());
     }

@@ -4,6 +4,7 @@
 //! Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
 
 mod retries;
+mod threads;
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::{Duty, Parts, is_current};
 use crate::api::payload::{SkipReason, TriggerSkipped};
 use crate::inbox::intake::body::Body;
 use crate::inbox::intake::proof::recipient;
+use crate::inbox::intake::thread::{self, ThreadEvent};
 use crate::inbox::intake::{conversation, filter};
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
 use crate::observe::metrics::node::WEBHOOKS_REFUSED;
@@ -56,6 +58,16 @@ struct Verified<'a> {
     filtered: Option<String>,
     /// The Slack mention that it reports, unless it is filtered.
     mention: Option<String>,
+    /// Its Slack thread, if its integration has `follow_threads`.
+    thread: Option<ThreadEvent>,
+}
+
+impl Verified<'_> {
+    fn filter(&mut self, why: &str) {
+        self.filtered = Some(why.to_owned());
+        // The other report of the same mention must not count as a retry of this one.
+        self.mention = None;
+    }
 }
 
 /// Verifies the fleet's webhooks while this node may, and no other one does.
@@ -80,6 +92,7 @@ async fn verify(parts: &Parts) {
     let work = async {
         // All webhooks up to the revision `read` are handled, or are kept for the next company.
         let (mut read, mut again_at) = (0, env.now() + ASK_AFTER.0);
+        let mut reconnects = plane.broadcast().reconnects();
         loop {
             if matches!(company.has_changed(), Ok(true)) || env.now() >= again_at {
                 company.mark_unchanged();
@@ -91,6 +104,7 @@ async fn verify(parts: &Parts) {
                     () = wake.notified() => {}
                     _ = company.changed() => read = 0,
                     // An announcement may be lost.
+                    () = reconnects.next() => {}
                     _ = unless(parts.faults.lossy.notified(), env.sleep_until(again_at)) => {}
                 },
                 Err(error) => {
@@ -143,6 +157,7 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
         }
     }
+    election::wait(env, threads::follow_and_filter(plane, &mut verified)).await?;
     let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
@@ -206,9 +221,11 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
     let text = body.readable(row.record.is_form).into_owned();
-    let filtered = filter::why_filtered(&applied.company, &row.record, &text);
+    let thread = thread::of(&applied.company, &row.record, &text);
+    let is_thread_reply = thread.as_ref().is_some_and(|event| event.is_new_reply);
+    let filtered = filter::why_filtered(&applied.company, &row.record, &text, is_thread_reply);
     let mention = filter::mention(&applied.company, &row.record, &text).filter(|_| filtered.is_none());
-    Ok(Verified { row, seat, text, filtered, mention })
+    Ok(Verified { row, seat, text, filtered, mention, thread })
 }
 
 /// Puts a verified webhook into the inbox of its seat.

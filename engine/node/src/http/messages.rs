@@ -64,6 +64,7 @@ impl From<Outcome> for OutcomeView {
             calls_left_out,
             missing_servers,
             follows,
+            prompt_shortened,
             ..
         } = outcome;
         let conversation = outcome.conversation.map(|key| key.to_string());
@@ -80,6 +81,7 @@ impl From<Outcome> for OutcomeView {
             calls_left_out,
             missing_servers,
             follows,
+            prompt_shortened,
         }
     }
 }

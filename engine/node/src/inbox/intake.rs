@@ -12,6 +12,7 @@ pub(crate) mod proof;
 mod senders;
 #[cfg(test)]
 mod tests;
+pub(crate) mod thread;
 
 use coordproto::answer::{BadArgument, Error};
 use coordproto::company::Scheme;

@@ -8,6 +8,7 @@ mod outcomes;
 mod retirement;
 mod senders;
 pub(crate) mod skips;
+mod threads;
 mod valve;
 mod webhooks;
 

@@ -13,6 +13,8 @@ use coordproto::record::work::OpenWork;
 use coordproto::window::Zone;
 use serde_json::{Value, json};
 
+use crate::mail::notes::{self, quoted};
+
 /// What is left of a result that makes room, and of an old one that makes room again.
 const SHORT_RESULT_BYTES: usize = 2 << 10;
 const LEAST_RESULT_BYTES: usize = 100;
@@ -31,6 +33,8 @@ pub(super) struct Prompt<'a> {
     zone: &'a Zone,
     /// The length of each shortened result, by its position in the journal.
     lengths: BTreeMap<usize, usize>,
+    /// Whether [`Prompt::shorten`] has removed anything.
+    pub(super) is_shortened: bool,
 }
 
 /// One step that makes a request shorter.
@@ -58,7 +62,7 @@ impl<'a> Prompt<'a> {
             [asked, Cow::from(if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied })]
         };
         let past = past.iter().enumerate().map(texts).collect();
-        Prompt { instructions, past, deliveries, work, zone, lengths: BTreeMap::new() }
+        Prompt { instructions, past, deliveries, work, zone, lengths: BTreeMap::new(), is_shortened: false }
     }
 
     /// Shortens it after a refusal, which its length or its history may have caused. Returns `false` if that removes nothing.
@@ -74,6 +78,7 @@ impl<'a> Prompt<'a> {
             Some(Cut::Work) => self.work = None,
             None => return false,
         }
+        self.is_shortened = true;
         true
     }
 
@@ -121,16 +126,19 @@ impl<'a> Prompt<'a> {
     /// The deliveries. An answer follows its question, and the earlier messages of its work that the history lacks.
     fn newest(&self) -> String {
         let (Some(work), [answer]) = (self.work, self.deliveries) else {
-            return ask(self.deliveries, self.zone, |delivery| Cow::from(&delivery.text));
+            return ask(self.deliveries, self.zone, whole_text);
         };
-        let whole = |delivery: &Delivery| ask(std::slice::from_ref(delivery), self.zone, |one| Cow::from(&one.text));
         let after = |earlier: &str, delivery: &Delivery| {
             let question =
                 work.question(delivery).map(|question| quoted("Your question", question)).unwrap_or_default();
-            whole(&Delivery { text: format!("{earlier}{question}{}", delivery.text), ..delivery.clone() })
+            let text = format!("{earlier}{question}{}", whole_text(delivery));
+            ask(std::slice::from_ref(delivery), self.zone, |_| Cow::from(text.clone()))
         };
-        let is_known = |text: String| self.past.iter().any(|[asked, _]| asked.contains(&text));
-        let lacked = work.heard.iter().filter(|heard| heard.id != answer.id && !is_known(whole(heard)));
+        let is_known = |delivery: &Delivery| {
+            let text = ask(std::slice::from_ref(delivery), self.zone, whole_text);
+            self.past.iter().any(|[asked, _]| asked.contains(&text))
+        };
+        let lacked = work.heard.iter().filter(|heard| heard.id != answer.id && !is_known(heard));
         after(&String::from_iter(lacked.map(|heard| quoted("Earlier in this task", &after("", heard)))), answer)
     }
 
@@ -162,8 +170,8 @@ fn described(call: &PastCall) -> String {
     format!("\n\n{called}{}", quoted(title, &call.text).trim_end())
 }
 
-fn quoted(title: &str, text: &str) -> String {
-    text.lines().fold(format!("[{title}:]\n"), |all, line| all + "> " + line + "\n")
+fn whole_text(delivery: &Delivery) -> Cow<'_, str> {
+    notes::of_sender(delivery, Cow::from(&delivery.text))
 }
 
 fn message(role: &str, content: String) -> Value {

@@ -41,7 +41,9 @@ impl Suspicion {
 
     /// Notes a failure of the message's own request. Returns whether the message is at fault.
     pub(super) fn blames(&mut self, none: &NoAnswer, is_probed: bool, least: Duration, now: Instant) -> bool {
-        let is_blamed = self.has_last_chance || is_probed && !none.may_pass();
+        // The probe has the same settings. So a rejection that spares it is about the message, even if it names a setting.
+        let is_rejection = matches!(none.status, 400 | 422) && none.owner == Owner::Configuration;
+        let is_blamed = self.has_last_chance || is_probed && (is_rejection || !none.may_pass());
         (self.has_last_chance, self.fails_alone) = (is_probed && self.is_overdue(now), self.fails_alone || is_probed);
         self.failures += u32::from(!none.is_rate_limit);
         if is_probed || none.is_rate_limit {

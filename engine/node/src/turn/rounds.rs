@@ -27,6 +27,7 @@ use super::size::Size;
 use super::toolbox::{Called, Meta, Toolbox};
 use super::{Attempt, Journal, Shared, Stop, is_held, waits};
 use crate::mail::channels::{Asker, tool, work};
+use crate::mail::notes;
 use crate::runtime::Applied;
 use crate::seats::Seat;
 
@@ -43,7 +44,8 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let began = env.now();
     let mut past = shared.histories.take(env, plane, seat, conversation).await?;
     // In the shared history, the results for one sender would reach the turns of all others.
-    let keeps_calls = conversation.is_some() || company.agent(handle).remember_shared_calls;
+    let agent = company.agent(handle);
+    let keeps_calls = agent.remember_calls != Some(false) && (conversation.is_some() || agent.remember_shared_calls);
     if !keeps_calls {
         past.record.calls.clear();
     }
@@ -93,6 +95,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                 is_held(seat)?;
                 let (tokens, missing) = (answer.tokens, tools.missing.iter().map(|missing| missing.server.clone()));
                 let mut round = Round::new(env.wall(), provider.name(), answer, is_last, missing.collect());
+                round.prompt_shortened = requests.prompt.is_shortened;
                 let has_calls = round.end.is_none();
                 let charge = Box::pin(async {
                     uncharged.disarm();
@@ -225,7 +228,8 @@ fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
 /// What the history keeps beside the reply: the deliveries, and the asks that the turn made.
 fn heard(deliveries: &[Delivery], company: &Company, entries: &[Entry]) -> String {
     let asked = ask(deliveries, &company.time_zone, |delivery| {
-        words::of(company, delivery).map_or_else(|| without_middle(&delivery.text, BYTES_MAX), Cow::Owned)
+        let text = words::of(company, delivery).map_or_else(|| without_middle(&delivery.text, BYTES_MAX), Cow::Owned);
+        notes::of_sender(delivery, text)
     });
     asked + &tool::remembered(entries)
 }

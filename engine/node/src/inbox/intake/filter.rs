@@ -6,10 +6,10 @@ use coordproto::company::{Company, Scheme};
 use coordproto::record::delivery::Posted;
 
 use super::form;
-use super::senders::json_at;
+use super::senders::{field, json_at};
 
-/// Why the seat does not get a webhook with this text.
-pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str) -> Option<String> {
+/// Why the seat does not get a webhook with this text. `events` need not name a reply that `follow_threads` decides on.
+pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_thread_reply: bool) -> Option<String> {
     let (name, event) = (&posted.hook.integration, posted.event.as_deref());
     let scheme = company.integrations.get(name)?.scheme;
     let is_named = |wanted: &[String], event| spellings(scheme, event, text).iter().any(|name| wanted.contains(name));
@@ -18,7 +18,7 @@ pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str) -> Op
         Some(wanted) if event.is_some_and(|event| is_named(wanted, event)) => true,
         wanted => !is_ping && wanted.is_none_or(|wanted| wanted.iter().any(|name| name == "*")),
     };
-    if !is_taken {
+    if !is_taken && !is_thread_reply {
         return Some(
             event
                 .map_or_else(|| "it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
@@ -47,12 +47,6 @@ pub(crate) fn mention(company: &Company, posted: &Posted, text: &str) -> Option<
         return None;
     }
     Some(format!("{} {} {edit}", field(event, "/channel")?, field(post, "/ts")?))
-}
-
-/// The value at a JSON pointer. A text loses its quotes. Null and an empty text are no value.
-fn field(body: &str, pointer: &str) -> Option<String> {
-    let json = json_at(body, pointer).filter(|json| !["null", "\"\""].contains(json))?;
-    Some(serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()))
 }
 
 /// The entries of `events` that take this webhook. Some senders name a subscription otherwise than its event.

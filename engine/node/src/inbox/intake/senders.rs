@@ -239,3 +239,9 @@ impl<'a> Headers<'a> {
         }
     }
 }
+
+/// The value at a JSON pointer. A text loses its quotes. Null and an empty text are no value.
+pub(super) fn field(body: &str, pointer: &str) -> Option<String> {
+    let json = json_at(body, pointer).filter(|json| !["null", "\"\""].contains(json))?;
+    Some(serde_json::from_str(json).unwrap_or_else(|_| json.to_owned()))
+}

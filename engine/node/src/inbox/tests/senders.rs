@@ -1,6 +1,6 @@
 //! What senders really send: forms, checks of the URL, and the agent's own posts.
 
-use super::webhooks::{Door, digest};
+use super::webhooks::Door;
 use super::*;
 
 const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded; charset=utf-8");
@@ -51,7 +51,6 @@ async fn integration_takes_the_events_that_it_names_and_otherwise_all_but_ping()
 #[tokio::test(start_paused = true)]
 async fn post_of_the_slack_app_itself_starts_a_turn_only_with_own_posts() {
     let door = Door::new().await;
-    let time = door.fleet.env.wall().as_second().to_string();
     for (event, turns) in [
         (json!({"type": "message", "user": "U1"}), 1),
         (json!({"type": "message", "subtype": "file_share", "user": "U9"}), 0),
@@ -59,13 +58,10 @@ async fn post_of_the_slack_app_itself_starts_a_turn_only_with_own_posts() {
         (json!({"type": "message", "bot_id": "B1", "app_id": "A1"}), 0),
         (json!({"type": "message", "subtype": "message_changed", "message": {"bot_profile": {"app_id": "A1"}}}), 0),
     ] {
-        let body = json!({"api_app_id": "A1", "event": event, "authorizations": [{"user_id": "U9", "is_bot": true}]})
-            .to_string();
-        let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
-        let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
-        door.post("chat", &headers, body.as_bytes()).await.unwrap();
+        let body = json!({"api_app_id": "A1", "event": event, "authorizations": [{"user_id": "U9", "is_bot": true}]});
+        door.slack("chat", &body).await;
         assert_eq!(door.handled().await.len(), turns, "{event}");
-        door.post("alerts", &headers, body.as_bytes()).await.unwrap();
+        door.slack("alerts", &body).await;
         assert_eq!(door.handled().await.len(), 1, "{event}");
     }
 }
@@ -110,11 +106,7 @@ async fn slack_mention_with_a_preview_is_one_turn_and_so_is_its_edit() {
     ] {
         for event in &events {
             id += 1;
-            let body = json!({"event_id": format!("Ev{id}"), "event": event}).to_string();
-            let time = door.fleet.env.wall().as_second().to_string();
-            let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
-            let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
-            door.post(integration, &headers, body.as_bytes()).await.unwrap();
+            door.slack(integration, &json!({"event_id": format!("Ev{id}"), "event": event})).await;
         }
         assert_eq!(door.handled().await.len(), turns, "{events:?}");
     }

@@ -28,6 +28,12 @@ impl Door {
         integrations["picky"]["events"] = json!(["*"]);
         integrations["mentions"]["events"] = json!(["app_mention", "message.im", "message.message_changed"]);
         integrations["few"]["events"] = json!(["ping", "push", "issues.opened"]);
+        for name in ["threads", "mentioned_threads"] {
+            integrations[name] = with("slack");
+            integrations[name]["follow_threads"] = true.into();
+        }
+        integrations["mentioned_threads"]["events"] = json!(["app_mention"]);
+        integrations["threads"]["ignore"] = json!(["/event/user = U666"]);
         apply(&control, &json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await;
         Door { fleet, control, _dir: dir }
     }
@@ -52,6 +58,15 @@ impl Door {
         let digest = digest(body);
         let headers = [headers, &[("x-signature", &*digest)]].concat();
         assert_eq!(self.post(integration, &headers, body).await, Ok(Received::Stored));
+    }
+
+    /// Posts as Slack does.
+    pub(super) async fn slack(&self, integration: &str, body: &serde_json::Value) {
+        let body = body.to_string();
+        let time = self.fleet.env.wall().as_second().to_string();
+        let signature = format!("v0={}", digest(format!("v0:{time}:{body}").as_bytes()));
+        let headers = [("x-slack-signature", &*signature), ("x-slack-request-timestamp", &time)];
+        self.post(integration, &headers, body.as_bytes()).await.unwrap();
     }
 
     /// Verifies and works all that waits. Returns the texts that the seat got.

@@ -14,6 +14,7 @@ use engine::safe_default::OrSafeDefault;
 use engine::slots::channels::Passage;
 
 use super::{channel, work};
+use crate::mail::notes::without_imitations;
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
@@ -150,7 +151,7 @@ pub(super) async fn give(
         let onward = onward(chain, ask).unwrap_or_default();
         let delivery = |answer: &Answer| {
             let text = match answer {
-                Ok(reply) => format!("{onward}[The answer to {id}:]\n{reply}"),
+                Ok(reply) => format!("{onward}[The answer to {id}:]\n{}", without_imitations(reply.into())),
                 Err(why) => format!("{onward}[No answer to {id} comes from {asked}: {why}.]"),
             };
             Delivery { id: answer_id.clone(), from: format!("{FROM_SEAT}{asked}"), text, at: env.wall() }

@@ -16,6 +16,7 @@ use engine::slots::table::{Change, Create, Row};
 
 use super::tool::{self, Arguments};
 use super::work;
+use crate::mail::notes::without_imitations;
 use crate::mail::post::{self, Found};
 use crate::plane::{Plane, on};
 
@@ -121,6 +122,7 @@ impl Asker<'_> {
             Create::Exists(_) if post::find(plane, asked, id).await? != Found::Absent => return Ok(()),
             Create::Exists(_) => {}
         }
+        let message = without_imitations(message.into());
         let text = format!("[{id}: your reply goes to {seat} as the answer.]\n{message}");
         let ask = Delivery { id: id.to_owned(), from: format!("{FROM_SEAT}{seat}"), text, at };
         let why = match on!(plane, store => store.inbox().offer_in(asked, self.conversation, &ask).await) {

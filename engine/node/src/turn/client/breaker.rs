@@ -18,8 +18,13 @@ const FAILURES_MAX: u32 = 3;
 /// The longest time between two probes. After one that may be billed, it is a minute.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// The wait after a rate limit that states none.
-const WAIT_UNSTATED: Duration = Duration::from_millis(500);
+/// The shortest and the longest wait after a rate limit that states none. Between them, it is half of the time that the limit
+/// has lasted.
+const WAIT_UNSTATED_MIN: Duration = Duration::from_millis(500);
+const WAIT_UNSTATED_MAX: Duration = Duration::from_secs(8);
+
+/// How long a limited request shows that the key is busy. It outlasts a wait that holds all requests.
+const BUSY_FOR: Duration = Duration::from_secs(120);
 
 /// The longest time between two requests that have waited for the same limit.
 const GAP_MAX: Duration = Duration::from_secs(1);
@@ -37,6 +42,8 @@ pub(crate) struct Breaker {
     limits: Vec<Limit>,
     /// The first rate limit since the last answer.
     limited_since: Option<Instant>,
+    /// The sizes and times of limited requests of messages. A later one replaces those that are not smaller.
+    limited: Vec<(usize, Instant)>,
     /// The bytes of the largest request that was served.
     pub(crate) largest: usize,
 }
@@ -48,7 +55,9 @@ struct Open {
     cause: NoAnswer,
 }
 
-/// A stated wait for the requests of at least `bytes`. The largest request so far holds no smaller one.
+/// A stated wait for the requests of at least `bytes`.
+///
+/// The largest request so far may never fit, so it holds no smaller one. On a busy key it does, or they would take each refill.
 struct Limit {
     bytes: usize,
     /// When the next request may leave. They leave one by one until `ends`.
@@ -98,7 +107,9 @@ impl Breaker {
     }
 
     /// Notes a failure. Returns whether it doubts the key: only a failed probe may cool that for the whole fleet.
-    pub(crate) fn failed(&mut self, none: &NoAnswer, bytes: usize, now: Instant) -> bool {
+    ///
+    /// `sent` is when the request's message was sent, and `None` for a probe.
+    pub(crate) fn failed(&mut self, none: &NoAnswer, bytes: usize, sent: Option<Timestamp>, now: Instant) -> bool {
         let failures = self.failures.map_or(1, |(count, _)| count.saturating_add(1));
         let doubts_key = if none.is_rate_limit {
             let lasts = now.since(*self.limited_since.get_or_insert(now)) >= FLOOR;
@@ -107,15 +118,36 @@ impl Breaker {
             self.failures = Some((failures, now));
             none.cools()
         };
-        if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then_some(WAIT_UNSTATED)) {
-            let (ready, ends) = (now + wait, now + wait + wait.min(FLOOR));
-            let (gap, bytes) = (GAP_MAX.min(wait / 8), if bytes > self.largest { bytes } else { 0 });
-            self.limits.push(Limit { bytes, ready, gap, ends, oldest: None, cause: none.clone() });
+        // A probe may be limited only because the refused request before it has used the tokens.
+        if none.is_rate_limit && sent.is_some() {
+            self.limited.retain(|(earlier, at)| *earlier < bytes && now.since(*at) < BUSY_FOR);
+            self.limited.push((bytes, now));
+        }
+        if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then(|| self.unstated_wait(now))) {
+            let waits_in_line = none.is_rate_limit && wait <= FLOOR && self.limits_smaller_than(bytes, now);
+            self.limits.push(Limit {
+                bytes: if bytes > self.largest && !waits_in_line { bytes } else { 0 },
+                ready: now + wait,
+                gap: GAP_MAX.min(wait / 8),
+                ends: now + wait + wait.min(FLOOR),
+                oldest: sent.filter(|_| waits_in_line),
+                cause: none.clone(),
+            });
         }
         if doubts_key || none.owner == Owner::Outage && failures >= FAILURES_MAX {
             self.trip(none, now);
         }
         doubts_key
+    }
+
+    fn unstated_wait(&self, now: Instant) -> Duration {
+        let lasted = self.limited_since.map_or(Duration::ZERO, |since| now.since(since));
+        (lasted / 2).clamp(WAIT_UNSTATED_MIN, WAIT_UNSTATED_MAX)
+    }
+
+    /// Whether a smaller request was limited lately. Size then explains no rate limit.
+    pub(crate) fn limits_smaller_than(&self, bytes: usize, now: Instant) -> bool {
+        self.limited.iter().any(|(smaller, at)| *smaller < bytes && now.since(*at) < BUSY_FOR)
     }
 
     /// Lets no request pass before a probe has.

@@ -9,11 +9,13 @@ use coordproto::chat::{Answer, Owner};
 use coordproto::fault::Kind;
 use coordproto::record::cooldown::FLOOR;
 use coordproto::record::journal::Entry;
+use jiff::Timestamp;
 
 use super::Requests;
 use crate::observe::metrics::node::PROVIDER_FAULTS;
 use crate::turn::budget::Unanswered;
 use crate::turn::client::{Breaker, Gate, Key, NoAnswer, PROBE_TOKENS_MAX, estimate};
+use crate::turn::refusals::Suspicion;
 use crate::turn::toolbox::Toolbox;
 use crate::turn::{Stop, is_held};
 
@@ -105,18 +107,22 @@ impl Requests<'_> {
             if none.tokens > 0 && none.owner != Owner::Request {
                 self.provider.keys.iter().for_each(|key| self.breaker(key, |it| it.trip(&none, now)));
             }
-            if self.breaker(key, |it| it.failed(&none, bytes, now)) {
+            if self.breaker(key, |it| it.failed(&none, bytes, (!is_probe).then(|| self.sent()), now)) {
                 self.pass(key, asked, 0).await?;
             }
             let is_short = none.is_rate_limit && none.tokens == 0 && none.wait <= Some(SHORT_WAIT_MAX);
             let has_remedy = asked.tools.can_shorten() || none.is_too_long && self.prompt.can_shorten(asked.entries);
             let is_settled =
                 none.tokens > 0 || asked.proved == Some(none.status) || none.owner == Owner::Request && has_remedy;
+            let is_limited = none.is_rate_limit && none.tokens == 0;
             if is_short && (is_last_key || asked.needs_probe) && !has_waited {
                 has_waited = true;
             } else if is_probe {
                 return Err(if none.tokens > 0 { Missed::Open(none) } else { Missed::Probe(none) });
-            } else if none.is_rate_limit && none.tokens == 0 && self.breaker(key, |it| bytes <= it.largest) {
+            } else if is_limited && self.breaker(key, |it| it.limits_smaller_than(bytes, now)) {
+                self.suspicion(Suspicion::excuse);
+                return Err(Missed::Limited(none));
+            } else if is_limited && self.breaker(key, |it| bytes <= it.largest) {
                 return Err(Missed::Limited(none));
             } else if is_settled || asked.is_probed || none.may_pass() {
                 let is_oversized = none.is_rate_limit && self.breaker(key, |it| it.is_oversized(bytes));
@@ -130,9 +136,8 @@ impl Requests<'_> {
     /// Waits briefly until the breaker lets a request of this size pass.
     async fn pass(&mut self, key: &Key, asked: &Asked<'_>, bytes: usize) -> Result<(), Missed> {
         let (env, mut left) = (&self.shared.options.env, SHORT_WAIT_MAX);
-        let sent = self.deliveries.first().map(|first| first.at).unwrap_or_default();
         loop {
-            let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, sent, env.now())) {
+            let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, self.sent(), env.now())) {
                 Gate::Closed => return Ok(()),
                 Gate::Open(none) => return Err(Missed::Open(none)),
                 Gate::Undecided(none) => (POLL_INTERVAL, Missed::Open(none)),
@@ -211,6 +216,11 @@ impl Requests<'_> {
             budget.charge(answer.tokens).await?;
         }
         Ok(Ok(answer))
+    }
+
+    /// When the oldest message of the turn was sent.
+    fn sent(&self) -> Timestamp {
+        self.deliveries.first().map(|first| first.at).unwrap_or_default()
     }
 
     fn seats_probe(&self, asked: &Asked<'_>) -> Bytes {

@@ -158,7 +158,7 @@ async fn rate_limit_ends_no_message_of_a_size_that_was_served_and_a_lasting_one_
 async fn oldest_message_goes_first_after_a_stated_wait() {
     let (mut breaker, began) = (client::Breaker::default(), Env::seeded(1).now());
     let limit = client::NoAnswer::new(coordproto::chat::Owner::Key, String::new(), 0);
-    breaker.failed(&client::NoAnswer { wait: Some(SECOND * 20), is_rate_limit: true, ..limit }, 9, began);
+    breaker.failed(&client::NoAnswer { wait: Some(SECOND * 20), is_rate_limit: true, ..limit }, 9, None, began);
     let passes = |(sent, now): (i64, u32)| {
         let sent = jiff::Timestamp::from_second(sent).unwrap();
         matches!(breaker.admit(9, sent, began + SECOND * now), client::Gate::Closed)
@@ -167,4 +167,24 @@ async fn oldest_message_goes_first_after_a_stated_wait() {
         [(2, 0), (1, 1), (2, 20), (1, 20), (2, 20), (2, 21)].map(passes),
         [false, false, false, true, false, true]
     );
+}
+
+#[tokio::test]
+async fn pause_after_rate_limits_without_a_stated_wait_grows_and_an_answer_ends_that() {
+    let mut breaker = client::Breaker::default();
+    let began = Env::seeded(1).now();
+    let limit = client::NoAnswer::new(coordproto::chat::Owner::Key, String::new(), 0);
+    let limit = client::NoAnswer { is_rate_limit: true, ..limit };
+    let pause_at = |breaker: &mut client::Breaker, now| {
+        breaker.failed(&limit, 9, None, now);
+        let client::Gate::Limited(pause, _) = breaker.admit(9, jiff::Timestamp::UNIX_EPOCH, now) else { panic!() };
+        pause
+    };
+    let mut pauses = Vec::new();
+    while pauses.iter().sum::<Duration>() < SECOND * 60 {
+        pauses.push(pause_at(&mut breaker, began + pauses.iter().sum::<Duration>()));
+    }
+    assert!(pauses.len() < 20 && pauses.is_sorted() && pauses[0] == SECOND / 2, "{pauses:?}");
+    breaker.served(9);
+    assert_eq!(pause_at(&mut breaker, began + SECOND * 100), SECOND / 2);
 }

@@ -18,6 +18,48 @@ enum Cause {
     Chance,
     /// A bucket of tokens that is empty at first, and has room for a request after two attempts.
     Tokens,
+    /// Smaller requests use up a bucket of tokens, and are limited too. The message gets its tokens only if they wait for it.
+    Crowd,
+    /// The server derives a setting from the message's length, and names only that setting.
+    Length,
+}
+
+/// The words of [`Cause::Length`].
+const OF_A_SETTING: &str = "max_tokens must be at least 1, got -3000";
+
+/// The stated wait for the tokens of the message in a [`Cause::Crowd`].
+const CROWD_WAIT: Duration = Duration::from_millis(300);
+
+/// How often other nodes take those tokens first. That outlasts the patience with an oversized message.
+const CROWD_LOSSES: usize = 12;
+
+/// The bucket of a [`Cause::Crowd`].
+#[derive(Default)]
+struct CrowdedBucket {
+    small_requests: usize,
+    refusals: usize,
+    /// From when it has the tokens of the large request. Each small request takes them again.
+    full_at: Option<engine::env::Instant>,
+}
+
+impl CrowdedBucket {
+    fn reply(&mut self, request: &provider::Request, now: engine::env::Instant, words: &str) -> Reply {
+        let limited = |milliseconds| Reply::Raw(429, vec![("retry-after-ms", milliseconds)], words.to_owned());
+        if !request.last().ends_with("suspect") {
+            self.small_requests += 1;
+            if self.small_requests.is_multiple_of(4) {
+                return limited("20");
+            }
+            self.full_at = None;
+            return yes();
+        }
+        if self.refusals >= CROWD_LOSSES && self.full_at.is_some_and(|full_at| now >= full_at) {
+            return yes();
+        }
+        self.refusals += 1;
+        self.full_at = Some(now + CROWD_WAIT);
+        limited("300")
+    }
 }
 
 fn yes() -> Reply {
@@ -39,6 +81,29 @@ impl Node {
         self.says(&seat("ada"), text).await
     }
 
+    /// As [`Node::attempts`], while `bob` sends one message after another.
+    async fn attempts_in_a_crowd(&self, text: &str, most: usize) -> Ended {
+        let mut ended = Ended::Fenced;
+        for _ in 0..most {
+            for _ in 0..4 {
+                self.says(&seat("bob"), "work").await;
+            }
+            let is_over = std::cell::Cell::new(false);
+            let crowd = async {
+                while !is_over.get() {
+                    self.says(&seat("bob"), "work").await;
+                }
+            };
+            let ada = seat("ada");
+            ended = tokio::join!(self.says(&ada, text).inspect(|_| is_over.set(true)), crowd).0;
+            if !matches!(ended, Ended::Deferred { .. }) {
+                break;
+            }
+            skip(BACKOFF).await;
+        }
+        ended
+    }
+
     async fn serves_bob(&self) {
         assert_eq!((self.says(&seat("bob"), "work").await, self.turns.keys_cooling()), (done("yes"), 0));
     }
@@ -48,10 +113,12 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
     let fleet = Fleet::new();
     let (env, mut empty_at) = (fleet.env.clone(), fleet.env.now());
     let (case, mut requests) = (format!("{cause:?} behind {status} {words}, reserves: {reserves}"), 0);
+    let mut crowded = CrowdedBucket::default();
     let provider = Provider::start(move |request| {
         requests += 1;
         let fails = match cause {
-            Cause::Message => request.last().ends_with("suspect"),
+            Cause::Crowd => return crowded.reply(request, env.now(), &words),
+            Cause::Message | Cause::Length => request.last().ends_with("suspect"),
             Cause::Key => request.key == "sk-one",
             Cause::Model => request.body["model"] == "m1",
             Cause::Outage(length) => requests <= length,
@@ -69,6 +136,9 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
     let mut company = company(&provider.url);
     company["budget"] = json!({"month": 1_000_000_000, "reserve": reserves});
     company["providers"]["main"]["body"] = json!({"max_tokens": 100_000});
+    if matches!(cause, Cause::Crowd) {
+        company["providers"]["main"]["api_keys"] = json!(["${ONE}"]);
+    }
     let node = fleet.node("n1", &company).await;
     // The attempts move the clock, and the month must stay.
     let month = node.used("ada").await.org.month.window;
@@ -81,6 +151,18 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
             let ended = node.attempts(&text, 26, async || node.serves_bob().await).await;
             assert!(matches!(ended, Ended::Failed { .. }), "{case}: {ended:?}");
             assert_eq!(node.says(&seat("ada"), "next").await, done("yes"), "{case}");
+        }
+        Cause::Length => {
+            let ended = node.attempts("suspect", 4, async || node.serves_bob().await).await;
+            assert!(matches!(ended, Ended::Failed { .. }), "{case}: {ended:?}");
+            assert_eq!(node.says(&seat("ada"), "next").await, done("yes"), "{case}");
+        }
+        Cause::Crowd => {
+            assert_eq!(node.says(&seat("ada"), "an earlier message").await, done("yes"), "{case}");
+            let text = "x".repeat(94_000) + "suspect";
+            assert_eq!(node.attempts_in_a_crowd(&text, 20).await, done("yes"), "{case}");
+            let mut own = provider.requests().into_iter().filter(|request| request.last().ends_with("suspect"));
+            assert!(own.all(|request| request.body.to_string().contains("an earlier message")), "{case}: shortened");
         }
         Cause::Key => {
             ends_within(3).await;
@@ -110,8 +192,15 @@ async fn node_acts_rightly_for_each_hidden_cause_behind_any_status() {
     for status in [400, 401, 402, 403, 404, 413, 429, 500].into_iter().chain(drawn) {
         let causes = [Cause::Message, Cause::Key, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance];
         // Behind a status that blames the request, a bucket cannot be told from a request that is too large.
-        for cause in causes.into_iter().chain([429, 500].contains(&status).then_some(Cause::Tokens)) {
+        let of_tokens = [429, 500].contains(&status).then_some(Cause::Tokens).into_iter();
+        for cause in causes.into_iter().chain(of_tokens).chain((status == 429).then_some(Cause::Crowd)) {
             Box::pin(finds(cause, status, format!("{:x}", draws.random()), draws.below(2) == 0)).await;
+        }
+    }
+    // Words about a setting prove nothing either.
+    for status in [400, 422] {
+        for cause in [Cause::Length, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance] {
+            Box::pin(finds(cause, status, OF_A_SETTING.to_owned(), draws.below(2) == 0)).await;
         }
     }
 }

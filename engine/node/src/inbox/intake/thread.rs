@@ -1,0 +1,65 @@
+//! Reads what a Slack event in a channel means for an integration with `follow_threads`.
+//!
+//! Uses the event's body. Tests: `inbox/tests/threads.rs`.
+
+use coordproto::company::{Company, is_own_slack_post};
+use coordproto::record::delivery::Posted;
+
+use super::senders::field;
+
+/// The subtypes of a `message` that someone has just posted. The others report changes, deletions, joins and the like.
+const NEW_POSTS: [&str; 4] = ["bot_message", "file_share", "me_message", "thread_broadcast"];
+
+/// The kinds of conversation in which every message is for the app.
+const DIRECT: [&str; 2] = ["im", "app_home"];
+
+/// An event in a channel, and its thread.
+pub(crate) struct ThreadEvent {
+    pub(crate) channel: String,
+    /// The `ts` of the thread's first message.
+    pub(crate) thread: String,
+    pub(crate) kind: ThreadEventKind,
+    /// Whether it is a new post below the thread's first message.
+    pub(crate) is_new_reply: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ThreadEventKind {
+    /// It mentions the app.
+    Mention,
+    /// The app itself has posted it.
+    OwnPost,
+    /// It begins a thread without either, so no seat follows that thread yet.
+    FirstPost,
+    /// It is for the seat only if that follows the thread.
+    Other,
+}
+
+/// `None` for an event to which `follow_threads` does not apply, such as a direct message or a reaction.
+pub(crate) fn of(company: &Company, posted: &Posted, body: &str) -> Option<ThreadEvent> {
+    let event = posted.event.as_deref().filter(|_| company.follows_threads(&posted.hook.integration))?;
+    let at = |pointer: &str| field(body, pointer);
+    let is_direct = || at("/event/channel_type").is_some_and(|kind| DIRECT.contains(&kind.as_str()));
+    if !["message", "app_mention"].contains(&event) || is_direct() {
+        return None;
+    }
+    // An edit has the post under `message`, and a deletion under `previous_message`.
+    let places = ["/event/message", "/event/previous_message", "/event"];
+    let post = places.into_iter().find(|place| at(&format!("{place}/ts")).is_some())?;
+    let own_time = at(&format!("{post}/ts"))?;
+    let thread = at(&format!("{post}/thread_ts")).unwrap_or_else(|| own_time.clone());
+    let is_new = at("/event/subtype").is_none_or(|subtype| NEW_POSTS.contains(&subtype.as_str()));
+    let text = at(&format!("{post}/text")).unwrap_or_default();
+    let app = at("/authorizations/0/user_id").filter(|_| at("/authorizations/0/is_bot").as_deref() == Some("true"));
+    let names_app = app.is_some_and(|app| text.contains(&format!("<@{app}>")) || text.contains(&format!("<@{app}|")));
+    let kind = if is_new && is_own_slack_post(at) {
+        ThreadEventKind::OwnPost
+    } else if event == "app_mention" || names_app {
+        ThreadEventKind::Mention
+    } else if is_new && thread == own_time {
+        ThreadEventKind::FirstPost
+    } else {
+        ThreadEventKind::Other
+    };
+    Some(ThreadEvent { channel: at("/event/channel")?, is_new_reply: is_new && thread != own_time, thread, kind })
+}

@@ -91,6 +91,8 @@ pub enum Kind {
     ProviderOverrun = 28,
     /// The node does not know the files of its broker's version, so it finds no damage in them.
     StoreUnverified = 29,
+    /// A `${NAME}` of the company has no value, so the node could not apply the company again.
+    ReferenceMissing = 30,
     /// A kind of a newer release.
     // Serde needs it last, and it keeps its released number.
     #[serde(other)]
@@ -129,6 +131,7 @@ impl Kind {
         Kind::WebhookLoop,
         Kind::ProviderOverrun,
         Kind::StoreUnverified,
+        Kind::ReferenceMissing,
     ];
 
     /// Its name in `/health`, in the metric and in the log.
@@ -163,6 +166,7 @@ impl Kind {
             Kind::WebhookLoop => "webhook_loop",
             Kind::ProviderOverrun => "provider_overrun",
             Kind::StoreUnverified => "store_unverified",
+            Kind::ReferenceMissing => "reference_missing",
             Kind::Other => "other",
         }
     }

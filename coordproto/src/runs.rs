@@ -1,12 +1,16 @@
 //! The question that gathers the nodes' histories of scheduled messages, and its answer.
 //!
-//! Each node keeps the runs that it sent itself. Tests: `engine/node/tests/node/together/roles.rs`.
+//! Each node keeps the runs that it sent itself, and data nodes keep copies of those of non-members.
+//! Tests: `engine/node/tests/node/together/roles.rs`.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The broadcast subject of a [`Question`].
 pub const SUBJECT: &str = "schedules.runs";
+
+/// The broadcast subject on which a node that is no member sends each [`Run`] of its own.
+pub const COPIES_SUBJECT: &str = "schedules.sent";
 
 /// Asks every node for its newest runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -95,6 +95,11 @@ export const FAULTS = {
     // The command deletes data and asks no question, so a paste alone must not run it.
     commands: [crewlet("fleet"), crewlet("secrets", "forget-key", "KEY_ID")],
   },
+  reference_missing: {
+    level: "warn", title: (_, names) => `The company uses ${some(names)} without a value`,
+    advice: "Set the secret, or apply a company without the reference. Restart no node meanwhile.",
+    commands: [crewlet("fleet"), crewlet("secrets", "set", "NAME")],
+  },
   restore_unfinished: {
     level: "bad", title: () => "A restore has not ended",
     advice: "Unless it still runs, start it again with the same backup.", commands: [crewlet("restore", "DIR")],

@@ -1,11 +1,12 @@
-/* The view Nodes: the fleet's figures, and one row for each node, those with a problem first. Tests: tests/browser. */
+/* The view Nodes: the fleet's figures, and one row for each node, those with a problem first, then the members. Tests: tests/browser. */
 
 import { h, patch } from "./dom.js";
 import { inventoryOf, lastBackup, storeSize, throughput, versions } from "./inventory.js";
 import { addressCell, brokerCell, configCell, rateCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
 import { mountDetail } from "./node-detail.js";
 import { applyState, liveNodes, seenFaults, standings } from "./node-state.js";
-import { badge, facts, link, number, table, unknown } from "./parts.js";
+import { badge, facts, number, table, unknown } from "./parts.js";
+import { href } from "./route.js";
 import { count, plural, span } from "./words.js";
 
 /** @import { SeenFault, Standing } from "./node-state.js" */
@@ -44,7 +45,7 @@ export function mount(place, page) {
     tools.hidden = all.length < SEARCH_FROM && wanted === "";
     patch(overview, summary(fleet, all));
     detail.update(state, fleet, all);
-    patch(list, rows.length > 0 ? table("Nodes", HEADS, rows.sort((a, b) => b.trouble - a.trouble))
+    patch(list, rows.length > 0 ? table("Nodes", HEADS, rows.sort((a, b) => b.trouble - a.trouble || Number(b.isMember) - Number(a.isMember)))
       : h("p", { class: "note" }, "No node matches."));
   }
   return { update };
@@ -69,7 +70,7 @@ function row(standing, fleet, faults, { now, route, readings: { fleet: { current
   const readAt = current ? now : now - (age ?? 0);
   const { id, node, presence } = standing, isLive = presence === "live";
   const cells = [
-    [link("nodes", id), id === fleet.this_node && h("span", { class: "soft" }, " this node")],
+    [idLink(id), id === fleet.this_node && h("span", { class: "soft" }, " this node")],
     addressCell(standing, fleet),
     stateCell(standing, faults),
     configCell(standing, fleet.target_epoch),
@@ -83,8 +84,15 @@ function row(standing, fleet, faults, { now, route, readings: { fleet: { current
   ];
   // The cells have judged the node already. A rollout in progress has only a soft badge, so it does not reorder the rows.
   const has = (/** @type {string} */ tone) => cells.flat(2).some((part) => part instanceof Element && part.matches(`.badge.${tone}`));
-  return { key: id, cells, trouble: has("bad") ? 3 - Number(isLive) : Number(has("warn")), attributes: { "data-node": id, class: id === route.name ? "chosen" : null } };
+  const isMember = inventoryOf(fleet, id)?.kind === "member";
+  return { key: id, cells, isMember, trouble: has("bad") ? 3 - Number(isLive) : Number(has("warn")), attributes: { "data-node": id, class: id === route.name ? "chosen" : null } };
 }
+
+/**
+ * The id of a client node is long. It may wrap after its dots, and not in the middle of a part.
+ * @param {string} id
+ */
+const idLink = (id) => h("a", { href: href("nodes", id) }, id.split(/(?<=\.)/).flatMap((part) => [part, h("wbr")]));
 
 /**
  * @param {Fleet} fleet

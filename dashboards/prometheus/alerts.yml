@@ -43,6 +43,19 @@ groups:
         expr: |
           max by (job, period) (crewlet_fleet_budget_spent_tokens / crewlet_fleet_budget_ceiling_tokens)
 
+      # The fleet's gauges cover the nodes that are not scraped. A node's own gauges remain when those are missing.
+      - record: job_reason:crewlet_seats_waiting:max
+        expr: max by (job, reason) (sum by (job, reason) (crewlet_seats_waiting) or crewlet_fleet_seats_waiting)
+
+      # The faults of nodes that are not scraped. The fleet's gauge is late, so it does not count soon after a scraped node's fault.
+      - record: job_kind:crewlet_unscraped_faults:group
+        expr: |
+          group by (job, kind) (crewlet_fleet_fault_nodes > 0)
+          unless on (job, kind) max_over_time(crewlet_faults[2m]) > 0
+
+      - record: job_kind:crewlet_faults:group
+        expr: group by (job, kind) (crewlet_faults > 0) or job_kind:crewlet_unscraped_faults:group
+
       - alert: CrewletFleetDown
         # Service discovery can remove every target, so an absent `up` counts too.
         expr: |
@@ -102,8 +115,8 @@ groups:
         # A seat's own ceiling stops it on purpose. The company's ceiling stops every seat.
         expr: |
           sum by (job, reason) (
-            crewlet_seats_waiting{reason=~"configuration|keys|outage"}
-            or crewlet_seats_waiting{reason="budget"} and on (job) job_period:crewlet_budget_spent:ratio >= 1
+            job_reason:crewlet_seats_waiting:max{reason=~"configuration|keys|outage"}
+            or job_reason:crewlet_seats_waiting:max{reason="budget"} and on (job) job_period:crewlet_budget_spent:ratio >= 1
           ) > 0
         for: 5m
         keep_firing_for: 2m
@@ -114,21 +127,26 @@ groups:
           runbook: docs/operating/runbook.md#crewletseatsblocked
 
       - alert: CrewletNodeLost
-        # A node that crashes again and again is never away for five minutes.
+        # A node that crashes again and again is never away for five minutes. Only its peers notice a node that is not scraped.
         expr: |
           instance:crewlet_lost:group
           unless on (job, instance) instance_kind:crewlet_disk_faults:max1m
           unless on (job) job:crewlet_stopped:group
           or group by (job, instance) (changes(crewlet_start_time_seconds[15m]) > 3)
+          or (
+            group by (job) (job_kind:crewlet_faults:group{kind="node_silent"})
+            unless on (job) max_over_time(instance:crewlet_lost:group[10m])
+            unless on (job) max_over_time(crewlet_faults{kind="member_unreachable"}[10m]) > 0
+          )
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: A node is down, cut off from its fleet, or keeps restarting.
-          description: "{{ $labels.instance }} of {{ $labels.job }} does not answer Prometheus, does not reach the store, or keeps restarting."
+          description: '{{ or $labels.instance "A node" }} of {{ $labels.job }} does not answer Prometheus, does not reach the store, or keeps restarting.'
           runbook: docs/operating/runbook.md#crewletnodelost
 
       - alert: CrewletClockOffset
-        expr: group by (job) (crewlet_faults{kind="clock_offset"} > 0)
+        expr: group by (job) (job_kind:crewlet_faults:group{kind="clock_offset"})
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -137,12 +155,16 @@ groups:
           runbook: docs/operating/runbook.md#crewletclockoffset
 
       - alert: CrewletCertificate
-        expr: group by (job, instance, kind) (crewlet_faults{kind=~"certificate_expiring|certificate_invalid"} > 0)
+        expr: |
+          group by (job, instance, kind) (
+            crewlet_faults{kind=~"certificate_expiring|certificate_invalid"} > 0
+            or job_kind:crewlet_unscraped_faults:group{kind=~"certificate_expiring|certificate_invalid"}
+          )
         for: 0s
         labels: { severity: warning }
         annotations:
           summary: A certificate expires soon, or cannot work.
-          description: "{{ $labels.instance }} has the fault {{ $labels.kind }}."
+          description: '{{ or $labels.instance "A node that is not scraped" }} has the fault {{ $labels.kind }}.'
           runbook: docs/operating/runbook.md#crewletcertificate
 
       - alert: CrewletBackupOld
@@ -158,9 +180,9 @@ groups:
         # The first line has every kind without an alert of its own. A lost node explains those of the second.
         expr: |
           group by (job, kind) (
-            crewlet_faults{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent|clock_offset|certificate_expiring|certificate_invalid"} > 0
+            job_kind:crewlet_faults:group{kind!~"no_quorum|broker_down|disk|store_damaged|write_refused|node_silent|clock_offset|certificate_expiring|certificate_invalid"}
             unless (
-              crewlet_faults{kind=~"member_unreachable|route_missing|replica_behind|members_differ"}
+              job_kind:crewlet_faults:group{kind=~"member_unreachable|route_missing|replica_behind|members_differ"}
               and on (job) instance:crewlet_lost:group
             )
           )
@@ -188,8 +210,11 @@ groups:
 
       - alert: CrewletRolloutFailed
         expr: |
-          count by (job) (
-            crewlet_posture{posture=~"isolated|shed|stuck"} == 1 unless on (job, instance) instance:crewlet_lost:group
+          max by (job) (
+            count by (job) (
+              crewlet_posture{posture=~"isolated|shed|stuck"} == 1 unless on (job, instance) instance:crewlet_lost:group
+            )
+            or sum by (job, instance) (crewlet_fleet_posture_nodes{posture=~"isolated|shed|stuck"}) > 0
           )
         for: 5m
         labels: { severity: warning }
@@ -211,7 +236,7 @@ groups:
       - alert: CrewletDeliveriesLate
         expr: |
           max by (job) (crewlet_fleet_oldest_delivery_age_seconds) > 15 * 60
-          unless on (job) crewlet_seats_waiting{reason="budget"} > 0
+          unless on (job) job_reason:crewlet_seats_waiting:max{reason="budget"} > 0
           unless on (job) ALERTS{alertname=~"CrewletSeatsBlocked|CrewletSeatsUnheld", alertstate="firing"}
           unless on (job) ALERTS{alertname="CrewletDiskFault", kind="write_refused", alertstate="firing"}
         for: 10m

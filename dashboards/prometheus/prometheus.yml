@@ -13,5 +13,5 @@ scrape_configs:
     # scheme: https
     # tls_config: { ca_file: ca.pem }
     static_configs:
-      # Every node by its own address, and never a load balancer.
+      # Every member by its own address, and never a load balancer.
       - targets: ["n1.example.com:8080", "n2.example.com:8080", "n3.example.com:8080"]

@@ -90,3 +90,21 @@ test("the legend finds one braked seat among all, and its button starts it", asy
   await page.getByRole("button", { name: "Start now" }).click();
   await shows(page.locator("#seat-total"), "0 of 10,000 seats match.");
 });
+
+test("members stand above client nodes, whose ids wrap only after a dot", async (t) => {
+  const client = "client.host7.3f9c01a2b4de";
+  fleet.announce(client, { roles: ["workers"], client: true });
+  fleet.announce("zeta", { roles: ["data"], brokers: ["yota", "zeta"] });
+  const page = await open(t, browser, fleet.node);
+  await page.locator(`tr[data-node="${client}"]`).waitFor();
+  await page.locator('tr[data-node="zeta"]').waitFor();
+  const ids = await page.locator("tr[data-node]").evaluateAll((rows) => rows.map((row) => row.dataset.node));
+  assert.ok(ids.indexOf("zeta") < ids.indexOf(client), ids.join(" "));
+  const linesOfParts = await page.locator(`tr[data-node="${client}"] th a`).evaluate((link) =>
+    [...link.childNodes].filter((part) => part instanceof Text).map((part) => {
+      const range = document.createRange();
+      range.selectNode(part);
+      return range.getClientRects().length;
+    }));
+  assert.deepEqual(linesOfParts, [1, 1, 1]);
+});

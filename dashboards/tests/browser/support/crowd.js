@@ -25,9 +25,9 @@ export async function crowd() {
   const { ttl_ms, protocol } = presence;
   const hold = (seat, id, token) => put("leases", `seat.${seat}`, { resource: `seat:${seat}`, owner: `${id}:1`, epoch: token, ttl_ms, protocol });
   const others = NODES.slice(1);
-  for (const id of others) {
-    put("leases", `node.${id}`, { ...presence, resource: `node:${id}`, owner: `${id}:1`, meta: { ...presence.meta, seats: 100 } });
-  }
+  const announce = (id, meta) => put("leases", `node.${id.replaceAll(".", "=2E")}`,
+    { ...presence, resource: `node:${id}`, owner: `${id}:1`, meta: { ...presence.meta, ...meta } });
+  others.forEach((id) => announce(id, { seats: 100 }));
   SEATS.forEach((seat, number) => number >= 100 && hold(seat, homeOf(number), 1));
   await nats.flush();
 
@@ -48,5 +48,5 @@ export async function crowd() {
     const at = new Date().toISOString();
     put("changes", `brake.${seat}`, { seat, ended: ids.map((id) => ({ process: `${id}:0`, at })), until: "2999-01-01T00:00:00Z" });
   };
-  return { node, hold, brake, end };
+  return { node, announce, hold, brake, end };
 }

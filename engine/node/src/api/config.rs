@@ -14,6 +14,21 @@ pub struct Active {
     /// The fencing epoch. Every activation has a higher one.
     pub epoch: u64,
     pub warnings: Vec<String>,
+    /// What an undo has ended. Absent for other activations, and before release 0.5.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub undone: Option<Undone>,
+}
+
+/// The revision that was active until an undo.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[schema(as = UndoneRevision)]
+#[non_exhaustive]
+pub struct Undone {
+    pub revision_id: String,
+    pub created_by: String,
+    /// Empty if the node cannot open the revision.
+    pub summary: String,
 }
 
 /// A revision without its document.

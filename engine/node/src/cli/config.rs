@@ -19,7 +19,7 @@ use super::exit::{EXIT_CODES, Exit};
 use super::offline::{Found, Stopped, UNCHANGED};
 use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
-use crate::api::config::{Active, Confirmed, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Rows};
+use crate::api::config::{Active, Confirmed, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Rows, Undone};
 use crate::control::document::TEXT_BYTES_MAX;
 
 /// How often `--wait` asks for the progress.
@@ -71,11 +71,18 @@ pub(crate) enum Command {
         revision: Option<String>,
     },
     /// Returns to the configuration before the active one
+    ///
+    /// After an undo or a revert, that is the configuration which they replaced. `--if-revision` guards against it.
     #[command(after_help = EXIT_CODES)]
-    Undo(Wait),
+    Undo {
+        #[command(flatten)]
+        expected: Expected,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Keeps a configuration that `--confirm-within` would undo
     #[command(after_help = EXIT_CODES)]
-    Confirm,
+    Confirm(Expected),
     /// Reads all secrets and variables anew, on every node
     #[command(after_help = EXIT_CODES)]
     Reload(Wait),
@@ -102,6 +109,8 @@ pub(crate) enum Command {
         /// The revision
         revision: String,
         #[command(flatten)]
+        expected: Expected,
+        #[command(flatten)]
         wait: Wait,
     },
     /// Prints the JSON Schema of a document
@@ -120,6 +129,25 @@ pub(crate) struct Wait {
     /// The longest wait
     #[arg(long, default_value = "5m", value_name = "TIME", value_parser = duration)]
     wait_within: Duration,
+}
+
+#[derive(ClapArgs, Default)]
+pub(crate) struct Expected {
+    /// Refuses the change if another revision is active
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<String>,
+}
+
+impl Expected {
+    /// A request without a body that states the condition.
+    fn request(&self) -> CommandResult<Request<'static>> {
+        let mut request = Request::default();
+        if let Some(revision) = &self.if_revision {
+            let tag = HeaderValue::from_str(&format!("\"{revision}\""));
+            request.headers.insert(IF_MATCH, tag.map_err(|_| usage("--if-revision is a revision's id"))?);
+        }
+        Ok(request)
+    }
 }
 
 #[derive(ClapArgs)]
@@ -141,9 +169,8 @@ pub(crate) struct Apply {
     /// Allows a document that removes more than 20 % of the seats
     #[arg(long)]
     allow_removal: bool,
-    /// Refuses the change if another revision is active
-    #[arg(long, value_name = "REVISION")]
-    if_revision: Option<String>,
+    #[command(flatten)]
+    expected: Expected,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -158,7 +185,8 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         Command::Import(args) => return Box::pin(apply(client, &connection, args, Verb::Import)).await,
         Command::Export { revision, reveal } => export(&client, output, revision, reveal).await?,
         Command::Activate { revision: Some(id), wait } => {
-            return change(&client, output, &format!("/config/revisions/{}/activate", segment(&id)), &wait).await;
+            let path = format!("/config/revisions/{}/activate", segment(&id));
+            return change(&client, output, &path, &Expected::default(), &wait).await;
         }
         Command::Rekey => return super::secrets::rekey(&client, output).await,
         Command::Plan { file } => {
@@ -166,15 +194,17 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
             print_text(output, &plan, describe_preview);
         }
         Command::Show { revision } => print_data(output, &masked(&client, revision).await?),
-        Command::Undo(wait) => return change(&client, output, "/config/undo", &wait).await,
+        Command::Undo { expected, wait } => return change(&client, output, "/config/undo", &expected, &wait).await,
         Command::Reload(wait) | Command::Activate { revision: None, wait } => {
-            return change(&client, output, "/config/reload", &wait).await;
+            return change(&client, output, "/config/reload", &Expected::default(), &wait).await;
         }
-        Command::Revert { revision, wait } => {
-            return change(&client, output, &format!("/config/revisions/{}/revert", segment(&revision)), &wait).await;
+        Command::Revert { revision, expected, wait } => {
+            let path = format!("/config/revisions/{}/revert", segment(&revision));
+            return change(&client, output, &path, &expected, &wait).await;
         }
-        Command::Confirm => {
-            print(output, &client.post("/config/confirm").await?, |answer: &Confirmed| match answer.confirmed {
+        Command::Confirm(expected) => {
+            let answer = client.ask(Method::POST, "/config/confirm", expected.request()?).await?;
+            print(output, &answer, |answer: &Confirmed| match answer.confirmed {
                 true => "confirmed: the configuration stays\n".to_owned(),
                 false => "nothing to confirm: the active configuration is not on trial\n".to_owned(),
             });
@@ -255,7 +285,7 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
         Err(Exit::Refused)
     };
     // The other options need an answer from the fleet.
-    let can_wait = !args.wait.wait && args.confirm_within.is_none() && args.if_revision.is_none();
+    let can_wait = !args.wait.wait && args.confirm_within.is_none() && args.expected.if_revision.is_none();
     if verb == Verb::Import && args.stopped.is_named() {
         match args.stopped.find().await? {
             Found::Stopped(node) if can_wait => {
@@ -292,14 +322,9 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
     let mut query = vec![("rehearse", (!args.force).to_string()), ("again", args.again.to_string())];
     query.extend(args.confirm_within.map(|within| ("confirm_within", within.as_secs().to_string())));
     query.extend((verb == Verb::Import).then(|| ("if_changed", true.to_string())));
-    let mut headers = HeaderMap::new();
+    let mut headers = args.expected.request()?.headers;
     let summary = HeaderValue::from_bytes(summary.as_bytes()).map_err(|_| usage("--summary is one line of text"))?;
     headers.insert(HeaderName::from_static("x-summary"), summary);
-    if let Some(revision) = args.if_revision {
-        let tag =
-            HeaderValue::from_str(&format!("\"{revision}\"")).map_err(|_| usage("--if-revision is a revision's id"))?;
-        headers.insert(IF_MATCH, tag);
-    }
     let sent = document.send(client, (Method::PUT, "/config"), &query, headers).await;
     // Release 0.1.0 has no `fields` in a plan, and refuses `if_changed` without a reason.
     if matches!(sent, Err(Exit::Usage)) && verb == Verb::Import && plan.written.get("fields").is_none() {
@@ -323,12 +348,12 @@ async fn unchanged(client: &Client, output: Output, wait: &Wait) -> CommandResul
         return Ok(Exit::Done);
     }
     let Current { revision, epoch } = client.get("/config/rollout/active", &[]).await?.read;
-    follow(client, output, &Active { revision_id: revision, epoch, warnings: Vec::new() }, wait).await
+    follow(client, output, &Active { revision_id: revision, epoch, warnings: Vec::new(), undone: None }, wait).await
 }
 
 /// Asks for an activation without a document.
-async fn change(client: &Client, output: Output, path: &str, wait: &Wait) -> CommandResult<Exit> {
-    let activated = client.post(path).await?;
+async fn change(client: &Client, output: Output, path: &str, expected: &Expected, wait: &Wait) -> CommandResult<Exit> {
+    let activated = client.ask(Method::POST, path, expected.request()?).await?;
     print(output, &activated, describe_activation);
     follow(client, output, &activated.read, wait).await
 }
@@ -379,6 +404,9 @@ async fn follow(client: &Client, output: Output, activated: &Active, wait: &Wait
 fn describe_activation(activated: &Active) -> String {
     for warning in &activated.warnings {
         tell!("warning: {warning}");
+    }
+    if let Some(Undone { revision_id, created_by, summary }) = &activated.undone {
+        tell!("Undone: {revision_id} by {}: {}", cell(created_by), cell(summary));
     }
     format!("{} is active, epoch {}\n", activated.revision_id, activated.epoch)
 }

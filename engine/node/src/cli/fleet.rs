@@ -2,15 +2,18 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/cli.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use coordproto::fault::{Fault, Kind};
+use coordproto::record::change::{self, FleetChange};
 use coordproto::wait::Group;
+use engine::env::Env;
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
-use super::output::{or_dash, print, table, time};
-use crate::api::fleet::{FleetReport, Inventory, Margin, NodeView, ServerState};
+use super::output::{Output, or_dash, print, table, time};
+use crate::api::fleet::{Changes, FleetReport, Inventory, Margin, NodeView, ServerState};
 use crate::api::seats::UnplaceableView;
 
 /// How many free seats are named, and how many that no node may hold for one reason.
@@ -18,6 +21,9 @@ const NAMED_MAX: usize = 20;
 
 /// How many seats and nodes of one cause are named.
 const WAITING_NAMED_MAX: usize = 5;
+
+/// How far back the command looks for orderly stops. The fleet lists a node for a minute after its end, and clocks differ.
+const STOPS_SINCE: Duration = Duration::from_secs(10 * 60);
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -28,18 +34,42 @@ pub(crate) struct Args {
 /// Runs the command.
 pub(crate) async fn run(Args { connection }: Args) -> CommandResult<Exit> {
     let query = [("margin", true.to_string())];
-    print(connection.output, &Client::new(&connection)?.get("/query/fleet", &query).await?, describe);
+    let client = Client::new(&connection)?;
+    let report = client.get::<FleetReport>("/query/fleet", &query).await?;
+    let has_gone_nodes = report.read.fleet.nodes.iter().any(|node| node.owner.is_none());
+    let mut stopped = BTreeSet::new();
+    if has_gone_nodes && connection.output == Output::Text {
+        let since = [("since", (Env::system().wall() - STOPS_SINCE).to_string())];
+        stopped.extend(
+            client.get_unless_away("/query/changes", &since).await?.iter().flat_map(|it| stopped_nodes(&it.read)),
+        );
+    }
+    print(connection.output, &report, |report| describe(report, &stopped));
     Ok(Exit::Done)
 }
 
-fn describe(FleetReport { fleet, faults, missing_roles, silent_seconds, margin, inventory }: &FleetReport) -> String {
+/// The nodes whose last process has stopped in order.
+fn stopped_nodes(Changes { changes, .. }: &Changes) -> BTreeSet<String> {
+    let mut stopped = BTreeSet::new();
+    for FleetChange { node, change } in changes {
+        match change.kind {
+            change::Kind::NodeDrains | change::Kind::NodeLeft => drop(stopped.insert(node.clone())),
+            change::Kind::NodeJoined | change::Kind::NodeLost => drop(stopped.remove(node)),
+            _ => {}
+        }
+    }
+    stopped
+}
+
+fn describe(report: &FleetReport, stopped: &BTreeSet<String>) -> String {
+    let FleetReport { fleet, faults, missing_roles, silent_seconds, margin, inventory } = report;
     let heads = ["NODE", "STATE", "EPOCH", "SEATS", "TURNS", "STARTED", "ROLES", "KIND", "VERSION"];
     let nodes = fleet.nodes.iter().map(|node| {
         let roles = node.roles.as_ref().map(|roles| roles.iter().cloned().collect::<Vec<_>>().join(","));
         let [epoch, seats] = [or_dash(node.config_epoch), or_dash(node.seats)];
         [
             node.id.clone(),
-            state(node, silent_seconds.as_ref().and_then(|silent| silent.get(&node.id))),
+            state(node, silent_seconds.as_ref().and_then(|silent| silent.get(&node.id)), stopped.contains(&node.id)),
             epoch,
             seats,
             or_dash(node.turns),
@@ -160,8 +190,9 @@ fn kind(Inventory { leader, nodes, .. }: &Inventory, id: &str) -> Option<String>
 }
 
 /// What a node does, or for how many seconds it has been silent.
-fn state(node: &NodeView, silent: Option<&u64>) -> String {
+fn state(node: &NodeView, silent: Option<&u64>, has_stopped: bool) -> String {
     match (node.owner.is_some(), silent, node.draining, node.posture) {
+        (false, ..) if has_stopped => "stopped".to_owned(),
         (false, Some(seconds), ..) => format!("gone, silent {seconds} s"),
         (false, ..) => "gone".to_owned(),
         (_, Some(seconds), ..) => format!("silent {seconds} s"),

@@ -12,7 +12,7 @@ use super::client::{CommandResult, usage};
 use super::exit::Exit;
 use super::output::{self, cell, tell, time};
 use super::values::{count, duration};
-use crate::cluster::certificates::has_only_leaves;
+use crate::cluster::certificates::{has_only_leaves, read_credentials};
 use crate::cluster::setup::{Error, Host, Setup};
 
 /// The text below the flags in `--help`.
@@ -88,7 +88,13 @@ fn act(
             "Its certificate lasts until {until}. Copy its directory to its host, and start it there:\n{}",
             start(&host)
         );
+        let credentials = setup.credentials_file(&host.id);
         setup.add(host)?;
+        if read_credentials(&credentials).is_ok_and(|admitted| admitted.is_empty()) {
+            let file = cell(&credentials.to_string_lossy());
+            tell!("crewlet: warning: {file} has no join credential, so this member admits no client node.");
+            tell!("  It is a copy of the first member's file in {dir}. Copy the file of a running member over both.");
+        }
         told
     } else if let Some(name) = rename {
         setup.rename(&name)?;

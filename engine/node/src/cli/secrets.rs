@@ -39,6 +39,8 @@ pub(crate) enum Command {
         stopped: Stopped,
     },
     /// Deletes a secret
+    ///
+    /// Remove its references from the company first. Otherwise running nodes keep the old value, and a node that restarts has no company.
     Unset {
         /// `NAME` in `${NAME}`
         name: String,

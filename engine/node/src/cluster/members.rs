@@ -33,6 +33,10 @@ pub(super) const OWN_STREAMS: &str = "KV_crewlet_";
 const LEAD_TIMEOUT: Duration = Duration::from_secs(15);
 const LEAD_INTERVAL: Duration = Duration::from_millis(300);
 
+/// How long a member that stops may take to hand its buckets over, and how long it then answers the requests that are under way.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const STEP_DOWN_LINGER: Duration = Duration::from_millis(200);
+
 /// The members of this node's cluster. Clones are equal.
 #[derive(Clone)]
 pub(crate) struct Members {
@@ -114,6 +118,35 @@ impl Members {
             tracing::info!(member, by, "member_retired");
         }
         Ok(retired)
+    }
+
+    /// Hands over the buckets that this member leads, before its broker stops.
+    ///
+    /// A broker does that at SIGTERM too, but drops the reads that are under way. Their senders would wait for a timeout.
+    pub(crate) async fn step_down(&self, faults: &Faults) {
+        let slow = faults.all();
+        let is_slow = |member: &str| slow.iter().any(|fault| fault.kind == Kind::MemberSlow && fault.subject == member);
+        let hand_all_over = async {
+            let view = self.system.view().await?;
+            let mut moves = Vec::new();
+            for stream in view.streams().filter(|stream| stream.name.starts_with(OWN_STREAMS)) {
+                let current = stream.group.replicas.iter().filter(|replica| replica.current);
+                let others = current.map(|replica| &replica.name).filter(|name| **name != self.node);
+                if stream.group.leader.as_ref() == Some(&self.node)
+                    && let Some(successor) = others.min_by_key(|name| (is_slow(name), *name))
+                {
+                    moves.push(hand_over(&self.brokers, &stream.name, successor));
+                }
+            }
+            if !join_all(moves).await.is_empty() {
+                self.env.sleep(STEP_DOWN_LINGER).await;
+            }
+            Ok::<_, Unknown>(())
+        };
+        // Without a quorum there is no successor, and the stop goes on.
+        if !matches!(self.env.within(self.env.now() + STEP_DOWN_TIMEOUT, hand_all_over).await, Ok(Ok(()))) {
+            tracing::debug!("bucket_leader_not_moved");
+        }
     }
 
     /// Makes a member the leader of every bucket.

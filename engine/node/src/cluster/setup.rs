@@ -27,7 +27,9 @@ use self::plan::Plan;
 /// The subdirectory that stays with the operator.
 const OPERATOR: &str = "operator";
 
+/// The operator's file with the newest join credential, and a member's file with all that it admits.
 const CREDENTIAL: &str = "join-credential";
+const CREDENTIALS: &str = "join-credentials";
 
 const CA_VALID_FOR: Duration = days(20 * 365);
 
@@ -71,6 +73,11 @@ impl Setup {
     /// When the certificates of this run expire.
     pub(crate) fn until(&self) -> Timestamp {
         self.now + self.valid_for
+    }
+
+    /// Where a member's join credentials are, unless the operator has named another file.
+    pub(crate) fn credentials_file(&self, id: &str) -> PathBuf {
+        self.dir.join(id).join(CREDENTIALS)
     }
 
     pub(crate) fn create(
@@ -182,7 +189,7 @@ impl Setup {
         if let Some(model) = model {
             files.extend(model.files_for(host, &plan.node_file(host))?);
         } else if plan.client_port.is_some() && plan.is_member(&host.id) {
-            files.insert("join-credentials".into(), read(&self.operator.join(CREDENTIAL))?);
+            files.insert(CREDENTIALS.into(), read(&self.operator.join(CREDENTIAL))?);
         }
         let own = [
             ("node.pem", self.issue(host, &key)?),

@@ -111,6 +111,7 @@ impl Shared {
                     self.note(Event::Failed { epoch: counted, error: error.clone() });
                 }
                 self.state.lock().faults = faults;
+                self.check_references.notify_one();
                 tracing::error!(epoch, revision = target.revision, error, "config_apply_failed");
                 (ApplyStatus::Error, error, stages, None)
             }
@@ -307,7 +308,7 @@ impl Shared {
     }
 
     /// Reads the fleet's secrets, by a quorum: a missing one would fail the revision, or let the environment replace it.
-    async fn values(&self) -> Result<Values, Unknown> {
+    pub(super) async fn values(&self) -> Result<Values, Unknown> {
         let secrets = on!(&self.deps.plane, store => store.secrets().list_by_quorum().await)?;
         let opened = secrets.into_iter().map(|row| {
             let secret = row.record;

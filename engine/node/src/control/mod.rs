@@ -17,6 +17,7 @@ pub(crate) mod lost_key;
 mod observe;
 mod offline;
 mod reconcile;
+mod references;
 mod rehearse;
 mod rekey;
 mod reload;
@@ -51,10 +52,12 @@ pub use self::history::RedactedRevision;
 pub(crate) use self::history::{preview, revision_page};
 pub use self::offline::Offline;
 pub(crate) use self::reconcile::ACTIVATED;
+pub(crate) use self::references::{activation_warnings, removal_warning, watch as watch_references};
+pub(crate) use self::rehearse::rehearse;
 pub use self::rehearse::{Outcome, Rehearsal};
 pub use self::rekey::KEY_IDS;
 pub(crate) use self::rollout::active as active_rollout;
-pub(crate) use self::secrets::SECRETS_COUNT;
+pub(crate) use self::secrets::{SECRETS_COUNT, is_usable};
 pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
 pub use self::stopping::BROKERS;
@@ -152,6 +155,8 @@ struct Shared {
     wake: Notify,
     /// Wakes the posture.
     look: Notify,
+    /// Wakes the check of the company's references.
+    check_references: Notify,
     /// The operator who asked this node to stop.
     drain: watch::Sender<Option<String>>,
     changes: Changes,
@@ -190,6 +195,7 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
         parts_asked: watch::Sender::new(false),
         wake: Notify::new(),
         look: Notify::new(),
+        check_references: Notify::new(),
         drain: watch::Sender::new(None),
         changes,
         stamping: tokio::sync::Mutex::default(),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::presence::is_transient;
 use coordproto::record::config::Origin;
 use coordproto::record::kept::{EarlierActivation, KeptRecord};
 use serde::{Deserialize, Serialize};
@@ -87,55 +88,76 @@ struct Answer {
     verdict: Verdict,
 }
 
+/// A rehearsal, and the nodes that it leaves out.
+pub(crate) struct Rehearsed {
+    pub(crate) rehearsal: Rehearsal,
+    /// The client nodes with an id of their own making that gave no answer. A pool loses such nodes every day.
+    silent_clients: Vec<String>,
+}
+
+impl Rehearsed {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        let advice = "It has probably ended. If it runs, `crewlet fleet` shows whether it applies the document";
+        self.silent_clients.iter().map(move |node| format!("the client node {node} did not answer. {advice}"))
+    }
+}
+
 impl Control {
     /// Asks every live node whether it can apply a document. Nothing is written.
+    ///
+    /// A client node that has made its own id is left out if it does not answer.
     ///
     /// # Errors
     /// A document that breaks rules or that a live node would not read whole, or unknown when the live nodes cannot be listed.
     pub async fn rehearse(&self, document: &Value) -> Result<Rehearsal, ActivateError> {
-        let shared = &self.0;
-        let company = accept(document)?;
-        // An older node would ignore a new field, and report what it then misses.
-        let version = coordproto::company::version(document);
-        if version > REHEARSED_BY_ALL {
-            shared.check_builds(version).await?;
-        }
-        let content = Content::new("", document);
-        let (body, within) = (seal_document(&shared.deps.keyring, &content)?, answer_within(&content));
-        drop(content);
-        let (env, node) = (&shared.deps.env, shared.options.node.clone());
-        let mut missing: BTreeSet<String> = match shared.deps.plane.live_nodes().await {
-            Ok(live) => live.into_iter().collect(),
-            Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
-            Err(error) => return Err(ActivateError::NotFound(error.to_string())),
-        };
-        missing.insert(node.clone());
-        let within = shared.deps.plane.allow(within, REQUESTS);
-        let now = env.wall();
-        let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
-        let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
-        let question = KeptRecord { was: was.clone(), body }.encode();
-        let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
-        // This node has read the document already. A second read would double the memory of an apply.
-        let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
-        let (mut own, own_id, latest) = (Box::pin(own), &shared.options.node, answers.by + EXTENSION_MAX);
-        let mut nodes = BTreeMap::new();
-        while !missing.is_empty() {
-            let answer = tokio::select! {
-                biased;
-                verdict = &mut own, if missing.contains(own_id) => Some(Answer { node: own_id.clone(), verdict }),
-                answer = answers.next() => answer,
-            };
-            let Some(Answer { node, verdict }) = answer else { break };
-            answers.by = latest.min(env.now() + within);
-            missing.remove(&node);
-            nodes.insert(node, verdict);
-        }
-        nodes.extend(missing.take(own_id).map(|node| (node, too_slow())));
-        let silent = format!("no answer within {} s", within.as_secs());
-        nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
-        Ok(Rehearsal { nodes })
+        Ok(rehearse(self, document).await?.rehearsal)
     }
+}
+
+/// As [`Control::rehearse`], with the nodes that it leaves out.
+pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Result<Rehearsed, ActivateError> {
+    let company = accept(document)?;
+    // An older node would ignore a new field, and report what it then misses.
+    let version = coordproto::company::version(document);
+    if version > REHEARSED_BY_ALL {
+        shared.check_builds(version).await?;
+    }
+    let content = Content::new("", document);
+    let (body, within) = (seal_document(&shared.deps.keyring, &content)?, answer_within(&content));
+    drop(content);
+    let (env, node) = (&shared.deps.env, shared.options.node.clone());
+    let mut missing: BTreeSet<String> = match shared.deps.plane.live_nodes().await {
+        Ok(live) => live.into_iter().collect(),
+        Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
+        Err(error) => return Err(ActivateError::NotFound(error.to_string())),
+    };
+    missing.insert(node.clone());
+    let within = shared.deps.plane.allow(within, REQUESTS);
+    let now = env.wall();
+    let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
+    let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
+    let question = KeptRecord { was: was.clone(), body }.encode();
+    let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
+    // This node has read the document already. A second read would double the memory of an apply.
+    let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
+    let (mut own, own_id, latest) = (Box::pin(own), &shared.options.node, answers.by + EXTENSION_MAX);
+    let mut nodes = BTreeMap::new();
+    while !missing.is_empty() {
+        let answer = tokio::select! {
+            biased;
+            verdict = &mut own, if missing.contains(own_id) => Some(Answer { node: own_id.clone(), verdict }),
+            answer = answers.next() => answer,
+        };
+        let Some(Answer { node, verdict }) = answer else { break };
+        answers.by = latest.min(env.now() + within);
+        missing.remove(&node);
+        nodes.insert(node, verdict);
+    }
+    nodes.extend(missing.take(own_id).map(|node| (node, too_slow())));
+    let (silent_clients, missing): (Vec<_>, Vec<_>) = missing.into_iter().partition(|node| is_transient(node));
+    let silent = format!("no answer within {} s", within.as_secs());
+    nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
+    Ok(Rehearsed { rehearsal: Rehearsal { nodes }, silent_clients })
 }
 
 impl Shared {

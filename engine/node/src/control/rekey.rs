@@ -174,7 +174,8 @@ impl Shared {
                 done.left.extend(rekeyed.left);
             }
         }
-        for node in missing {
+        // The history of a client node that has made its own id ends with its process.
+        for node in missing.into_iter().filter(|node| !coordproto::presence::is_transient(node)) {
             done.left(format!("the history of {node}"), format!("no answer within {} s", ANSWER_WITHIN.as_secs()));
         }
         Ok(())

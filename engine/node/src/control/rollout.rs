@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use coordproto::presence::is_transient;
 use coordproto::record::status::ApplyStatus;
 use engine::slots::config::Target;
 use jiff::SignedDuration;
@@ -11,6 +12,7 @@ use jiff::SignedDuration;
 use super::{ActivateError, Control};
 use crate::api::config::{ActiveRollout, NodeProgress, Progress, Rollout};
 use crate::api::fleet::NodeView;
+use crate::cluster::monitor::nodes::silence;
 use crate::plane::on;
 use crate::status::fleet::bare;
 
@@ -55,11 +57,19 @@ impl Control {
         let mut live: BTreeMap<String, NodeView> =
             present.iter().map(bare).map(|id| (id.clone(), NodeView { id, ..NodeView::default() })).collect();
         // Without the reports, every result stays open, and the caller asks again.
-        let reports = on!(plane, store => store.status().fleet().await).map(|fleet| fleet.nodes).unwrap_or_default();
-        for row in reports {
-            // The report of a node that has left stays for a minute.
-            if let Some(node) = live.get_mut(&row.node) {
-                node.add_report(row.report);
+        if let Ok(reports) = on!(plane, store => store.status().fleet().await) {
+            // Such a client node has probably ended, and never returns.
+            let lease_ttl = on!(plane, store => store.lease_ttl());
+            for lease in present.iter().filter(|lease| is_transient(&bare(lease))) {
+                if silence(lease, lease_ttl, reports.clock).is_some() {
+                    live.remove(&bare(lease));
+                }
+            }
+            for row in reports.nodes {
+                // The report of a node that has left stays for a minute.
+                if let Some(node) = live.get_mut(&row.node) {
+                    node.add_report(row.report);
+                }
             }
         }
         let nodes: Vec<NodeProgress> = live.into_values().map(|node| part_of(node, revision, epoch)).collect();

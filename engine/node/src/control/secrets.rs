@@ -121,7 +121,11 @@ impl Control {
             let rule = format!("a fleet has at most {SECRETS_MAX}");
             return Err(BadArgument::new(SECRETS_COUNT, (SECRETS_MAX + 1).to_string(), rule).into());
         }
-        Ok(on!(&deps.plane, store => store.secrets().put(&secret).await)?)
+        on!(&deps.plane, store => store.secrets().put(&secret).await)?;
+        if !is_usable(value) {
+            self.0.announce_removal(name).await;
+        }
+        Ok(())
     }
 
     /// Deletes a secret. Returns whether it was set.
@@ -130,12 +134,19 @@ impl Control {
     /// See [`SecretError`].
     pub async fn unset_secret(&self, name: &str, author: &Author) -> Result<bool, SecretError> {
         let was_set = on!(&self.0.deps.plane, store => store.secrets().delete_current(name).await)?;
+        // An earlier call may have deleted it, and ended as unknown.
+        self.0.announce_removal(name).await;
         if was_set {
             let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
             self.0.record(UNSET, false, format!("{} deleted the secret {name}", author.name), payload).await;
         }
         Ok(was_set)
     }
+}
+
+/// Whether a reference can resolve to these bytes.
+pub(crate) fn is_usable(value: &[u8]) -> bool {
+    !value.is_empty() && std::str::from_utf8(value).is_ok()
 }
 
 /// Seals a secret.

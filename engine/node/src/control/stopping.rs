@@ -22,6 +22,7 @@ use crate::cluster::certificates::CREDENTIALS_FILE;
 use crate::plane::ask::json;
 use crate::plane::{Nodes, Plane, members_of, on};
 use crate::seal::sealed_with;
+use crate::seal::source::JOIN_ID;
 use crate::status::margin;
 
 /// The field of a node's presence that names the nodes whose brokers keep the fleet's records. Empty: other brokers keep them.
@@ -65,6 +66,8 @@ pub(crate) async fn check_stop(
     let mut reasons: Vec<StopReason> = shared.seats_without_a_place(node, &present).await.into_iter().collect();
     reasons.extend(roles_left(node, about, &present));
     reasons.extend(bad_certificates(node, about, &present));
+    reasons.extend(clients_left(node, about, &present));
+    reasons.extend(shared.missing_references(node, about).await);
     reasons.extend(shared.keys_without_a_holder(node, &present).await);
     match about.brokers.clone() {
         None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
@@ -185,6 +188,24 @@ impl Shared {
         (!lost.is_empty()).then(|| no(format!("no other live node may hold {}", some("seat", &lost))))
     }
 
+    /// The references without a value. The node keeps the old ones in memory, and would start without a company.
+    async fn missing_references(&self, node: &str, about: &Presence) -> Option<StopReason> {
+        let would_fail = |why: &str| no(format!("{node} could not apply the company again: {why}"));
+        if let Some(fault) = about.faults.iter().flatten().find(|fault| fault.kind == Kind::ReferenceMissing) {
+            return Some(would_fail(&fault.detail));
+        }
+        // A presence shows a fault some seconds late.
+        let applied = self.deps.runtime.current()?;
+        match self.unresolved(&applied.company).await.map(|all| all.into_iter().next()) {
+            Ok(None) => None,
+            Ok(Some(first)) if node == self.options.node => Some(would_fail(&first.why)),
+            Ok(Some(first)) => {
+                Some(unknown(format!("on {}, {}. {node} needs a variable of that name", self.options.node, first.why)))
+            }
+            Err(error) => Some(unknown(format!("it is not known whether the company's secrets exist: {error}"))),
+        }
+    }
+
     /// The keys that only this node has, if something is sealed with them.
     async fn keys_without_a_holder(&self, node: &str, present: &Nodes) -> Vec<StopReason> {
         let plane = &self.deps.plane;
@@ -293,6 +314,24 @@ fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReaso
     (!own.is_empty()).then(|| reason(format!("no other live node reports {}", some("role", &own))))
 }
 
+/// The client nodes whose join credential no other live member admits.
+fn clients_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReason> {
+    let is_client = |about: &Presence| about.client == Some(true);
+    let admitted = about.secret_ids.iter().flatten().filter(|id| id.starts_with(JOIN_ID) && !is_client(about));
+    let mut only_here: BTreeSet<&String> = admitted.collect();
+    for (_, other) in present.iter().filter(|(id, other)| *id != node && !is_client(other)) {
+        only_here.retain(|id| !other.secret_ids.as_ref().is_some_and(|ids| ids.contains(*id)));
+    }
+    let depends =
+        |about: &Presence| is_client(about) && about.secret_ids.iter().flatten().any(|id| only_here.contains(id));
+    let clients: BTreeSet<String> =
+        present.iter().filter(|(_, about)| depends(about)).map(|(id, _)| id.clone()).collect();
+    (!clients.is_empty()).then(|| {
+        let clients = some("client node", &clients);
+        no(format!("no other live member admits {clients}. Give all members the same credentials_file"))
+    })
+}
+
 /// The only node with the role `data` may stop, or no rolling upgrade could pass it.
 fn data_warning(node: &str, present: &Nodes) -> Option<String> {
     let keepers = present.iter().filter(|(_, about)| about.roles.iter().flatten().any(|role| role == "data"));
@@ -386,6 +425,21 @@ mod tests {
         assert_eq!(why.collect::<Vec<_>>(), ["its broker has the only copy of the bucket a"]);
         let five = [&three[..], &[replica("n4", true, false), replica("n5", false, true)]].concat();
         assert_eq!(without_majority("n1", &[bucket("a", &five)]), []);
+    }
+
+    #[test]
+    fn last_member_that_admits_a_live_client_must_not_stop() {
+        let node = |id: &str, credentials: &[&str]| {
+            let secret_ids = Vec::from_iter(credentials.iter().map(|name| format!("{JOIN_ID}{name}")));
+            let about = serde_json::json!({"client": id.starts_with('c'), "secret_ids": secret_ids});
+            (id.to_owned(), Presence::read(Some(&about)))
+        };
+        let members = [node("n1", &["old", "new", "unused"]), node("n2", &["old"]), node("n3", &[])];
+        let clients = [node("c1", &["old"]), node("c2", &["new"]), node("c3", &["new"])];
+        let present = Nodes::from_iter(members.into_iter().chain(clients));
+        let refused = Vec::from_iter(present.iter().filter_map(|(id, about)| clients_left(id, about, &present)));
+        let why = "no other live member admits the client nodes c2, c3. Give all members the same credentials_file";
+        assert_eq!(refused, [no(why.to_owned())]);
     }
 
     #[test]

@@ -8,6 +8,7 @@ mod cut_off;
 mod offline;
 mod placement;
 mod posture;
+mod references;
 mod rehearsal;
 mod rekey;
 mod retention;

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
 use super::document::Content;
 use super::{Control, Shared, fetch};
+use crate::api::config::Undone;
 use crate::api::payload::{Payload, RevisionKept, RevisionUndone};
 use crate::plane::on;
 
@@ -37,7 +38,7 @@ impl Control {
     /// # Errors
     /// As [`Control::activate`]; [`ActivateError::NotFound`] when no earlier revision is kept.
     pub async fn undo(&self, author: &Author) -> Result<Activated, ActivateError> {
-        undo_if(self, author, &Expect::Any).await
+        Ok(undo_if(self, author, &Expect::Any).await?.0)
     }
 
     /// Keeps the active revision, which would be undone otherwise. Returns whether it was on trial.
@@ -60,8 +61,12 @@ impl Control {
     }
 }
 
-/// As [`Control::undo`], if the active revision is the expected one.
-pub(crate) async fn undo_if(control: &Control, author: &Author, expect: &Expect) -> Result<Activated, ActivateError> {
+/// As [`Control::undo`], if the active revision is the expected one. It also returns what it undid.
+pub(crate) async fn undo_if(
+    control: &Control,
+    author: &Author,
+    expect: &Expect,
+) -> Result<(Activated, Undone), ActivateError> {
     let Some(current) = control.0.expected(expect).await? else { return Err(ActivateError::none_active()) };
     control.0.undo(&current, author).await
 }
@@ -138,7 +143,7 @@ impl Shared {
         }
         let author = Author { name: self.options.node.clone(), kind: AuthorKind::Node };
         match self.undo(target, &author).await {
-            Ok(activated) => {
+            Ok((activated, _)) => {
                 tracing::warn!(undone = target.revision, revision = activated.revision, "config_not_confirmed");
             }
             Err(ActivateError::Lost { .. }) => {}
@@ -146,7 +151,7 @@ impl Shared {
         }
     }
 
-    async fn undo(&self, current: &Target, author: &Author) -> Result<Activated, ActivateError> {
+    async fn undo(&self, current: &Target, author: &Author) -> Result<(Activated, Undone), ActivateError> {
         let undone = &current.revision;
         let copy = on!(&self.deps.plane, store => store.config().kept(Keep::Before(undone)).await)?;
         let Some(KeptRecord { was, body }) = copy else {
@@ -174,7 +179,8 @@ impl Shared {
         let (revision_id, by) = (revision.clone(), author.name.clone());
         let payload = Payload::Undone(RevisionUndone { undone: undone.clone(), revision_id, epoch: *epoch, by });
         self.record(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload).await;
-        Ok(activated)
+        let created_by = current.origin.author.clone();
+        Ok((activated, Undone { revision_id: undone.clone(), created_by, summary: content.summary.clone() }))
     }
 
     /// The revision with this content that was undone last.

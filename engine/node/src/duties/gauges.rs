@@ -7,6 +7,7 @@ mod duty;
 mod members;
 mod readings;
 mod records;
+mod reports;
 mod seats;
 #[cfg(test)]
 mod tests;

@@ -19,6 +19,7 @@ use crate::observe::metrics::Sources;
 use crate::plane::duty::{self, Rule};
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
+use crate::seal::Keyring;
 use crate::support::race::unless;
 
 /// The arguments of a duty.
@@ -28,6 +29,9 @@ pub(crate) struct Parts {
     pub(crate) node: String,
     pub(crate) plane: Plane,
     pub(crate) local: Local,
+    pub(crate) keyring: Keyring,
+    /// Whether the fleet has members, and this node is not one of them. Such a node may not be scraped, and may never return.
+    pub(crate) is_non_member: bool,
     pub(crate) runtime: Runtime,
     pub(crate) posture: watch::Receiver<Decision>,
     pub(crate) faults: Faults,
@@ -42,16 +46,33 @@ pub(crate) struct Parts {
 impl Parts {
     /// The parts of a control plane, and what stops them. No API shows their faults and sources yet.
     pub(crate) fn of(control: &Control) -> (Parts, watch::Sender<()>) {
-        let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
-        let (node, posture, control) = (control.node().to_owned(), control.watch(), control.clone());
+        let Dependencies { env, plane, local, keyring, runtime } = control.deps().clone();
+        let node = control.node().to_owned();
+        let posture = control.watch();
+        let control = control.clone();
         let outdated = Arc::new(move |epoch| {
             // A nudge for an epoch that is known here would repeat a failed apply too early.
             if control.target().is_none_or(|target| target.epoch <= epoch) {
                 control.nudge();
             }
         });
-        let (faults, sources, (stops, stop)) = (Faults::new(env.clone()), Sources::default(), watch::channel(()));
-        (Parts { env, node, plane, local, runtime, posture, faults, sources, backups: None, outdated, stop }, stops)
+        let (stops, stop) = watch::channel(());
+        let parts = Parts {
+            faults: Faults::new(env.clone()),
+            env,
+            node,
+            plane,
+            local,
+            keyring,
+            is_non_member: false,
+            runtime,
+            posture,
+            sources: Sources::default(),
+            backups: None,
+            outdated,
+            stop,
+        };
+        (parts, stops)
     }
 
     /// Competes for a duty until the node stops.

@@ -1,11 +1,13 @@
 //! The history of the schedules' messages. The scheduler's duty moves, so a question gathers the rows of every live node.
 //!
+//! A client node's database ends with its process, so the data nodes keep a copy of its rows.
 //! Uses [`crate::local`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coordproto::runs::{Answer, Question, Run, SUBJECT};
+use coordproto::presence::is_transient;
+use coordproto::runs::{Answer, COPIES_SUBJECT, Question, Run, SUBJECT};
 use engine::broadcast::Broadcast;
 use engine::env::Env;
 
@@ -16,6 +18,9 @@ use crate::plane::{Plane, on};
 /// How long the other nodes may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
+/// Stands between the id of a copied row and the node that sent the message. No seat or schedule has a space in its name.
+const SENT_BY: &str = " by ";
+
 /// The runs of some nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Gathered {
@@ -25,6 +30,8 @@ pub(crate) struct Gathered {
     pub(crate) nodes: BTreeSet<String>,
     /// The live nodes of release 0.1.0, which record no runs.
     pub(crate) older: Vec<String>,
+    /// The client nodes with an id of their own making that gave no answer. Only the data nodes' copies have their runs.
+    pub(crate) silent: Vec<String>,
 }
 
 /// Why the runs are not known.
@@ -45,7 +52,8 @@ pub(crate) fn delivery_id(schedule: &str, due_at: jiff::Timestamp) -> String {
     format!("{schedule}@{due_at}")
 }
 
-/// The newest runs of all live nodes, or of the node `only`. One missing answer makes the result unknown.
+/// The newest runs of all live nodes, or of the node `only`. One missing answer makes the result unknown, except
+/// that of a client node which never returns.
 pub(crate) async fn gather(
     env: &Env,
     plane: &Plane,
@@ -77,7 +85,7 @@ pub(crate) async fn gather(
         let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(json(question), ANSWER_WITHIN);
         let mut answers = asked.await.map_err(engine::Error::from)?;
         while !missing.is_empty() {
-            let Some(answer) = answers.next().await else { return Err(Error::Unanswered(missing)) };
+            let Some(answer) = answers.next().await else { break };
             if let Answer { node, runs: Some(runs), .. } = answer
                 && missing.remove(&node)
             {
@@ -86,6 +94,12 @@ pub(crate) async fn gather(
             }
         }
     }
+    all.silent.extend(missing.extract_if(.., |node| only.is_none() && is_transient(node)));
+    if !missing.is_empty() {
+        return Err(Error::Unanswered(missing));
+    }
+    let mut seen = BTreeSet::new();
+    all.runs.retain(|run| seen.insert((run.node.clone(), run.seat.clone(), run.delivery.clone())));
     all.runs.sort_by_key(|run| std::cmp::Reverse(run.fired_at));
     all.runs.truncate(question.limit as usize);
     Ok(all)
@@ -107,14 +121,45 @@ pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Local, node: S
     Topic(&env, &broadcast, SUBJECT).serve(answer, not_sent).await;
 }
 
+/// Sends a row of this node to the data nodes.
+pub(super) async fn send_copy(plane: &Plane, row: ScheduledRun) {
+    let run = run_of(row, on!(plane, store => store.node()));
+    if let Err(error) = plane.broadcast().send(COPIES_SUBJECT, json(&run)).await {
+        tracing::warn!(fire = run.delivery, %error, "scheduled_run_not_recorded");
+    }
+}
+
+/// Stores the rows that other nodes send. It runs on nodes with the role `data`.
+pub(crate) async fn keep_copies(env: Env, broadcast: Broadcast, local: Local, own: String) {
+    let mut copies = Topic(&env, &broadcast, COPIES_SUBJECT).listener().await;
+    while let Some(copy) = copies.next().await {
+        let Ok(Run { seat, schedule, delivery, due_at, fired_at, node, .. }) = serde_json::from_slice(&copy.payload)
+        else {
+            continue;
+        };
+        let row = ScheduledRun { id: format!("{seat}/{delivery}{SENT_BY}{node}"), schedule, seat, due_at, fired_at };
+        if node != own
+            && let Err(error) = local.record_run(&row).await
+        {
+            tracing::warn!(fire = row.id, %error, "scheduled_run_not_recorded");
+        }
+    }
+}
+
 async fn read(local: &Local, node: &str, question: &Question) -> Result<Vec<Run>, LocalError> {
-    let run = |ScheduledRun { schedule, seat, due_at, fired_at, .. }: ScheduledRun| {
-        let mut run = Run::default();
-        (run.node, run.delivery) = (node.to_owned(), delivery_id(&schedule, due_at));
-        (run.seat, run.schedule, run.due_at, run.fired_at) = (seat, schedule, due_at, fired_at);
-        run
-    };
-    Ok(local.select_runs(question.clone()).await?.into_iter().map(run).collect())
+    Ok(local.select_runs(question.clone()).await?.into_iter().map(|row| run_of(row, node)).collect())
+}
+
+/// A row in the database of the node `keeper`.
+fn run_of(ScheduledRun { id, schedule, seat, due_at, fired_at }: ScheduledRun, keeper: &str) -> Run {
+    let mut run = Run::default();
+    id.split_once(SENT_BY).map_or(keeper, |(_, sender)| sender).clone_into(&mut run.node);
+    run.delivery = delivery_id(&schedule, due_at);
+    run.seat = seat;
+    run.schedule = schedule;
+    run.due_at = due_at;
+    run.fired_at = fired_at;
+    run
 }
 
 #[cfg(test)]
@@ -170,5 +215,18 @@ mod tests {
         let one =
             |question: &mut Question| (question.seat, question.schedule) = (Some("ada".into()), Some("report".into()));
         assert_eq!(ask(None, &one).await.unwrap(), "n2@2 n1@1; older: n3");
+
+        // This client node answers no question, like one that was killed.
+        let id = coordproto::presence::transient_id("pool", 0);
+        let client = start(&id, json!({"company_version": 4, "faults": []}), &[("eve", "report", 5)]).await;
+        let _keeping = [(&n1, "n1"), (&n2, "n2")].map(|((_, plane, local), name)| {
+            tasks::spawn(keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), name.to_owned()))
+        });
+        env.sleep(Duration::from_secs(1)).await;
+        send_copy(&client.1, client.2.runs(1).await.unwrap().remove(0)).await;
+        let are_kept = async || n1.2.runs(9).await.unwrap().len() + n2.2.runs(9).await.unwrap().len() == 6;
+        kit::Wait::new(&env, Duration::from_secs(60)).until("both keep a copy", are_kept).await;
+        assert_eq!(ask(None, &|_| {}).await.unwrap(), format!("{id}@5 n2@4 n1@3 n2@2 n1@1; older: n3"));
+        assert!(ask(Some(&id), &|_| {}).await.is_err());
     }
 }

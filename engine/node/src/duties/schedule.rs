@@ -23,7 +23,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Duty, Parts};
 use crate::control::start_schedules;
-use crate::duties::runs::delivery_id;
+use crate::duties::runs::{delivery_id, send_copy};
 use crate::local::ScheduledRun;
 use crate::plane::{Plane, on};
 use crate::runtime::Applied;
@@ -152,6 +152,7 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
     let delivery = Delivery { id, from, text: due.message.to_owned(), at: now };
     let (seat, fire, until) = (due.seat.to_owned(), fire.to_owned(), env.now() + SEND_WITHIN);
     let (schedule, due_at) = (due.schedule.to_owned(), due.at);
+    let is_non_member = parts.is_non_member;
     // No other node sends it, so this one does even if it loses the duty.
     tasks::detach(async move {
         let mut retry = Backoff::default();
@@ -161,6 +162,9 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
                     let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: env.wall() };
                     if let Err(error) = local.record_run(&run).await {
                         tracing::warn!(fire = run.id, %error, "scheduled_run_not_recorded");
+                    }
+                    if is_non_member {
+                        send_copy(&plane, run).await;
                     }
                     return;
                 }

@@ -149,7 +149,8 @@ pub(super) async fn patch(
     )
 )]
 pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<Response, ApiError> {
-    Ok(created(control.reload(&author(operator)).await?))
+    let activated = control.reload(&author(operator)).await?;
+    Ok(created(unrehearsed(&control, activated).await))
 }
 
 /// Returns to the revision before the active one.
@@ -162,7 +163,8 @@ pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<
     )
 )]
 pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: HeaderMap) -> Result<Response, ApiError> {
-    Ok(created(control::undo_if(&control, &author(operator), &expect(&headers)?).await?))
+    let (activated, undone) = control::undo_if(&control, &author(operator), &expect(&headers)?).await?;
+    Ok(created(Active { undone: Some(undone), ..unrehearsed(&control, activated).await }))
 }
 
 /// Keeps a revision that would be undone otherwise.
@@ -338,7 +340,8 @@ pub(super) async fn revert(
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    Ok(created(control.revert(&id, author(operator), expect(&headers)?).await?))
+    let activated = control.revert(&id, author(operator), expect(&headers)?).await?;
+    Ok(created(unrehearsed(&control, activated).await))
 }
 
 async fn activate(
@@ -368,23 +371,25 @@ async fn activate(
     {
         return Ok((StatusCode::NO_CONTENT, [(ETAG, format!("\"{revision}\""))]).into_response());
     }
+    let mut warnings = Vec::new();
     if options.rehearse {
-        let rehearsal = control.rehearse(&document).await?;
-        let error = match rehearsal.outcome() {
+        let rehearsed = control::rehearse(control, &document).await?;
+        warnings.extend(rehearsed.warnings());
+        let error = match rehearsed.rehearsal.outcome() {
             Outcome::Passed => None,
             Outcome::RefusedBySome => Some(ApiError::new(StatusCode::CONFLICT, "refused_by_some")),
             Outcome::RefusedByAll => Some(ApiError::new(StatusCode::CONFLICT, "refused_by_all")),
             Outcome::Unknown => Some(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "nodes_unknown")),
         };
         if let Some(error) = error {
-            return Err(refused(&rehearsal, error));
+            return Err(refused(&rehearsed.rehearsal, error));
         }
     }
     let confirm_within = options.confirm_within;
     let author = author(operator);
     let (again, known) = (options.again, false);
     let change = Change { document, summary, author, source, expect, confirm_within, again, known };
-    Ok(created(control.activate(change).await?))
+    Ok(created(active(control.activate(change).await?, warnings)))
 }
 
 fn refused(rehearsal: &Rehearsal, error: ApiError) -> ApiError {
@@ -395,10 +400,19 @@ fn refused(rehearsal: &Rehearsal, error: ApiError) -> ApiError {
         .listing(nodes.map(|(node, verdict)| Problem::node(node, verdict)))
 }
 
-fn created(activated: Activated) -> Response {
-    let Activated { revision, epoch, warnings } = activated;
-    let tag = [(ETAG, format!("\"{revision}\""))];
-    (StatusCode::CREATED, tag, Json(Active { revision_id: revision, epoch, warnings })).into_response()
+/// The reply for an activation, with further warnings.
+fn active(Activated { revision, epoch, mut warnings }: Activated, further: Vec<String>) -> Active {
+    warnings.extend(further);
+    Active { revision_id: revision, epoch, warnings, undone: None }
+}
+
+/// The reply for the activation of a stored revision. A secret that it needs may have been deleted since.
+async fn unrehearsed(control: &Control, activated: Activated) -> Active {
+    active(activated, Box::pin(control::activation_warnings(control)).await)
+}
+
+fn created(active: Active) -> Response {
+    (StatusCode::CREATED, [(ETAG, format!("\"{}\"", active.revision_id))], Json(active)).into_response()
 }
 
 fn author(operator: Operator) -> Author {

@@ -27,7 +27,7 @@ pub(super) struct Filter {
     seat: Option<String>,
     /// Only the runs of schedules with this name.
     schedule: Option<String>,
-    /// Only the runs that this live node sent.
+    /// Only the history of this live node. That of a data node includes the runs of client nodes.
     node: Option<String>,
     /// Only the runs that were sent before this time: the last `fired_at` of the page before.
     before: Option<String>,
@@ -53,7 +53,7 @@ pub(super) async fn runs(
     question.before = before.map(|before| extract::past("before", &before, env.wall())).transpose()?;
     (question.seat, question.schedule) = (seat, schedule);
     let gathered = Box::pin(gather(env, plane, local, &question, node.as_deref())).await;
-    let Gathered { runs, nodes, older } = gathered.map_err(|error| match error {
+    let Gathered { runs, nodes, older, silent } = gathered.map_err(|error| match error {
         Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),
         Error::Unanswered(_) => ApiError::unavailable(error).hint("try again, or select one node"),
         Error::Fleet(error) => ApiError::unavailable(error),
@@ -61,6 +61,10 @@ pub(super) async fn runs(
     })?;
     if !older.is_empty() {
         warnings.add(format!("these nodes run release 0.1.0, which records no runs: {}", older.join(", ")));
+    }
+    if !silent.is_empty() {
+        let silent = silent.join(", ");
+        warnings.add(format!("only the data nodes' copies show the runs of these silent client nodes: {silent}"));
     }
     Ok((warnings, Json(ScheduledRuns { runs, nodes })))
 }

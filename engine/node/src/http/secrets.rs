@@ -12,10 +12,11 @@ use utoipa::IntoParams;
 use super::Plane;
 use super::auth::Operator;
 use super::description::Raw;
+use super::extract::Warnings;
 use crate::api::error::{ApiError, Problem};
 use crate::api::secrets::{Forgotten, Rekeyed, Row, Rows};
 use crate::control::lost_key::{self, ForgetError};
-use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError};
+use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError, is_usable, removal_warning};
 use crate::runtime::values::entered;
 
 impl From<SecretError> for ApiError {
@@ -96,7 +97,7 @@ pub(super) async fn put(
     Path(name): Path<String>,
     Query(reading): Query<Reading>,
     body: Bytes,
-) -> Result<StatusCode, ApiError> {
+) -> Result<(StatusCode, Warnings, ()), ApiError> {
     let text = (!reading.exact).then(|| entered(&body)).transpose().map_err(|why| {
         ApiError::new(StatusCode::BAD_REQUEST, "bad_value")
             .detail(why)
@@ -104,10 +105,16 @@ pub(super) async fn put(
     })?;
     let value = text.as_ref().map_or(&body[..], |text| text.as_bytes());
     control.set_secret(&name, value, &Author { name: operator.0, kind: AuthorKind::Operator }).await?;
-    Ok(StatusCode::NO_CONTENT)
+    let mut warnings = Warnings::default();
+    if !is_usable(value)
+        && let Some(warning) = Box::pin(removal_warning(&control, &name)).await
+    {
+        warnings.add(format!("a value that is empty or not UTF-8 counts as not set, and {warning}"));
+    }
+    Ok((StatusCode::NO_CONTENT, warnings, ()))
 }
 
-/// Deletes a secret.
+/// Deletes a secret. A warning names the fields of the company that use it.
 #[utoipa::path(delete, path = "/secrets/{name}", operation_id = "delete_secret", tag = "secrets",
     security(("token" = ["operate"])),
     params(("name" = String, Path, description = "The secret's name.")),
@@ -117,11 +124,15 @@ pub(super) async fn delete(
     operator: Operator,
     Plane(control): Plane,
     Path(name): Path<String>,
-) -> Result<StatusCode, ApiError> {
-    match control.unset_secret(&name, &Author { name: operator.0, kind: AuthorKind::Operator }).await? {
-        true => Ok(StatusCode::NO_CONTENT),
-        false => Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_secret")),
+) -> Result<(StatusCode, Warnings, ()), ApiError> {
+    if !control.unset_secret(&name, &Author { name: operator.0, kind: AuthorKind::Operator }).await? {
+        return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_secret"));
     }
+    let mut warnings = Warnings::default();
+    if let Some(warning) = Box::pin(removal_warning(&control, &name)).await {
+        warnings.add(warning);
+    }
+    Ok((StatusCode::NO_CONTENT, warnings, ()))
 }
 
 /// Seals secrets, configurations and stored revisions with the active key, for some seconds. Repeat it while the answer says `more`.

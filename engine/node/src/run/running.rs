@@ -75,19 +75,26 @@ impl<'a> Running<'a> {
         let host = |servers| Hosting::start(&booted, control.clone(), api, servers, draining.subscribe(), &mut says);
         let hosting = servers.clone().map(host).transpose().map_err(RunError::Watchdog)?;
         let runs = tasks::spawn(runs::answer(env.clone(), plane.broadcast().clone(), local.clone(), node.clone()));
+        if has_role(custody::ROLE) {
+            let keep = runs::keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), node.clone());
+            booted.tasks.push(tasks::spawn(keep));
+        }
+        booted.tasks.push(tasks::spawn(control::watch_references(control.clone(), api.faults().clone())));
         let stay = on!(plane, store => stay_present(env.clone(), store.clone(), says, api.presence(), left).boxed());
         let (presence, reconciler) = ((leave, tasks::spawn(stay)), tasks::spawn(reconciler.run()).join().boxed());
         booted.tasks.extend([runs, tasks::spawn(record_presence(control.changes().clone(), present.clone()))]);
 
         let ((mut parts, hand_over), polls, roles) = (Parts::of(&control), control.clone(), about.roles.clone());
         (parts.faults, parts.sources) = (api.faults().clone(), api.sources().clone());
+        parts.is_non_member = booted.announced.client == Some(true)
+            || booted.announced.brokers.as_ref().is_some_and(|members| !members.is_empty() && !members.contains(node));
         parts.backups = booted.backups.take().map(|schedule| (booted.site.clone(), schedule));
         let duties = async move {
             unless(parts.stop.changed(), polls.polled()).await;
             duties::run(parts, &roles, booted.has_api, present).await;
         };
         let duties = (hand_over, maybe_done(duties.boxed()));
-        api.serve(Services::all(control.clone(), booted.members.take()));
+        api.serve(Services::all(control.clone(), booted.members.clone()));
         Ok(Running { api, draining, duties, hosting, reconciler, custody, control, servers, presence, booted })
     }
 
@@ -126,8 +133,8 @@ impl<'a> Running<'a> {
     }
 
     pub(super) async fn stop(self, served: Result<Instant, BootError>) -> Result<(), RunError> {
-        let Running { booted: Booted { deps: Dependencies { env, local, .. }, server, monitor, .. }, control, .. } =
-            self;
+        let Booted { deps: Dependencies { env, local, .. }, server, monitor, members, .. } = self.booted;
+        let control = self.control;
         drop(self.duties.0);
         OptionFuture::from(self.hosting.map(Hosting::stop)).await;
         self.duties.1.await;
@@ -150,6 +157,9 @@ impl<'a> Running<'a> {
         }
         drop((monitor, self.presence.0));
         self.presence.1.join().await;
+        if let Some(members) = members {
+            Box::pin(members.step_down(self.api.faults())).await;
+        }
         let stopped = OptionFuture::from(server.map(engine::broker::NodeBroker::stop)).await;
         local.close().await;
         tracing::info!("node_stopped");

@@ -22,6 +22,13 @@ pub struct Values {
     environment: Environment,
 }
 
+/// A reference that has no value.
+pub(crate) struct Unresolved {
+    pub(crate) name: String,
+    /// The cause, and the fields that use the reference.
+    pub(crate) why: String,
+}
+
 impl Values {
     /// The values of these secrets, and of the process's variables.
     pub fn new(secrets: BTreeMap<String, Result<Zeroizing<String>, String>>, environment: Environment) -> Values {
@@ -49,18 +56,21 @@ impl Values {
 
     /// Every reference of a company that has no value here, with the paths that use it.
     pub fn missing(&self, company: &Company) -> Vec<String> {
+        self.unresolved(company).into_iter().map(|reference| reference.why).collect()
+    }
+
+    /// As [`Values::missing`], with each name.
+    pub(crate) fn unresolved(&self, company: &Company) -> Vec<Unresolved> {
         let unset = company.references().iter().filter(|(name, _)| self.get(name).is_none());
-        let fault = |(name, paths): (&String, &Vec<String>)| {
+        let unresolved = |(name, paths): (&String, &Vec<String>)| {
             let why = match self.secrets.get(name) {
                 Some(Err(why)) => why,
                 None if engine::input::variable(name).is_err() => "is a variable that is not UTF-8",
                 Some(Ok(_)) | None => "is not set",
             };
-            let (named, others) = paths.split_at(paths.len().min(PATHS_MAX));
-            let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
-            format!("${{{name}}} {why} ({}{more})", named.join(", "))
+            Unresolved { name: name.clone(), why: format!("${{{name}}} {why} ({})", first_paths(paths)) }
         };
-        unset.map(fault).collect()
+        unset.map(unresolved).collect()
     }
 
     /// Logs the secrets of a company that were probably saved with more than their value. They keep their bytes.
@@ -99,6 +109,13 @@ pub(crate) fn entered(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
 
 /// How many uses of a reference a fault names.
 const PATHS_MAX: usize = 10;
+
+/// Names the first of the fields that use a reference, and counts the others.
+pub(crate) fn first_paths(paths: &[String]) -> String {
+    let (named, others) = paths.split_at(paths.len().min(PATHS_MAX));
+    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    named.join(", ") + &more
+}
 
 /// Shows the names only.
 impl fmt::Debug for Values {

@@ -218,3 +218,24 @@ async fn forget_key_succeeds_when_another_node_finds_no_record_left() {
         assert_eq!((exit, &*output), expected, "{messages}");
     }
 }
+
+#[tokio::test]
+async fn undo_and_confirm_refuse_another_revision_and_undo_names_what_it_undid() {
+    let node = Served::start().await;
+    let activate = async |args: &[&str], input: &str| {
+        let (exit, output, messages) = run(&node, &[&["config"], args, &["--output", "json"]].concat(), input).await;
+        assert_eq!(exit, 0, "{messages}");
+        serde_json::from_str::<Value>(&output).unwrap()["revision_id"].as_str().unwrap().to_owned()
+    };
+    let good = activate(&["apply", "-"], "name: good\n").await;
+    let worse = activate(&["apply", "-", "--confirm-within", "10m"], "name: worse\n").await;
+    let reverted = activate(&["revert", &good, "--if-revision", &worse], "").await;
+    for command in [&["undo"][..], &["confirm"], &["revert", &worse]] {
+        let (exit, _, messages) = run(&node, &[&["config"], command, &["--if-revision", &worse]].concat(), "").await;
+        assert!(exit == 3 && messages.contains(&reverted), "{command:?}: {exit} {messages}");
+        assert_eq!(node.get("/config").await.1["name"], "good");
+    }
+    let (exit, output, messages) = run(&node, &["config", "undo", "--if-revision", &reverted], "").await;
+    assert!(exit == 0 && output.starts_with(&format!("{worse} is active")), "{exit} {output}");
+    assert!(messages.starts_with(&format!("Undone: {reverted} by ada: ")) && messages.contains(&good), "{messages}");
+}

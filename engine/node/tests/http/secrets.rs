@@ -125,3 +125,25 @@ async fn rekey_says_what_it_sealed_and_which_node_stops_it() {
     let (exit, _, messages) = run(&node, &["secrets", "rekey"], "").await;
     assert!(exit == 3 && messages.contains("n2: unknown: does not say which keys it has"), "{exit} {messages}");
 }
+
+#[tokio::test]
+async fn loss_of_a_secret_that_the_company_uses_is_a_warning_of_each_command() {
+    let node = Served::start().await;
+    for name in ["FIRST", "SECOND", "UNUSED"] {
+        assert_eq!(run(&node, &["secrets", "set", name], VALUE).await.0, 0);
+    }
+    let main = json!({"base_url": "http://localhost", "model": "m", "api_keys": ["${FIRST}", "${SECOND}"]});
+    let company = json!({"name": "one", "providers": {"main": main}}).to_string();
+    assert_eq!(run(&node, &["config", "apply", "-", "--wait"], &company).await.0, 0);
+    for (command, field) in [
+        (&["secrets", "unset", "UNUSED"][..], None),
+        (&["config", "reload"], None),
+        (&["secrets", "unset", "FIRST"], Some("providers.main.api_keys[0]")),
+        (&["config", "reload"], Some("providers.main.api_keys[0]")),
+        (&["secrets", "set", "SECOND", "--exact"], Some("providers.main.api_keys[1]")),
+    ] {
+        let (exit, _, messages) = run(&node, command, "").await;
+        assert_eq!((exit, messages.contains("warning")), (0, field.is_some()), "{command:?}: {messages}");
+        assert!(field.is_none_or(|field| messages.contains(field) && messages.contains("keep the old value")));
+    }
+}

@@ -2,10 +2,12 @@
 #![cfg(target_os = "linux")]
 
 mod hundred;
+mod in_a_row;
 mod procedures;
 
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use engine::broker::Access;
 use kit::provider::{Provider, Reply};
@@ -17,7 +19,7 @@ use testbed::Cut;
 use crate::CREWLET;
 use crate::distance::{pinned_company, works};
 
-fn bare_client(fleet: &Fleet, name: &str) -> Node {
+pub(crate) fn bare_client(fleet: &Fleet, name: &str) -> Node {
     let variables = [("CREWLET_NATS_SERVER", "/none"), ("CREWLET_JOIN_CREDENTIAL_FILE", ""), ("PROVIDER_KEY", name)];
     Node::launch(
         testbed::node::command(fleet.program.as_deref()).unwrap(),
@@ -121,6 +123,72 @@ async fn client_node_leaves_a_member_that_is_cut_off_and_keeps_its_seat() {
     works(&nodes[client], "n4").await;
     let log = nodes[client].read("log");
     assert_eq!(log.matches("seat_claimed").count(), 1, "{log}");
+}
+
+#[tokio::test]
+async fn message_that_is_sent_while_a_client_node_is_cut_off_runs_right_after_its_reconnect() {
+    let dir = tempfile::tempdir().unwrap();
+    let provider = Provider::start(|_| Reply::Says("yes".into())).await;
+    let mut fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
+    let network = fleet.network();
+    let client = fleet.add_client().unwrap();
+    // It would reconnect to another member at once. Only that of its first address is left to it.
+    for member in &mut fleet.files[1..3] {
+        member["stream"]["cluster"].as_object_mut().unwrap().remove("clients");
+    }
+    let nodes = fleet.start_all().await;
+    pinned_company(&nodes, &provider).await;
+    works(&nodes[client], "n4").await;
+    // The node's regular look comes every 30 to 45 s. So it cannot explain three turns in a row within 10 s of their reconnects.
+    for round in 1..=3 {
+        network.cut(&[Cut::closed(&["n4"])]);
+        nodes[client].logged("broker_disconnected", round).await;
+        nodes[1].must(&["seats", "send", "n4", "hello"], "").await;
+        network.heal_all();
+        nodes[client].logged("broker_reconnected", round).await;
+        let has_begun = async || provider.requests().len() > round;
+        nodes[client].wait(Duration::from_secs(10)).until("the turn begins", has_begun).await;
+    }
+}
+
+#[tokio::test]
+async fn pool_with_a_killed_and_a_stopped_node_gets_a_rollout_and_keeps_its_runs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
+    fleet.set(&json!({"node": {"roles": ["ingress", "data"]}}));
+    let nodes = fleet.start_all().await;
+    let mut stopped = bare_client(&fleet, "stopped");
+    stopped.logged("presence_announced", 1).await;
+    let schedules = json!({"tick": {"cron": "* * * * *", "message": "Tick."}});
+    let mut company = json!({"name": "Acme", "roles": {"ada": {"schedules": schedules}}});
+    nodes[0].succeeds(&["config", "apply", "-", "--wait"], &company.to_string()).await;
+    let sent = nodes[0].shows("/query/scheduled-runs", |all| all["runs"][0].is_object()).await["runs"][0].clone();
+    let mut killed = bare_client(&fleet, "killed");
+    killed.logged("config_applied", 1).await;
+    stopped.stop().await;
+    nodes[0].until_told(&["fleet"], "", |_, told| told.contains("  stopped  ") && !told.contains("gone")).await;
+
+    killed.kill(&engine::env::Env::system()).await.unwrap();
+    company["name"] = "Acme Ltd".into();
+    let told = nodes[0].run(&["config", "apply", "-", "--wait"], &company.to_string()).await;
+    assert!(told.contains("warning: the client node client.") && !told.contains("--force"), "{told}");
+    let runs = nodes[1].reply("/query/scheduled-runs").await;
+    assert_eq!(runs["runs"].as_array().unwrap().iter().filter(|run| **run == sent).count(), 1, "{sent} in {runs}");
+}
+
+#[tokio::test]
+async fn added_member_without_a_join_credential_is_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
+    let file = fleet.home(0).join("node.toml");
+    let peers = "[stream.cluster.peers]\n";
+    let further = format!("{peers}n4 = '127.0.0.4:1'\nn5 = '127.0.0.5:1'\n");
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(peers, &further)).unwrap();
+    for (member, warns) in [("n4=127.0.0.4", false), ("n5=127.0.0.5", true)] {
+        let (exit, told) = kit::run(CREWLET, &["init", text(dir.path()), "--add", member], &[], "").await;
+        assert_eq!((exit, told.contains("admits no client node")), (0, warns), "{told}");
+        fs::write(fleet.home(0).join("join-credentials"), "# revoked\n").unwrap();
+    }
 }
 
 #[tokio::test]

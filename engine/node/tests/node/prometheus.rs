@@ -2,8 +2,9 @@
 #![cfg(target_os = "linux")]
 
 mod certificates;
+mod pool;
 mod server;
-mod shipped;
+pub(crate) mod shipped;
 
 use std::path::Path;
 use std::time::Duration;

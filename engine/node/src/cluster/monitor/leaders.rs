@@ -64,6 +64,7 @@ impl Watch {
                     | Kind::WebhookLoop
                     | Kind::ProviderOverrun
                     | Kind::StoreUnverified
+                    | Kind::ReferenceMissing
             )
         };
         let due = self.due(all, faults.all().into_iter().all(|fault| is_harmless(fault.kind)), env.now());

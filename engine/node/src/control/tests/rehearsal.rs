@@ -108,3 +108,18 @@ async fn document_too_large_for_a_message_is_refused_before_the_rehearsal() {
     let refused = node.control.rehearse(&document).await.unwrap_err();
     assert!(matches!(refused, ActivateError::TooLarge { .. }), "{refused}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn silent_node_is_only_a_warning_if_it_has_made_its_own_id() {
+    let fleet = Fleet::new();
+    let node = fleet.node("n1").await;
+    node.control.polled().await;
+    let id = coordproto::presence::transient_id("pool", 1);
+    let _killed = fleet.presence(&id, json!({"key_ids": []})).await;
+    let rehearsed = crate::control::rehearse(&node.control, &company("one")).await.unwrap();
+    assert_eq!(rehearsed.rehearsal.outcome(), Outcome::Passed);
+    assert_eq!(Vec::from_iter(rehearsed.warnings().map(|warning| warning.contains(&id))), [true]);
+
+    let _named = fleet.presence("client.named", json!({"key_ids": []})).await;
+    assert_eq!(node.control.rehearse(&company("one")).await.unwrap().outcome(), Outcome::Unknown);
+}

@@ -1,11 +1,13 @@
 //! Decides which node exports the gauges. The holder sends a message each round, so the other nodes ask nothing at rest.
 //!
+//! Members go first, because Prometheus may scrape only them.
 //! Only the lease decides; a lost message costs a request. Uses the fleet's broadcast. Tests: `gauges/tests.rs`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::posture::gate::Work;
+use coordproto::presence::Presence;
 use futures_util::future::BoxFuture;
 
 use super::{Parts, export};
@@ -36,15 +38,30 @@ impl Rule for Gauges<'_> {
         (DUTY, on!(&self.parts.plane, store => store.lease_ttl()))
     }
 
+    async fn wanted(&mut self) {
+        while leaves_it_to_a_member(self.parts).await != Some(false) {
+            until_silent(self.parts).await;
+        }
+    }
+
     async fn work(&mut self) {
-        let (parts, has_offered) = (self.parts, std::mem::take(&mut self.has_offered));
+        let parts = self.parts;
+        let has_offered = std::mem::take(&mut self.has_offered);
+        let member_returns = async {
+            loop {
+                parts.next_round(parts.env.now()).await;
+                if leaves_it_to_a_member(parts).await == Some(true) {
+                    return;
+                }
+            }
+        };
         let offers = async {
             if has_offered {
                 parts.until_admitted(Work::Delivery, true).await;
             }
             parts.until_admitted(Work::Delivery, false).await;
         };
-        self.has_offered = unless(offers, hold(parts)).await.is_none();
+        self.has_offered = unless(member_returns, unless(offers, hold(parts))).await == Some(None);
     }
 
     /// Without the message, the other nodes would wait for two silent rounds.
@@ -54,6 +71,24 @@ impl Rule for Gauges<'_> {
 
     async fn rest(&mut self) {
         self.has_offered &= !until_silent(self.parts).await && self.parts.sheds();
+    }
+}
+
+/// Whether this node is no member, and a member with an API is live. `None` is unknown.
+async fn leaves_it_to_a_member(parts: &Parts) -> Option<bool> {
+    if !parts.is_non_member {
+        return Some(false);
+    }
+    let can_export = |(id, about): (&String, &Presence)| {
+        let is_member = about.brokers.as_ref().is_some_and(|members| members.contains(id));
+        is_member && about.api_address.is_some() && about.draining != Some(true)
+    };
+    match parts.plane.nodes().await {
+        Ok(nodes) => Some(nodes.iter().any(can_export)),
+        Err(error) => {
+            tracing::debug!(%error, "nodes_not_listed");
+            None
+        }
     }
 }
 

@@ -63,6 +63,7 @@ fn calm_layout(nodes: &Nodes) -> Option<Layout> {
                 | Kind::RoleMissing
                 | Kind::EventsDropped
                 | Kind::StoreUnverified
+                | Kind::ReferenceMissing
         )
     };
     let is_calm = |about: &Presence| match &about.faults {

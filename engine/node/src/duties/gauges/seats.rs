@@ -17,13 +17,18 @@ use crate::plane::{Nodes, on};
 /// What each live node says about itself, and when the listing began. `None` while that is unknown.
 pub(super) type Present = Option<(Instant, Arc<Nodes>)>;
 
-/// Lists the nodes, for their gauge and for the topics that follow `present`.
+/// Lists the nodes, for their gauges and for the topics that follow `present`.
 pub(super) async fn nodes(parts: &Parts, readings: &Readings, present: &watch::Sender<Present>) {
     loop {
         let began = parts.env.now();
         let listed = parts.plane.nodes().await.map(Arc::new);
         present.send_replace(listed.as_ref().ok().map(|nodes| (began, nodes.clone())));
-        readings.set(Topic::Nodes, began, listed.map(|nodes| vec![(&NODES, None, nodes.len() as f64)]));
+        let samples = listed.map(|nodes| {
+            let mut samples = super::reports::samples(&nodes, &parts.keyring);
+            samples.push((&NODES, None, nodes.len() as f64));
+            samples
+        });
+        readings.set(Topic::Nodes, began, samples);
         parts.next_round(began).await;
     }
 }

@@ -74,10 +74,15 @@ impl Fleet {
     }
 
     async fn start(&self, name: &str) -> Node {
+        self.start_as(name, false).await
+    }
+
+    async fn start_as(&self, name: &str, is_non_member: bool) -> Node {
         let env = self.env.clone();
         let (counted, store, joined) = self.join_apart(&env, name).await;
         let posture = watch::Sender::new(decision(Posture::Serve));
         let (parts, stop) = self.parts(Plane::Faulty(joined), posture.subscribe()).await;
+        let parts = Parts { is_non_member, ..parts };
         let (faults, sources) = (parts.faults.clone(), parts.sources.clone());
         let task = tasks::spawn(async move { run(&parts).await });
         self.env.sleep(SECOND / 10).await;
@@ -259,4 +264,43 @@ async fn requests_do_not_grow_with_seats_or_deliveries() {
         costs.push((calls.total() - calls.put) / 40);
     }
     assert!(costs[0] == costs[1] && costs[0] <= 12, "{costs:?} a round");
+}
+
+#[tokio::test(start_paused = true)]
+async fn holder_exports_what_all_nodes_report_and_no_zero_beside_a_node_that_does_not_say() {
+    let fleet = Fleet::new().await;
+    let since = Timestamp::UNIX_EPOCH;
+    let waits = [2, 3].map(|count| json!({"reason": "keys", "why": "", "since": since, "count": count, "seats": []}));
+    let faults = ["a", "b"].map(|key| coordproto::fault::Fault::new(Kind::KeyMissing, key, "", since));
+    let about = json!({"roles": ["seats"], "client": true, "posture": "stuck", "waits": waits, "faults": faults});
+    let _present = held(fleet.host.announce(about).await);
+    let n1 = fleet.start("n1").await;
+    let read = |names: [&str; 3]| names.map(|name| n1.gauges().get(name).copied());
+    let reported = ["seats_waiting{reason=keys}", "posture_nodes{posture=stuck}", "fault_nodes{kind=key_missing}"];
+    let others = ["seats_waiting{reason=outage}", "posture_nodes{posture=shed}", "fault_nodes{kind=disk}"];
+    assert_eq!([read(reported), read(others)], [[5.0, 1.0, 1.0].map(Some), [Some(0.0); 3]]);
+
+    let old = Coordination::open(fleet.env.clone(), &fleet.memory, options("old")).await.unwrap();
+    let _says_nothing = held(old.announce(json!({"roles": ["seats"]})).await);
+    fleet.env.sleep(ROUND).await;
+    assert_eq!([read(reported), read(others)], [[5.0, 1.0, 1.0].map(Some), [None; 3]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn non_member_holds_the_duty_only_while_no_member_has_an_api() {
+    let fleet = Fleet::new().await;
+    let client = fleet.start_as("c1", true).await;
+    assert!(client.gauges().contains_key("nodes"));
+    let about = json!({"roles": ["data"], "brokers": ["host"], "api_address": "host:8080"});
+    let present = held(fleet.host.announce(about).await);
+    let member = fleet.start("n1").await;
+    assert!(fleet.passes(&client, &member).await <= 2 * ROUND);
+
+    drop(member.stop);
+    member.task.join().await;
+    fleet.env.sleep(10 * TTL).await;
+    assert_eq!(client.gauges(), BTreeMap::new(), "the member is live, and may ask again");
+    drop(present);
+    fleet.env.sleep(TTL + ROUND).await;
+    assert!(client.gauges().contains_key("nodes"));
 }

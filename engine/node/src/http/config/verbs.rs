@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{author, created, expect};
+use super::{author, created, expect, unrehearsed};
 use crate::api::config::{Active, Company};
 use crate::api::error::ApiError;
 use crate::control::verbs;
@@ -65,5 +65,6 @@ pub(in crate::http) async fn activate(
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    Ok(created(verbs::reactivate(&control, &id, &author(operator), &expect(&headers)?).await?))
+    let activated = verbs::reactivate(&control, &id, &author(operator), &expect(&headers)?).await?;
+    Ok(created(unrehearsed(&control, activated).await))
 }

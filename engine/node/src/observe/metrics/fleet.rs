@@ -1,8 +1,12 @@
 //! The rows for the whole fleet. One node exports them, see `gauges.rs`. Tests: `engine/node/tests/node/gauges.rs`.
 
+use coordproto::fault::Kind;
+use coordproto::posture::Posture;
 use coordproto::slot::SLOTS;
+use coordproto::wait::Reason;
 use coordproto::window::Period;
 
+use super::node::WAITS;
 use super::{Label, Metric};
 
 /// A seat that a live node may hold, and one that no live node may hold.
@@ -13,9 +17,26 @@ const PERIOD: &[Label] = &[Label::new("period", || Period::ALL.map(Period::name)
 
 const OF_HOLDER: &str = "on all nodes but the duty's holder, and while unknown";
 const OF_COMPANY: &str = "on all nodes but the duty's holder, while unknown, and while the holder sheds";
+const OF_REPORTS: &str =
+    "on all nodes but the duty's holder, while unknown, and for a 0 while a node does not report it";
 
 pub(crate) const NODES: Metric =
     Metric::gauge("crewlet_fleet_nodes", "Nodes in the fleet's list of nodes.").absent(OF_HOLDER);
+
+pub(crate) const NODES_IN_POSTURE: Metric =
+    Metric::gauge("crewlet_fleet_posture_nodes", "Nodes that have a posture, client nodes included.")
+        .labels(&[Label::new("posture", || Posture::ALL.map(Posture::name).into())])
+        .absent(OF_REPORTS);
+
+pub(crate) const NODES_WITH_FAULT: Metric =
+    Metric::gauge("crewlet_fleet_fault_nodes", "Nodes that report a kind of fault, client nodes included.")
+        .labels(&[Label::new("kind", || Kind::ALL.iter().map(Kind::name).collect())])
+        .absent(OF_REPORTS);
+
+pub(crate) const SEATS_WAITING: Metric =
+    Metric::gauge("crewlet_fleet_seats_waiting", "Seats of all nodes whose deliveries wait, by the reason.")
+        .labels(&[Label::new("reason", || WAITS.map(Reason::name).into())])
+        .absent(OF_REPORTS);
 
 pub(crate) const SEATS_WANTED: Metric =
     Metric::gauge("crewlet_fleet_seats_wanted", "Seats of the company.").absent(OF_COMPANY);
@@ -106,9 +127,12 @@ pub(crate) const BUCKET_FILL: Metric = Metric::gauge(
 
 pub(super) const ALL: &[&Metric] = &[
     &NODES,
+    &NODES_IN_POSTURE,
+    &NODES_WITH_FAULT,
     &SEATS_WANTED,
     &SEATS_HELD,
     &SEATS_UNHELD,
+    &SEATS_WAITING,
     &DELIVERIES_WAITING,
     &OLDEST_DELIVERY_AGE,
     &DEAD_LETTERS,

@@ -1,0 +1,93 @@
+//! A secret that the company uses is deleted.
+
+use coordproto::fault::Kind;
+
+use super::rekey::ring;
+use super::*;
+use crate::api::node::MayStop;
+use crate::control::{activation_warnings, removal_warning, watch_references};
+use crate::observe::faults::Faults;
+
+const FIELD: &str = "providers.main.api_keys[0]";
+
+/// A node with the faults of its references.
+struct Watched {
+    node: Node,
+    faults: Faults,
+    _watching: Task<()>,
+}
+
+impl Watched {
+    async fn start(fleet: &Fleet, name: &str) -> Watched {
+        let node = fleet.node_with(name, |_| {}, ring(&["k1"])).await;
+        let faults = Faults::new(fleet.env.clone());
+        let watching = tasks::spawn(watch_references(node.control.clone(), faults.clone()));
+        Watched { node, faults, _watching: watching }
+    }
+
+    fn missing(&self) -> Vec<String> {
+        self.faults.all().into_iter().filter(|it| it.kind == Kind::ReferenceMissing).map(|it| it.subject).collect()
+    }
+}
+
+fn with_keys(keys: &[&str]) -> Change {
+    let mut document = company("one");
+    document["providers"] = json!({"main": {"base_url": "http://localhost", "model": "m", "api_keys": keys}});
+    changed(document)
+}
+
+async fn two_nodes_with_two_keys(fleet: &Fleet) -> [Watched; 2] {
+    let nodes = [Watched::start(fleet, "n1").await, Watched::start(fleet, "n2").await];
+    let control = &nodes[0].node.control;
+    for name in ["FIRST", "SECOND", "UNUSED"] {
+        control.set_secret(name, b"value", &grace()).await.unwrap();
+    }
+    let activated = control.activate(with_keys(&["${FIRST}", "${SECOND}"])).await.unwrap();
+    fleet.converged(&[&nodes[0].node, &nodes[1].node], activated.epoch).await;
+    nodes
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_secret_is_a_warning_and_a_fault_until_its_reference_resolves() {
+    let fleet = Fleet::new();
+    let nodes = two_nodes_with_two_keys(&fleet).await;
+    let control = &nodes[0].node.control;
+    let all_miss = async |names: &[&str]| {
+        fleet
+            .until("the faults follow", Duration::from_secs(25), || nodes.iter().all(|it| it.missing() == names))
+            .await;
+    };
+    let stop_reasons = async || {
+        let reasons = control.may_stop("n1").await.unwrap().unwrap().reasons;
+        reasons.into_iter().filter(|it| it.may_stop == MayStop::No && it.why.contains(FIELD)).count()
+    };
+    assert_eq!((removal_warning(control, "UNUSED").await, stop_reasons().await), (None, 0));
+
+    control.unset_secret("FIRST", &grace()).await.unwrap();
+    assert_eq!(stop_reasons().await, 1);
+    let warnings = [removal_warning(control, "FIRST").await.unwrap(), activation_warnings(control).await.concat()];
+    assert!(warnings.iter().all(|it| it.contains(FIELD) && it.contains("keep the old value")), "{warnings:?}");
+    all_miss(&["FIRST"]).await;
+    control.set_secret("FIRST", b"again", &grace()).await.unwrap();
+    all_miss(&[]).await;
+
+    control.set_secret("SECOND", b"", &grace()).await.unwrap();
+    all_miss(&["SECOND"]).await;
+    control.activate(with_keys(&["${FIRST}"])).await.unwrap();
+    all_miss(&[]).await;
+    assert_eq!((activation_warnings(control).await, stop_reasons().await), (Vec::new(), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_starts_without_the_secret_has_the_fault_and_one_with_a_variable_has_none() {
+    let fleet = Fleet::new();
+    let [n1, n2] = two_nodes_with_two_keys(&fleet).await;
+    n2.node.variables.lock().insert("FIRST".into(), "own".into());
+    n1.node.control.unset_secret("FIRST", &grace()).await.unwrap();
+    let n3 = Watched::start(&fleet, "n3").await;
+    fleet
+        .until("both have it", Duration::from_secs(10), || [&n1, &n3].iter().all(|it| it.missing() == ["FIRST"]))
+        .await;
+    fleet.env.sleep(Duration::from_secs(60)).await;
+    assert_eq!((n2.missing(), n3.node.serves()), (Vec::new(), None));
+}

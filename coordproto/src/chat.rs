@@ -4,6 +4,7 @@
 
 mod answer;
 mod failure;
+mod limit;
 #[cfg(test)]
 mod tests;
 mod words;
@@ -13,6 +14,7 @@ use serde_json::{Map, Value};
 
 pub use self::answer::{Completion, estimate, read};
 pub use self::failure::Failure;
+pub use self::limit::LimitNotice;
 
 /// Whose fault a failure is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

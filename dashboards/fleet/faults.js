@@ -97,7 +97,7 @@ export const FAULTS = {
   },
   reference_missing: {
     level: "warn", title: (_, names) => `The company uses ${some(names)} without a value`,
-    advice: "Set the secret, or apply a company without the reference. Restart no node meanwhile.",
+    advice: "Set the secret and reload, or apply a company without the reference. Restart no node meanwhile.",
     commands: [crewlet("fleet"), crewlet("secrets", "set", "NAME")],
   },
   restore_unfinished: {

@@ -2,6 +2,7 @@
 //!
 //! The caller reads the webhook's fields. Tests: `company/tests/senders.rs`.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::document::{Company, Scheme};
@@ -35,19 +36,24 @@ pub fn is_own_slack_post(field: impl Fn(&str) -> Option<String>) -> bool {
 
 /// Why a JSON pointer probably finds nothing.
 pub(super) fn pointer_surprise(pointer: &str) -> Option<&'static str> {
-    let is_path_of_another_syntax = pointer.contains(['.', '[', '*']) || pointer.ends_with('/');
+    let is_path_of_another_syntax =
+        pointer.contains(['.', '[', '*']) || pointer.ends_with('/') || pointer.contains("//");
     is_path_of_another_syntax
         .then_some("a pointer has one / before each key or index, as in /sender/login or /labels/0/name")
 }
 
 fn value_surprise(value: &str) -> Option<&'static str> {
     let is_other_spelling = |word: &&str| value != *word && value.eq_ignore_ascii_case(word);
-    if value.contains('*') || value.starts_with('^') {
+    if value.contains('*') || value.contains(".+") || value.starts_with('^') || value.ends_with('$') {
         Some("a value is compared letter for letter, and is no pattern. Give each value a rule of its own")
     } else if ["true", "false", "null"].iter().any(is_other_spelling) || value == "None" {
         Some("this matches only a text. For the values of JSON, write true, false or null")
     } else if value.contains([',', '|']) && !value.contains(' ') {
         Some("this is one value. Give each value a rule of its own")
+    } else if value.starts_with('/') && value[1..].contains('/') {
+        Some("this compares with a text. To compare two fields, write same as")
+    } else if value.starts_with(['“', '„', '‘']) {
+        Some("these quotation marks are a part of the value. Write \" instead")
     } else {
         None
     }
@@ -98,6 +104,14 @@ impl IgnoreRule {
 
     /// Why the rule probably does not match what its author means.
     pub(super) fn surprise(&self) -> Option<&'static str> {
+        let mut values = BTreeMap::new();
+        for (pointer, condition) in &self.0 {
+            if let Condition::Is(value) = condition
+                && values.insert(pointer, value).is_some_and(|other| other != value)
+            {
+                return Some("a field has one value, and all conditions must hold. Give each value a rule of its own");
+            }
+        }
         self.0.iter().find_map(|(pointer, condition)| {
             pointer_surprise(pointer).or_else(|| match condition {
                 Condition::Is(value) | Condition::IsNot(value) => value_surprise(value.as_deref()?),

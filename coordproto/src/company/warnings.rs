@@ -261,14 +261,14 @@ fn of_text(format: Format, text: &str, secret: bool, at: &At) -> Option<&'static
     let mut references = template::references(text);
     match format {
         Format::Cron => cron::surprise(text),
-        Format::IgnoreRule => IgnoreRule::read(text)?.surprise(),
-        Format::Conversation => text.split(' ').find_map(pointer_surprise),
         Format::Tool if text.contains(['*', ',', ' ']) => {
             Some("names one tool, letter for letter. Give each tool an item, or write SERVER for all of its tools")
         }
         // Prose may explain a placeholder such as ${customer} to the model.
         _ if is_prose => references.any(is_upper_case).then_some(NOT_RESOLVED),
         _ if !is_template && references.next().is_some() => Some("taken verbatim; a reference is not resolved here"),
+        Format::IgnoreRule => IgnoreRule::read(text)?.surprise(),
+        Format::Conversation => text.split(' ').find_map(pointer_surprise),
         _ if (is_template || is_label) && has_foreign_reference(text) => Some(match is_template {
             true => "taken verbatim; only ${NAME} is a reference",
             false => "taken verbatim; a reference is not resolved here",

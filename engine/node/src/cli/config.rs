@@ -143,8 +143,10 @@ impl Expected {
     fn request(&self) -> CommandResult<Request<'static>> {
         let mut request = Request::default();
         if let Some(revision) = &self.if_revision {
-            let tag = HeaderValue::from_str(&format!("\"{revision}\""));
-            request.headers.insert(IF_MATCH, tag.map_err(|_| usage("--if-revision is a revision's id"))?);
+            match HeaderValue::from_str(&format!("\"{revision}\"")) {
+                Ok(tag) if !revision.is_empty() => drop(request.headers.insert(IF_MATCH, tag)),
+                Ok(_) | Err(_) => return Err(usage("--if-revision is a revision's id")),
+            }
         }
         Ok(request)
     }

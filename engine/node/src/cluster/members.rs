@@ -122,7 +122,7 @@ impl Members {
 
     /// Hands over the buckets that this member leads, before its broker stops.
     ///
-    /// A broker does that at SIGTERM too, but drops the reads that are under way. Their senders would wait for a timeout.
+    /// A broker does that at SIGTERM too, but drops the requests that are under way. Their senders would wait for a timeout.
     pub(crate) async fn step_down(&self, faults: &Faults) {
         let slow = faults.all();
         let is_slow = |member: &str| slow.iter().any(|fault| fault.kind == Kind::MemberSlow && fault.subject == member);

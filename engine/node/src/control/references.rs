@@ -25,7 +25,7 @@ const CHECK_SPREAD: Duration = Duration::from_secs(2);
 const NAMED_MAX: usize = 10;
 
 const CONSEQUENCE: &str = "Running nodes keep the old value, and a node that restarts has no company";
-const ADVICE: &str = "Set the secret, or apply a company without the reference";
+const ADVICE: &str = "Set the secret and reload, or apply a company without the reference";
 
 /// Keeps the fault `reference_missing` current. It sends no request while nothing changes and no such fault stands.
 pub(crate) async fn watch(Control(shared): Control, faults: Faults) {

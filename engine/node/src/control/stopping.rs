@@ -190,7 +190,7 @@ impl Shared {
 
     /// The references without a value. The node keeps the old ones in memory, and would start without a company.
     async fn missing_references(&self, node: &str, about: &Presence) -> Option<StopReason> {
-        let would_fail = |why: &str| no(format!("{node} could not apply the company again: {why}"));
+        let would_fail = |why: &str| no(format!("{node} would have no company after a restart: {why}"));
         if let Some(fault) = about.faults.iter().flatten().find(|fault| fault.kind == Kind::ReferenceMissing) {
             return Some(would_fail(&fault.detail));
         }

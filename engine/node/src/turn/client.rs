@@ -7,12 +7,14 @@ mod provider;
 
 use std::collections::HashMap;
 use std::error::Error as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 pub(super) use coordproto::chat::estimate;
-use coordproto::chat::{self, Answer, Failure, Owner};
+use coordproto::chat::{self, Answer, Failure, LimitNotice, Owner};
 use coordproto::record::cooldown::{Credential, FLOOR};
+use engine::broadcast::Broadcast;
 use engine::env::Env;
 use parking_lot::Mutex;
 use reqwest::StatusCode;
@@ -22,6 +24,7 @@ use reqwest::redirect::Policy;
 pub(super) use self::breaker::{Breaker, Gate};
 pub(super) use self::provider::{Key, PROBE_TOKENS_MAX, Provider, credentials};
 use super::cooling::Cooling;
+use crate::plane::ask::{self, Topic};
 use crate::support::{json, outbound};
 
 /// The longest answer that is read.
@@ -73,16 +76,49 @@ pub(super) struct Client {
     /// Fails on a machine without root certificates.
     http: Result<reqwest::Client, String>,
     pub(super) cooling: Cooling,
-    breakers: Mutex<HashMap<(Credential, u64), Breaker>>,
+    breakers: Arc<Mutex<HashMap<(Credential, u64), Breaker>>>,
+    broadcast: Broadcast,
+    /// Names this process in its notices of rate limits.
+    sender: u64,
 }
 
 impl Client {
-    pub(super) fn new(env: Env, cooling: Cooling) -> Client {
+    pub(super) fn new(env: Env, cooling: Cooling, broadcast: Broadcast) -> Client {
         // A redirect could carry the credential to another host.
         let http =
             outbound::build(|| outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN));
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
-        Client { env, http, cooling, breakers: Mutex::default() }
+        Client { sender: env.random(), env, http, cooling, breakers: Arc::default(), broadcast }
+    }
+
+    /// Tells the other nodes of a rate limit, if the key's breaker has news.
+    pub(super) async fn share_limit(&self, provider: &Provider, key: &Key) {
+        let Some(mut notice) = self.breaker(provider, key, Breaker::take_notice) else { return };
+        notice.sender = self.sender;
+        notice.credential = key.credential.to_string();
+        notice.model = provider.model;
+        if let Err(unknown) = self.broadcast.send(LimitNotice::SUBJECT, ask::json(&notice)).await {
+            tracing::debug!(%unknown, "rate_limit_not_shared");
+        }
+    }
+
+    /// Passes the other nodes' notices to the breakers of the keys that this node has used. It never ends.
+    pub(super) fn hear_limits(&self) -> impl Future<Output = ()> + use<> {
+        let env = self.env.clone();
+        let broadcast = self.broadcast.clone();
+        let breakers = self.breakers.clone();
+        let own = self.sender;
+        async move {
+            let mut messages = Topic(&env, &broadcast, LimitNotice::SUBJECT).listener().await;
+            while let Some(message) = messages.next().await {
+                let Ok(notice) = serde_json::from_slice::<LimitNotice>(&message.payload) else { continue };
+                for ((credential, model), breaker) in &mut *breakers.lock() {
+                    if notice.sender != own && *model == notice.model && credential.to_string() == notice.credential {
+                        breaker.hear(&notice, env.now());
+                    }
+                }
+            }
+        }
     }
 
     /// Sends a request once. `reserved` bounds an answer without a count, because hidden reasoning is billed too.

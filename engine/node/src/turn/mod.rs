@@ -172,6 +172,7 @@ struct Shared {
     /// The waits of [`Turns::run`], whose caller gets the reason as its result.
     waits: Waits,
     _pull: Task<()>,
+    _limits: Task<()>,
 }
 
 /// One attempt at a turn.
@@ -208,7 +209,7 @@ impl Drop for Counted<'_> {
 }
 
 impl Turns {
-    /// Starts to follow the credentials that other nodes report.
+    /// Starts to follow the credentials and the rate limits that other nodes report.
     pub fn new(options: Options) -> Turns {
         Turns::with_faults(Faults::new(options.env.clone()), options)
     }
@@ -216,7 +217,8 @@ impl Turns {
     pub(crate) fn with_faults(faults: Faults, options: Options) -> Turns {
         let cooling = Cooling::new(options.env.clone(), options.plane.clone());
         let pull = tasks::spawn(cooling.clone().pull());
-        let providers = Client::new(options.env.clone(), cooling);
+        let providers = Client::new(options.env.clone(), cooling, options.plane.broadcast().clone());
+        let limits = tasks::spawn(providers.hear_limits());
         let waits = Waits::new(options.env.clone());
         let (refusals, histories, budget_doubts, headroom) = Default::default();
         let late_events = Arc::new(Semaphore::new(LATE_EVENTS_MAX));
@@ -233,6 +235,7 @@ impl Turns {
             late_events,
             waits,
             _pull: pull,
+            _limits: limits,
         }))
     }
 

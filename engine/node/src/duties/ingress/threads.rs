@@ -42,8 +42,8 @@ pub(super) async fn follow_and_filter(plane: &Plane, webhooks: &mut [Verified<'_
             ThreadEventKind::OwnPost => drop(to_follow.insert(thread)),
             _ if webhook.filtered.is_some() => {}
             ThreadEventKind::Mention => drop(to_follow.insert(thread)),
-            _ if to_follow.contains(&thread) => {}
-            ThreadEventKind::FirstPost => webhook.filter(NOT_FOLLOWED),
+            ThreadEventKind::Unrelated => webhook.filter(NOT_FOLLOWED),
+            ThreadEventKind::Other if to_follow.contains(&thread) => {}
             ThreadEventKind::Other => undecided.push((webhook, thread)),
         }
     }

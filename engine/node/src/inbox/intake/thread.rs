@@ -10,6 +10,9 @@ use super::senders::field;
 /// The subtypes of a `message` that someone has just posted. The others report changes, deletions, joins and the like.
 const NEW_POSTS: [&str; 4] = ["bot_message", "file_share", "me_message", "thread_broadcast"];
 
+/// The subtypes that report a change of a post.
+const CHANGES: [&str; 2] = ["message_changed", "message_deleted"];
+
 /// The kinds of conversation in which every message is for the app.
 const DIRECT: [&str; 2] = ["im", "app_home"];
 
@@ -29,8 +32,8 @@ pub(crate) enum ThreadEventKind {
     Mention,
     /// The app itself has posted it.
     OwnPost,
-    /// It begins a thread without either, so no seat follows that thread yet.
-    FirstPost,
+    /// It begins a thread without either, or is no post at all.
+    Unrelated,
     /// It is for the seat only if that follows the thread.
     Other,
 }
@@ -48,16 +51,20 @@ pub(crate) fn of(company: &Company, posted: &Posted, body: &str) -> Option<Threa
     let post = places.into_iter().find(|place| at(&format!("{place}/ts")).is_some())?;
     let own_time = at(&format!("{post}/ts"))?;
     let thread = at(&format!("{post}/thread_ts")).unwrap_or_else(|| own_time.clone());
-    let is_new = at("/event/subtype").is_none_or(|subtype| NEW_POSTS.contains(&subtype.as_str()));
+    let subtype = at("/event/subtype");
+    let is_new = subtype.as_deref().is_none_or(|subtype| NEW_POSTS.contains(&subtype));
+    let is_change = subtype.as_deref().is_some_and(|subtype| CHANGES.contains(&subtype));
     let text = at(&format!("{post}/text")).unwrap_or_default();
     let app = at("/authorizations/0/user_id").filter(|_| at("/authorizations/0/is_bot").as_deref() == Some("true"));
     let names_app = app.is_some_and(|app| text.contains(&format!("<@{app}>")) || text.contains(&format!("<@{app}|")));
-    let kind = if is_new && is_own_slack_post(at) {
+    let kind = if event == "message" && !is_new && !is_change {
+        ThreadEventKind::Unrelated
+    } else if is_new && is_own_slack_post(at) {
         ThreadEventKind::OwnPost
     } else if event == "app_mention" || names_app {
         ThreadEventKind::Mention
     } else if is_new && thread == own_time {
-        ThreadEventKind::FirstPost
+        ThreadEventKind::Unrelated
     } else {
         ThreadEventKind::Other
     };

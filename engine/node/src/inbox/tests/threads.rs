@@ -85,6 +85,8 @@ async fn events_and_ignore_still_apply_and_a_direct_message_needs_no_thread() {
         ("threads", post("U666", &["4", "3"], "an ignored reply"), false),
         ("threads", edit("3"), true),
         ("threads", edit("1"), false),
+        ("threads", with(edit("3"), "subtype", "message_replied"), false),
+        ("threads", with(post("U1", &["11"], "set the topic: ask <@U9>"), "subtype", "channel_topic"), false),
         ("mentioned_threads", edit("3"), false),
         ("threads", direct.clone(), true),
         ("mentioned_threads", direct, false),

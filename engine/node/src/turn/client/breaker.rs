@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::chat::Owner;
+use coordproto::chat::{LimitNotice, Owner};
 use coordproto::record::cooldown::FLOOR;
 use engine::env::Instant;
 use jiff::Timestamp;
@@ -26,6 +26,12 @@ const WAIT_UNSTATED_MAX: Duration = Duration::from_secs(8);
 /// How long a limited request shows that the key is busy. It outlasts a wait that holds all requests.
 const BUSY_FOR: Duration = Duration::from_secs(120);
 
+/// A node tells the others this often that its requests are limited.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A request that never fits would hold all others again and again. So such holds get one part in this many of the time.
+const HOLD_PARTS: u32 = 5;
+
 /// The longest time between two requests that have waited for the same limit.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
@@ -44,6 +50,11 @@ pub(crate) struct Breaker {
     limited_since: Option<Instant>,
     /// The sizes and times of limited requests of messages. A later one replaces those that are not smaller.
     limited: Vec<(usize, Instant)>,
+    /// Until when the earlier holds for large requests have used up their part of the time.
+    holds_paid_at: Option<Instant>,
+    /// What the other nodes have yet to hear, and when they last heard of a limit.
+    notice: Option<LimitNotice>,
+    noticed_at: Option<Instant>,
     /// The bytes of the largest request that was served.
     pub(crate) largest: usize,
 }
@@ -57,7 +68,8 @@ struct Open {
 
 /// A stated wait for the requests of at least `bytes`.
 ///
-/// The largest request so far may never fit, so it holds no smaller one. On a busy key it does, or they would take each refill.
+/// The largest request so far may never fit, so it holds no smaller one. On a busy key it does, on all nodes. Otherwise they
+/// would take each refill.
 struct Limit {
     bytes: usize,
     /// When the next request may leave. They leave one by one until `ends`.
@@ -67,6 +79,14 @@ struct Limit {
     /// When the oldest held message was sent. It leaves one gap before the others.
     oldest: Option<Timestamp>,
     cause: NoAnswer,
+}
+
+impl Limit {
+    fn new(bytes: usize, wait: Duration, cause: &NoAnswer, now: Instant) -> Limit {
+        let ready = now + wait;
+        let ends = ready + wait.min(FLOOR);
+        Limit { bytes, ready, gap: GAP_MAX.min(wait / 8), ends, oldest: None, cause: cause.clone() }
+    }
 }
 
 /// What a request may do.
@@ -118,26 +138,62 @@ impl Breaker {
             self.failures = Some((failures, now));
             none.cools()
         };
-        // A probe may be limited only because the refused request before it has used the tokens.
-        if none.is_rate_limit && sent.is_some() {
-            self.limited.retain(|(earlier, at)| *earlier < bytes && now.since(*at) < BUSY_FOR);
-            self.limited.push((bytes, now));
-        }
         if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then(|| self.unstated_wait(now))) {
-            let waits_in_line = none.is_rate_limit && wait <= FLOOR && self.limits_smaller_than(bytes, now);
-            self.limits.push(Limit {
-                bytes: if bytes > self.largest && !waits_in_line { bytes } else { 0 },
-                ready: now + wait,
-                gap: GAP_MAX.min(wait / 8),
-                ends: now + wait + wait.min(FLOOR),
-                oldest: sent.filter(|_| waits_in_line),
-                cause: none.clone(),
-            });
+            // A probe may be limited only because the refused request before it has used the tokens.
+            let holds_all = none.is_rate_limit && sent.is_some() && self.message_limited(bytes, wait, now);
+            let held_from = if bytes > self.largest && !holds_all { bytes } else { 0 };
+            self.limits.push(Limit { oldest: sent.filter(|_| holds_all), ..Limit::new(held_from, wait, none, now) });
         }
         if doubts_key || none.owner == Owner::Outage && failures >= FAILURES_MAX {
             self.trip(none, now);
         }
         doubts_key
+    }
+
+    /// Notes that the request of a message was limited. Returns whether all requests of the fleet should wait for it.
+    fn message_limited(&mut self, bytes: usize, wait: Duration, now: Instant) -> bool {
+        self.note_limited(bytes, now);
+        let holds_all = self.limits_smaller_than(bytes / 2, now) && self.allows_hold(wait, now);
+        if holds_all || self.noticed_at.is_none_or(|at| now.since(at) >= NOTICE_INTERVAL) {
+            let notice = self.notice.insert(LimitNotice::default());
+            notice.bytes = bytes;
+            notice.hold_ms = holds_all.then_some(wait.as_millis() as u64);
+            self.noticed_at = if holds_all { self.noticed_at } else { Some(now) };
+        }
+        holds_all
+    }
+
+    fn note_limited(&mut self, bytes: usize, now: Instant) {
+        self.limited.retain(|(earlier, at)| *earlier < bytes && now.since(*at) < BUSY_FOR);
+        self.limited.push((bytes, now));
+    }
+
+    /// Takes this wait from the time that holds may have, unless that is used up. A minute's limit never needs a longer one.
+    fn allows_hold(&mut self, wait: Duration, now: Instant) -> bool {
+        let paid_at = self.holds_paid_at.map_or(now, |at| at.max(now));
+        let is_allowed = wait <= FLOOR && paid_at.since(now) <= FLOOR * 2;
+        if is_allowed {
+            self.holds_paid_at = Some(paid_at + wait * HOLD_PARTS);
+        }
+        is_allowed
+    }
+
+    /// The size and the hold of a limit that the other nodes should hear of.
+    pub(crate) fn take_notice(&mut self) -> Option<LimitNotice> {
+        self.notice.take()
+    }
+
+    /// Notes a limit that another node has met.
+    pub(crate) fn hear(&mut self, notice: &LimitNotice, now: Instant) {
+        self.note_limited(notice.bytes, now);
+        if let Some(wait) = notice.hold_ms.map(Duration::from_millis)
+            && self.allows_hold(wait, now)
+        {
+            let why = "a large request on another node waits for the rate limit".to_owned();
+            let cause = NoAnswer { status: 429, is_rate_limit: true, ..NoAnswer::new(Owner::Key, why, 0) };
+            // That request goes first.
+            self.limits.push(Limit::new(0, wait + GAP_MAX, &cause, now));
+        }
     }
 
     fn unstated_wait(&self, now: Instant) -> Duration {

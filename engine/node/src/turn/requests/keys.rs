@@ -107,7 +107,9 @@ impl Requests<'_> {
             if none.tokens > 0 && none.owner != Owner::Request {
                 self.provider.keys.iter().for_each(|key| self.breaker(key, |it| it.trip(&none, now)));
             }
-            if self.breaker(key, |it| it.failed(&none, bytes, (!is_probe).then(|| self.sent()), now)) {
+            let doubts_key = self.breaker(key, |it| it.failed(&none, bytes, (!is_probe).then(|| self.sent()), now));
+            self.shared.providers.share_limit(self.provider, key).await;
+            if doubts_key {
                 self.pass(key, asked, 0).await?;
             }
             let is_short = none.is_rate_limit && none.tokens == 0 && none.wait <= Some(SHORT_WAIT_MAX);

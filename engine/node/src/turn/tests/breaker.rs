@@ -188,3 +188,21 @@ async fn pause_after_rate_limits_without_a_stated_wait_grows_and_an_answer_ends_
     breaker.served(9);
     assert_eq!(pause_at(&mut breaker, began + SECOND * 100), SECOND / 2);
 }
+
+#[tokio::test]
+async fn request_that_never_fits_holds_the_others_for_a_fifth_of_the_time() {
+    let mut breaker = client::Breaker::default();
+    let began = Env::seeded(1).now();
+    let sent = jiff::Timestamp::UNIX_EPOCH;
+    let limit = client::NoAnswer::new(coordproto::chat::Owner::Key, String::new(), 0);
+    let limit = |wait| client::NoAnswer { is_rate_limit: true, wait: Some(wait), ..limit.clone() };
+    let mut held_minutes = 0;
+    for minute in 0..100 {
+        let now = began + SECOND * 60 * minute;
+        breaker.served(1000);
+        breaker.failed(&limit(Duration::ZERO), 1000, Some(sent), now);
+        breaker.failed(&limit(SECOND * 59), 100_000, Some(sent), now);
+        held_minutes += usize::from(!matches!(breaker.admit(1000, sent, now + SECOND * 30), client::Gate::Closed));
+    }
+    assert!((18..=22).contains(&held_minutes), "{held_minutes}");
+}

@@ -18,8 +18,9 @@ enum Cause {
     Chance,
     /// A bucket of tokens that is empty at first, and has room for a request after two attempts.
     Tokens,
-    /// Smaller requests use up a bucket of tokens, and are limited too. The message gets its tokens only if they wait for it.
-    Crowd,
+    /// Smaller requests on the node of this name use up a bucket of tokens, and are limited too. The message gets its tokens only if they
+    /// wait for it.
+    Crowd(&'static str),
     /// The server derives a setting from the message's length, and names only that setting.
     Length,
 }
@@ -30,7 +31,7 @@ const OF_A_SETTING: &str = "max_tokens must be at least 1, got -3000";
 /// The stated wait for the tokens of the message in a [`Cause::Crowd`].
 const CROWD_WAIT: Duration = Duration::from_millis(300);
 
-/// How often other nodes take those tokens first. That outlasts the patience with an oversized message.
+/// How often other users of the key take those tokens first. That outlasts the patience with an oversized message.
 const CROWD_LOSSES: usize = 12;
 
 /// The bucket of a [`Cause::Crowd`].
@@ -81,17 +82,17 @@ impl Node {
         self.says(&seat("ada"), text).await
     }
 
-    /// As [`Node::attempts`], while `bob` sends one message after another.
-    async fn attempts_in_a_crowd(&self, text: &str, most: usize) -> Ended {
+    /// As [`Node::attempts`], while `bob` sends one message after another through `busy`.
+    async fn attempts_in_a_crowd(&self, busy: &Node, text: &str, most: usize) -> Ended {
         let mut ended = Ended::Fenced;
         for _ in 0..most {
             for _ in 0..4 {
-                self.says(&seat("bob"), "work").await;
+                busy.says(&seat("bob"), "work").await;
             }
             let is_over = std::cell::Cell::new(false);
             let crowd = async {
                 while !is_over.get() {
-                    self.says(&seat("bob"), "work").await;
+                    busy.says(&seat("bob"), "work").await;
                 }
             };
             let ada = seat("ada");
@@ -117,7 +118,7 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
     let provider = Provider::start(move |request| {
         requests += 1;
         let fails = match cause {
-            Cause::Crowd => return crowded.reply(request, env.now(), &words),
+            Cause::Crowd(_) => return crowded.reply(request, env.now(), &words),
             Cause::Message | Cause::Length => request.last().ends_with("suspect"),
             Cause::Key => request.key == "sk-one",
             Cause::Model => request.body["model"] == "m1",
@@ -136,7 +137,7 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
     let mut company = company(&provider.url);
     company["budget"] = json!({"month": 1_000_000_000, "reserve": reserves});
     company["providers"]["main"]["body"] = json!({"max_tokens": 100_000});
-    if matches!(cause, Cause::Crowd) {
+    if matches!(cause, Cause::Crowd(_)) {
         company["providers"]["main"]["api_keys"] = json!(["${ONE}"]);
     }
     let node = fleet.node("n1", &company).await;
@@ -157,10 +158,12 @@ async fn finds(cause: Cause, status: u16, words: String, reserves: bool) {
             assert!(matches!(ended, Ended::Failed { .. }), "{case}: {ended:?}");
             assert_eq!(node.says(&seat("ada"), "next").await, done("yes"), "{case}");
         }
-        Cause::Crowd => {
+        Cause::Crowd(name) => {
+            let other = fleet.node("n2", &company).await;
+            let busy = if name == "n2" { &other } else { &node };
             assert_eq!(node.says(&seat("ada"), "an earlier message").await, done("yes"), "{case}");
             let text = "x".repeat(94_000) + "suspect";
-            assert_eq!(node.attempts_in_a_crowd(&text, 20).await, done("yes"), "{case}");
+            assert_eq!(node.attempts_in_a_crowd(busy, &text, 20).await, done("yes"), "{case}");
             let mut own = provider.requests().into_iter().filter(|request| request.last().ends_with("suspect"));
             assert!(own.all(|request| request.body.to_string().contains("an earlier message")), "{case}: shortened");
         }
@@ -193,7 +196,8 @@ async fn node_acts_rightly_for_each_hidden_cause_behind_any_status() {
         let causes = [Cause::Message, Cause::Key, Cause::Model, Cause::Outage(2 + draws.below(12)), Cause::Chance];
         // Behind a status that blames the request, a bucket cannot be told from a request that is too large.
         let of_tokens = [429, 500].contains(&status).then_some(Cause::Tokens).into_iter();
-        for cause in causes.into_iter().chain(of_tokens).chain((status == 429).then_some(Cause::Crowd)) {
+        let crowds = ["n1", "n2"].map(Cause::Crowd).into_iter().filter(|_| status == 429);
+        for cause in causes.into_iter().chain(of_tokens).chain(crowds) {
             Box::pin(finds(cause, status, format!("{:x}", draws.random()), draws.below(2) == 0)).await;
         }
     }

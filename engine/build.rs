@@ -28,7 +28,8 @@ fn bundle() -> Result<(), String> {
     use std::process::Command;
 
     let from_cargo = |name: &str| std::env::var(name).map_err(|error| format!("{name}: {error}"));
-    let (os, arch) = (from_cargo("CARGO_CFG_TARGET_OS")?, from_cargo("CARGO_CFG_TARGET_ARCH")?);
+    let os = from_cargo("CARGO_CFG_TARGET_OS")?;
+    let arch = from_cargo("CARGO_CFG_TARGET_ARCH")?;
     let wheel = wheel::for_target(&os, &arch).ok_or_else(|| format!("no wheel is pinned for {os} on {arch}"))?;
     let out = PathBuf::from(from_cargo("OUT_DIR")?);
     let binary = out.join("nats-server");

@@ -15,8 +15,10 @@ use serde_json::{Value, json};
 /// simd-json parses in place and needs a copy of the input. The copy is not measured.
 fn records(c: &mut Criterion) {
     let mut group = c.benchmark_group("records");
-    let (lease, spend) = (record(), budget());
-    let (lease_wire, spend_wire) = (lease.encode(), spend.encode());
+    let lease = record();
+    let spend = budget();
+    let lease_wire = lease.encode();
+    let spend_wire = spend.encode();
     group.bench_function("lease: decode, serde_json", |b| b.iter(|| LeaseRecord::decode(black_box(&lease_wire))));
     group.bench_function("lease: decode, simd-json", |b| {
         let copy = || lease_wire.to_vec();

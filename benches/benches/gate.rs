@@ -38,7 +38,8 @@ fn main() -> ExitCode {
 
 /// Returns the rows that failed.
 fn gate(arguments: &[String]) -> Result<Vec<String>, String> {
-    let (rows, planted) = (chosen(arguments)?, planted()?);
+    let rows = chosen(arguments)?;
+    let planted = planted()?;
     if let Some(planted) = planted.as_ref().filter(|planted| rows.iter().all(|row| row.name != **planted)) {
         return Err(format!("{planted}: planted, and not among the chosen rows"));
     }
@@ -71,7 +72,8 @@ fn compare(programs: [&Path; 2], rows: &[Row], planted: Option<&str>) -> Result<
     if let Some(planted) = planted {
         println!("gate: planted: {planted}");
     }
-    let (env, mut runs) = (Env::system(), 0);
+    let env = Env::system();
+    let mut runs = 0;
     let began = env.now();
     let failed = regressions(&rows.iter().map(|row| row.name).collect::<Vec<_>>(), |names| {
         runs += 1;
@@ -94,7 +96,9 @@ fn compare(programs: [&Path; 2], rows: &[Row], planted: Option<&str>) -> Result<
 
 /// Runs the base against itself, and writes the limits of these rows.
 fn calibrate(base: &Base, program: &Path, profile: &str, rows: &[Row]) -> Result<(), String> {
-    let (env, mut table, mut runs) = (Env::system(), LIMITS.read()?, Vec::new());
+    let env = Env::system();
+    let mut table = LIMITS.read()?;
+    let mut runs = Vec::new();
     for number in 1..=CALIBRATIONS {
         println!("gate: calibration {number} of {CALIBRATIONS}, the base against itself");
         for row in run(&env, [program; 2], rows, None)? {

@@ -28,7 +28,8 @@ mod counting {
 
     /// Prepares a path. The first run happens before the counting.
     fn ready(number: usize) -> Box<dyn Work> {
-        let (path, planted) = (ALL[number], planted().expect("the gate has looked at it"));
+        let path = ALL[number];
+        let planted = planted().expect("the gate has looked at it");
         if planted.is_some_and(|planted| planted == path.name) { path.planted().ready() } else { path.ready() }
     }
 

@@ -91,7 +91,9 @@ fn twin(c: &mut Criterion) {
     group.bench_function("list the seats, certified by the leader", |b| {
         b.iter(|| runtime.block_on(async { black_box(leases.list(&seats, &ReadConsistency::Leader).await) }));
     });
-    let (windows, now, caps) = (paths::windows(), paths::instant(), Caps::default());
+    let windows = paths::windows();
+    let now = paths::instant();
+    let caps = Caps::default();
     group.bench_function("charge a seat and its company", |b| {
         b.iter(|| runtime.block_on(async { black_box(budgets.charge("alpha", 1_234, &windows, &caps, now).await) }));
     });

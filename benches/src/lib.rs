@@ -49,7 +49,9 @@ pub fn record() -> LeaseRecord {
 pub fn budget() -> BudgetRecord {
     let spend = |label: &str| Spend::none(label.parse().expect("a label"));
     let mut slots = ByPeriod { day: spend("2026-01-02"), week: spend("2026-W01"), month: spend("2026-01") };
-    (slots.day.spent, slots.week.spent, slots.month.spent) = (12_345, 123_456, 1_234_567);
+    slots.day.spent = 12_345;
+    slots.week.spent = 123_456;
+    slots.month.spent = 1_234_567;
     BudgetRecord { slots, batches: Default::default(), newer: Default::default() }
 }
 

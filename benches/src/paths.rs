@@ -75,7 +75,8 @@ pub const ALL: [Path; 34] = [
     }),
     Path::quick("verdict: the step of a claim", || {
         on(record(), |record| {
-            let (written, now) = (instant(), instant());
+            let written = instant();
+            let now = instant();
             let live = record.is_live(written, Expiry::ByAge(Duration::from_secs(45)), now);
             black_box(step(Some(record), live, "n007:9f86d081884c7d65"));
         })
@@ -98,7 +99,8 @@ pub const ALL: [Path; 34] = [
     Path::quick("tally: a charge is admitted", || charged(9_999_999)),
     Path::quick("tally: a charge is refused", || charged(1_000)),
     Path::quick("tally: the first charge of a window", || {
-        let (windows, ceilings) = (windows(), ceilings(9_999_999));
+        let windows = windows();
+        let ceilings = ceilings(9_999_999);
         on((), move |()| done(tally::charge(None, &windows, &ceilings, 1_234, instant())))
     }),
     Path::quick("tally: spend after the fact", || {
@@ -256,7 +258,8 @@ fn answered() -> Box<dyn Work> {
 fn ticked() -> Box<dyn Work> {
     let (mut pending, keys) = waiting();
     let mut context = Context::from_waker(Waker::noop());
-    let (mut now, mut wake) = (0, Vec::new());
+    let mut now = 0;
+    let mut wake = Vec::new();
     on((), move |()| {
         let key = keys[now as usize % WAITING];
         now += 1;
@@ -270,7 +273,8 @@ fn ticked() -> Box<dyn Work> {
 }
 
 fn charged(day: u64) -> Box<dyn Work> {
-    let (windows, ceilings) = (windows(), ceilings(day));
+    let windows = windows();
+    let ceilings = ceilings(day);
     on(budget(), move |record| done(tally::charge(Some(record), &windows, &ceilings, 1_234, instant())))
 }
 

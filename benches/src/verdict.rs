@@ -71,7 +71,8 @@ impl Run {
 
     /// The last line of a gate that passes. It says "ok" only if every benchmark has a verdict.
     fn end(&self, elsewhere: &[String]) -> String {
-        let (Run { gate, all, .. }, new) = (self, self.new.len());
+        let Run { gate, all, .. } = self;
+        let new = self.new.len();
         let word = match new {
             _ if !elsewhere.is_empty() => "advice only",
             0 => "ok",

@@ -126,7 +126,8 @@ impl Cause {
         if what.len() <= HEAD + TAIL {
             return Cause::Undecodable(what.into());
         }
-        let (head, tail) = (what.floor_char_boundary(HEAD), what.ceil_char_boundary(what.len() - TAIL));
+        let head = what.floor_char_boundary(HEAD);
+        let tail = what.ceil_char_boundary(what.len() - TAIL);
         Cause::Undecodable(format!("{} […] {}", &what[..head], &what[tail..]).into())
     }
 }

@@ -40,7 +40,8 @@ impl Item {
 
     /// The charge to count.
     pub fn charge(&self) -> Charge<'_> {
-        let (tokens, windows) = (self.tokens, &self.windows);
+        let tokens = self.tokens;
+        let windows = &self.windows;
         match &self.check {
             Some((ceilings, now)) if tokens == 0 => Charge::Refuse { windows, ceilings, now: *now },
             Some((ceilings, now)) => Charge::Judged { tokens, windows, ceilings, now: *now },

@@ -33,7 +33,8 @@ impl Span {
 
     /// How far it is certainly ahead of another clock. Negative if it is behind.
     pub fn ahead_of(self, other: Span) -> SignedDuration {
-        let (least, most) = (self.earliest.duration_since(other.latest), self.latest.duration_since(other.earliest));
+        let least = self.earliest.duration_since(other.latest);
+        let most = self.latest.duration_since(other.earliest);
         SignedDuration::ZERO.max(least).min(most)
     }
 

@@ -116,7 +116,8 @@ impl Stream {
     ///
     /// A purge or an expiry under way can also cause that, but only for a moment.
     pub fn lacks_records_of(&self, other: &Stream) -> bool {
-        let (own, its) = (self.contents(), other.contents());
+        let own = self.contents();
+        let its = other.contents();
         let expires_alike = self.has_age() && own.first_ts.duration_since(its.first_ts).abs() <= EXPIRY_SKEW;
         let expired = if expires_alike { own.first_seq.saturating_sub(its.first_seq) } else { 0 };
         // A replica that is behind may lack any number of purges.

@@ -104,7 +104,8 @@ fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
 fn collect(shape: &Shape, value: &Value, at: &At, company: &mut Company) {
     if let (Shape::Text(format::Format::Template | format::Format::UrlTemplate), Value::String(text)) = (shape, value) {
         for name in template::references(text) {
-            let (path, paths) = (at.to_string(), company.references.entry(name.to_owned()).or_default());
+            let path = at.to_string();
+            let paths = company.references.entry(name.to_owned()).or_default();
             if paths.last() != Some(&path) {
                 paths.push(path);
             }

@@ -263,7 +263,8 @@ impl Resource {
             return Err(BadArgument::new("key", shortened(&key.0), rule));
         }
         // A name is never longer than its key. On the stack it costs no allocation.
-        let (mut bytes, mut len) = ([0_u8; KEY_BYTES_MAX], 0);
+        let mut bytes = [0_u8; KEY_BYTES_MAX];
+        let mut len = 0;
         for segment in key.names() {
             let separator = if len > 0 { ":" } else { "" };
             for part in [separator, &segment] {

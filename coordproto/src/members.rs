@@ -181,7 +181,8 @@ impl Survey {
     pub fn differences(&self) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();
         for (node, listed) in self.announced.iter().filter(|(_, listed)| listed.brokers != self.own.brokers) {
-            let (theirs, ours) = (names(&listed.brokers), names(&self.own.brokers));
+            let theirs = names(&listed.brokers);
+            let ours = names(&self.own.brokers);
             let detail = format!(
                 "{node} lists the members {theirs}, and this node lists {ours}: \
                  give all nodes the same stream.cluster.peers, and restart them one by one"
@@ -233,7 +234,8 @@ impl Survey {
         if !self.own.brokers.iter().all(agrees) || self.unlisted().any(|peer| peer.runs) {
             return None;
         }
-        let (members, wanted) = (self.own.brokers.len(), self.replicas());
+        let members = self.own.brokers.len();
+        let wanted = self.replicas();
         let resize = |selected: &dyn Fn(usize) -> bool, replicas| {
             let streams = self.streams.iter().filter(|stream| selected(stream.config.replicas));
             let resized: Vec<_> = streams.map(|stream| StreamConfig { replicas, ..stream.config.clone() }).collect();

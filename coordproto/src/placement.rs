@@ -148,7 +148,8 @@ impl<'a> Fleet<'a> {
         let mut plan = Plan::default();
         let mut held: HashMap<&str, usize> = own.held.iter().enumerate().map(|(at, seat)| (*seat, at)).collect();
         for group in &self.groups {
-            let (mut mine, mut free) = (Vec::new(), Vec::new());
+            let mut mine = Vec::new();
+            let mut free = Vec::new();
             for (index, seat) in group.seats.iter().enumerate() {
                 match held.remove(seat) {
                     Some(at) => mine.push((at, index)),
@@ -165,7 +166,8 @@ impl<'a> Fleet<'a> {
                 }
                 continue;
             };
-            let (seats, nodes) = (group.seats.len(), group.eligible.len());
+            let seats = group.seats.len();
+            let nodes = group.eligible.len();
             let share_of = |seats: usize| share(seats, nodes, place);
             let first_of = |seats: usize| seats / nodes * place + place.min(seats % nodes);
             let share = share_of(seats);

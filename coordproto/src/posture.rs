@@ -368,7 +368,8 @@ impl Inputs {
             return (Posture::Wait, Rule::Propagating);
         }
         let Some(reports) = &self.reports else { return unreadable() };
-        let (mut reported, mut applied) = (false, false);
+        let mut reported = false;
+        let mut applied = false;
         for (report, _) in self.counting(reports, epoch, now) {
             reported = true;
             applied |= report.status == ApplyStatus::Ok;
@@ -391,7 +392,8 @@ impl Inputs {
         epoch: u64,
         now: Duration,
     ) -> impl Iterator<Item = (&'a Report, Duration)> + use<'a> {
-        let (since_read, age_max) = (now.saturating_sub(reports.read_at), self.timing.report_age_max());
+        let since_read = now.saturating_sub(reports.read_at);
+        let age_max = self.timing.report_age_max();
         let aged = reports.rows.iter().map(move |report| (report, report.age.saturating_add(since_read)));
         aged.filter(move |(report, age)| report.epoch == epoch && *age <= age_max)
     }
@@ -419,7 +421,9 @@ impl Inputs {
 
     fn next(&self, now: Duration, rule: Rule) -> Next {
         let after = self.next_poll.saturating_sub(now);
-        let (late, failed, grace) = (self.late(now), self.failures.len(), self.timing.grace());
+        let late = self.late(now);
+        let failed = self.failures.len();
+        let grace = self.timing.grace();
         let on_failure = self.judge(now, late, failed + 1).0;
         match (rule, self.running) {
             (Rule::Converged | Rule::NothingActivated, _) | (Rule::Unreadable, None) => Next::Poll { after },

@@ -196,7 +196,9 @@ impl Presence {
 
     /// Says what it can open.
     pub fn set_opens(&mut self, Opens { record_format, key_ids, secret_ids }: Opens) {
-        (self.record_format, self.key_ids, self.secret_ids) = (record_format, Some(key_ids), Some(secret_ids));
+        self.record_format = record_format;
+        self.key_ids = Some(key_ids);
+        self.secret_ids = Some(secret_ids);
     }
 }
 

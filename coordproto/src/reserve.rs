@@ -124,7 +124,8 @@ impl Meter {
     /// # Errors
     /// Reservations that do not decode.
     pub fn of(record: Option<&BudgetRecord>, windows: &Windows, now: Timestamp) -> Result<Meter, Cause> {
-        let (mut open, mut record) = (Open::of(record)?, record.map(Cow::Borrowed));
+        let mut open = Open::of(record)?;
+        let mut record = record.map(Cow::Borrowed);
         open.expire(&mut record, windows, now);
         Ok(Meter { usage: tally::used(record.as_deref(), windows), reserved: open.total() })
     }
@@ -166,7 +167,8 @@ impl Open {
         while let (Some(record), Some(first)) =
             (&mut *record, self.due.first_entry().filter(|first| *first.key() <= now))
         {
-            let (record, (due, tokens)) = (record.to_mut(), first.remove_entry());
+            let record = record.to_mut();
+            let (due, tokens) = first.remove_entry();
             for period in Period::ALL.into_iter().filter(|period| windows[*period].start < due) {
                 record.slots[period] = tally::current(&record.slots[period], &windows[period]);
             }
@@ -176,7 +178,8 @@ impl Open {
 
     /// Returns `false` for a hold without room. That is written too, so that no refusal rests on a stale record.
     fn apply(&mut self, tally: &mut Tally, Step { hold, settles, item }: &Step) -> bool {
-        let (record, reserved) = (tally.rolled(&item.windows), self.total());
+        let record = tally.rolled(&item.windows);
+        let reserved = self.total();
         let held = self.due.entry(hold.due).or_default();
         if *settles {
             // What is no longer held has expired, and is counted already.
@@ -185,7 +188,8 @@ impl Open {
             tally::count(record, item.tokens.saturating_sub(expired));
             return true;
         }
-        let ((ceilings, now), mut fits) = (item.check.unwrap_or_default(), true);
+        let (ceilings, now) = item.check.unwrap_or_default();
+        let mut fits = true;
         for period in Period::ALL {
             let (slot, Some(ceiling)) = (&mut record.slots[period], ceilings.of(period)) else { continue };
             let room = ceiling.get().saturating_sub(slot.spent);

@@ -223,7 +223,8 @@ impl Tally {
             Charge::Refuse { windows, ceilings, now } => {
                 let (stamped, refusal) = refuse(self.record.as_ref(), windows, ceilings, now);
                 if stamped.is_some() {
-                    (self.record, self.changed) = (stamped, true);
+                    self.record = stamped;
+                    self.changed = true;
                 }
                 let verdict = refusal.map_or(Verdict::Admitted, Verdict::Refused);
                 Charged { verdict, usage: used(self.record.as_ref(), windows) }

@@ -172,7 +172,9 @@ impl Label {
 
 impl fmt::Display for Label {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = (self.first.year(), self.first.month(), self.first.day());
+        let year = self.first.year();
+        let month = self.first.month();
+        let day = self.first.day();
         match self.period {
             Period::Day => write!(f, "{year:04}-{month:02}-{day:02}"),
             Period::Week => {

@@ -240,7 +240,8 @@ impl Broadcast {
                 if !jetstream.connected_after_move().await {
                     return Err(Unknown::settled("send", subject, Cause::Disconnected));
                 }
-                let (client, Message { payload, answer_to }) = (jetstream.client(), message);
+                let client = jetstream.client();
+                let Message { payload, answer_to } = message;
                 jetstream.tally("").sent(Kind::Message, subject.len() + payload.len());
                 let sent = match answer_to {
                     Some(inbox) => client.publish_with_reply(subject.clone(), inbox, payload).await,

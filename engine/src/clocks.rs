@@ -32,7 +32,8 @@ impl Reading {
 
     /// What that clock shows at `now`, unless it was set.
     pub fn at(&self, now: Instant) -> Span {
-        let (least, most) = (now.since(self.received), now.since(self.asked));
+        let least = now.since(self.received);
+        let most = now.since(self.asked);
         let after = |passed: Duration| self.clock.checked_add(passed).unwrap_or(Timestamp::MAX);
         Span::new(after(least - least / DRIFT), after(most + most / DRIFT))
     }
@@ -55,13 +56,15 @@ impl Clocks {
     /// The members' clocks now, beside the wall clock of `env`. It sends no request.
     pub fn offsets(&self, env: &Env) -> Offsets {
         let members = self.0.lock();
-        let (own, now) = (env.wall(), env.now());
+        let own = env.wall();
+        let now = env.now();
         Offsets::new(own, members.iter().map(|(name, reading)| (reading.at(now), name.clone())))
     }
 
     /// Forgets the readings from before `since` that neither a newer one nor the own clock confirms. Their members are gone.
     pub fn forget_contradicted(&self, since: Instant, env: &Env) {
-        let (mut members, now) = (self.0.lock(), env.now());
+        let mut members = self.0.lock();
+        let now = env.now();
         let mut fresh: Vec<Span> = members.values().filter(|it| it.asked >= since).map(|it| it.at(now)).collect();
         if !fresh.is_empty() {
             fresh.push(Span::at(env.wall()));

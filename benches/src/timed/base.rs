@@ -82,7 +82,8 @@ impl Base {
         if sources.exists() {
             fs::remove_dir_all(sources).map_err(at(sources))?;
         }
-        let (archive, benches) = (sources.join("base.tar"), sources.join("benches"));
+        let archive = sources.join("base.tar");
+        let benches = sources.join("benches");
         fs::create_dir_all(&benches).map_err(at(&benches))?;
         output(Command::new("git").arg("archive").arg("-o").arg(&archive).arg(&self.commit).current_dir(root()))?;
         // With `-m` the files are newer than the build of any other base.

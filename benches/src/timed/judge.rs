@@ -78,7 +78,8 @@ impl Measured {
     /// # Errors
     /// The slices have no CPU time, so no ratio exists.
     pub fn of(name: &'static str, pairs: &[[Cost; 2]]) -> Result<Measured, String> {
-        let (cpu, time) = (Compared::of(pairs, |cost| cost.cpu), Compared::of(pairs, |cost| cost.time));
+        let cpu = Compared::of(pairs, |cost| cost.cpu);
+        let time = Compared::of(pairs, |cost| cost.time);
         if cpu.ratio.is_normal() {
             Ok(Measured { name, cpu, time })
         } else {
@@ -135,7 +136,8 @@ pub fn regressions(
     names: &[&'static str],
     mut run: impl FnMut(&[&'static str]) -> Result<Vec<(Measured, f64)>, String>,
 ) -> Result<Vec<String>, String> {
-    let (mut names, mut above) = (names.to_vec(), Vec::new());
+    let mut names = names.to_vec();
+    let mut above = Vec::new();
     for _ in 0..=CONFIRMATIONS {
         if !names.is_empty() {
             above = run(&names)?;
@@ -151,7 +153,8 @@ pub fn regressions(
 
 /// The last line of a run without regressions. `limits` has those of the rows that ran, out of `all` rows.
 pub fn summary(limits: &[f64], all: usize) -> String {
-    let (ran, advice) = (limits.len(), limits.iter().filter(|limit| is_advice(**limit)).count());
+    let ran = limits.len();
+    let advice = limits.iter().filter(|limit| is_advice(**limit)).count();
     let word = if advice == ran { "advice only" } else { "ok" };
     let part = if ran < all { format!(", a part: {ran} of {all} rows") } else { String::new() };
     format!("{word}{part}, {} judged and {advice} as advice", ran - advice)

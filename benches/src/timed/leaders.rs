@@ -26,7 +26,8 @@ pub(super) async fn gather(env: &Env, access: &Access) -> Result<(), String> {
     let options = access.connect_options().await.map_err(|error| error.to_string())?;
     let client =
         &options.connect(&access.urls()[..1]).await.map_err(|error| format!("connect to a broker: {error}"))?;
-    let (here, by) = (client.server_info().server_name, env.now() + WITHIN);
+    let here = client.server_info().server_name;
+    let by = env.now() + WITHIN;
     let moved = async {
         while !is_gathered(env, client, &here).await {
             env.sleep(AGAIN).await;

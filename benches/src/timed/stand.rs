@@ -89,7 +89,8 @@ impl Stand {
         for side in [0, 1, 1, 0] {
             self.slice(side, row).await?;
         }
-        let (mut pairs, until) = (Vec::new(), self.env.now() + row.length());
+        let mut pairs = Vec::new();
+        let until = self.env.now() + row.length();
         while pairs.len() < PAIRS_MIN || self.env.now() < until {
             // Each side leads equally often. The coin keeps periodic work, such as garbage collection, from hitting one side.
             let coin = usize::from(self.env.below(2) == 1);

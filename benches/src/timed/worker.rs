@@ -93,7 +93,8 @@ struct Fleet {
 
 impl Site {
     async fn connect(&self) -> Outcome<Nats> {
-        let (options, named) = (self.access.connect_options().await?, Options::named("bench"));
+        let options = self.access.connect_options().await?;
+        let named = Options::named("bench");
         let jetstream = Box::pin(Jetstream::connect(self.env.clone(), self.access.urls(), options, named)).await?;
         Ok(Nats::new(jetstream, Storage::File))
     }
@@ -113,7 +114,8 @@ impl Worker {
 
     async fn obey(&mut self, line: &str) -> Outcome<Duration> {
         let [step, operation, seats, times] = words(line)?;
-        let (seats, times): (usize, usize) = (seats.parse()?, times.parse()?);
+        let seats: usize = seats.parse()?;
+        let times: usize = times.parse()?;
         if !self.fleets.contains_key(&seats) {
             self.fleets.insert(seats, Box::pin(Fleet::open(self.site.clone(), &self.store, seats)).await?);
         }
@@ -137,7 +139,9 @@ impl Fleet {
         site.config.prefix += &seats.to_string();
         let leases = site.leases(store).await?;
         let bucket = store.open(&BucketSpec::of(&LEASES, &site.config.prefix, TTL, site.config.replicas)).await?;
-        let (record, held, readers) = (Resource::parse("other:record")?, Vec::new(), Vec::new());
+        let record = Resource::parse("other:record")?;
+        let held = Vec::new();
+        let readers = Vec::new();
         let mut fleet = Fleet { site, leases, held, claimed: 0, bucket, record, revision: 0, budgets: None, readers };
         while fleet.held.len() < seats {
             let more = fleet.claim_fresh(CLAIMS_AT_ONCE.min(seats - fleet.held.len())).await?;
@@ -163,7 +167,8 @@ impl Fleet {
                 self.renew_all(&self.held[..CHANGED]).await?;
             }
             "charge" if self.budgets.is_none() => {
-                let (prefix, replicas) = (self.site.config.prefix.clone(), self.site.config.replicas);
+                let prefix = self.site.config.prefix.clone();
+                let replicas = self.site.config.replicas;
                 let settings = slots::Settings { prefix, replicas, retention: Retention::default() };
                 let windows = Windows::at(instant()?, &Zone::parse("timezone", "Europe/Berlin")?)?;
                 self.budgets = Some((Budgets::open(store, &settings).await?, windows));

@@ -123,7 +123,8 @@ impl<'s> Batch<'s> {
         if number(headers.last)? != self.last || revision <= self.last || !follows {
             return Err(MISSING);
         }
-        (self.last, self.pending) = (revision, Some(pending));
+        self.last = revision;
+        self.pending = Some(pending);
         Ok(Found {
             subject: headers.subject.ok_or(Garbage("a record without a subject"))?,
             revision,
@@ -138,7 +139,9 @@ impl<'s> Batch<'s> {
             self.pending = Some(number(headers.pending)?);
             return if number(headers.last)? == self.last { Ok(End::Whole { last_seq: None }) } else { Err(MISSING) };
         }
-        let (last, pending, last_seq) = (number(headers.last)?, number(headers.pending)?, number(headers.up_to)?);
+        let last = number(headers.last)?;
+        let pending = number(headers.pending)?;
+        let last_seq = number(headers.up_to)?;
         if last != self.last || Some(pending) != self.pending {
             return Err(MISSING);
         }

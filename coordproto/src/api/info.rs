@@ -77,7 +77,8 @@ impl Subjects {
     /// Every subject, in the server's order. No caller relies on that order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &str> {
         self.at.iter().map(|&(start, end)| {
-            let (start, end) = (start as usize, end as usize);
+            let start = start as usize;
+            let end = end as usize;
             match start.checked_sub(self.reply.len()) {
                 None => std::str::from_utf8(&self.reply[start..end]).expect("checked when the reply was read"),
                 Some(start) => &self.unescaped[start..end - self.reply.len()],
@@ -156,8 +157,14 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
     if payload.len() > u32::MAX as usize / 2 || std::str::from_utf8(payload).is_err() {
         return Err(Garbage("a reply that is too long or not UTF-8"));
     }
-    let (mut created, mut ts, mut total, mut limit, mut config) = (None, None, 0, 0, None);
-    let (mut state, mut leadership, mut refused) = (None, Leadership::Leaderless, None);
+    let mut created = None;
+    let mut ts = None;
+    let mut total = 0;
+    let mut limit = 0;
+    let mut config = None;
+    let mut state = None;
+    let mut leadership = Leadership::Leaderless;
+    let mut refused = None;
     let mut leader_since = None;
     let mut scan = Scan::object(payload)?;
     while let Some(name) = scan.field()? {
@@ -263,7 +270,10 @@ struct Replica<'a> {
 /// A reply that names no leader is leaderless. So is one that lists the leader among the other members, because the leader did
 /// not send it. A server outside a cluster names itself.
 fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<(Leadership, Option<Timestamp>), Garbage> {
-    let (mut named, mut leader, mut since, mut replicas) = (false, None, None, Vec::new());
+    let mut named = false;
+    let mut leader = None;
+    let mut since = None;
+    let mut replicas = Vec::new();
     scan.open()?;
     while let Some(name) = scan.field()? {
         match name {

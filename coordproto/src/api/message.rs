@@ -57,7 +57,8 @@ pub fn marker(name: &str, value: &str) -> Option<Marker> {
 /// # Errors
 /// When it is neither a record under `subject` nor an error.
 pub fn parse(payload: &[u8], subject: &str) -> Result<Reply<Stored>, Garbage> {
-    let (mut message, mut refused) = (None, None);
+    let mut message = None;
+    let mut refused = None;
     let mut scan = Scan::object(payload)?;
     while let Some(name) = scan.field()? {
         match name {
@@ -136,7 +137,8 @@ fn encoded_headers(encoded: &[u8]) -> Result<(Option<Marker>, Trail), Garbage> {
 fn headers(block: &[u8]) -> Result<(Option<Marker>, Trail), Garbage> {
     let block = block.strip_prefix(b"NATS/1.0").ok_or(Garbage("headers without a version line"))?;
     let mut start = 0;
-    let (mut found, mut trail) = (None, Trail::default());
+    let mut found = None;
+    let mut trail = Trail::default();
     for end in memchr::memchr_iter(b'\n', block) {
         let line = block[start..end].trim_ascii();
         start = end + 1;
@@ -186,7 +188,9 @@ pub fn coordinates(reply: &str) -> Result<Coordinates, Garbage> {
     // By bytes: `str::split` calls `memchr` and `memcmp` for each of these short tokens.
     let mut tokens = tail.as_bytes().split(|byte| *byte == b'.').skip(names).map(decimal);
     let mut next = || tokens.next().flatten().ok_or(BAD);
-    let (delivered, stream_seq, consumer_seq) = (next()?, next()?, next()?);
+    let delivered = next()?;
+    let stream_seq = next()?;
+    let consumer_seq = next()?;
     let time = Timestamp::from_nanosecond(i128::from(next()?)).map_err(|_| BAD)?;
     Ok(Coordinates { stream_seq, consumer_seq, delivered, time, pending: next()? })
 }

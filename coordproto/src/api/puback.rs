@@ -19,7 +19,10 @@ pub struct PubAck<'a> {
 /// # Errors
 /// When it is neither an acknowledgement nor an error.
 pub fn parse(payload: &[u8]) -> Result<Reply<PubAck<'_>>, Garbage> {
-    let (mut stream, mut seq, mut duplicate, mut refused) = (None, None, false, None);
+    let mut stream = None;
+    let mut seq = None;
+    let mut duplicate = false;
+    let mut refused = None;
     let mut scan = Scan::object(payload)?;
     while let Some(name) = scan.field()? {
         match name {

@@ -7,7 +7,9 @@ use super::{ApiError, Garbage, Reply};
 
 /// Reads an error object at the scan's position.
 pub(super) fn error(scan: &mut Scan<'_>) -> Result<ApiError, Garbage> {
-    let (mut code, mut err_code, mut operand) = (None, 0, None);
+    let mut code = None;
+    let mut err_code = 0;
+    let mut operand = None;
     scan.open()?;
     while let Some(name) = scan.field()? {
         match name {
@@ -56,7 +58,8 @@ fn fields(
 /// # Errors
 /// When it has neither a count nor an error.
 pub fn purged(payload: &[u8]) -> Result<Reply<u64>, Garbage> {
-    let (mut done, mut purged) = (false, None);
+    let mut done = false;
+    let mut purged = None;
     let refused = fields(payload, |name, scan| {
         match name {
             b"success" => done = scan.boolean()?,
@@ -119,7 +122,8 @@ pub fn configured(payload: &[u8]) -> Result<Reply<()>, Garbage> {
 /// # Errors
 /// As for [`purged`].
 pub fn consumer(payload: &[u8]) -> Result<Reply<u64>, Garbage> {
-    let (mut pending, mut delivered) = (None, None);
+    let mut pending = None;
+    let mut delivered = None;
     let refused = fields(payload, |name, scan| {
         match name {
             b"num_pending" => pending = Some(scan.number()?),

@@ -166,7 +166,9 @@ pub fn drain(into: &mut impl BufMut, expires: Duration) {
 }
 
 fn number(into: &mut impl BufMut, number: u64) {
-    let (mut digits, mut rest, mut at) = ([0u8; 20], number, 20);
+    let mut digits = [0u8; 20];
+    let mut rest = number;
+    let mut at = 20;
     loop {
         at -= 1;
         digits[at] = b'0' + (rest % 10) as u8;

@@ -56,7 +56,8 @@ pub fn split(mut bytes: Bytes) -> Result<Vec<Frame>, String> {
     while !bytes.is_empty() {
         let cut = || "the last record is cut off".to_owned();
         let head = *bytes.first_chunk().ok_or_else(cut)?;
-        let (size, (key, value)) = (size(head)?, lengths(head));
+        let size = size(head)?;
+        let (key, value) = lengths(head);
         if size > bytes.len() {
             return Err(cut());
         }

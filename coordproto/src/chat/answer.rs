@@ -54,7 +54,8 @@ pub fn read<'a>(
 ) -> Result<Completion, Failure> {
     let text = crate::input::json_text(body);
     let reply: Value = serde_json::from_str(&text).unwrap_or_default();
-    let (usage, bytes) = (&reply["usage"], sent + body.len());
+    let usage = &reply["usage"];
+    let bytes = sent + body.len();
     let counted = count(usage, bytes as u64 + HIDDEN_TOKENS_MAX);
     // A provider that does not count still costs.
     let tokens = counted.unwrap_or_else(|| estimate(bytes));

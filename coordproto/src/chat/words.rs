@@ -46,7 +46,8 @@ impl Said {
             Value::Array(items) => items.iter().take(3).for_each(|item| self.collect(item, depth + 1)),
             Value::Object(_) => {
                 self.note_codes(value);
-                let (field, rule) = (location(&value["loc"]), value["msg"].as_str());
+                let field = location(&value["loc"]);
+                let rule = value["msg"].as_str();
                 match (&field, rule) {
                     (Some(field), Some(rule)) => self.add(&format!("{field}: {rule}")),
                     _ => self.collect(&value["msg"], depth + 1),

@@ -167,7 +167,8 @@ fn without_seconds_and_year(fields: &[&str]) -> String {
         [five @ .., "*"] => &[("if the last is the year", five)],
         _ => &[],
     };
-    let (mut mends, mut has_number) = (String::new(), false);
+    let mut mends = String::new();
+    let mut has_number = false;
     for (reading, five) in readings {
         let Some((pattern, _)) = respelled(five) else { continue };
         mends += &format!("; {reading}, write \"{pattern}\"");
@@ -184,7 +185,8 @@ fn respelled(fields: &[&str]) -> Option<(String, Option<&'static str>)> {
     if fields.len() != COLUMNS.len() {
         return None;
     }
-    let (mut cause, mut written) = (None, Vec::new());
+    let mut cause = None;
+    let mut written = Vec::new();
     for (field, column) in fields.iter().zip(&COLUMNS) {
         let items: Vec<String> = field.split(',').map(|item| column.respelled(item, &mut cause)).collect();
         written.push(items.join(","));
@@ -222,7 +224,8 @@ impl Column {
         match (ends, step) {
             (Some((from, to)), _) if from > to && !ends_on_sunday => {
                 because("a range cannot wrap around");
-                let (high, low) = (from..=self.last, self.first..=to);
+                let high = from..=self.last;
+                let low = self.first..=to;
                 let parts: Vec<String> = match step {
                     None => [high, low].iter().map(|part| self.range(*part.start(), *part.end())).collect(),
                     Some(step) => high.chain(low).step_by(step).map(|value| self.range(value, value)).collect(),

@@ -51,7 +51,8 @@ fn walk(shape: &Shape, value: &Value, (most, each): Limits, at: &At, problems: &
                 return false;
             }
             for (name, entry) in entries {
-                let (at, length) = (at.key(name), name.chars().count());
+                let at = at.key(name);
+                let length = name.chars().count();
                 if length > KEY_CHARS_MAX {
                     problems.push(at.problem(over(length, "characters in its name", KEY_CHARS_MAX)));
                 }

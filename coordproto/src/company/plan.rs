@@ -130,14 +130,16 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
             continue;
         };
         if earlier.placement != role.placement {
-            let (from, to) = (earlier.placement.clone(), role.placement.clone());
+            let from = earlier.placement.clone();
+            let to = role.placement.clone();
             plan.seats_moved.push(SeatMove { seat: handle.clone(), from, to });
         }
         let mut kept = role.mcp_servers.keys().filter(|name| earlier.mcp_servers.contains_key(*name));
         if kept.any(|name| other_servers.contains(name) || earlier.mcp_servers[name] != role.mcp_servers[name]) {
             plan.own_children_outdated.push(handle.clone());
         }
-        let ((old_name, old), (new_name, new)) = (from.provider(earlier).unzip(), to.provider(role).unzip());
+        let (old_name, old) = from.provider(earlier).unzip();
+        let (new_name, new) = to.provider(role).unzip();
         if *other_additions.entry((old_name, new_name)).or_insert_with(|| additions(old) != additions(new))
             || from.agent(handle) != to.agent(handle)
             || from.reserves(Some(handle)) != to.reserves(Some(handle))
@@ -180,7 +182,8 @@ fn children(from: Option<&Company>, to: &Company) -> Vec<ChildChange> {
 
 fn budgets(seat: Option<&String>, from: Option<&Ceilings>, to: &Ceilings, changes: &mut Vec<BudgetChange>) {
     for period in Period::ALL {
-        let (from, to) = (from.and_then(|ceilings| ceilings.of(period)), to.of(period));
+        let from = from.and_then(|ceilings| ceilings.of(period));
+        let to = to.of(period);
         if from != to {
             changes.push(BudgetChange { seat: seat.cloned(), period: period.to_string(), from, to });
         }

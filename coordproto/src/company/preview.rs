@@ -117,7 +117,8 @@ impl Preview {
                     _ => "changed",
                 };
                 let shown = |value: Option<&Value>| value.filter(|value| is_shown(shape, secret, value)).cloned();
-                let (path, change) = (at.to_string(), change.to_owned());
+                let path = at.to_string();
+                let change = change.to_owned();
                 self.fields.push(FieldChange { path, change, from: shown(from), to: shown(to) });
             }
         }

@@ -153,7 +153,8 @@ fn put_back(
         }
         (Shape::Fields(fields), Value::Object(entries)) => {
             for (key, value) in entries {
-                let (earlier, at) = (earlier.and_then(|map| map.get(key)), at.key(key));
+                let earlier = earlier.and_then(|map| map.get(key));
+                let at = at.key(key);
                 match known(fields, key) {
                     Some(field) => put_back(&field.shape, value, earlier, secret || field.secret, &at, problems),
                     None => unmask(value, earlier, &at, problems),

@@ -27,7 +27,9 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     let broken: BTreeSet<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
     let readable = |at: &At| broken.is_empty() || !broken.contains(at.to_string().as_str());
     let mut found = Vec::new();
-    let (providers, servers, roles) = (At::Root.key("providers"), At::Root.key("mcp_servers"), At::Root.key("roles"));
+    let providers = At::Root.key("providers");
+    let servers = At::Root.key("mcp_servers");
+    let roles = At::Root.key("roles");
     for (name, provider) in &company.providers {
         let at = providers.key(name);
         provider_headers(&mut found, &at, &provider.headers, Some(provider));
@@ -52,16 +54,19 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
         transport(&mut found, &at, server, &for_command, &server.headers);
     }
     for (handle, role) in &company.roles {
-        let (at, agent) = (roles.key(handle), company.agent(handle));
+        let at = roles.key(handle);
+        let agent = company.agent(handle);
         provider_headers(&mut found, &at, &agent.headers, company.provider(role).map(|(_, provider)| provider));
-        let (own_servers, tools) = (at.key("mcp_servers"), at.key("tools"));
+        let own_servers = at.key("mcp_servers");
+        let tools = at.key("tools");
         for (name, own) in &role.mcp_servers {
             if let Some(server) = company.mcp_servers.get(name) {
                 transport(&mut found, &own_servers.key(name), server, &[("env", !own.env.is_empty())], &own.headers);
             }
         }
         for (index, entry) in agent.tools.iter().flatten().enumerate().filter(|_| readable(&servers)) {
-            let (at, name) = (tools.item(index), entry.split_once('/').map_or(&**entry, |(server, _)| server));
+            let at = tools.item(index);
+            let name = entry.split_once('/').map_or(&**entry, |(server, _)| server);
             check_name(&mut found, &at, "server in mcp_servers", &company.mcp_servers, name);
             let is_own = company.mcp_servers.get(name).is_some_and(|server| !server.shared);
             if is_own && !role.mcp_servers.contains_key(name) && readable(&own_servers) {
@@ -99,7 +104,8 @@ fn provider_headers(found: &mut Vec<Problem>, at: &At, headers: &Headers, provid
 
 /// `taken` gets a name in lower case, and says why the header is not free.
 fn check_headers(found: &mut Vec<Problem>, at: &At, headers: &Headers, taken: impl Fn(&str) -> Option<&'static str>) {
-    let (at, mut seen) = (at.key("headers"), BTreeSet::new());
+    let at = at.key("headers");
+    let mut seen = BTreeSet::new();
     for name in headers.keys() {
         let lower = name.to_ascii_lowercase();
         let rule = if FRAMING.contains(&&*lower) { Some(SET_BY_NODE) } else { taken(&lower) };

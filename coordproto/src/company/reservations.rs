@@ -13,7 +13,8 @@ impl Company {
 
     /// The most tokens of an answer, by the `body` of the seat and of its provider. `None` without a limit.
     pub fn answer_tokens_max(&self, seat: &str) -> Option<u64> {
-        let (own, (_, provider)) = (&self.agent(seat).body, self.provider(self.roles.get(seat)?)?);
+        let own = &self.agent(seat).body;
+        let (_, provider) = self.provider(self.roles.get(seat)?)?;
         let number =
             |name: &str| own.get(name).or_else(|| provider.body.get(name))?.as_u64().filter(|number| *number > 0);
         number("max_tokens").max(number("max_completion_tokens"))
@@ -22,7 +23,8 @@ impl Company {
 
 /// Adds one problem for each provider whose answers to a reserving seat have no limit.
 pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
-    let (providers, mut named) = (At::Root.key("providers"), BTreeSet::new());
+    let providers = At::Root.key("providers");
+    let mut named = BTreeSet::new();
     for (seat, role) in company.roles.iter().filter(|(seat, _)| company.reserves(Some(seat))) {
         if let Some((name, _)) = company.provider(role)
             && company.answer_tokens_max(seat).is_none()

@@ -19,9 +19,12 @@ const LISTED_MAX: usize = 10;
 pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     let broken: BTreeSet<&str> = problems.iter().map(|problem| problem.path.as_str()).collect();
     let readable = |path: &str| !broken.contains(path);
-    let (providers, servers, roles) = (readable("providers"), readable("mcp_servers"), readable("roles"));
+    let providers = readable("providers");
+    let servers = readable("mcp_servers");
+    let roles = readable("roles");
     let mut found = Vec::new();
-    let (all_roles, templates) = (At::Root.key("roles"), At::Root.key("templates"));
+    let all_roles = At::Root.key("roles");
+    let templates = At::Root.key("templates");
     for (name, template) in company.templates.iter().filter(|_| providers) {
         if let Some(provider) = &template.provider {
             check_name(&mut found, &templates.key(name).key("provider"), "provider", &company.providers, provider);
@@ -30,7 +33,8 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     for (handle, role) in &company.roles {
         let at = all_roles.key(handle);
         let at_provider = at.key("provider");
-        let (named, template) = (company.template_names.get(handle), company.template(handle));
+        let named = company.template_names.get(handle);
+        let template = company.template(handle);
         if let Some(name) = named
             .filter(|name| template.is_none() && readable("templates") && readable(&templates.key(name).to_string()))
         {
@@ -48,7 +52,8 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             }
             _ => {}
         }
-        let (asks, at_asks) = (&company.agent(handle).asks, at.key("asks"));
+        let asks = &company.agent(handle).asks;
+        let at_asks = at.key("asks");
         // A broken item is missing from the list, which moves the later ones.
         if !asks.is_empty() && (0..=asks.len()).all(|index| readable(&at_asks.item(index).to_string())) {
             check_asks(&mut found, &at_asks, company, handle);

@@ -84,7 +84,8 @@ impl Found {
 fn seats(company: &Company, found: &mut Found) {
     let roles = At::Root.key("roles");
     budget(&company.budget, None, &At::Root.key("budget"), found);
-    let (templates, named) = (At::Root.key("templates"), BTreeSet::from_iter(company.template_names.values()));
+    let templates = At::Root.key("templates");
+    let named = BTreeSet::from_iter(company.template_names.values());
     for (name, template) in &company.templates {
         budget(&template.budget, Some(&company.budget), &templates.key(name).key("budget"), found);
         if !named.contains(name) {
@@ -149,10 +150,13 @@ fn replaced_budgets(company: &Company, document: &Value, found: &mut Found) {
 }
 
 fn integrations(company: &Company, document: &Value, found: &mut Found) {
-    let (all, has_shared_tools) = (At::Root.key("integrations"), company.mcp_servers.values().any(|one| one.shared));
+    let all = At::Root.key("integrations");
+    let has_shared_tools = company.mcp_servers.values().any(|one| one.shared);
     let has_git_tools = company.mcp_servers.keys().any(|name| name.starts_with("git"));
     for (name, integration) in &company.integrations {
-        let (at, scheme, events) = (all.key(name), integration.scheme, company.events(name));
+        let at = all.key(name);
+        let scheme = integration.scheme;
+        let events = company.events(name);
         for (index, event) in events.into_iter().flatten().enumerate().filter(|(_, event)| *event != "*") {
             if event.contains(['*', ',']) || (event.contains(' ') && !event.contains(" Hook")) {
                 let rule =
@@ -188,9 +192,11 @@ fn integrations(company: &Company, document: &Value, found: &mut Found) {
 
 fn servers_and_providers(company: &Company, found: &mut Found) {
     let listed: BTreeSet<&String> = company.roles.values().flat_map(|role| role.mcp_servers.keys()).collect();
-    let (servers, providers) = (At::Root.key("mcp_servers"), At::Root.key("providers"));
+    let servers = At::Root.key("mcp_servers");
+    let providers = At::Root.key("providers");
     for (name, server) in &company.mcp_servers {
-        let (at, command) = (servers.key(name), server.command.verbatim().trim());
+        let at = servers.key(name);
+        let command = server.command.verbatim().trim();
         if !server.shared && !listed.contains(name) {
             found.add(&at, "it is not shared, and no seat lists it in its mcp_servers, so no agent gets its tools");
         }

@@ -37,7 +37,9 @@ pub struct LogFilter {
 
 /// The filter that `text` means. If it has no level and no module of our programs, `default` stays in force.
 pub fn log_filter(text: &str, default: &str) -> LogFilter {
-    let (mut kept, mut warnings, mut has_effect) = (Vec::new(), Vec::new(), false);
+    let mut kept = Vec::new();
+    let mut warnings = Vec::new();
+    let mut has_effect = false;
     for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
         let (target, level) = directive.split_once('=').map_or((directive, None), |(to, level)| (to, Some(level)));
         let (target, module) = (target.trim_end(), target.split(':').next().unwrap_or_default().trim_end());

@@ -9,7 +9,8 @@ const ESCAPE: usize = 6;
 
 /// A JSON text with the replacement character for each byte that is not UTF-8, and for each half of a surrogate pair.
 pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
-    let (mut text, mut at) = (String::from_utf8_lossy(bytes), 0);
+    let mut text = String::from_utf8_lossy(bytes);
+    let mut at = 0;
     while let Some(before) = text.as_bytes().get(at..).and_then(|rest| rest.iter().position(|byte| *byte == b'\\')) {
         at += before;
         match (unit(&text, at), unit(&text, at + ESCAPE)) {

@@ -66,7 +66,8 @@ impl FullScan {
         }
         self.entries.sort_unstable_by(|(a, x), (b, y)| a.cmp(b).then_with(|| y.revision.cmp(&x.revision)));
         self.entries.dedup_by(|older, newest| older.0 == newest.0);
-        let (keys, records) = (self.entries.len() as u64 + self.others, self.after.records);
+        let keys = self.entries.len() as u64 + self.others;
+        let records = self.after.records;
         if keys != records {
             return Err(Cause::Garbage(format!("a copy with {keys} keys of a stream with {records}").into()));
         }

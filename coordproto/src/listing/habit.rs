@@ -74,7 +74,8 @@ impl Habit {
     pub fn failed(&mut self) {
         // Of several concurrent failures, only the first counts.
         if self.pause == 0 {
-            (self.pause, self.next_pause) = (self.next_pause, PAUSE_MOST.min(self.next_pause * 2));
+            self.pause = self.next_pause;
+            self.next_pause = PAUSE_MOST.min(self.next_pause * 2);
         }
     }
 

@@ -189,7 +189,8 @@ impl Mirror {
 
     /// Takes a replica's records after the cursor, in the order of revisions. Returns whether a sequence was missing.
     pub fn take(&mut self, entries: &[(Key, Version)]) -> bool {
-        let (sorted, mut has_hole) = (self.records.len(), false);
+        let sorted = self.records.len();
+        let mut has_hole = false;
         for (key, Version { revision, written, value }) in entries {
             if *revision <= self.cursor {
                 continue;
@@ -228,7 +229,8 @@ impl Mirror {
 
     /// Drops the records that were purged, by an index of the whole bucket.
     pub fn prune(&mut self, index: &Index) {
-        let (mut names, barrier) = (index.names().peekable(), Key::barrier());
+        let mut names = index.names().peekable();
+        let barrier = Key::barrier();
         self.retain(|record| {
             while names.next_if(|name| *name < record.key.as_str()).is_some() {}
             names.peek() == Some(&record.key.as_str()) || record.revision > index.last_seq || record.key == barrier

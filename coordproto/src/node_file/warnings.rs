@@ -43,7 +43,8 @@ pub(super) fn between_keys(file: &Value) -> Vec<Problem> {
         _ => {}
     }
     let may_elect = at("stream.cluster").is_some() || at("stream.type").is_some_and(|kind| kind == "nats");
-    let (ttl, least) = ("coordination.lease_ttl_seconds", SOUND_TTL_MIN.as_secs());
+    let ttl = "coordination.lease_ttl_seconds";
+    let least = SOUND_TTL_MIN.as_secs();
     if may_elect && at(ttl).and_then(Value::as_u64).is_some_and(|seconds| seconds < least) {
         warn(&[ttl], &format!("below {least}, an election among the brokers can end the leases of healthy nodes"));
     }
@@ -66,7 +67,8 @@ pub(super) fn between_keys(file: &Value) -> Vec<Problem> {
 
 /// An `x-` key is a note only beside known fields. Among names, it is one more name.
 fn notes(file: &Value) -> Vec<Problem> {
-    let (node, stream) = (At::Root.key("node"), At::Root.key("stream"));
+    let node = At::Root.key("node");
+    let stream = At::Root.key("stream");
     let cluster = stream.key("cluster");
     let places = [
         (&file["node"]["labels"], node.key("labels"), "label"),

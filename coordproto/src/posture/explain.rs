@@ -30,11 +30,13 @@ impl Decision {
             }
             Rule::Propagating => format!("{node} waits: {}. {next}", self.cause(epoch)),
             Rule::PeerApplied | Rule::AttemptsSpent => {
-                let (cause, appliers) = (self.cause(epoch), self.appliers());
+                let cause = self.cause(epoch);
+                let appliers = self.appliers();
                 format!("{node} is {}: {cause}, {appliers}. {next}{}", self.posture, self.remedy())
             }
             Rule::AppliedNowhere => {
-                let (cause, remedy) = (self.cause(epoch), self.remedy());
+                let cause = self.cause(epoch);
+                let remedy = self.remedy();
                 format!("{node} is isolated: {cause}, no node has it. It serves {applied}. {next}{remedy}")
             }
             Rule::NoEvidence => {

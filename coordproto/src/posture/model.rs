@@ -82,7 +82,8 @@ impl Fleet {
     }
 
     fn start(&mut self, index: usize) {
-        let (now, node) = (Duration::from_secs(self.now), &mut self.nodes[index]);
+        let now = Duration::from_secs(self.now);
+        let node = &mut self.nodes[index];
         if node.process.is_some() {
             return;
         }
@@ -91,7 +92,8 @@ impl Fleet {
         if let Some(epoch) = node.begun.take() {
             tracker.note(Event::Failed { epoch, error: "the process ended".into() }, now);
         }
-        let (poll_at, stamp_at) = (self.now, self.now);
+        let poll_at = self.now;
+        let stamp_at = self.now;
         node.process = Some(Process { tracker, apply: None, poll_at, stamp_at, posture: Posture::Serve });
     }
 
@@ -121,7 +123,8 @@ impl Fleet {
 
     /// One second of one node.
     fn tick(&mut self, index: usize) {
-        let (next_poll, next_stamp) = (self.jittered(), self.jittered());
+        let next_poll = self.jittered();
+        let next_stamp = self.jittered();
         let now = Duration::from_secs(self.now);
         let current = self.epochs.len() as u64;
         let reads =

@@ -38,7 +38,9 @@ pub struct Channel {
 impl Channel {
     /// A channel to be opened.
     pub fn open(id: &str, asker: &str, asked: &str, at: Timestamp) -> Channel {
-        let (id, asker, asked) = (id.to_owned(), asker.to_owned(), asked.to_owned());
+        let id = id.to_owned();
+        let asker = asker.to_owned();
+        let asked = asked.to_owned();
         Channel { id, asker, asked, opened_at: at, closed_at: None, messages: 0, newer: Map::new() }
     }
 

@@ -88,7 +88,8 @@ pub struct PastCall {
 impl PastCall {
     /// A call for [`Remembered::add_whole`], which gives it its position.
     pub fn new(tool: &str, arguments: &str, result: CallResult, text: &str) -> PastCall {
-        let (tool, arguments) = (cut(tool, NAME_BYTES_MAX).into(), without_middle(arguments, BYTES_MAX).into());
+        let tool = cut(tool, NAME_BYTES_MAX).into();
+        let arguments = without_middle(arguments, BYTES_MAX).into();
         PastCall { exchange: 0, tool, arguments, result, text: without_middle(text, RESULT_BYTES_MAX).into() }
     }
 }

@@ -79,7 +79,9 @@ impl Turn {
 
     /// Forgets the interruptions, because an operator replays the turn.
     pub fn forget_interruptions(&mut self) {
-        (self.interrupted, self.interrupted_at, self.suspect) = (0, None, None);
+        self.interrupted = 0;
+        self.interrupted_at = None;
+        self.suspect = None;
     }
 
     /// Whether the call at a position began.
@@ -232,9 +234,11 @@ pub fn rounds(entries: &[Entry]) -> impl DoubleEndedIterator<Item = (usize, &Rou
 /// The outcome of a turn that ends after these entries. A turn without calls has no `turn`.
 pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) -> Outcome {
     let mut outcome = Outcome::new(end, at);
-    let (mut tokens, mut count) = (0_u64, 0);
+    let mut tokens = 0_u64;
+    let mut count = 0;
     for (position, round) in rounds(entries) {
-        (tokens, count) = (tokens.saturating_add(round.answer.tokens), count + 1);
+        tokens = tokens.saturating_add(round.answer.tokens);
+        count = count + 1;
         outcome.missing_servers.extend_from_slice(&round.missing_servers);
         outcome.prompt_shortened |= round.prompt_shortened;
         let Some(turn) = turn else { continue };
@@ -248,7 +252,8 @@ pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) 
             outcome.add_call(ToolCall::new(id, &call.name, result));
         }
     }
-    (outcome.tokens, outcome.rounds) = (Some(tokens), Some(count));
+    outcome.tokens = Some(tokens);
+    outcome.rounds = Some(count);
     outcome.missing_servers.sort_unstable();
     outcome.missing_servers.dedup();
     if let Some((_, last)) = rounds(entries).next_back().filter(|(_, last)| last.end.is_some()) {

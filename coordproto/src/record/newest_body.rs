@@ -35,7 +35,8 @@ impl Arrival {
 /// Says for each arrival whether it is new, and gives the value to store if one is. An unreadable `stored` counts as none.
 pub fn judge(stored: Option<&[u8]>, arrivals: &[Arrival], within: Duration) -> (Vec<bool>, Option<Bytes>) {
     let stored: Option<Arrival> = stored.and_then(|value| serde_json::from_slice(value).ok());
-    let (mut are_new, mut newest) = (Vec::new(), None);
+    let mut are_new = Vec::new();
+    let mut newest = None;
     for arrival in arrivals {
         let is_new = newest.or(stored.as_ref()).is_none_or(|newest| !arrival.repeats(newest, within));
         if is_new {

@@ -181,7 +181,8 @@ impl Outcome {
 
     /// Sets the reply, up to [`REPLY_BYTES_MAX`].
     pub fn set_reply(&mut self, reply: String) {
-        (self.reply, self.reply_bytes) = (Some(reply), None);
+        self.reply = Some(reply);
+        self.reply_bytes = None;
         self.shorten_reply(REPLY_BYTES_MAX);
     }
 

@@ -39,7 +39,8 @@ pub(super) fn key(left: (&'static str, &str), right: (&'static str, &str)) -> Re
 pub(super) fn parts(key: &Key) -> Option<(String, String)> {
     let mut segments = key.segments();
     let (pair, None) = (segments.next()?, segments.next()) else { return None };
-    let (mut left, mut chars) = (String::new(), pair.chars());
+    let mut left = String::new();
+    let mut chars = pair.chars();
     loop {
         match chars.next()? {
             BETWEEN => break,

@@ -112,7 +112,9 @@ impl Keyed for Secret {
                 serde_json::error::Category::Data => "not the record of a secret",
                 _ => "no JSON",
             };
-            let (line, column, bytes) = (error.line(), error.column(), value.len());
+            let line = error.line();
+            let column = error.column();
+            let bytes = value.len();
             Cause::Undecodable(format!("{what}, at line {line}, column {column}, of {bytes} bytes").into())
         })?;
         Ok(Secret { name: named::name(key).unwrap_or_default(), ..secret })

@@ -40,7 +40,9 @@ pub struct OpenWork {
 impl OpenWork {
     /// Work without a question.
     pub fn new((seat, chain, conversation): <Self as Keyed>::Name<'_>) -> OpenWork {
-        let (seat, chain, conversation) = (seat.to_owned(), chain.to_owned(), conversation.cloned());
+        let seat = seat.to_owned();
+        let chain = chain.to_owned();
+        let conversation = conversation.cloned();
         OpenWork { seat, chain, conversation, heard: Vec::new(), questions: BTreeMap::new() }
     }
 
@@ -99,7 +101,9 @@ impl Keyed for OpenWork {
     }
 
     fn key_of((seat, chain, conversation): Self::Name<'_>) -> Result<Key, BadArgument> {
-        let (class, seat, chain) = (("class", CLASS), ("seat", seat), ("chain", chain));
+        let class = ("class", CLASS);
+        let seat = ("seat", seat);
+        let chain = ("chain", chain);
         match conversation {
             Some(key) => key_of(&[class, ("kind", "in"), ("conversation", key.as_str()), seat, chain]),
             None => key_of(&[class, ("kind", "shared"), seat, chain]),

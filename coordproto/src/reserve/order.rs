@@ -137,7 +137,8 @@ pub fn count(
     written: Timestamp,
     orders: &[(&Order, bool)],
 ) -> Result<(Option<BudgetRecord>, Vec<Replied>), Cause> {
-    let (mut open, mut record) = (Open::of(record)?, record.map(Cow::Borrowed));
+    let mut open = Open::of(record)?;
+    let mut record = record.map(Cow::Borrowed);
     if let Some((windows, now)) = orders.iter().flat_map(|(order, _)| order.times()).max_by_key(|(_, now)| *now) {
         open.expire(&mut record, windows, now);
     }

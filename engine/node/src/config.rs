@@ -351,7 +351,8 @@ impl<'a> Resolver<'a> {
     }
 
     fn seat_ttl(&mut self, lease_ttl_seconds: u64) {
-        let (key, least) = ("coordination.seat_ttl_seconds", lease_ttl_seconds * u64::from(Ages::FACTOR_MIN));
+        let key = "coordination.seat_ttl_seconds";
+        let least = lease_ttl_seconds * u64::from(Ages::FACTOR_MIN);
         // The table of fields allows only a whole number, also in the form 900.0.
         let Some(seconds) = self.added::<f64>(key).map(|seconds| seconds as u64) else { return };
         if seconds < least {

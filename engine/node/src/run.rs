@@ -115,7 +115,8 @@ pub(crate) async fn run_with(
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
-    let ((serves, served), (stops, stopped)) = (oneshot::channel(), oneshot::channel());
+    let (serves, served) = oneshot::channel();
+    let (stops, stopped) = oneshot::channel();
     let callbacks = async {
         // An error of either channel means that the node has ended.
         let _ended =
@@ -152,7 +153,9 @@ async fn serve(
     let options = http::Options { node: settings.node.clone(), tokens, anonymous_read, ingress };
     let api = Api::new(env.clone(), options, metrics::install());
     let counts = Export::new(api.sources());
-    let (files, faults, sources) = (additions.certificates.clone(), api.faults().clone(), api.sources().clone());
+    let files = additions.certificates.clone();
+    let faults = api.faults().clone();
+    let sources = api.sources().clone();
     let _certificates = tasks::spawn(api.certificates().clone().watch(env.clone(), files, faults, sources));
     let _reloads = reload::start(&env, &api, &settings, &mut additions);
     wait_for(&api, "its coordination store");

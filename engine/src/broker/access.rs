@@ -115,7 +115,8 @@ impl Access {
         let one = |url: &String| match &self.auth {
             Auth::Password { user, password } => {
                 let escaped = |text| percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC);
-                let (user, password) = (escaped(user), escaped(password.expose()));
+                let user = escaped(user);
+                let password = escaped(password.expose());
                 url.replacen("://", &format!("://{user}:{password}@"), 1)
             }
             Auth::Open | Auth::Credentials(_) => url.clone(),

@@ -250,8 +250,12 @@ pub(super) fn number(bytes: &[u8]) -> u64 {
 }
 
 fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Record<'_>)) -> io::Result<Content> {
-    let (mut at, mut last_seq, mut has_records, mut newest) = (0, 0, false, None);
-    let (mut buffer, mut buffer_at) = (Vec::with_capacity(2 * CHUNK), 0);
+    let mut at = 0;
+    let mut last_seq = 0;
+    let mut has_records = false;
+    let mut newest = None;
+    let mut buffer = Vec::with_capacity(2 * CHUNK);
+    let mut buffer_at = 0;
     let flaw = loop {
         let rest = &buffer[at - buffer_at..];
         let length = rest.get(..4).map_or(usize::MAX, |length| (number(length) & !u64::from(HAS_HEADERS)) as usize);
@@ -266,7 +270,8 @@ fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Rec
             }
             break (!buffer.is_empty()).then(|| flaw_of(&buffer, at, length));
         };
-        (at, last_seq) = (at + length, last_seq.max(record.seq));
+        at = at + length;
+        last_seq = last_seq.max(record.seq);
         has_records |= !record.is_tombstone;
         newest = newest.max((!record.has_flags).then_some(record.time));
         each(&record);
@@ -296,8 +301,11 @@ fn decode(record: &[u8], mut hasher: HighwayHasher) -> Option<Record<'_>> {
     for part in [&head[4..20], subject, body] {
         hasher.append(part);
     }
-    let (marked, time) = (number(&head[4..12]), number(&head[12..20]));
-    let (seq, is_tombstone, has_flags) = (marked & !FLAGS, marked & IS_TOMBSTONE != 0, marked & FLAGS != 0);
+    let marked = number(&head[4..12]);
+    let time = number(&head[12..20]);
+    let seq = marked & !FLAGS;
+    let is_tombstone = marked & IS_TOMBSTONE != 0;
+    let has_flags = marked & FLAGS != 0;
     (hasher.finalize64() == number(sum)).then_some(Record { seq, is_tombstone, has_flags, time, subject, body })
 }
 

@@ -171,7 +171,8 @@ impl Config<'_> {
             String::new()
         };
         let Passwords { user, trial, system, route } = self.passwords;
-        let (trial, system) = (trial.expose(), system.expose());
+        let trial = trial.expose();
+        let system = system.expose();
         let listener = self.routes.as_ref().and_then(|routes| routes.clients_at.as_ref().zip(routes.tls));
         let users = if listener.is_some() { format!("include \"{USERS_FILE}\"") } else { users(user, &[]) };
         let (import, export) = if self.jetstream { ("", "") } else { (API_IMPORT, API_EXPORT) };

@@ -74,7 +74,8 @@ pub struct Damage {
 impl Damage {
     /// What an operator can do.
     pub fn advice(&self) -> String {
-        let (home, accept) = (self.home.display(), self.home.join(ACCEPT));
+        let home = self.home.display();
+        let accept = self.home.join(ACCEPT);
         let repair = if self.is_member {
             format!(
                 "A node moves the files to {home}/{ASIDE} and refills its store, once the other members have a sound \
@@ -309,7 +310,8 @@ fn verify(
     now: Timestamp,
     was_stopped_in_order: bool,
 ) -> io::Result<(Findings, Repairs)> {
-    let (mut found, is_member) = (Findings::new(), checks.is_member);
+    let mut found = Findings::new();
+    let is_member = checks.is_member;
     // The server may have expired records by a later time than the present one.
     let written = blocks.iter().filter_map(|block| Timestamp::try_from(block.modified).ok());
     let now = written.fold(now, Timestamp::max);
@@ -333,7 +335,8 @@ fn verify(
         found.insert(block.path.clone(), what);
     }
     for (stream, noted) in notes.reached.iter().filter(|_| !is_member) {
-        let (directory, left) = (Path::new(STREAMS).join(stream), reached.get(&**stream).copied().unwrap_or_default());
+        let directory = Path::new(STREAMS).join(stream);
+        let left = reached.get(&**stream).copied().unwrap_or_default();
         if !home.join(&directory).exists() {
             found.insert(directory, MISSING_DIRECTORY.to_owned());
         } else if !blocks::has_sound_settings(home, stream)? {

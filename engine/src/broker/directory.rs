@@ -108,7 +108,8 @@ async fn lock(dir: &Path, env: &Env) -> Result<Arc<File>, BrokerError> {
     let mut options = File::options();
     let mut file =
         options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed("open", &path))?;
-    let (began, mut until) = (env.now(), env.now() + LOCK_WITHIN);
+    let began = env.now();
+    let mut until = env.now() + LOCK_WITHIN;
     // A process loses its working directory before the kernel frees its locks.
     let mut may_be_exiting = true;
     loop {
@@ -149,7 +150,8 @@ fn is_running(pid: &str) -> bool {
 
 /// The server that a dead node has left in this directory. The holder's id means nothing in another namespace.
 fn orphan(dir: &Path, holder: &str) -> Option<Pid> {
-    let (home, namespace) = (dir.join("server").canonicalize().ok()?, fs::read_link("/proc/self/ns/pid").ok()?);
+    let home = dir.join("server").canonicalize().ok()?;
+    let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
     let is_server = |process: &PathBuf| {
         let links = |name: &str, to: &Path| fs::read_link(process.join(name)).is_ok_and(|target| target == to);
         let arguments = || fs::read(process.join("cmdline")).unwrap_or_default();

@@ -58,7 +58,9 @@ struct Acknowledgement {
 
 impl DiskProbe {
     pub(super) fn new(server: &Member) -> DiskProbe {
-        let (access, slot, env) = (server.trial.clone(), server.slot.clone(), server.env.clone());
+        let access = server.trial.clone();
+        let slot = server.slot.clone();
+        let env = server.env.clone();
         DiskProbe { access, stream: tag(&server.name), slot, env, client: None, refusals: 0, silent: None }
     }
 
@@ -67,7 +69,8 @@ impl DiskProbe {
     /// # Errors
     /// Unknown, if the server takes no connection or refuses the write. The first call only creates the stream.
     pub async fn measure(&mut self, limit: Duration) -> Result<Duration, Unknown> {
-        let (env, unknown) = (self.env.clone(), |cause| Unknown::settled("probe", "disk", cause));
+        let env = self.env.clone();
+        let unknown = |cause| Unknown::settled("probe", "disk", cause);
         let client = match self.client.take().filter(|client| client.connection_state() == State::Connected) {
             Some(client) => Ok(client),
             None => {
@@ -79,7 +82,8 @@ impl DiskProbe {
             self.silent = self.slot.pid();
             return Ok(limit);
         }
-        let (client, sent) = (client.map_err(unknown)?, env.now());
+        let client = client.map_err(unknown)?;
+        let sent = env.now();
         // The client library never forgets a request without a reply, so that ends the connection.
         let Ok(reply) = env.within(sent + limit, client.request(self.stream.clone(), "".into())).await else {
             self.silent = self.slot.pid();
@@ -91,7 +95,8 @@ impl DiskProbe {
             return Ok(env.now().since(sent));
         }
         self.refusals = (self.refusals + 1) % REFUSALS_MAX;
-        let (name, verb) = (&*self.stream, if self.refusals == 0 { "DELETE" } else { "CREATE" });
+        let name = &*self.stream;
+        let verb = if self.refusals == 0 { "DELETE" } else { "CREATE" };
         let settings = ProbeStream { name, max_msgs: 1, placement: Placement { tags: [name] } };
         let body =
             if self.refusals == 0 { Vec::new() } else { serde_json::to_vec(&settings).expect("it has a JSON form") };

@@ -51,7 +51,8 @@ pub struct NodeSettings {
 impl NodeSettings {
     /// A node that runs alone and keeps no data, with the nats-server that the environment selects.
     pub fn new(name: impl Into<String>) -> NodeSettings {
-        let (sync, lookup) = (SyncInterval::Always, Lookup::system());
+        let sync = SyncInterval::Always;
+        let lookup = Lookup::system();
         NodeSettings { name: name.into(), directory: None, port: 0, sync, lookup, cluster: None }
     }
 
@@ -163,7 +164,9 @@ impl NodeBroker {
             without_store,
             cluster,
         };
-        let (config, jetstream, passwords) = (file.path(), file.has_jetstream(), &file.passwords);
+        let config = file.path();
+        let jetstream = file.has_jetstream();
+        let passwords = &file.passwords;
         let choices = file.create(brings_data)?;
 
         let is_member = jetstream && file.cluster.is_some();
@@ -198,7 +201,8 @@ impl NodeBroker {
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
         tracing::info!(server = server.name(), took_ms, jetstream, directory = %path, "broker_server_ready");
-        let (system, (reports, troubles)) = (System::new(&server), watch::channel(Troubles::default()));
+        let system = System::new(&server);
+        let (reports, troubles) = watch::channel(Troubles::default());
         let supervisor = Supervisor {
             server: server.clone(),
             system: system.clone(),
@@ -211,7 +215,8 @@ impl NodeBroker {
         let (brings_data, delivered) = watch::channel(brings_data);
         let file =
             tasks::spawn(file.follow((choices, is_new), delivered, Membership::new(&server), system.clone(), env));
-        let (home, slot) = (server.directory.clone(), server.slot.clone());
+        let home = server.directory.clone();
+        let slot = server.slot.clone();
         let certificates =
             files.map(|files| RouteCertificates { files, home, server: Membership::new(&server), slot, password });
         Ok(NodeBroker {

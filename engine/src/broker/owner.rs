@@ -94,8 +94,10 @@ impl LoneData {
     /// A directory that is in use or cannot be changed. The next call continues.
     pub async fn set_aside(self, env: &Env) -> Result<(), BrokerError> {
         let locked = Directory::kept(&self.directory, 1, env).await?;
-        let (directory, aside) = (locked.path(), locked.member(Self::ASIDE)?);
-        let (owner, server) = (directory.join("owner"), directory.join("server"));
+        let directory = locked.path();
+        let aside = locked.member(Self::ASIDE)?;
+        let owner = directory.join("owner");
+        let server = directory.join("server");
         // Another process may have finished since `find`. Its member's data must stay.
         if read(&owner)?.is_some_and(|owner| owner != ALONE && owner != MOVING) {
             return claim(directory, &self.member);

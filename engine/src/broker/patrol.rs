@@ -96,7 +96,8 @@ async fn note_sequences(home: &Path, streams: &[Stream], notes: &mut Notes, is_m
 }
 
 fn add_landmark(landmarks: &mut Landmarks, stream: &Stream) {
-    let (contents, last) = (stream.contents(), stream.last_seq());
+    let contents = stream.contents();
+    let last = stream.last_seq();
     landmarks.retain(|(seq, _)| (contents.first_seq..last).contains(seq));
     let spacing = contents.last_ts.duration_since(contents.first_ts) / LANDMARKS;
     landmarks.dedup_by(|later, earlier| later.1.duration_since(earlier.1) < spacing);
@@ -138,7 +139,8 @@ async fn without_directory(home: &Path, view: &View) -> BTreeSet<PathBuf> {
 
 /// Verifies some blocks, from the one at position `first`. Returns the flaws, and the position for the next round.
 fn scrub(home: &Path, first: usize) -> io::Result<(Findings, usize)> {
-    let (mut found, mut bytes) = (Findings::new(), 0);
+    let mut found = Findings::new();
+    let mut bytes = 0;
     for (position, block) in blocks::list(home)?.iter().enumerate().skip(first) {
         if bytes > ROUND_BYTES {
             return Ok((found, position));

@@ -21,7 +21,9 @@ use crate::input;
 ///
 /// It checks them now: the library opens them later, and its error does not name the file, and can quote a key.
 pub(super) fn for_client(mut options: ConnectOptions, tls: &Tls) -> Result<ConnectOptions, AccessError> {
-    let (mut are_plain, mut roots, mut client) = (true, None, None);
+    let mut are_plain = true;
+    let mut roots = None;
+    let mut client = None;
     if let Some(ca) = &tls.ca {
         roots = Some((ca, items::<CertificateDer<'static>>("authority file", ca, "certificate", &mut are_plain)?));
         options = options.add_root_certificates(ca.clone());

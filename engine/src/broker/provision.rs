@@ -26,7 +26,8 @@ const UNPACK_WITHIN: Duration = Duration::from_secs(60);
 
 /// This platform's wheel, and the path of its binary.
 fn place(lookup: &Lookup) -> Result<(&'static Wheel, PathBuf), String> {
-    let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
+    let os = std::env::consts::OS;
+    let arch = std::env::consts::ARCH;
     let wheel = wheel::for_target(os, arch).ok_or_else(|| format!("no wheel is pinned for {os} on {arch}"))?;
     let cache = lookup.cache.as_ref().ok_or("no cache directory: neither XDG_CACHE_HOME nor HOME is set")?;
     let copy = format!("{}-{}", wheel::VERSION, &wheel.sha256[..16]);

@@ -53,7 +53,8 @@ impl<'a> Reader<'a> {
 pub(super) fn snapshot_data<'a>(group: &str, file: &'a [u8]) -> Option<&'a [u8]> {
     let (content, sum) = file.split_last_chunk::<8>()?;
     let mut reader = Reader(content);
-    let (_term_and_index, _peers) = (reader.take(16)?, reader.field(4)?);
+    let _term_and_index = reader.take(16)?;
+    let _peers = reader.field(4)?;
     (hasher(group).hash64(content) == number(sum)).then_some(reader.0)
 }
 
@@ -70,7 +71,9 @@ impl Sequences {
     pub(super) fn decode(data: &[u8]) -> Option<Sequences> {
         let mut reader = Reader(data.strip_prefix(STATE)?);
         let [records, _bytes, first, last, _failed, _deleted] = [(); 6].map(|()| reader.varint());
-        let (mut next, last, mut live) = (first?.max(1), last?, Vec::new());
+        let mut next = first?.max(1);
+        let last = last?;
+        let mut live = Vec::new();
         let mut deleted = deleted_runs(reader)?;
         deleted.sort_unstable_by_key(|run| run.start);
         deleted.push(last + 1..u64::MAX);
@@ -100,9 +103,12 @@ fn deleted_runs(mut reader: Reader<'_>) -> Option<Vec<Range<u64>>> {
         } else if kind != [BITMAP] || reader.number(1)? != 2 {
             return None;
         }
-        let (nodes, _size) = (reader.number(4)?, reader.number(4)?);
+        let nodes = reader.number(4)?;
+        let _size = reader.number(4)?;
         for _ in 0..nodes {
-            let (base, bits, _height) = (reader.number(8)?, reader.take(256)?, reader.take(2)?);
+            let base = reader.number(8)?;
+            let bits = reader.take(256)?;
+            let _height = reader.take(2)?;
             for seq in (0..2048).filter(|bit| bits[bit / 8] >> (bit % 8) & 1 == 1).map(|bit| base + bit as u64) {
                 match runs.last_mut().filter(|run| run.end == seq) {
                     Some(run) => run.end += 1,
@@ -129,7 +135,8 @@ pub(super) enum Change {
 
 /// The changes in one record of the log. `None` if it may change any number of records.
 pub(super) fn changes(record: &[u8]) -> Option<Vec<Change>> {
-    let (mut reader, mut changes) = (Reader(record), Vec::new());
+    let mut reader = Reader(record);
+    let mut changes = Vec::new();
     let _leader_terms_and_indexes = reader.take(40)?;
     for _ in 0..reader.number(2)? {
         match reader.field(4)? {
@@ -144,7 +151,9 @@ pub(super) fn changes(record: &[u8]) -> Option<Vec<Change>> {
 }
 
 fn written(mut reader: Reader<'_>) -> Option<Change> {
-    let (_sequence_and_time, subject, _reply) = (reader.take(16)?, reader.field(2)?.to_vec(), reader.field(2)?);
+    let _sequence_and_time = reader.take(16)?;
+    let subject = reader.field(2)?.to_vec();
+    let _reply = reader.field(2)?;
     let creates = reader.field(2)?.split(|byte| *byte == b'\n').any(|header| header == CREATES);
     Some(if creates { Change::Create(subject) } else { Change::Write(Some(subject)) })
 }

@@ -133,7 +133,9 @@ impl<'a> Prober<'a> {
 
     /// Waits until every member answers.
     pub(super) async fn until_answering(&mut self, within: Duration) -> Result<(), BrokerError> {
-        let (members, env, since) = (self.members, self.env, self.since);
+        let members = self.members;
+        let env = self.env;
+        let since = self.since;
         bounded(members, env, since, within, async |standing| {
             loop {
                 let answering = self.views().await.iter().flatten().count();
@@ -149,7 +151,9 @@ impl<'a> Prober<'a> {
 
     /// Waits until writes through every member are acknowledged.
     pub(super) async fn until_serving(&mut self, storage: Storage, within: Duration) -> Result<(), BrokerError> {
-        let (members, env, since) = (self.members, self.env, self.since);
+        let members = self.members;
+        let env = self.env;
+        let since = self.since;
         bounded(members, env, since, within, async |told| {
             loop {
                 let standing = Readiness::of(members, &self.views().await);

@@ -95,7 +95,8 @@ pub(super) struct Proof {
 impl Proof {
     /// Reads the snapshots and the settings.
     pub(super) fn begin(home: &Path, landmarks: &BTreeMap<String, Landmarks>, now: Timestamp) -> io::Result<Proof> {
-        let (mut proof, mut logs) = (Proof::default(), BTreeMap::new());
+        let mut proof = Proof::default();
+        let mut logs = BTreeMap::new();
         for group in blocks::names(&home.join(LOGS))?.into_iter().filter(|name| !name.starts_with('.')) {
             let replica = proof.read_snapshot(home, &group)?;
             if group.starts_with("S-") {
@@ -123,7 +124,8 @@ impl Proof {
             }
         }
         for (stream, group) in logs.iter().filter_map(|(stream, group)| Some((stream.as_ref()?, group))) {
-            let (directory, noted) = (Path::new(STREAMS).join(stream), landmarks.get(group).and_then(|all| all.last()));
+            let directory = Path::new(STREAMS).join(stream);
+            let noted = landmarks.get(group).and_then(|all| all.last());
             let had_records = proof.groups[group].snapshot.last > 0 || noted.is_some_and(|(seq, _)| *seq > 0);
             if stream.starts_with(OWN_STREAMS) && had_records && !blocks::has_sound_settings(home, stream)? {
                 proof.found.insert(directory, "the stream of a Raft log is missing".to_owned());
@@ -157,7 +159,8 @@ impl Proof {
     }
 
     fn read_settings(&mut self, home: &Path, parent: &str, name: &str) -> io::Result<Option<StreamSettings>> {
-        let (directory, sound) = (Path::new(parent).join(name), blocks::sound_settings(&home.join(parent), name)?);
+        let directory = Path::new(parent).join(name);
+        let sound = blocks::sound_settings(&home.join(parent), name)?;
         // A crash may have interrupted the creation of an empty one.
         if sound.is_none() && has_records(home, &directory)? {
             self.found.insert(directory.join("meta.inf"), "the file does not match meta.sum".to_owned());
@@ -192,7 +195,8 @@ impl Proof {
             self.found.insert(Path::new(LOGS).join(group), format!("the Raft log lacks the entry after {index}"));
         }
         for (stream, group) in &self.streams {
-            let (replica, directory) = (&self.groups[group], Path::new(STREAMS).join(stream));
+            let replica = &self.groups[group];
+            let directory = Path::new(STREAMS).join(stream);
             // Rebuilding a large index takes long, and a busy log is ahead of its stream at most stops.
             let expected_end = if was_stopped_in_order { replica.snapshot.last } else { replica.vouched };
             if let Some(loss) = replica.loss().filter(|_| is_synced) {
@@ -240,7 +244,8 @@ impl Replica {
     fn add_entry(&mut self, record: &Record<'_>) {
         // A snapshot's entries can stay in their block, with tombstones. The server never replays them.
         if record.is_tombstone && record.seq > self.snapshot_index {
-            (self.index, self.has_gap) = (self.snapshot_index, true);
+            self.index = self.snapshot_index;
+            self.has_gap = true;
         }
         if record.is_tombstone || record.seq <= self.index {
             return;

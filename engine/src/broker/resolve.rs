@@ -123,7 +123,8 @@ pub struct Unresolved {
 
 impl fmt::Display for Unresolved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (least, pinned) = (VERSION_MIN, wheel::VERSION);
+        let least = VERSION_MIN;
+        let pinned = wheel::VERSION;
         if let [Tried { source: Source::Explicit, reason }] = self.tried.as_slice() {
             return write!(
                 f,
@@ -233,7 +234,8 @@ fn at_least(version: &str, least: &str) -> Option<bool> {
         Some((parts.next()??, parts.next()??, parts.next()??))
     };
     let (release, suffix) = version.split_once(['-', '+']).map_or((version, None), |(r, s)| (r, Some(s)));
-    let (have, want) = (numbers(release)?, numbers(least)?);
+    let have = numbers(release)?;
+    let want = numbers(least)?;
     let before_release = suffix.is_some() && version.as_bytes().get(release.len()) == Some(&b'-');
     Some(have > want || (have == want && !before_release))
 }

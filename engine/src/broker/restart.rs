@@ -60,7 +60,8 @@ pub struct Troubles {
 /// Verifies the store, starts the server, and waits until it answers. While it runs without an answer, this only logs: it may
 /// be loading a large store.
 pub(super) async fn start(server: &Member, checks: Checks) -> Result<(), BrokerError> {
-    let (home, now) = (server.directory.clone(), server.env.wall());
+    let home = server.directory.clone();
+    let now = server.env.wall();
     tasks::blocking(move || damage::check(&home, checks, now)).await?;
     let since = server.exits().borrow().len();
     server.launch()?;
@@ -96,8 +97,10 @@ enum End {
 impl Supervisor {
     /// Restarts the server until this task ends.
     pub(super) async fn run(self) {
-        let (env, home) = (&self.server.env, &self.server.directory);
-        let (mut attempt, mut write_errors) = (0, 0);
+        let env = &self.server.env;
+        let home = &self.server.directory;
+        let mut attempt = 0;
+        let mut write_errors = 0;
         loop {
             let running_since = env.now();
             let mut notes = Notes::read(home).unwrap_or_default();
@@ -127,7 +130,8 @@ impl Supervisor {
 
     async fn until_end(&self, notes: &mut Notes, write_errors: u32) -> End {
         let unexpected = |exits: &Vec<Exit>| exits.iter().rev().find(|exit| !exit.expected).cloned();
-        let (mut exits, mut alarms) = (self.exits.subscribe(), self.server.slot.alarms());
+        let mut exits = self.exits.subscribe();
+        let mut alarms = self.server.slot.alarms();
         let exit = async { unexpected(&*exits.wait_for(|exits| unexpected(exits).is_some()).await.ok()?) };
         let alarm = async { alarms.wait_for(Option::is_some).await.ok()?.clone() };
         let healed = async {
@@ -174,7 +178,8 @@ impl Supervisor {
         let Supervisor { server, exits, state, troubles, .. } = self;
         loop {
             *attempt = attempt.saturating_add(1);
-            let (attempt, wait) = (*attempt, AFTER_EXIT.after(attempt.saturating_sub(1), &server.env));
+            let wait = AFTER_EXIT.after(attempt.saturating_sub(1), &server.env);
+            let attempt = *attempt;
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             tracing::warn!(server = server.name(), attempt, wait_ms, why, "broker_server_restarting");
             state.send_replace(ServerState::Restarting { attempt, why });

@@ -109,7 +109,9 @@ impl ServerFile {
             }
             routes
         });
-        let (name, jetstream, passwords) = (&self.name, self.has_jetstream(), &self.passwords);
+        let name = &self.name;
+        let jetstream = self.has_jetstream();
+        let passwords = &self.passwords;
         let mut text = Config { name, client: self.client, jetstream, routes, sync: self.sync, passwords }.render();
         let mut tags = Vec::from_iter(choices.brings_data.then(|| BRINGS_DATA.to_owned()));
         tags.extend(choices.has_accepted_loss.then(|| ACCEPTED_LOSS.to_owned()));
@@ -148,7 +150,8 @@ impl ServerFile {
     ) {
         // A member waits to be dialled by those after it. Their files may not list a new member yet.
         let mut dial_all_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
-        let (mut wanted, mut before) = (applied.clone(), Vec::new());
+        let mut wanted = applied.clone();
+        let mut before = Vec::new();
         while self.cluster.is_some() || applied.brings_data {
             let _elapsed = env.within(env.now() + DIAL_FOR, brings_data.changed()).await;
             wanted.brings_data = *brings_data.borrow_and_update();

@@ -101,7 +101,8 @@ impl Survivor {
         if self.is_done {
             return Ok(directory.join(&self.kept));
         }
-        let (kept, owner) = (self.directory.member(&self.kept)?, directory.join("owner"));
+        let kept = self.directory.member(&self.kept)?;
+        let owner = directory.join("owner");
         keep(directory, &owner, &format!("{RECOVERING}{}", self.member))?;
         owner::claim(&kept, &self.member)?;
         for name in ["server", LoneData::ASIDE].into_iter().filter(|name| !kept.join(name).exists()) {

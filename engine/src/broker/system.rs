@@ -83,7 +83,8 @@ impl Access {
 
 impl System {
     pub(super) fn new(server: &Member) -> System {
-        let (access, env) = (server.system.clone(), server.env.clone());
+        let access = server.system.clone();
+        let env = server.env.clone();
         System(Arc::new(Shared {
             access,
             env,
@@ -152,7 +153,8 @@ impl System {
     /// # Errors
     /// Unknown, if the node's own server does not reply.
     pub async fn clocks(&self, names: &BTreeSet<String>) -> Result<Vec<(String, Reading)>, Unknown> {
-        let (env, ids) = (&self.0.env, self.routes(None).await?);
+        let env = &self.0.env;
+        let ids = self.routes(None).await?;
         let read = |id: Option<String>| async move {
             let asked = env.now();
             let Stamped { server } = self.request(id.as_deref(), "HEALTHZ", r#"{"js-enabled-only":true}"#).await?;

@@ -87,8 +87,10 @@ impl Beats {
 
 /// The first beat that is at least a quarter of the interval after `at`. A lease that was just granted needs no renewal.
 fn after(first: Instant, interval: Duration, at: Instant) -> Instant {
-    let (from, interval) = (at + interval / 4, interval.as_nanos().max(1));
-    let (since, until) = (from.since(first).as_nanos() % interval, first.since(from).as_nanos() % interval);
+    let from = at + interval / 4;
+    let interval = interval.as_nanos().max(1);
+    let since = from.since(first).as_nanos() % interval;
+    let until = first.since(from).as_nanos() % interval;
     let wait = if since > 0 { interval - since } else { until };
     from + Duration::from_nanos(u64::try_from(wait).unwrap_or(u64::MAX))
 }

@@ -212,7 +212,8 @@ impl<S: Store> Keeper<S> {
 
     /// The leases that are held now, and those that were lost.
     pub(super) fn counts(&self) -> (ByClass, ByClass) {
-        let (kept, mut held) = (self.shared.kept.lock(), ByClass::default());
+        let kept = self.shared.kept.lock();
+        let mut held = ByClass::default();
         for Entry { handle, .. } in kept.leases.values() {
             let is_held = matches!(handle.state(&self.shared.env), LeaseState::Valid { .. });
             held[class_index(handle.resource().class())] += u64::from(is_held);
@@ -260,7 +261,8 @@ impl<S: Store> Keeper<S> {
         let (due, _) = self.shared.due();
         {
             let mut kept = self.shared.kept.lock();
-            (kept.abandoned, kept.groups) = (kept.last_id, Groups::default());
+            kept.abandoned = kept.last_id;
+            kept.groups = Groups::default();
             for (_, entry) in kept.leases.drain() {
                 entry.lost.send_replace(true);
             }
@@ -276,8 +278,12 @@ impl<S: Store> Shared<S> {
     fn due(&self) -> (Vec<Due>, Instant) {
         let now = self.env.now();
         let mut next = now + CLOCK_CHECK;
-        let (wall, mut due, mut lapsed) = (self.env.wall(), Vec::new(), Vec::new());
-        let (seat_ttl, jumped, mut kept) = (self.leases.seat_ttl(), self.leases.clock_jumped(), self.kept.lock());
+        let wall = self.env.wall();
+        let mut due = Vec::new();
+        let mut lapsed = Vec::new();
+        let seat_ttl = self.leases.seat_ttl();
+        let jumped = self.leases.clock_jumped();
+        let mut kept = self.kept.lock();
         kept.advance_presence(now);
         for (id, entry) in &mut kept.leases {
             // The `lost` of a seat may wait for a later time than its presence has.
@@ -340,7 +346,8 @@ impl<S: Store> Shared<S> {
 
     /// Renews a burst, and plans the next renewal of each lease. `wait_max` may extend the usual deadline.
     async fn renew(&self, due: Vec<Due>, wait_max: Duration) {
-        let (sent, (answered, results)) = (self.env.now(), oneshot::channel());
+        let sent = self.env.now();
+        let (answered, results) = oneshot::channel();
         if let Some(observer) = &*self.observer.lock() {
             let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
         }
@@ -354,7 +361,8 @@ impl<S: Store> Shared<S> {
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra = cost.requests.saturating_sub(handles.len() as u64);
         // Retries stay one burst, which the brokers store with one sync.
-        let (mut retry_at, now) = (HashMap::new(), self.env.now());
+        let mut retry_at = HashMap::new();
+        let now = self.env.now();
         let mut kept = self.kept.lock();
         let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
             let next = match &renewal.answer {
@@ -375,7 +383,9 @@ impl<S: Store> Shared<S> {
             };
             match (next, kept.leases.get_mut(&due.id)) {
                 (Some(at), Some(entry)) => {
-                    (entry.due, entry.is_retry, entry.under_way) = (at, renewal.answer.is_err(), false);
+                    entry.due = at;
+                    entry.is_retry = renewal.answer.is_err();
+                    entry.under_way = false;
                     entry.overdue_at.take_if(|_| !entry.is_retry);
                     entry.group.take_if(|_| due.lease.seat_ttl().is_some()).inspect(|group| kept.groups.leave(*group));
                 }

@@ -39,7 +39,8 @@ impl<S: Store> Coordination<Buckets<S>> {
             read.absorb(&counters.reads);
             list.absorb(&counters.listings);
         }
-        let ((held, lost), connection) = (self.0.keeper.counts(), self.0.store.connection());
+        let (held, lost) = self.0.keeper.counts();
+        let connection = self.0.store.connection();
         Metrics {
             operations,
             latencies: [lease, write, read, list],

@@ -330,7 +330,8 @@ impl<S: Store> Coordination<S> {
 
     /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a holder.
     pub fn seats_may_expire_early(&self) -> bool {
-        let (now, ttl) = (self.0.env.now(), self.lease_ttl());
+        let now = self.0.env.now();
+        let ttl = self.lease_ttl();
         self.0.leases.clock_jumped().is_some_and(|seen| now.since(seen) < ttl + ttl / DRIFT)
     }
 

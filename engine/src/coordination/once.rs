@@ -62,7 +62,8 @@ impl<S: Store> Coordination<S> {
         count: impl Future<Output = Result<Progress, E>> + Send + 'static,
         is_in_doubt: fn(&E) -> bool,
     ) -> Result<Progress, E> {
-        let (this, (reply, replied)) = (self.clone(), oneshot::channel());
+        let this = self.clone();
+        let (reply, replied) = oneshot::channel();
         tasks::detach(election::wait(self.env(), async move {
             let mut own = None;
             let is_stored = match this.take_id(&id, &record, &mut own).await {
@@ -133,7 +134,8 @@ impl<S: Store> Coordination<S> {
     }
 
     async fn keep_storing(&self, id: &str, record: &ChargeRecord) {
-        let (mut retry, until) = (Backoff::default(), self.env().now() + SETTLE_WITHIN);
+        let mut retry = Backoff::default();
+        let until = self.env().now() + SETTLE_WITHIN;
         while self.env().now() < until {
             retry.wait(self.env()).await;
             if self.store_result(id, record, None).await {

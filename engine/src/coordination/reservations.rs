@@ -30,7 +30,8 @@ impl<S: Store> Coordination<S> {
         now: Timestamp,
     ) -> Result<Result<Hold, NoRoom>, IdError> {
         charge::key(id)?;
-        let (env, mut record) = (self.env(), self.attempt(Stage::Reserve, terms.seat.clone(), terms.tokens));
+        let env = self.env();
+        let mut record = self.attempt(Stage::Reserve, terms.seat.clone(), terms.tokens);
         let until = Some(env.now() + SETTLE_WITHIN);
         let held = Box::pin(election::wait_until(until, self.budgets().reserve(terms, windows, now)));
         let held = env.within(env.now() + election::OVER_WITHIN, held).await;
@@ -42,7 +43,10 @@ impl<S: Store> Coordination<S> {
             },
             Ok(reservation) => {
                 record.progress = Progress::Reserved(reservation.hold.due);
-                let (this, id, own, windows) = (self.clone(), id.to_owned(), record.clone(), windows.clone());
+                let this = self.clone();
+                let id = id.to_owned();
+                let own = record.clone();
+                let windows = windows.clone();
                 let (reply, replied) = oneshot::channel();
                 tasks::detach(election::wait_until(until, async move {
                     let noted = Box::pin(this.ledger().note_charge(&id, &own)).await;
@@ -72,8 +76,10 @@ impl<S: Store> Coordination<S> {
         let Some(ChargeRecord { seat, tokens: reserved, progress, .. }) = self.reservation(id).await? else {
             return Ok(None);
         };
-        let (hold, record) = (hold(id, reserved, &progress)?, self.attempt(Stage::Settle, seat.clone(), tokens));
-        let (budgets, windows) = (self.budgets().clone(), windows.clone());
+        let hold = hold(id, reserved, &progress)?;
+        let record = self.attempt(Stage::Settle, seat.clone(), tokens);
+        let budgets = self.budgets().clone();
+        let windows = windows.clone();
         let settle = async move {
             Box::pin(budgets.settle(Reservation { seat, hold }, tokens, &windows, now)).await?;
             Ok(Progress::Settled)

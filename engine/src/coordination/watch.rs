@@ -101,7 +101,8 @@ impl<S: Store> Watch<S> {
     }
 
     async fn until_due(&mut self) {
-        let (env, (earliest, latest)) = (&self.coordination.0.env, self.next);
+        let env = &self.coordination.0.env;
+        let (earliest, latest) = self.next;
         if self.follower.is_none() && earliest < latest && env.now() >= self.follows_from {
             *self.follower = Some(self.coordination.0.leases.follower(self.class.filter(), self.interest));
         }

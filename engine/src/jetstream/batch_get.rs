@@ -265,7 +265,10 @@ impl<'a> Asking<'a> {
 
     /// Processes the replies of every attempt. One complete result is enough.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Step> {
-        let (mut heard, mut quiet, mut expired, mut lost) = (false, false, false, false);
+        let mut heard = false;
+        let mut quiet = false;
+        let mut expired = false;
+        let mut lost = false;
         for n in 0..self.attempts.len() {
             while let Poll::Ready(event) = self.attempts[n].waiting.poll(context) {
                 match event {
@@ -313,7 +316,8 @@ impl<'a> Asking<'a> {
         if attempt.failed {
             return None;
         }
-        let (status, text) = (status(&message), message.description.clone());
+        let status = status(&message);
+        let text = message.description.clone();
         match attempt.take(message) {
             Ok(many) => many,
             Err(cause) => {
@@ -353,7 +357,9 @@ impl<'a> Attempt<'a> {
                 if self.records.is_empty() {
                     self.records.reserve_exact(MOST_RECORDS.min(found.pending as usize + 1));
                 }
-                let (revision, time, marker) = (found.revision, found.time, found.marker);
+                let revision = found.revision;
+                let time = found.time;
+                let marker = found.marker;
                 let subject = Subject::from(found.subject);
                 self.records.push(Record { subject, revision, time, value: message.payload, marker });
                 Ok(None)

@@ -172,8 +172,10 @@ impl Jetstream {
             })
             .collect::<Result<Vec<_>, _>>()?;
         let desk_of_client: Arc<OnceLock<Arc<ReplyRouter>>> = Arc::default();
-        let (heard, moved) = (desk_of_client.clone(), desk_of_client.clone());
-        let (spread, client_name) = (env.clone(), Arc::<str>::from(&*options.name));
+        let heard = desk_of_client.clone();
+        let moved = desk_of_client.clone();
+        let spread = env.clone();
+        let client_name = Arc::<str>::from(&*options.name);
         let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
         let base = plain
             .clone()
@@ -184,7 +186,8 @@ impl Jetstream {
                 spread.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
             })
             .event_callback(move |event| {
-                let (desk, client) = (heard.get().cloned(), client_name.clone());
+                let desk = heard.get().cloned();
+                let client = client_name.clone();
                 async move { hear(desk.as_deref(), &client, &event) }
             });
         let (base, refusals) = if roams { (roaming::in_turn(base, &env), addresses.len()) } else { (base, 1) };
@@ -203,7 +206,8 @@ impl Jetstream {
             within: options.connect_within,
             reason: error.to_string(),
         })?;
-        let (reader, wheel) = (desk.clone(), desk.clone());
+        let reader = desk.clone();
+        let wheel = desk.clone();
         let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain.clone() };
         let flow = Flow::new(env.clone());
         Ok(Jetstream(Arc::new(Inner {
@@ -244,7 +248,8 @@ impl Jetstream {
 
     /// Returns a future that closes the connection for all its handles. The future itself does not keep the connection open.
     pub fn closer(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (inner, mut link) = (Arc::downgrade(&self.0), self.link());
+        let inner = Arc::downgrade(&self.0);
+        let mut link = self.link();
         async move {
             // Both errors mean that the connection has ended.
             if let Some(inner) = inner.upgrade() {
@@ -400,7 +405,8 @@ async fn first_connection(
     urls: &[String],
     mut refusals_left: usize,
 ) -> Result<Client, ConnectError> {
-    let (urls, within) = (urls.join(","), options.connect_within);
+    let urls = urls.join(",");
+    let within = options.connect_within;
     let by = env.now() + within;
     let mut reason = "not tried".to_owned();
     while env.now() < by {
@@ -410,7 +416,8 @@ async fn first_connection(
                 if refusals_left <= 1 {
                     return Err(ConnectError::Refused { urls, source });
                 }
-                (reason, refusals_left) = (source.to_string(), refusals_left - 1);
+                reason = source.to_string();
+                refusals_left = refusals_left - 1;
             }
             Ok(Err(source)) => reason = source.to_string(),
             Err(_) => break,

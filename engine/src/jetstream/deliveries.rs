@@ -191,7 +191,9 @@ impl Drop for Deliveries {
             return;
         }
         // The caller may have been cancelled, so delete the consumer in the background, with one limited request.
-        let (jetstream, stream, consumer) = (self.jetstream.clone(), self.stream.clone(), self.consumer().to_owned());
+        let jetstream = self.jetstream.clone();
+        let stream = self.stream.clone();
+        let consumer = self.consumer().to_owned();
         tasks::detach(async move {
             let by = jetstream.deadline().min(jetstream.env().now() + DELETE_WITHIN);
             if let Err(unknown) = jetstream.delete_consumer(&stream, &consumer, by).await {

@@ -139,12 +139,15 @@ impl Flow {
         bytes: usize,
         by: Instant,
     ) -> Result<Permit<'_>, Cause> {
-        let (stream, priority, asked) = (self.stream(stream), Priority::current(), self.env.now());
+        let stream = self.stream(stream);
+        let priority = Priority::current();
+        let asked = self.env.now();
         let level = self.pressure.lock().level(asked);
         let (bytes, ticket, admitted) = {
             let mut lane = stream.lane(kind).lock();
             lane.tickets += 1;
-            let (bytes, ticket) = (bytes + lane.reply_bytes[kind as usize], (priority, lane.tickets));
+            let bytes = bytes + lane.reply_bytes[kind as usize];
+            let ticket = (priority, lane.tickets);
             let admitted = (!(lane.is_first(ticket) && lane.admit(priority, bytes, level))).then(|| {
                 let (admit, admitted) = oneshot::channel();
                 lane.queue.insert(ticket, (bytes, admit));
@@ -237,7 +240,8 @@ impl Permit<'_> {
                 leader.reply_to_work(now.since(self.asked), now);
             }
             drop(leader);
-            let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
+            let took = now.since(self.granted);
+            let mut pressure = self.flow.pressure.lock();
             pressure.reply(queued, took, now);
             if self.is_info() {
                 pressure.info(took, now);
@@ -247,7 +251,8 @@ impl Permit<'_> {
 
     /// Notes that the request got no usable reply.
     pub(super) fn failed(&self, cause: &Cause) {
-        let (now, mut leader) = (self.flow.env.now(), self.stream.leader.lock());
+        let now = self.flow.env.now();
+        let mut leader = self.stream.leader.lock();
         // Another member would pass on the same refusal.
         let is_unreached = matches!(cause, Cause::Timeout | Cause::NoResponders | Cause::Leaderless);
         if self.kind == Kind::Publish && is_unreached && leader.write_failed(self.granted, now) >= STALLED_AFTER {
@@ -260,7 +265,8 @@ impl Permit<'_> {
         if self.is_quick() {
             let now = self.flow.env.now();
             let has_leader = self.stream.leader.lock().answered_at > Some(self.granted);
-            let (took, mut pressure) = (now.since(self.granted), self.flow.pressure.lock());
+            let took = now.since(self.granted);
+            let mut pressure = self.flow.pressure.lock();
             pressure.timeout(took, now);
             if self.is_info() && has_leader && took >= STARVED {
                 pressure.info(took, now);

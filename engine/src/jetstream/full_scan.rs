@@ -70,7 +70,8 @@ impl Jetstream {
         let permit = self.flow().permit(bucket_of(stream), Kind::ConsumerNext, DRAIN_BYTES, by).await;
         let _permit = permit.map_err(|cause| deliveries.unknown(cause))?;
         deliveries.heard = self.env().now();
-        let (mut last, mut early) = (0, EARLY);
+        let mut last = 0;
+        let mut early = EARLY;
         // Skip the request if there is nothing to deliver: the server would answer it only after it expires.
         let mut ended = counted == 0;
         while !ended {

@@ -142,7 +142,8 @@ impl Mover {
                 }
                 () = prepare => {}
             }
-            let (from, cut) = (self.client.server_info().server_name, self.desk.waiting());
+            let from = self.client.server_info().server_name;
+            let cut = self.desk.waiting();
             let has_moved = || {
                 let link = *self.desk.link.borrow();
                 link.up && link.losses != losses && self.client.connection_state() == State::Connected
@@ -171,7 +172,8 @@ impl Mover {
     /// Holds new work back until no scan is open and no request is pending. A request that gets no reply would hold all
     /// others back until its deadline, so each round is short.
     async fn become_idle(&self) {
-        let (moves, began) = (&self.desk.moves, self.env.now());
+        let moves = &self.desk.moves;
+        let began = self.env.now();
         let is_past = |limit| self.env.now().since(began) >= limit;
         loop {
             moves.hold(Held::Scans);

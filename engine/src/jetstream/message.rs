@@ -71,7 +71,8 @@ impl Jetstream {
     }
 
     fn asked(&self, message: Message) -> Option<Asked> {
-        let (connection, to) = (self.clone(), message.reply?);
+        let connection = self.clone();
+        let to = message.reply?;
         Some(Asked::new(message.payload, move |payload| connection.reply(to, payload)))
     }
 

@@ -156,8 +156,11 @@ impl<T> PendingRequests<T> {
         let waiter = &mut self.slots[slot as usize];
         waiter.live = true;
         waiter.room = room;
-        (waiter.deadline, waiter.resend) = (deadline, resend);
-        (waiter.resend_due, waiter.expired, waiter.failed) = (false, false, false);
+        waiter.deadline = deadline;
+        waiter.resend = resend;
+        waiter.resend_due = false;
+        waiter.expired = false;
+        waiter.failed = false;
         let key = Key { slot, generation: waiter.generation };
         self.live += 1;
         self.link(slot);
@@ -333,7 +336,9 @@ impl<T> PendingRequests<T> {
             self.slots[head as usize].previous = slot;
         }
         let waiter = &mut self.slots[slot as usize];
-        (waiter.bucket, waiter.previous, waiter.next) = (bucket as u32, NONE, head);
+        waiter.bucket = bucket as u32;
+        waiter.previous = NONE;
+        waiter.next = head;
     }
 
     fn unlink(&mut self, slot: u32) {
@@ -342,8 +347,10 @@ impl<T> PendingRequests<T> {
         if bucket == NONE {
             return;
         }
-        let (previous, next) = (waiter.previous, waiter.next);
-        (waiter.previous, waiter.next) = (NONE, NONE);
+        let previous = waiter.previous;
+        let next = waiter.next;
+        waiter.previous = NONE;
+        waiter.next = NONE;
         if next != NONE {
             self.slots[next as usize].previous = previous;
         }

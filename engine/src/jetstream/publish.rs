@@ -176,7 +176,8 @@ impl Jetstream {
 
     /// Checks the size first: the broker closes a connection that sends too much, and all pending requests would fail.
     fn fits(&self, headers: Option<&HeaderMap>, payload: &Bytes) -> Result<(), BadArgument> {
-        let (size, limit) = (payload.len() + headers.map_or(0, headers_len), self.max_payload());
+        let size = payload.len() + headers.map_or(0, headers_len);
+        let limit = self.max_payload();
         if size <= limit {
             return Ok(());
         }

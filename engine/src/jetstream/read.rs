@@ -76,7 +76,8 @@ impl Jetstream {
             by,
         };
         // Compare the reply only with what was known before the request.
-        let (mark, asked) = (self.mark(stream), self.env().now());
+        let mark = self.mark(stream);
+        let asked = self.env().now();
         let found =
             self.exchange_costly(call, work, |message| verdict::info(status(message), &message.payload, mark)).await?;
         if let Some(info) = &found {

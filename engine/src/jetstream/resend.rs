@@ -58,7 +58,8 @@ impl ResendLimit {
         let restored_at = self.restored_at.map_or(now, |at| at.max(now)) + SHARED_EVERY;
         let is_available = restored_at <= now + SHARED_EVERY * burst;
         if is_available {
-            (self.restored_at, own.last) = (Some(restored_at), now);
+            self.restored_at = Some(restored_at);
+            own.last = now;
         }
         is_available
     }

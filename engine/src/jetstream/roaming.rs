@@ -23,7 +23,8 @@ const MEMBERS_MIN: usize = 3;
 
 /// Dials the members in turn, from a random one. The library would prefer the one that it has just left.
 pub(super) fn in_turn(options: ConnectOptions, env: &Env) -> ConnectOptions {
-    let (env, dials) = (env.clone(), Mutex::new(Dials { next: env.random() as usize, ..Dials::default() }));
+    let dials = Mutex::new(Dials { next: env.random() as usize, ..Dials::default() });
+    let env = env.clone();
     options.reconnect_to_server_callback(move |pool, greeting| {
         let dial = |(index, wait): (usize, Duration)| ReconnectToServer {
             addr: pool[index].addr.clone(),
@@ -47,7 +48,8 @@ impl Dials {
     fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<(usize, Duration)> {
         let connection = (last.server_id, last.client_id);
         self.failed = if connection == self.connection { self.failed + 1 } else { 0 };
-        (self.next, self.connection) = (self.next.wrapping_add(1), connection);
+        self.next = self.next.wrapping_add(1);
+        self.connection = connection;
         let rounds = self.failed.checked_div(addresses)?.clamp(1, SLOWDOWN_MAX);
         Some((self.next % addresses, SPREAD * rounds as u32))
     }
@@ -62,7 +64,8 @@ pub(super) async fn run(env: Env, client: Client, options: ConnectOptions, stall
 async fn learn_members(env: &Env, client: &Client, options: ConnectOptions) {
     let addresses = |pool: Vec<Server>| Vec::from_iter(pool.into_iter().map(|server| server.addr));
     // Several known addresses may lead to one member, so the greeting counts too.
-    let (mut retry, mut named) = (Backoff::default(), client.server_info().connect_urls.len());
+    let mut retry = Backoff::default();
+    let mut named = client.server_info().connect_urls.len();
     while let Ok(known) = client.server_pool().await
         && known.len().min(named) < MEMBERS_MIN
     {

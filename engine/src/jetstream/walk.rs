@@ -131,7 +131,8 @@ async fn walk<F>(
 where
     F: Future<Output = Result<Option<Record>, Unknown>>,
 {
-    let (mut page, mut earlier) = (Vec::new(), 0);
+    let mut page = Vec::new();
+    let mut earlier = 0;
     for _ in 0..FIRST_ATTEMPTS {
         page = read_range([after, u64::MAX], FIRST_RECORDS, &next).await?;
         if !page.is_empty() {
@@ -145,7 +146,8 @@ where
         && bytes(&page) < DRAIN_BYTES / 2
     {
         let recent = &page[earlier.saturating_sub(1)..];
-        let (from, width) = (last.revision, range_width(recent));
+        let from = last.revision;
+        let width = range_width(recent);
         let ranges = (DRAIN_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGES) as u64;
         let start = |range: u64| from.saturating_add(width.saturating_mul(range));
         let reads =

@@ -47,17 +47,22 @@ impl<B: Bucket> Inner<B> {
 
     /// Takes the leader's clock and last sequence from an index or a listing, and the latest time of the listed records.
     pub(super) fn follow_ages(&self, reading: Reading, last_seq: u64, written: Option<Timestamp>) {
-        let (state, now, restarts) = (&mut *self.ages.0.lock(), reading.received, self.leases.notes().restarts());
+        let state = &mut *self.ages.0.lock();
+        let now = reading.received;
+        let restarts = self.leases.notes().restarts();
         if std::mem::replace(&mut state.restarts, restarts) != restarts {
-            (state.overdue, state.last_seq) = (None, 0);
+            state.overdue = None;
+            state.last_seq = 0;
         }
-        let (mut steps, after) = (state.steps, |time| now + time + time / DRIFT);
+        let mut steps = state.steps;
+        let after = |time| now + time + time / DRIFT;
         let step = steps.see(reading);
         if step.is_negative() && last_seq <= state.last_seq {
             // The reply may be stale. A new leader soon has a later sequence.
             return;
         }
-        (state.steps, state.last_seq) = (steps, last_seq.max(state.last_seq));
+        state.steps = steps;
+        state.last_seq = last_seq.max(state.last_seq);
         // A machine that slept beside its only broker has merely missed the time.
         let has_slept = || self.leases.replicas() == 1 && reading.at(now).is_within(MARGIN, Span::at(self.env.wall()));
         if step.is_positive() && !has_slept() {
@@ -65,7 +70,8 @@ impl<B: Bucket> Inner<B> {
             self.deadlines_of("node").jumped(reading.clock);
             // A bound seat whose record the jump has deleted had at most the jump's length left.
             let early = after(step.unsigned_abs().max(self.lease_ttl).min(self.age()));
-            (state.early_until, state.jumped) = (state.early_until.max(Some(early)), Some(now));
+            state.early_until = state.early_until.max(Some(early));
+            state.jumped = Some(now);
         }
         let is_future = |written| {
             let ahead = Span::at(written).ahead_of(reading.at(now));

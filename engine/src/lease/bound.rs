@@ -83,7 +83,8 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Less than four lease TTLs, or unknown: call it again.
     pub async fn bind_seats(&self, seat_ttl: Duration) -> Result<(), Error> {
-        let (leases, lease_ttl) = (&self.inner.leases, self.inner.lease_ttl);
+        let leases = &self.inner.leases;
+        let lease_ttl = self.inner.lease_ttl;
         let refuse = |rule: String| BadArgument::new("seat_ttl", format!("{seat_ttl:?}"), rule);
         let least = || refuse(format!("whole milliseconds, and at least four times the lease TTL of {lease_ttl:?}"));
         let ages = Ages::new(lease_ttl, seat_ttl).ok_or_else(least)?;
@@ -152,7 +153,8 @@ impl<B: Bucket> Inner<B> {
         if let Some(terms) = tie.terms.get() {
             return Some(*terms);
         }
-        let (ages, presence) = (self.leases.notes().ages()?, &tie.presence);
+        let ages = self.leases.notes().ages()?;
+        let presence = &tie.presence;
         // The count comes first: a release of the presence ends it, and then reads the count.
         if !tie.is_counted.swap(true, Ordering::SeqCst) {
             presence.0.seats.fetch_add(1, Ordering::SeqCst);

@@ -100,9 +100,12 @@ impl<S: Store> Leases<S> {
 
     pub(crate) fn claim_as(&self, terms: &LeaseRequest, mode: ClaimMode) -> impl Future<Output = Result<Claim, Error>> {
         self.counted(Family::Claim, async move {
-            let (inner, resource) = (&self.inner, &terms.resource);
+            let inner = &self.inner;
+            let resource = &terms.resource;
             let mut attempt = Attempt::new(inner, terms, mode)?;
-            let (mut stands, mut rounds, by) = (None, 0, inner.bucket(resource).deadline());
+            let mut stands = None;
+            let mut rounds = 0;
+            let by = inner.bucket(resource).deadline();
             for tries in 0.. {
                 // A wrong guess is no sign of a rival.
                 if tries > 0 && attempt.guess.reads_record() {
@@ -203,7 +206,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     /// Checks the terms and the record's size, before anything is sent.
     pub(super) fn new(inner: &'a Arc<Inner<B>>, terms: &'a LeaseRequest, mode: ClaimMode) -> Result<Self, Error> {
         terms.check(inner.lease_ttl)?;
-        let (resource, record) = (&terms.resource, inner.largest_record(terms));
+        let resource = &terms.resource;
+        let record = inner.largest_record(terms);
         check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
         Ok(Attempt {
             pending: Pending::new(inner, terms, record),
@@ -227,12 +231,14 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     pub(super) fn waits_for(&mut self, revision: u64) -> bool {
         let now = self.inner.env.now();
         let since = self.own_claim.filter(|(seen, _)| *seen == revision).map_or(now, |(_, since)| since);
-        (self.own_claim, self.found_own) = (Some((revision, since)), true);
+        self.own_claim = Some((revision, since));
+        self.found_own = true;
         now.since(since) < self.patience()
     }
 
     async fn round(&mut self, stands: Option<Version>) -> Result<Round, Error> {
-        let (inner, resource) = (self.inner, &self.terms.resource);
+        let inner = self.inner;
+        let resource = &self.terms.resource;
         if let Some(epoch) = self.mode.early_token.take()
             && let Some(round) = Box::pin(self.in_one_write(epoch)).await?
         {
@@ -332,7 +338,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
 
     /// A version that may be stale, if a claim in two writes can replace it. Such a version is no reason for a refusal.
     async fn if_free(&self, version: Version) -> Result<Option<Found>, Error> {
-        let (inner, written) = (self.inner, version.written);
+        let inner = self.inner;
+        let written = version.written;
         let Some(mut found) = inner.judge(&self.terms.resource, Some(version), Some(written)).await? else {
             return Ok(None);
         };
@@ -342,7 +349,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
 
     /// Checks the gate, and reads what the guess leaves open.
     async fn look_beside_the_gate(&mut self) -> Result<Seen, Unknown> {
-        let (inner, resource) = (self.inner, &self.terms.resource);
+        let inner = self.inner;
+        let resource = &self.terms.resource;
         let mut passage = None;
         // A seat that this process has seen has a counter, and probably a record. After a jump of the clock, only a record frees a seat.
         if inner.gate.protocol > THREE_WRITES_PROTOCOL
@@ -417,7 +425,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
         let last = before.as_ref().and_then(|r| r.epoch);
         let record = &mut self.pending.record;
         // An earlier round may have set these.
-        (record.epoch, record.acquired_at) = (None, None);
+        record.epoch = None;
+        record.acquired_at = None;
         if self.terms.meta.is_none() && self.mode.inherits_meta {
             record.meta = before.and_then(|r| r.meta).filter(|meta| !TenureValue::is(meta));
         }
@@ -436,7 +445,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     }
 
     async fn in_three_writes(&mut self, seen: Seen) -> Result<Round, Error> {
-        let (inner, terms) = (self.inner, self.terms);
+        let inner = self.inner;
+        let terms = self.terms;
         let (stands, last) = self.prepare(seen.found);
         self.pending.record.preferred.clone_from(&terms.preferred);
         let value = self.pending.record.encode();
@@ -466,7 +476,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     pub(super) async fn commit(&mut self, won: u64, epoch: u64, preferred: Option<String>) -> Result<Round, Error> {
         let record = &mut self.pending.record;
         record.acquired_at.get_or_insert_with(|| self.inner.env.wall());
-        (record.epoch, record.preferred) = (Some(epoch), preferred);
+        record.epoch = Some(epoch);
+        record.preferred = preferred;
         let value = record.encode();
         self.write_lease(value, won, epoch).await
     }
@@ -486,7 +497,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     }
 
     async fn write_lease(&mut self, value: Bytes, stands: u64, epoch: u64) -> Result<Round, Error> {
-        let (inner, terms) = (self.inner, self.terms);
+        let inner = self.inner;
+        let terms = self.terms;
         if ends_by_age(terms.resource.class()) {
             inner.declare_protocol().await?;
         }
@@ -505,7 +517,8 @@ impl<'a, B: Bucket> Attempt<'a, B> {
     /// Writes this claim's record over revision `stands`. The claim id makes the record unique, so a write that was refused and
     /// still stored is recognised.
     pub(super) async fn put(&self, value: Bytes, stands: u64) -> Result<Wrote, Error> {
-        let (bucket, key) = (self.inner.bucket(&self.terms.resource), self.terms.resource.key());
+        let bucket = self.inner.bucket(&self.terms.resource);
+        let key = self.terms.resource.key();
         Ok(match bucket.put(key, Write::Value(value.clone()), Expect::At(stands)).await? {
             Put::Stored(revision) => Ok(revision),
             Put::Conflict(Some(version)) if version.value.as_ref() == Some(&value) => Ok(version.revision),

@@ -41,7 +41,8 @@ impl Steps {
     pub(super) fn see(&mut self, reading: Reading) -> SignedDuration {
         let known = self.0.get_or_insert(reading);
         let now = reading.received.max(known.received);
-        let (seen, expected) = (reading.at(now), known.at(now));
+        let seen = reading.at(now);
+        let expected = known.at(now);
         let has_stepped = !seen.is_within(MARGIN, expected);
         if has_stepped || seen.width() <= expected.width() {
             *known = reading;

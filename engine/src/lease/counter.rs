@@ -118,7 +118,8 @@ impl<B: Bucket> Inner<B> {
         counter: Option<Last>,
         last: Option<u64>,
     ) -> Result<(u64, Option<String>), Error> {
-        let (given, replaced) = (self.given(&terms.resource, last), AtomicU64::new(0));
+        let given = self.given(&terms.resource, last);
+        let replaced = AtomicU64::new(0);
         let next = |counted| {
             replaced.store(counted, Ordering::Relaxed);
             self.next_epoch(&terms.resource, counted, last)
@@ -167,7 +168,9 @@ impl<B: Bucket> Inner<B> {
         let inner = self.clone();
         tasks::detach(async move {
             let epochs = inner.tenures.epochs();
-            let (known, mut raised, mut failed) = (epochs.len(), 0, 0);
+            let known = epochs.len();
+            let mut raised = 0;
+            let mut failed = 0;
             let raise = |(name, epoch): (Arc<str>, u64)| {
                 let inner = &inner;
                 async move { (inner.raise(&name, epoch).await, name) }

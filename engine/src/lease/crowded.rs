@@ -82,7 +82,8 @@ impl<B: Bucket> Inner<B> {
 
     /// The leases of a filter in `duties`, and their changes on some replica. A consumer would deliver all ended ones first.
     pub(super) async fn watch_duties<'a>(&'a self, filter: &'a Filter) -> Result<(Listing, Changes<'a>), Unknown> {
-        let (bucket, by) = (&self.duties, self.env.now() + LIST_WITHIN);
+        let bucket = &self.duties;
+        let by = self.env.now() + LIST_WITHIN;
         let Some(listing) = self.list_crowded(filter, &ReadConsistency::Leader, by).await? else {
             return watch_all(bucket, filter).await;
         };

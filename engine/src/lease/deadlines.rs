@@ -49,14 +49,16 @@ impl Deadlines {
             Some(_) | None => state.mark(last_seq, reading.received),
         }
         if origin.leader_since() != state.origin.leader_since() {
-            (state.steps, state.steady_since) = (Steps::default(), origin.leader_since());
+            state.steps = Steps::default();
+            state.steady_since = origin.leader_since();
         }
         if state.steps.see(reading).is_positive() {
             state.steady_since = Some(reading.clock);
         }
         // A new process has seen no step, so in a cluster its own clock must agree.
         let own = origin.leader_since().map(|_| wall.checked_add(MARGIN).unwrap_or(Timestamp::MAX));
-        (state.origin, state.last) = (origin, Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock)))));
+        state.origin = origin;
+        state.last = Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock))));
     }
 
     /// Notes that another reply has shown a jump of the leader's clock, to this time.
@@ -110,7 +112,8 @@ impl<B: Bucket> Inner<B> {
     /// Reads the clock of the leader of a class's bucket, in one request.
     pub(super) async fn clock_of(&self, class: &str) -> Result<Timestamp, Unknown> {
         let bucket = self.bucket_of(class);
-        let (asked, by) = (self.env.now(), bucket.deadline());
+        let asked = self.env.now();
+        let by = bucket.deadline();
         let (stream, origin) = match bucket.head(by).await? {
             Some(head) => (head.stream, head.origin),
             None => {

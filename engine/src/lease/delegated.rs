@@ -176,7 +176,8 @@ impl<B: Bucket> Inner<B> {
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(resource)?;
-        let (mut found, mut is_current) = (self.duties.get(resource.key()).await?, false);
+        let mut found = self.duties.get(resource.key()).await?;
+        let mut is_current = false;
         for round in 0..ROUNDS {
             let record = found.as_ref().and_then(|version| version.value.as_deref()).map(LeaseRecord::decode);
             let record = record.transpose().map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
@@ -191,16 +192,18 @@ impl<B: Bucket> Inner<B> {
                 if is_current {
                     return Ok(Err(self.occupant(resource, found).await?));
                 }
-                (found, is_current) = (self.by_quorum(resource).await?, true);
+                found = self.by_quorum(resource).await?;
+                is_current = true;
                 continue;
             };
-            let (is_live, mut lasts) =
-                (self.may_be_live(resource.class(), &record, revision, written).await?, lasts(record.ttl()));
+            let is_live = self.may_be_live(resource.class(), &record, revision, written).await?;
+            let mut lasts = lasts(record.ttl());
             let next = if is_live && act == Act::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
             } else if is_live && act == Act::Bar {
-                let (was_barred, clock) = (record.is_barred(), self.clock_of(resource.class()).await?);
+                let was_barred = record.is_barred();
+                let clock = self.clock_of(resource.class()).await?;
                 let barred = record.barred(self.deadlines_of(resource.class()).age_ms((revision, written), clock));
                 lasts = barred.ttl();
                 if was_barred {
@@ -211,7 +214,8 @@ impl<B: Bucket> Inner<B> {
                 // An expired record may be stale. A stored release proves it current, and shuts out a late renewal.
                 record.released()
             };
-            let (value, sent) = (next.encode(), self.env.now());
+            let value = next.encode();
+            let sent = self.env.now();
             match self.duties.put(resource.key(), Write::Value(value.clone()), Expect::At(revision)).await? {
                 Put::Conflict(other) if other.as_ref().and_then(|other| other.value.as_ref()) != Some(&value) => {
                     is_current = other.is_some();
@@ -244,7 +248,8 @@ impl<B: Bucket> Inner<B> {
 
     /// The record's version after a barrier. A deposed leader cannot supply it.
     pub(super) async fn by_quorum(&self, resource: &Resource) -> Result<Option<Version>, Unknown> {
-        let (key, by) = (resource.key(), self.duties.deadline());
+        let key = resource.key();
+        let by = self.duties.deadline();
         // The barrier changes nothing, so no write of the holder is in doubt.
         let settled = |unknown: Unknown| Unknown::settled("read", resource.name(), unknown.cause);
         let barrier = self.duties.barrier(by).await.map_err(settled)?;

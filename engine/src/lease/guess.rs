@@ -71,7 +71,8 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown. The claims then read for themselves.
     pub async fn look_ahead(&self, seats: &[Resource]) -> Result<(), Unknown> {
-        let (leases, restarts) = (&self.inner.leases, self.inner.leases.notes().restarts());
+        let leases = &self.inner.leases;
+        let restarts = self.inner.leases.notes().restarts();
         let found = Priority::Claim.run(from_any_replica(leases, seats)).await?;
         *self.inner.guesses.1.lock() = (found.into_iter().collect(), restarts);
         Ok(())

@@ -25,7 +25,8 @@ impl<S: Store> Delegated<'_, S> {
     /// # Errors
     /// As [`Delegated::claim`].
     pub async fn next_token(&self, terms: &LeaseRequest) -> Result<NextToken, Error> {
-        let (inner, resource) = (&self.0.inner, &terms.resource);
+        let inner = &self.0.inner;
+        let resource = &terms.resource;
         check(resource)?;
         terms.check(inner.lease_ttl)?;
         let minted = Box::pin(async { inner.mint(terms, inner.counter(resource).await?, None).await });
@@ -57,7 +58,8 @@ impl<S: Store> Delegated<'_, S> {
 impl<B: Bucket> Attempt<'_, B> {
     /// Commits `epoch` over a released or expired record. `None`, without a write, if the claim must take its usual steps.
     pub(super) async fn in_one_write(&mut self, epoch: u64) -> Result<Option<Round>, Error> {
-        let (inner, resource) = (self.inner, &self.terms.resource);
+        let inner = self.inner;
+        let resource = &self.terms.resource;
         let look = async { inner.judge(resource, inner.duties.get(resource.key()).await?, None).await };
         let (found, counter) = try_join(look, inner.counter(resource)).await?;
         let counter = counter_of(resource, counter.as_ref().map(|last| &last.version));

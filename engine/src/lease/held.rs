@@ -111,7 +111,8 @@ pub enum LeaseState {
 impl Lease {
     /// A tenure that shares its state with no other handle yet.
     pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
-        let (resource, owner) = (resource.clone(), owner.clone());
+        let resource = resource.clone();
+        let owner = owner.clone();
         let (over, tie, seats, bound_at_restarts) = Default::default();
         Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over, tie, seats, bound_at_restarts }))
     }
@@ -269,7 +270,8 @@ impl Tenures {
             lease.wrote(write);
             return lease.clone();
         }
-        let (name, lease) = (resource.shared_name(), Lease::new(resource, owner, epoch, write));
+        let name = resource.shared_name();
+        let lease = Lease::new(resource, owner, epoch, write);
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
         if met.len() >= REMEMBERED_MAX.max(2 * self.1.load(Ordering::Relaxed)) {
             met.retain(|_, met| met.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));

@@ -174,8 +174,10 @@ impl<S: Store> Leases<S> {
         let lease_ttl = Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
         let gate = version_gate::Gate::new(config.protocol);
         let raised = AtomicU64::new(epochs.notes().restarts());
-        let (guesses, tenures) = (guess::Guesses::default(), held::Tenures::default());
-        let (leftovers, counters) = (leftovers::Leftovers::default(), Box::default());
+        let guesses = guess::Guesses::default();
+        let tenures = held::Tenures::default();
+        let leftovers = leftovers::Leftovers::default();
+        let counters = Box::default();
         let clock = clock::BrokerClock::default();
         let inner = Inner {
             env,
@@ -281,7 +283,8 @@ impl<S: Store> Leases<S> {
     /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that write was
     /// sent.
     pub fn barrier(&self, lease: &Lease) -> Barrier {
-        let (bucket, last) = (self.inner.bucket(lease.resource()).name().into(), lease.last());
+        let bucket = self.inner.bucket(lease.resource()).name().into();
+        let last = lease.last();
         Barrier { bucket, key: lease.resource().key().clone(), revision: last.revision, sent: last.sent.at }
     }
 
@@ -302,7 +305,8 @@ impl<S: Store> Leases<S> {
     /// Unknown, as for any listing.
     pub async fn hints(&self, class: &Class) -> Result<Vec<(Resource, String)>, Unknown> {
         self.counted(Family::List, async {
-            let (epochs, by) = (&self.inner.epochs, self.inner.env.now() + LIST_WITHIN);
+            let epochs = &self.inner.epochs;
+            let by = self.inner.env.now() + LIST_WITHIN;
             let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
             let listing = listing.map_err(|u| u.during("hints", class.as_str()))?;
             Ok(listing.entries.into_iter().filter_map(hint).collect())
@@ -318,7 +322,8 @@ impl<S: Store> Leases<S> {
 
 /// The versions of these resources, with one request for many. Some may be stale or missing.
 async fn from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Result<Vec<(Key, Version)>, Unknown> {
-    let (by, mut found) = (bucket.env().now() + LIST_WITHIN, Vec::new());
+    let by = bucket.env().now() + LIST_WITHIN;
+    let mut found = Vec::new();
     // A bucket without a head may allow no direct get.
     let has_batches = !resources.is_empty() && bucket.head(by).await?.is_some();
     for part in resources.chunks(KEYS_AT_ONCE) {

@@ -148,7 +148,9 @@ impl<B: Bucket> Inner<B> {
         for (Listed { resource, found, .. }, record) in
             expired.filter(|(_, record)| record.owner.is_some()).take(CLOSES_MAX)
         {
-            let (leases, resource, over) = (self.leases.clone(), resource.clone(), Expect::At(found.revision));
+            let leases = self.leases.clone();
+            let resource = resource.clone();
+            let over = Expect::At(found.revision);
             tasks::detach(async move {
                 if let Err(error) = leases.put(resource.key(), Write::Value(record.released().encode()), over).await {
                     tracing::debug!(%resource, %error, "lapsed_lease_not_released");
@@ -159,13 +161,16 @@ impl<B: Bucket> Inner<B> {
 
     /// The names of the live presences in an index. It reads the records that were not live, and all once one may have ended.
     pub(super) async fn live_names(&self, index: &Index) -> Result<BTreeSet<String>, Unknown> {
-        let (class, now, mut known) = (Class::node(), self.env.now(), self.presences.live.lock().clone());
+        let class = Class::node();
+        let now = self.env.now();
+        let mut known = self.presences.live.lock().clone();
         self.deadlines_of(class.as_str()).reached(index.last_seq, now);
         if known.values().min().is_none_or(|first| *first <= now) {
             known.clear();
             self.clock_of(class.as_str()).await?;
         }
-        let (mut live, mut open) = (BTreeMap::new(), Vec::new());
+        let mut live = BTreeMap::new();
+        let mut open = Vec::new();
         for key in index.keys() {
             match known.get(&key) {
                 Some(until) => drop(live.insert(key, *until)),

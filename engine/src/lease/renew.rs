@@ -172,7 +172,8 @@ impl<S: Store> Leases<S> {
 
     /// Begins each renewal when an earlier one has ended. Those that are left at the deadline are not sent.
     async fn renew_many(&self, leases: &[Lease]) -> Vec<Renewal> {
-        let (env, by) = (&self.inner.env, self.inner.leases.deadline());
+        let env = &self.inner.env;
+        let by = self.inner.leases.deadline();
         let renewals = stream::iter(0..leases.len()).map(|index| async move {
             let lease = &leases[index];
             let answer = if env.now() < by {
@@ -278,7 +279,8 @@ impl<B: Bucket> Inner<B> {
                     None => return Ok(Renew::Lost),
                 },
             };
-            (last.revision, last.sent) = (revision, sent_then);
+            last.revision = revision;
+            last.sent = sent_then;
             last.restarts = self.bucket(lease.resource()).notes().restarts();
             lease.wrote(last.clone());
             // The reply took as long as the lease lasts, so the lease may have expired.
@@ -361,7 +363,8 @@ impl<B: Bucket> Inner<B> {
 
     /// Whether the record still gives this tenure the resource, on the broker's clock.
     async fn is_live(&self, lease: &Lease) -> Result<bool, Error> {
-        let (bucket, resource) = (self.bucket(lease.resource()), lease.resource());
+        let bucket = self.bucket(lease.resource());
+        let resource = lease.resource();
         let (found, clock) = try_join(bucket.get(resource.key()), bucket.clock()).await?;
         let written = found.as_ref().map(|version| version.written);
         let (Some(own), Some(written)) = (own(lease, found)?, written) else { return Ok(false) };

@@ -90,11 +90,14 @@ impl<B: Bucket> Drop for Pending<'_, B> {
     fn drop(&mut self) {
         let Some(Armed { last, stands }) = self.armed else { return };
         // Use the requested hint: the recorded one may have made the record too large.
-        let (released, preferred) = (self.record.clone().released(), self.terms.preferred.clone());
+        let released = self.record.clone().released();
+        let preferred = self.terms.preferred.clone();
         let release = LeaseRecord { epoch: last, preferred, ..released }.encode();
-        let (owner, claim) = (self.record.owner.take(), self.record.claim.take());
+        let owner = self.record.owner.take();
+        let claim = self.record.claim.take();
         let written = Written { owner, claim, release, stands };
-        let (inner, resource) = (self.inner.clone(), self.terms.resource.clone());
+        let inner = self.inner.clone();
+        let resource = self.terms.resource.clone();
         let until = inner.env.now() + self.terms.ttl;
         // The caller may be gone, so this task outlives it. It ends when the record is settled, or after the TTL.
         tasks::detach(async move { Priority::Claim.run(roll_back(&inner, &resource, written, until)).await });

@@ -260,8 +260,10 @@ impl<S: Store> Leases<S> {
     async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {
         let inner = &self.inner;
         let resource = &terms.resource;
-        let (notes, env) = (inner.epochs.notes(), &inner.env);
-        let (restarts, confirmed) = (self.restarts(), Sent::now(env));
+        let notes = inner.epochs.notes();
+        let env = &inner.env;
+        let restarts = self.restarts();
+        let confirmed = Sent::now(env);
         let by = confirmed.at + notes.distance.allow(TOKEN_TIMEOUT, 4);
         let mint = async { inner.mint(terms, inner.counter(resource).await?, Some(last)).await };
         match env.within(by, Priority::Claim.run(mint)).await {

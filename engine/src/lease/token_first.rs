@@ -20,12 +20,14 @@ use crate::store::{Bucket, Last, Write, write_over};
 impl<B: Bucket> Attempt<'_, B> {
     /// Reads the record, the clock and the counter together. `None` while another claim is between its two writes.
     pub(super) async fn look_beside_the_counter(&mut self) -> Result<Option<Seen>, Unknown> {
-        let (inner, resource) = (self.inner, &self.terms.resource);
+        let inner = self.inner;
+        let resource = &self.terms.resource;
         let look = async {
             let (version, clock) = try_join(inner.duties.get(resource.key()), inner.clock_of(resource.class())).await?;
             Ok::<_, Unknown>((inner.judge(resource, version, Some(clock)).await?, clock))
         };
-        let (look, counter) = (pin!(look), pin!(inner.counter(resource)));
+        let look = pin!(look);
+        let counter = pin!(inner.counter(resource));
         let ((found, clock), counter) = match select(counter, look).await {
             Either::Left((counter, look)) => (look.await?, Either::Left(std::future::ready(counter))),
             Either::Right((look, counter)) => (look?, Either::Right(counter)),
@@ -52,12 +54,15 @@ impl<B: Bucket> Attempt<'_, B> {
     }
 
     pub(super) async fn token_first(&mut self, found: Option<Found>, before: Option<Last>) -> Result<Round, Error> {
-        let (inner, terms) = (self.inner, self.terms);
+        let inner = self.inner;
+        let terms = self.terms;
         let resource = &terms.resource;
         let unreadable = |cause| Unknown::settled("mint epoch", resource.name(), cause);
         let mut counter = counter_of(resource, before.as_ref().map(|last| &last.version)).map_err(unreadable)?;
         let (stands, last) = self.prepare(found);
-        let (counted, given, began) = (counter.epoch, inner.given(resource, last), Sent::now(&inner.env));
+        let counted = counter.epoch;
+        let given = inner.given(resource, last);
+        let began = Sent::now(&inner.env);
         counter.epoch = inner.next_epoch(resource, counted, last).map_err(unreadable)?;
         let bump = write_over(&inner.epochs, resource.key(), Write::Value(counter.encode()), before.as_ref());
         // "No record" recurs after the bucket's age. A commit that expected it could be stored after later tenures.

@@ -19,7 +19,8 @@ use crate::store::{Bucket, Last, Write, write_over};
 
 impl<B: Bucket> Attempt<'_, B> {
     pub(super) async fn in_two_writes(&mut self, seen: Seen) -> Result<Round, Error> {
-        let (inner, terms) = (self.inner, self.terms);
+        let inner = self.inner;
+        let terms = self.terms;
         let resource = &terms.resource;
         let unreadable = |cause| Unknown::settled("mint epoch", resource.name(), cause);
         let before = match (seen.counter, seen.found.as_ref()) {
@@ -35,7 +36,8 @@ impl<B: Bucket> Attempt<'_, B> {
         }
         let mut counter = counter_of(resource, before.as_ref().map(|last| &last.version)).map_err(unreadable)?;
         let (stands, last) = self.prepare(seen.found);
-        let (counted, given) = (counter.epoch, inner.given(resource, last));
+        let counted = counter.epoch;
+        let given = inner.given(resource, last);
         counter.epoch = inner.next_epoch(resource, counted, last).map_err(unreadable)?;
         counter.preferred = terms.preferred.clone().or(counter.preferred);
         let epoch = counter.epoch;
@@ -66,7 +68,8 @@ impl<B: Bucket> Attempt<'_, B> {
             Ok(bumped) if inner.env.now() < sent.at + terms.ttl / 2 => {
                 self.pending.record.epoch = Some(epoch);
                 let mut write = self.written(self.pending.record.encode(), won, sent);
-                (write.restarts, write.counter) = (restarts, if is_plain { bumped } else { 0 });
+                write.restarts = restarts;
+                write.counter = if is_plain { bumped } else { 0 };
                 return Ok(self.held(epoch, write));
             }
             // Little or nothing is left of the lease. The commit gives it a new deadline, if the record still stands.
@@ -87,7 +90,8 @@ fn named_counter(found: &Found) -> Result<Option<Last>, Cause> {
     let (Some(record), Some(value)) = (&found.record, &found.value) else { return Ok(None) };
     let Some(epoch) = record.epoch else { return Ok(None) };
     Ok(LeaseRecord::counter_in(value)?.map(|revision| {
-        let (resource, preferred) = (record.resource.as_str().into(), record.preferred.clone());
+        let resource = record.resource.as_str().into();
+        let preferred = record.preferred.clone();
         let value = Some(EpochRecord { resource, epoch, preferred, newer: serde_json::Map::new() }.encode());
         Last { version: Version { revision, written: found.written, value }, trail: Trail::unknown(revision) }
     }))

@@ -125,7 +125,9 @@ impl<B: Bucket> Inner<B> {
     }
 
     async fn check(self: &Arc<Self>) -> Result<Passage, Unknown> {
-        let (gate, oldest, asked) = (&self.gate, oldest_beside(self.gate.protocol), self.env.now());
+        let gate = &self.gate;
+        let oldest = oldest_beside(self.gate.protocol);
+        let asked = self.env.now();
         // Every older build that came since the last index has written the probed key.
         let is_clear = gate.clear.lock().is_some_and(|clear| asked.since(clear.indexed) < self.lease_ttl / 2);
         if is_clear && self.epochs.revision(&gate.three_writes, self.epochs.deadline()).await? == 0 {

@@ -20,7 +20,8 @@ const DENSE: usize = 5 * DECADE.len() + 6;
 
 /// The upper bounds of the buckets, in microseconds.
 pub(super) const BOUNDS_US: [u32; SHORTEST.len() + DENSE + LONGEST.len()] = {
-    let (mut bounds, mut index) = ([0; SHORTEST.len() + DENSE + LONGEST.len()], 0);
+    let mut bounds = [0; SHORTEST.len() + DENSE + LONGEST.len()];
+    let mut index = 0;
     while index < bounds.len() {
         bounds[index] = match index.checked_sub(SHORTEST.len()) {
             None => SHORTEST[index],

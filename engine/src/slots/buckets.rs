@@ -51,7 +51,8 @@ impl<S: Store> Buckets<S> {
         settings.check().map_err(|error| BootError { failed: vec![error.into()] })?;
         let began = env.now();
         let answers = join_all(Vec::from_iter(slots.iter().map(|slot| settings.open(store, slot)))).await;
-        let (mut opened, mut failed) = (Vec::with_capacity(SLOTS.len()), Vec::new());
+        let mut opened = Vec::with_capacity(SLOTS.len());
+        let mut failed = Vec::new();
         for (slot, answer) in slots.iter().copied().zip(answers) {
             match answer {
                 Ok(bucket) => opened.push((slot, bucket)),

@@ -339,7 +339,8 @@ impl<S: Store> Budgets<S> {
             let seat = Place::seat(seat)?;
             let stamp = async |place: &Place, ceilings: Ceilings| {
                 let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-                let (counter, at) = (self.counter.clone(), place.key.clone());
+                let counter = self.counter.clone();
+                let at = place.key.clone();
                 let stamped =
                     outliving(|caller| async move { counter.count(&at, Job::Charge(refusal), Some(caller)).await });
                 let stamped = stamped.await.unwrap_or_else(|| Err(ended("refuse", &place.scope)));
@@ -413,7 +414,8 @@ impl<S: Store> Budgets<S> {
             let nothing = try_join(self.nothing(op, &org, &org_share), self.nothing(op, seat, &seat_share));
             return Ok(nothing.await?);
         }
-        let (counter, seat) = (self.counter.clone(), seat.clone());
+        let counter = self.counter.clone();
+        let seat = seat.clone();
         let counted = outliving(|caller| async move {
             let company = counter.count(&org.key, Job::Charge(org_share), Some(caller)).await;
             let company = match company {
@@ -446,7 +448,8 @@ impl<S: Store> Budgets<S> {
         if share.tokens == 0 {
             return self.nothing(op, &place, &share).await;
         }
-        let (counter, at) = (self.counter.clone(), place.key.clone());
+        let counter = self.counter.clone();
+        let at = place.key.clone();
         let counted = outliving(|caller| async move { counter.count(&at, Job::Charge(share), Some(caller)).await });
         let counted = counted.await.unwrap_or_else(|| Err(ended(op, &place.scope)));
         counted.map_err(|unknown| place.told(op, unknown))

@@ -164,7 +164,8 @@ impl<S: Store> Channels<S> {
 
     /// The open channels of a bucket that is read by sequence, and the broker's clock.
     async fn open_entries(&self) -> Result<Option<(Vec<Entry<Channel>>, Timestamp)>, Unknown> {
-        let (bucket, filter) = (&self.bucket, Channel::filter());
+        let bucket = &self.bucket;
+        let filter = Channel::filter();
         if !large::has_pages(bucket) {
             return Ok(None);
         }
@@ -209,7 +210,8 @@ impl<S: Store> Channels<S> {
             let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
             let mut due = Vec::new();
             for entry in entries {
-                let (key, age) = (entry.key.clone(), age(&entry, clock));
+                let key = entry.key.clone();
+                let age = age(&entry, clock);
                 let row = entry.row()?;
                 // A closed channel never changes, so its last write is its close.
                 if !row.record.is_open() && age >= old {
@@ -222,7 +224,8 @@ impl<S: Store> Channels<S> {
                     purged.map_err(|unknown| unknown.during("purge", key.as_str()))
                 })
                 .buffer_unordered(PURGES_AT_ONCE);
-            let (mut purged, mut failed) = (0, None);
+            let mut purged = 0;
+            let mut failed = None;
             while let Some(result) = purges.next().await {
                 match result {
                     Ok(done) => purged += u64::from(done),
@@ -248,7 +251,8 @@ fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<Aged
 /// A table's records, and the broker's clock. It may leave out those below this age.
 async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
     let Some(head) = large::head_if(&table.bucket, large::has_pages).await? else { return entries_once(table).await };
-    let (filter, mut entries) = (R::filter(), Vec::new());
+    let filter = R::filter();
+    let mut entries = Vec::new();
     let take = |key: Key, version| {
         if filter.selects(key.as_str()) {
             entries.extend(table.entry(key, version));

@@ -306,7 +306,8 @@ impl<S: Store> Activations<S> {
 }
 
 fn pointer(proposal: &Proposal, attempt: String, activated_at: Timestamp) -> PointerRecord {
-    let (revision, origin) = (proposal.revision.clone(), proposal.origin.clone());
+    let revision = proposal.revision.clone();
+    let origin = proposal.origin.clone();
     PointerRecord { revision, attempt, activated_at, origin }
 }
 

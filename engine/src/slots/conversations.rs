@@ -115,7 +115,8 @@ impl<S: Store> Conversations<S> {
     /// Unknown, also without a quorum.
     pub async fn letters(&self, conversation: &ConversationKey) -> Result<ConversationLetters, Unknown> {
         operation::list(&self.inbox, async {
-            let (mut found, mut next) = (ConversationLetters::default(), Some(Cursor::default()));
+            let mut found = ConversationLetters::default();
+            let mut next = Some(Cursor::default());
             while let Some(cursor) = next {
                 let (records, after) = bulk::page(&self.inbox, cursor).await?;
                 next = after;
@@ -140,7 +141,8 @@ impl<S: Store> Conversations<S> {
     /// # Errors
     /// Unknown: call it again.
     pub async fn erase_outcomes(&self, conversation: &ConversationKey, until: Instant) -> Result<Revised, Error> {
-        let (selected, action) = (|_: Option<&[u8]>| true, Action::EraseOutcomes(conversation));
+        let selected = |_: Option<&[u8]>| true;
+        let action = Action::EraseOutcomes(conversation);
         let pass = Pass { selected, action, until, job: self.job.as_deref() };
         operation::list(&self.ledger, async {
             // After this write, the index of a deposed leader counts as stale.
@@ -180,7 +182,8 @@ impl<S: Store> Conversations<S> {
 async fn delete_all(bucket: &impl Bucket, filter: &Filter) -> Result<Vec<Key>, Unknown> {
     // After this write, the index of a deposed leader counts as stale.
     bucket.barrier(bucket.deadline()).await?;
-    let (keys, mut deleted) = (Vec::from_iter(bucket.index(filter, bucket.deadline()).await?.keys()), Vec::new());
+    let keys = Vec::from_iter(bucket.index(filter, bucket.deadline()).await?.keys());
+    let mut deleted = Vec::new();
     for key in keys {
         if delete_current(bucket, &key).await? {
             deleted.push(key);

@@ -57,7 +57,9 @@ impl<S: Store> Cooldowns<S> {
     /// Unknown.
     pub async fn report(&self, credential: &Credential, until: Timestamp) -> Result<Timestamp, Unknown> {
         operation::write(&self.bucket, async {
-            let (bucket, credential, about) = (self.bucket.clone(), credential.clone(), credential.to_string());
+            let bucket = self.bucket.clone();
+            let about = credential.to_string();
+            let credential = credential.clone();
             let (tell, told) = oneshot::channel();
             // The other nodes need the cooldown even if the caller gives up.
             tasks::detach(async move {
@@ -78,11 +80,13 @@ impl<S: Store> Cooldowns<S> {
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn active(&self, now: Timestamp) -> Result<Vec<Cooling>, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Filter::every(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = Filter::every();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;
             let listing = listing.map_err(|unknown| unknown.during("active", COOLDOWNS.name))?;
             let cooling = listing.entries.into_iter().filter_map(|(key, version)| {
-                let (credential, value) = (Credential::from_key(&key)?, version.value?);
+                let credential = Credential::from_key(&key)?;
+                let value = version.value?;
                 let until = CooldownRecord::decode(&value).ok()?.until;
                 (until > now).then_some(Cooling { credential, until })
             });

@@ -74,7 +74,8 @@ impl<S: Store> DeliveryClaims<S> {
     /// # Errors
     /// An empty source or id, a control character in one of them, or both too long for a key.
     pub fn attempt(&self, source: &str, id: &str) -> Result<Attempt, BadArgument> {
-        let (key, by) = (claim::key(source, id)?, format!("{:016x}", self.bucket.env().random()));
+        let key = claim::key(source, id)?;
+        let by = format!("{:016x}", self.bucket.env().random());
         Ok(Attempt { key, about: format!("{source} {id}").into(), by })
     }
 

@@ -39,7 +39,9 @@ impl<S: Store> Histories<S> {
     /// An empty or too long handle. Unknown, also for an unreadable history.
     pub async fn conversations(&self, seat: &str, after: &str, limit: usize) -> Result<ConversationPage, Error> {
         operation::list(&self.bucket, async {
-            let (filter, table, mut histories) = (Remembered::of_seat(seat)?, self.remembered(), Vec::new());
+            let filter = Remembered::of_seat(seat)?;
+            let table = self.remembered();
+            let mut histories = Vec::new();
             // Escaped keys sort differently from names.
             let name_of = |key: &Key| String::from_iter(key.segments().skip(2));
             let page = Box::pin(names::page(&self.bucket, (&filter, name_of), after, limit)).await;
@@ -61,13 +63,15 @@ impl<S: Store> Histories<S> {
     /// Unknown: call it again.
     pub async fn trim(&self, most: u64) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Remembered::conversations(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = Remembered::conversations();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let state = self.bucket.standing(by).await?;
             if state.records <= most {
                 return Ok(0);
             }
             let mut scan = self.bucket.pass(&filter, Values::Without, by).await?;
-            let (excess, mut through) = (scan.to_deliver().saturating_sub(most), 0);
+            let excess = scan.to_deliver().saturating_sub(most);
+            let mut through = 0;
             for _ in 0..excess {
                 through = scan.next(by).await?.version.revision;
             }

@@ -298,7 +298,8 @@ impl<S: Store> Inbox<S> {
         record: &R,
         room: usize,
     ) -> Result<Option<Announcement>, Error> {
-        let (key, value) = (record.key()?, wrap(conversation, record.encode()));
+        let key = record.key()?;
+        let value = wrap(conversation, record.encode());
         check_size(&self.bucket, &key, value.len() + room)?;
         self.create(op, &key, value).await
     }
@@ -348,7 +349,8 @@ impl<S: Store> Inbox<S> {
 
     /// All records of an index. The ids of webhooks state their sizes, so small ones need only one request.
     async fn read_in_parts(&self, filter: &Filter, index: &Index, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
-        let (keys, mut found): (Vec<Key>, _) = (index.keys().collect(), Vec::new());
+        let keys: Vec<Key> = index.keys().collect();
+        let mut found: _ = Vec::new();
         let add = |sum: u64, key: &Key| sum.checked_add(Posted::bytes_of(&key.segments().nth(2)?)?);
         let is_small = filter.as_str() == Hook::filter().as_str()
             && keys.iter().try_fold(0, add).is_some_and(|bytes| bytes <= (UNSIZED_AT_ONCE as u64) << 20);
@@ -376,7 +378,8 @@ impl<S: Store> Inbox<S> {
             }
         };
         let mut scan = self.bucket.pass(filter, Values::With, by).await?;
-        let (mut found, mut left) = (Vec::new(), scan.to_deliver());
+        let mut found = Vec::new();
+        let mut left = scan.to_deliver();
         while found.len() < limit && left > 0 {
             let delivery = scan.next(by).await?;
             left = delivery.pending;

@@ -105,7 +105,8 @@ impl<S: Store> Ledger<S> {
         operation::read(&self.bucket, async {
             let named = keys.iter().map(|name| Ok((ledger::key(scope, name)?, *name)));
             let named: BTreeMap<Key, &str> = named.collect::<Result<_, BadArgument>>()?;
-            let (keys, mut worked) = (Vec::from_iter(named.keys().map(Key::as_str)), Worked::default());
+            let keys = Vec::from_iter(named.keys().map(Key::as_str));
+            let mut worked = Worked::default();
             let found = Box::pin(written_once(&self.bucket, &keys)).await;
             for (key, version) in found.map_err(|unknown| unknown.during("worked", scope))? {
                 let (Some(name), Some(value)) = (named.get(&key), version.value) else { continue };

@@ -288,7 +288,8 @@ impl<S: Store, R: Keyed> Table<S, R> {
     }
 
     async fn certified(&self, op: &'static str, how: &ReadConsistency) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
-        let (filter, by) = (R::filter(), self.bucket.env().now() + LIST_WITHIN);
+        let filter = R::filter();
+        let by = self.bucket.env().now() + LIST_WITHIN;
         let listing = self.bucket.list(&filter, how, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
         Ok((listing.entries.into_iter().filter_map(|(key, version)| self.entry(key, version)).collect(), listing.clock))
@@ -296,7 +297,8 @@ impl<S: Store, R: Keyed> Table<S, R> {
 
     /// `None` for a removal marker, and for a key of another kind.
     pub(super) fn entry(&self, key: Key, version: Version) -> Option<Entry<R>> {
-        let (written, row) = (version.written, Row::live(Some(version)).filter(|_| R::is_key(&key))?);
+        let written = version.written;
+        let row = Row::live(Some(version)).filter(|_| R::is_key(&key))?;
         let row = self.decode(&key, &row.record).map(|record| Row { record, revision: row.revision });
         Some(Entry { key, written, row })
     }

@@ -46,11 +46,17 @@ pub(super) async fn advance<B: Bucket>(
     if cursor.read > cursor.counted.saturating_mul(4).saturating_add(OVERRUN) {
         return Err(unknown(Cause::Garbage("records that change faster than they are copied".into())));
     }
-    let (mut entries, mut barrier, mut rounds, mut waits) = (Vec::new(), None, 0, 0);
-    let (mut has_hole, mut by, mut head) = (false, bucket.deadline(), None);
+    let mut entries = Vec::new();
+    let mut barrier = None;
+    let mut rounds = 0;
+    let mut waits = 0;
+    let mut has_hole = false;
+    let mut by = bucket.deadline();
+    let mut head = None;
     loop {
         let tail = bucket.page_after(cursor.after, PAGE, bucket.deadline()).await?;
-        let (before, is_end) = (cursor.after, tail.pending == 0);
+        let before = cursor.after;
+        let is_end = tail.pending == 0;
         has_hole |= take(cursor, tail, &mut entries);
         if !is_end {
             if cursor.after == before {
@@ -75,7 +81,9 @@ pub(super) async fn advance<B: Bucket>(
         }
         // The replacement of every record that the copy has missed so far is below this barrier.
         barrier = Some(bucket.barrier(bucket.deadline()).await?.revision);
-        (rounds, has_hole, by) = (rounds + 1, false, bucket.deadline());
+        rounds = rounds + 1;
+        has_hole = false;
+        by = bucket.deadline();
     }
     // A large bucket's page ends at the leader's last sequence, and a deposed leader may lack the replacement for a hole.
     if has_hole && let Some(head) = head {
@@ -96,7 +104,8 @@ pub(super) async fn advance<B: Bucket>(
 
 /// Moves the cursor over a replica's reply. Returns whether a sequence was missing.
 pub(super) fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
-    let (mut has_hole, barrier) = (false, Key::barrier());
+    let mut has_hole = false;
+    let barrier = Key::barrier();
     cursor.read = cursor.read.saturating_add(tail.others);
     for (key, version) in tail.entries {
         has_hole |= version.revision > cursor.after.saturating_add(1);

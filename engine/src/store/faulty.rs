@@ -264,7 +264,9 @@ impl<B: Bucket> Faulty<B> {
 
     /// The broker processes a write even if its caller no longer waits.
     fn send_late(&self, key: &Key, write: Write, condition: Option<Condition>, wait: Duration) {
-        let (below, key, script) = (self.below.clone(), key.clone(), self.script.clone());
+        let below = self.below.clone();
+        let key = key.clone();
+        let script = self.script.clone();
         script.late.fetch_add(1, Ordering::AcqRel);
         tasks::detach(async move {
             script.env.sleep(wait).await;
@@ -361,7 +363,8 @@ impl<B: Bucket> Bucket for Faulty<B> {
         };
         let resource = || format!("{} {key}", self.below.name());
         let named = condition.as_ref().is_some_and(|condition| condition.attempt.is_some());
-        let (bucket, about) = (self.below.name(), key.as_str());
+        let bucket = self.below.name();
+        let about = key.as_str();
         match self.chosen(&Call { bucket, verb: Verb::Put, about, value: carried, named }) {
             Fault::None => {}
             Fault::DropRequest => return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into()),
@@ -420,7 +423,8 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
-        let (about, purge) = (filter.as_str(), self.below.purge_all(filter, through));
+        let about = filter.as_str();
+        let purge = self.below.purge_all(filter, through);
         let purged = self.ask(self.fault(Verb::Purge, about), "purge", about, purge).await;
         purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
     }
@@ -522,7 +526,9 @@ impl<B: Bucket> Bucket for Faulty<B> {
             Fault::DropRequest => {}
             Fault::DropReply => drop(self.below.ask(name, message, by).await),
             Fault::Late(wait) => {
-                let (below, name, script) = (self.below.clone(), name.to_owned(), self.script.clone());
+                let below = self.below.clone();
+                let name = name.to_owned();
+                let script = self.script.clone();
                 script.late.fetch_add(1, Ordering::AcqRel);
                 tasks::detach(async move {
                     script.env.sleep(wait).await;

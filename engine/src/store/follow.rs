@@ -154,7 +154,8 @@ impl<B: Bucket, T> Watcher<B, T> {
 }
 
 fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) -> Opening<B::KeyScan> {
-    let (bucket, filter) = (bucket.clone(), filter.clone());
+    let bucket = bucket.clone();
+    let filter = filter.clone();
     Box::pin(async move {
         bucket.env().sleep_until(at).await;
         let by = bucket.env().now() + LIST_WITHIN;

@@ -106,7 +106,8 @@ impl FullScanPolicy {
 
 /// Before the first listing of a filter in a large bucket, finds out whether a full scan pays. Any replica counts the class.
 pub(super) async fn size_up<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) {
-    let (env, records) = (bucket.env(), bucket.notes().records());
+    let env = bucket.env();
+    let records = bucket.notes().records();
     if !is_drained(records.min(KEYS_MAX), 0) {
         return;
     }

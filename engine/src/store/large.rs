@@ -74,13 +74,15 @@ impl Position {
     ) -> Result<(), Unknown> {
         // Until a reading is complete, its count of records must go on, or a short replica would pass.
         if std::mem::take(&mut self.is_complete) {
-            (self.cursor.read, self.cursor.counted) = (head.stream.records, head.stream.records);
+            self.cursor.read = head.stream.records;
+            self.cursor.counted = head.stream.records;
         }
         while !self.is_complete {
             let mut cursor = self.cursor.clone();
             let (entries, is_last) = Box::pin(bulk::advance(bucket, &mut cursor)).await?;
             entries.into_iter().for_each(|(key, version)| take(key, version));
-            (self.cursor, self.is_complete) = (cursor, is_last);
+            self.cursor = cursor;
+            self.is_complete = is_last;
         }
         Ok(())
     }
@@ -136,7 +138,8 @@ impl Kept {
             advanced?;
             self.by_quorum = number;
         }
-        (self.by_leader, self.clock) = (number, head.stream.clock);
+        self.by_leader = number;
+        self.clock = head.stream.clock;
         Ok(())
     }
 }
@@ -151,8 +154,8 @@ pub(crate) async fn unfinished<B: Bucket>(
     by: Instant,
 ) -> Result<Option<Listing>, Unknown> {
     let listing = Box::pin(async {
-        let (Unfinished { begun, kept }, needs_barrier) =
-            (&*bucket.notes().unfinished, *certified != ReadConsistency::Leader);
+        let Unfinished { begun, kept } = &*bucket.notes().unfinished;
+        let needs_barrier = *certified != ReadConsistency::Leader;
         let earlier = begun.load(Ordering::SeqCst);
         let mut kept = kept.lock().await;
         // All calls that wait share the first reading that began after them.
@@ -182,14 +185,20 @@ pub(crate) async fn scan_old(
     (age, head): (Duration, &Head),
     mut take: impl FnMut(Key, Version),
 ) -> Result<(), Unknown> {
-    let (StreamState { clock, last_seq, .. }, mut stale_until, mut waits) = (head.stream, None, 0);
+    let StreamState { clock, last_seq, .. } = head.stream;
+    let mut stale_until = None;
+    let mut waits = 0;
     loop {
         let tail = bucket.page_after(after, bulk::PAGE, bucket.deadline()).await?;
-        let (is_empty, mut goes_on, mut ends_young) = (tail.entries.is_empty(), false, false);
+        let is_empty = tail.entries.is_empty();
+        let mut goes_on = false;
+        let mut ends_young = false;
         for (key, version) in tail.entries {
             let is_old = has_age(version.written, (age, clock));
             // Old records can follow those that a leader with a wrong clock has stamped.
-            (after, ends_young, goes_on) = (version.revision, !is_old, goes_on || is_old || version.written > clock);
+            after = version.revision;
+            ends_young = !is_old;
+            goes_on = goes_on || is_old || version.written > clock;
             if is_old && key != Key::barrier() {
                 take(key, version);
             }

@@ -139,7 +139,10 @@ pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrie
         (sent, bucket.put(&Key::barrier(), Write::Value(Bytes::new()), Expect::Any).await)
     };
     // A repeated or late barrier is harmless, so it is sent again like a read. On a slow store an earlier one still counts.
-    let (mut writes, mut again, mut doubt, mut failures) = (FuturesUnordered::new(), env.now(), Cause::Timeout, 0);
+    let mut writes = FuturesUnordered::new();
+    let mut again = env.now();
+    let mut doubt = Cause::Timeout;
+    let mut failures = 0;
     while env.now() < by {
         if env.now() >= again {
             writes.push(write());
@@ -152,7 +155,9 @@ pub(super) async fn barrier<B: Bucket>(bucket: &B, by: Instant) -> Result<Barrie
             Ok(Some((_, Ok(Put::Conflict(_))))) => unreachable!("it has no condition"),
             Ok(Some((_, Err(Error::Unknown(unknown))))) => {
                 let wait = Backoff::new(CATCH_UP * 20, BARRIER_WITHIN).after(failures, env);
-                (doubt, again, failures) = (unknown.cause, again.min(env.now() + wait), failures + 1);
+                doubt = unknown.cause;
+                again = again.min(env.now() + wait);
+                failures = failures + 1;
             }
             // The headers alone exceed the broker's limit, so a retry cannot help.
             Ok(Some((_, Err(Error::BadArgument(error))))) => {
@@ -209,7 +214,8 @@ async fn scan_with_index<B: Bucket>(
         copy(bucket, filter, &index, by).await
     };
     let values = async {
-        let (mut passed, mut copied) = (pin!(passed), pin!(copied));
+        let mut passed = pin!(passed);
+        let mut copied = pin!(copied);
         tokio::select! {
             biased;
             passed = &mut passed => match passed {
@@ -357,7 +363,8 @@ async fn resolve_missing<B: Bucket>(
     proof: Proof<'_>,
     by: Instant,
 ) -> Result<(Vec<(Key, Version)>, u64), Unknown> {
-    let (mut found, mut gone_at) = (Vec::with_capacity(keys.len()), None::<u64>);
+    let mut found = Vec::with_capacity(keys.len());
+    let mut gone_at = None::<u64>;
     for try_ in 0..COPY_TRIES {
         catch_up(bucket, try_).await;
         let names: Vec<&str> = keys.iter().map(Key::as_str).collect();
@@ -366,7 +373,8 @@ async fn resolve_missing<B: Bucket>(
         keys.retain(|key| !held.contains(key));
         found.extend(copied);
         if !keys.is_empty() {
-            let (index, lacking) = (index_since(bucket, filter, proof.sequence(), by).await?, keys.len());
+            let index = index_since(bucket, filter, proof.sequence(), by).await?;
+            let lacking = keys.len();
             keys = index.named_of(keys);
             if keys.len() < lacking {
                 gone_at = Some(gone_at.map_or(index.last_seq, |before| before.min(index.last_seq)));
@@ -405,7 +413,8 @@ fn current(mut entries: Vec<(Key, Version)>) -> Collected {
 }
 
 async fn quorum<B: Bucket>(bucket: &B, filter: &Filter, barrier: &Barrier, by: Instant) -> Result<Listing, Unknown> {
-    let (proof, mut names) = (Proof::Barrier(barrier), vec![filter.as_str()]);
+    let proof = Proof::Barrier(barrier);
+    let mut names = vec![filter.as_str()];
     if !filter.selects(barrier.key.as_str()) {
         names.push(barrier.key.as_str());
     }
@@ -509,8 +518,10 @@ async fn copies<B: Bucket>(
         let sent = bucket.env().now();
         Ok::<_, Unknown>((get_chunk(bucket, chunk, proof, by).await?, bucket.env().now().since(sent)))
     };
-    let (mut chunks, mut pending) = (names.chunks(COPY_KEYS), FuturesUnordered::new());
-    let (mut all, mut at_once) = (Vec::with_capacity(names.len()), COPIES_AT_ONCE);
+    let mut chunks = names.chunks(COPY_KEYS);
+    let mut pending = FuturesUnordered::new();
+    let mut all = Vec::with_capacity(names.len());
+    let mut at_once = COPIES_AT_ONCE;
     loop {
         pending.extend(chunks.by_ref().take(at_once.saturating_sub(pending.len())).map(timed));
         let Some((entries, took)) = pending.try_next().await? else { return Ok(all) };
@@ -533,7 +544,8 @@ async fn get_chunk<B: Bucket>(
     proof: Proof<'_>,
     by: Instant,
 ) -> Result<Vec<(Key, Version)>, Unknown> {
-    let (mut parts, mut all) = (vec![chunk], Vec::new());
+    let mut parts = vec![chunk];
+    let mut all = Vec::new();
     while let Some(part) = parts.pop() {
         let mut names = part.to_vec();
         if let Proof::Barrier(barrier) = proof {

@@ -114,9 +114,13 @@ impl Store for Memory {
         let (state, processes) = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
         let mut bucket = state.lock();
         bucket.adopt(spec)?;
-        let (age, ages, replicas, records) = (bucket.age, bucket.ages, bucket.replicas, bucket.records.len() as u64);
+        let age = bucket.age;
+        let ages = bucket.ages;
+        let replicas = bucket.replicas;
+        let records = bucket.records.len() as u64;
         drop(bucket);
-        let (clock, notes) = (self.clock.clone(), Arc::new(Notes::new(&self.clock.env)));
+        let clock = self.clock.clone();
+        let notes = Arc::new(Notes::new(&self.clock.env));
         notes.counted(records);
         notes.set_ages(ages, 0);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
@@ -213,7 +217,8 @@ impl Bucket for MemoryBucket {
             let to_deliver = state.records.keys().filter(|key| selects(filter, key)).count() as u64;
             (*state.last.borrow(), to_deliver, state.last.subscribe())
         });
-        let (bucket, filter) = (self.clone(), filter.clone());
+        let bucket = self.clone();
+        let filter = filter.clone();
         Ok(MemoryPass { bucket, filter, values, to_deliver, pending: to_deliver, began, cursor: 0, changed })
     }
 
@@ -223,7 +228,8 @@ impl Bucket for MemoryBucket {
 
     async fn drain(&self, _by: Instant) -> Result<FullScan, Unknown> {
         let counted = self.with(|state, _| state.records.len() as u64);
-        let (mut entries, mut last) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut last = 0;
         loop {
             // Let other tasks run between two records, as they do between two messages.
             tokio::task::yield_now().await;
@@ -314,7 +320,8 @@ impl KeyScan for MemoryPass {
             let found = self.bucket.with(|state, _| {
                 let mut after = state.by_revision.range(cursor + 1..);
                 let (_, key) = after.find(|(_, key)| selects(&self.filter, key))?;
-                let (key, version) = (key.clone(), state.records[key].clone());
+                let version = state.records[key].clone();
+                let key = key.clone();
                 // A record rewritten during the scan is behind its end, and no longer counted.
                 let left = self.began.saturating_sub(version.revision) > 0
                     && state

@@ -85,7 +85,8 @@ impl Mirrors {
 /// A listing from the mirror. `None` when the mirror was not due or proved nothing. The caller then uses the usual listing.
 pub(super) async fn list<B: Bucket>(request: Request<'_, B>) -> Option<Listing> {
     let Request { bucket, filter, .. } = request;
-    let (env, mirrors) = (bucket.env(), &bucket.notes().mirrors);
+    let env = bucket.env();
+    let mirrors = &bucket.notes().mirrors;
     mirrors.habit(filter, |habit| habit.is_due(request.barrier.is_some())).filter(|is_due| *is_due)?;
     // The usual listing needs the other half of the deadline.
     let request = Request { by: env.now() + request.by.since(env.now()) / 2, ..request };
@@ -105,7 +106,8 @@ pub(super) async fn list<B: Bucket>(request: Request<'_, B>) -> Option<Listing> 
 /// The listing, the number of its filter's keys, and the stream's state. `None` when a mirror does not pay.
 async fn from_kept<B: Bucket>(request: &Request<'_, B>) -> Result<Option<(Listing, u64, StreamState)>, Unknown> {
     let Request { bucket, filter, by, .. } = *request;
-    let (env, mirrors) = (bucket.env(), &bucket.notes().mirrors);
+    let env = bucket.env();
+    let mirrors = &bucket.notes().mirrors;
     let mut place = mirrors.kept.lock().await;
     let Some(head) = bucket.head(by).await? else { return Ok(None) };
     let Some(habit) = mirrors.habit(filter, |habit| habit.clone()).filter(|habit| habit.admits(&head)) else {
@@ -117,8 +119,10 @@ async fn from_kept<B: Bucket>(request: &Request<'_, B>) -> Result<Option<(Listin
     place.take_if(|kept| {
         kept.origin != head.origin || env.now().since(kept.loaded) >= AGE_MOST || !is_near(kept.mirror.cursor())
     });
-    let (is_kept, origin) = (place.is_some(), head.origin.clone());
-    let (mut mirror, mut head) = (Mirror::default(), Some(head));
+    let is_kept = place.is_some();
+    let origin = head.origin.clone();
+    let mut mirror = Mirror::default();
+    let mut head = Some(head);
     let drains = &bucket.notes().drains;
     // The policy expects the whole deadline, of which `by` is a half.
     if !is_kept && !request.is_paced && drains.is_due(filter, env.now(), by.since(env.now()) * 2) {

@@ -111,7 +111,8 @@ pub(crate) async fn change<B: Bucket, T>(
         Begin::Writing => None,
         Begin::Found(found) => found,
     };
-    let (mut rounds, mut losses) = (0, 0);
+    let mut rounds = 0;
+    let mut losses = 0;
     while rounds < ROUNDS || follow.is_some() {
         let stands = found.as_ref().map(|last| &last.version);
         let over = stands.map_or(0, |version| version.revision);
@@ -119,13 +120,16 @@ pub(crate) async fn change<B: Bucket, T>(
             Step::Put(write, answer) => (write, answer),
             Step::Keep(answer) => return Ok((answer, Left { found, stored: None })),
         };
-        let (known, follow, sent) = (Known::Version(found.as_ref()), follow.is_some(), write.clone());
+        let known = Known::Version(found.as_ref());
+        let follow = follow.is_some();
+        let sent = write.clone();
         match (Conditional { bucket, key, write: sent, over, known, losses, by, follow }).settle().await? {
             Outcome::Stored(revision, attempt) => {
                 return Ok((answer, Left { found, stored: Some((write, revision, attempt)) }));
             }
             Outcome::Conflict { found: stands, compared } => {
-                (found, losses) = (stands, losses + 1);
+                found = stands;
+                losses = losses + 1;
                 rounds += u32::from(compared);
             }
         }

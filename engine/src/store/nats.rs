@@ -110,11 +110,13 @@ impl Nats {
     /// The configuration of a bucket's stream, which is created if it does not exist, and its description. Writes from
     /// this connection reach it by then.
     async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::Info), OpenError> {
-        let (js, env) = (&self.jetstream, self.jetstream.env());
+        let js = &self.jetstream;
+        let env = self.jetstream.env();
         let stream = stream_of(&spec.name);
         let until = env.now() + OPEN_WITHIN;
         let longest = Duration::from_millis(if self.creates(spec) { 320 } else { 3000 });
-        let (mut retry, mut refused) = (Backoff::new(longest / 32, longest), None);
+        let mut retry = Backoff::new(longest / 32, longest);
+        let mut refused = None;
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
@@ -498,7 +500,8 @@ impl Bucket for NatsBucket {
             // With several revisions per key, the server walks a fixed list, and stops at the first revision that is gone.
             return Err(self.unknown("drain", Cause::Garbage("a bucket with several revisions of a key".into())));
         }
-        let (mut entries, mut others) = (Vec::with_capacity(self.notes.records().min(KEYS_MAX) as usize), 0);
+        let mut entries = Vec::with_capacity(self.notes.records().min(KEYS_MAX) as usize);
+        let mut others = 0;
         let take = |record| match self.version(record) {
             Some(entry) => entries.push(entry),
             None => others += 1,

@@ -154,7 +154,8 @@ impl Notes {
 
     /// Records what a description of the stream says about bound seats. A lower age without a later write may be stale.
     pub(crate) fn set_ages(&self, ages: Option<Ages>, last_seq: u64) {
-        let (mut known, age) = (self.ages.lock(), |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl));
+        let mut known = self.ages.lock();
+        let age = |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl);
         if age(ages) > age(known.0) || ages != known.0 && last_seq > known.1 {
             *known = (ages, last_seq);
         }
@@ -184,7 +185,8 @@ impl Notes {
     /// Records that a key has reached a revision.
     pub(super) fn saw(&self, key: &Key, revision: u64, at: Instant) {
         self.newest.fetch_max(revision, Ordering::AcqRel);
-        let (at, mut revisions) = (at.since(self.opened), self.revisions.lock());
+        let at = at.since(self.opened);
+        let mut revisions = self.revisions.lock();
         if revisions.len() >= NOTED_MAX {
             revisions.retain(|_, noted| noted.age(at) < NOTED_FOR);
             if revisions.len() >= NOTED_MAX {

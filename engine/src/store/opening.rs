@@ -31,7 +31,8 @@ pub struct BucketSpec {
 impl BucketSpec {
     /// The bucket of `slot`, named `<prefix>_<slot>`.
     pub fn of(slot: &Slot, prefix: &str, retention: impl Into<Retention>, replicas: u8) -> BucketSpec {
-        let (name, age) = (format!("{prefix}_{}", slot.name), slot.age.of(&retention.into()));
+        let name = format!("{prefix}_{}", slot.name);
+        let age = slot.age.of(&retention.into());
         BucketSpec { name, age, raise_age: matches!(slot.age, Age::AtLeast(_)), replicas }
     }
 
@@ -164,7 +165,8 @@ pub(super) async fn open_or_create<S: Store>(
     spec: &BucketSpec,
 ) -> Result<S::Bucket, OpenError> {
     let bucket = store.open(spec).await?;
-    let (name, configured) = (bucket.name(), spec.age);
+    let name = bucket.name();
+    let configured = spec.age;
     let in_force = bucket.notes().ages().map(|ages| ages.lease_ttl).or_else(|| bucket.age());
     match slot.judge(configured, in_force) {
         Difference::Nothing => {}

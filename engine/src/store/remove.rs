@@ -133,7 +133,8 @@ const MARKER_STANDS: Duration = Duration::from_secs(120);
 
 /// Purges a removal marker later, so that listings stay short. If this process ends first, the marker sweep does it.
 fn purge_later<B: Bucket>(bucket: &B, key: &Key, marker: u64) {
-    let (bucket, key) = (bucket.clone(), key.clone());
+    let bucket = bucket.clone();
+    let key = key.clone();
     tasks::detach(async move {
         bucket.env().sleep(MARKER_STANDS).await;
         match bucket.purge(&key, marker).await {

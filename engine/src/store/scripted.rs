@@ -29,10 +29,12 @@ impl Scripted {
     }
 
     pub(super) async fn with_replicas(replicas: u8) -> Scripted {
-        let (env, script) = (Env::seeded(1), Arc::new(Mutex::new(Vec::<(Verb, Fault)>::new())));
+        let env = Env::seeded(1);
+        let script = Arc::new(Mutex::new(Vec::<(Verb, Fault)>::new()));
         let store = Memory::new(env.clone());
         let calls: Arc<Mutex<Vec<Verb>>> = Arc::default();
-        let (next, asked) = (script.clone(), calls.clone());
+        let next = script.clone();
+        let asked = calls.clone();
         let faults = Faulty::new(store.clone(), env, move |call| {
             asked.lock().push(call.verb);
             let mut script = next.lock();
@@ -40,7 +42,8 @@ impl Scripted {
             found.map_or(Fault::None, |at| script.remove(at).1)
         });
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas };
-        let (raw, faulty) = (store.open(&spec).await.unwrap(), faults.open(&spec).await.unwrap());
+        let raw = store.open(&spec).await.unwrap();
+        let faulty = faults.open(&spec).await.unwrap();
         Scripted { store, raw, faulty, key: Key::parse("k").unwrap(), script, calls }
     }
 

@@ -77,15 +77,19 @@ impl<B: Bucket> Conditional<'_, B> {
     /// A value too large, or unknown.
     pub(super) async fn settle(self) -> Result<Outcome, Error> {
         let Conditional { bucket, key, over, by, follow, .. } = self;
-        let (env, under_way) = (bucket.env(), bucket.notes().begin());
+        let env = bucket.env();
+        let under_way = bucket.notes().begin();
         let before = bucket.notes().newest();
         let others = match self.known {
             Known::Version(Some(last)) => last.trail.others(),
             _ => 0,
         };
         // The first reason why a sent copy may be stored.
-        let (mut doubt, mut lost, mut compared) = (None::<Cause>, 0, false);
-        let (mut newer, mut waits) = (over, self.losses);
+        let mut doubt = None::<Cause>;
+        let mut lost = 0;
+        let mut compared = false;
+        let mut newer = over;
+        let mut waits = self.losses;
         // How many copies may be stored without a reply that says so.
         let mut copies = 0;
         let unknown = |doubt: Option<Cause>, cause: Cause| match doubt {
@@ -108,7 +112,8 @@ impl<B: Bucket> Conditional<'_, B> {
                     return Ok(Outcome::Stored(revision, under_way.id));
                 }
                 Ok(Sent::Refused(Refusal::Newer(revision))) => {
-                    (newer, compared) = (newer.max(revision), true);
+                    newer = newer.max(revision);
+                    compared = true;
                     copies += 1;
                     if revision > before {
                         // This can be the write's own revision, if the leader received two copies.
@@ -116,12 +121,15 @@ impl<B: Bucket> Conditional<'_, B> {
                     }
                 }
                 Ok(Sent::Refused(Refusal::Doubtful)) => {
-                    (doubt, copies) = (doubt.or(Some(Cause::Refused)), copies + 1);
+                    doubt = doubt.or(Some(Cause::Refused));
+                    copies = copies + 1;
                 }
                 Err(Error::Unknown(unknown))
                     if goes_on(&unknown) && unknown.landing == Landing::InFlight && (lost < LOST_MAX || is_patient) =>
                 {
-                    (doubt, lost, copies) = (doubt.or(Some(unknown.cause)), lost + 1, copies + 1);
+                    doubt = doubt.or(Some(unknown.cause));
+                    lost = lost + 1;
+                    copies = copies + 1;
                 }
                 // No leader or no connection yet: this copy reached no member.
                 Err(Error::Unknown(unknown))
@@ -242,7 +250,8 @@ pub(super) async fn put<B: Bucket>(bucket: &B, key: &Key, write: Write, expect: 
 
 /// A write with an attempt id, over a revision of which only the number is known; 0 for none.
 pub(crate) async fn write_once<B: Bucket>(bucket: &B, key: &Key, write: Write, over: u64) -> Result<Put, Error> {
-    let (known, by) = (Known::Revision, bucket.deadline());
+    let known = Known::Revision;
+    let by = bucket.deadline();
     let write = Conditional { bucket, key, write, over, known, losses: 0, by, follow: false };
     Ok(match write.settle().await? {
         Outcome::Stored(revision, _) => Put::Stored(revision),
@@ -258,7 +267,8 @@ pub(crate) async fn write_over<B: Bucket>(
     write: Write,
     read: Option<&Last>,
 ) -> Result<Result<u64, Option<Last>>, Error> {
-    let (over, by) = (read.map_or(0, |last| last.version.revision), bucket.deadline());
+    let over = read.map_or(0, |last| last.version.revision);
+    let by = bucket.deadline();
     let write = Conditional { bucket, key, write, over, known: Known::Version(read), losses: 0, by, follow: false };
     Ok(match write.settle().await? {
         Outcome::Stored(revision, _) => Ok(revision),
@@ -268,8 +278,10 @@ pub(crate) async fn write_over<B: Bucket>(
 
 /// The key's newest version from the leader, never older than `known`. It returns `None` only if the absence is proved.
 pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-    let (env, notes) = (bucket.env(), bucket.notes());
-    let (mut known, mut restarts) = (known, notes.restarts());
+    let env = bucket.env();
+    let notes = bucket.notes();
+    let mut known = known;
+    let mut restarts = notes.restarts();
     for waits in 0.. {
         let reached = if bucket.may_be_lost(known) { 0 } else { known }.max(notes.revision(key));
         let last = bucket.last(key, reached, by).await;

@@ -95,7 +95,8 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     };
 
     let found = markers.len() as u64;
-    let (mut removed, mut failed) = (0, 0);
+    let mut removed = 0;
+    let mut failed = 0;
     let mut purges = stream::iter(markers)
         .map(async |(key, revision)| {
             if env.now() >= by {
@@ -127,7 +128,8 @@ async fn unswept_markers<B: Bucket>(
     age: (Duration, &Head),
     by: Instant,
 ) -> Option<(Vec<(Key, u64)>, Option<Unknown>)> {
-    let (swept, mut markers) = (&bucket.notes().swept, Vec::new());
+    let swept = &bucket.notes().swept;
+    let mut markers = Vec::new();
     if !large::is_large(bucket) {
         swept.store(0, Ordering::Relaxed);
     }

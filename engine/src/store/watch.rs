@@ -87,7 +87,8 @@ async fn watch_since<B: Bucket>(
     by: Instant,
 ) -> Result<Watch<B::KeyScan>, Unknown> {
     let opening = Box::pin(async {
-        let (named, open) = (watch::Sender::new(None), watch::Sender::new(false));
+        let named = watch::Sender::new(None);
+        let open = watch::Sender::new(false);
         let index = async {
             let index = index_since(bucket, filter, revision, by).await?;
             named.send_replace(Some(()));
@@ -99,7 +100,8 @@ async fn watch_since<B: Bucket>(
         let mut known: HashMap<Key, u64> = gone.into_iter().collect();
         known.extend(live.iter().map(|(key, version)| (key.clone(), version.revision)));
         let listing = Listing { entries: live, clock: index.clock, last_seq: index.last_seq };
-        let (env, about) = (bucket.env().clone(), describe(bucket, filter));
+        let env = bucket.env().clone();
+        let about = describe(bucket, filter);
         Ok(Watch { listing, changes: Changes { pass, env, about, known, index_seq: index.last_seq, told: 0 } })
     });
     let opened = bucket.env().within(by, opening).await.unwrap_or_else(|_| Err(timeout()));

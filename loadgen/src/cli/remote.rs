@@ -102,7 +102,9 @@ pub(crate) async fn command(args: TestbedArgs, mut signals: Signals) -> Result<E
 }
 
 async fn serve(args: TestbedArgs) -> Result<Exit, Box<dyn Error>> {
-    let (env, echo, mut broker) = (Env::system(), Arc::<Echo>::default(), None);
+    let env = Env::system();
+    let echo = Arc::<Echo>::default();
+    let mut broker = None;
     let provider = Provider::start(env.clone(), 0, Pace::default(), echo.clone()).await?;
     let mut fleet = if args.external {
         let started = Cluster::start(Settings { store: Store::Memory, ..Settings::new(1) }, env.clone()).await?;

@@ -31,7 +31,8 @@ impl Distance {
         let network = Network::new(&env)?;
         network.set_round_trip(asked);
         let measured = Arc::new(Mutex::new(hdrhistogram::Histogram::new(3).map_err(io::Error::other)?));
-        let (probed, samples) = (network.clone(), measured.clone());
+        let probed = network.clone();
+        let samples = measured.clone();
         let mut probe = network.spawn(async move { probed.probe().await }).join().await?;
         let probing = network.spawn(async move {
             loop {
@@ -53,7 +54,8 @@ impl Distance {
 }
 
 pub(super) fn remark(report: &Report) -> Option<String> {
-    let (asked, measured) = (report.params.get("round_trip")?.as_str()?, report.params.get("round_trip_measured")?);
+    let asked = report.params.get("round_trip")?.as_str()?;
+    let measured = report.params.get("round_trip_measured")?;
     let [p50, p99] = [measured["p50_ns"].as_u64()?, measured["p99_ns"].as_u64()?].map(time);
     Some(format!("round trip between brokers: {asked} asked, measured p50 {p50}, p99 {p99}\n"))
 }

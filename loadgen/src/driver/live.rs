@@ -21,7 +21,8 @@ pub(crate) fn lines(run: &Run, scenario: &str, doing: Option<String>, now: Insta
     let since = now.since(run.recorder.origin());
     let mut last = run.recorder.second(since.saturating_sub(LAST));
     last.sort_by_key(|(_, op)| std::cmp::Reverse(op.ok + op.refused));
-    let (totals, wrong) = (run.recorder.all(), run.found.lock().total());
+    let totals = run.recorder.all();
+    let wrong = run.found.lock().total();
     let [ok, refused, unknown] = [Outcome::Ok, Outcome::Refused, Outcome::Unknown].map(|outcome| totals.of(outcome));
     let from = run.recorder.origin() + since.saturating_sub(LAST * 3);
     let held = run.sampler.seats_held().last().copied();

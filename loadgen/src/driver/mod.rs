@@ -212,7 +212,8 @@ async fn measure<S: Scenario>(
 /// Watches the Raft lag of embedded brokers. A single broker has no lag.
 async fn watch_lag(env: &Env, target: Option<&Target>, run: &Run) -> Option<tasks::Task<()>> {
     let (members, system) = target?.members().filter(|(members, _)| members.len() > 1)?;
-    let (of, sampler) = (members.len(), run.sampler.clone());
+    let of = members.len();
+    let sampler = run.sampler.clone();
     // Without the system account, the report has null for the lag and is complete otherwise.
     let asked = Members::connect(env, system).await.inspect_err(|error| tracing::warn!(%error, "raft_lag_not_watched"));
     let asked = asked.ok()?;
@@ -237,11 +238,13 @@ impl<S: Scenario> Session<'_, S> {
     /// Shows progress and writes partial reports until dropped.
     async fn show(&self) -> Infallible {
         let env = &self.run.env;
-        let (mut write_at, mut said) = (env.now() + PARTIAL_EVERY, None);
+        let mut write_at = env.now() + PARTIAL_EVERY;
+        let mut said = None;
         let plain_every = if tracing::enabled!(tracing::Level::INFO) { Duration::ZERO } else { PLAIN_EVERY };
         loop {
             env.sleep(Duration::from_secs(1)).await;
-            let (now, phase) = (env.now(), self.run.phase());
+            let now = env.now();
+            let phase = self.run.phase();
             match progress() {
                 Progress::Live => show_progress(&live::lines(&self.run, S::NAME, self.scenario.progress(phase), now)),
                 Progress::Plain if said.is_none_or(|(at, last)| phase != last || now.since(at) >= plain_every) => {
@@ -264,7 +267,8 @@ impl<S: Scenario> Session<'_, S> {
     }
 
     fn line(&self, now: Instant) -> String {
-        let (phase, anomalies) = (self.run.phase(), self.run.found.lock().total());
+        let phase = self.run.phase();
+        let anomalies = self.run.found.lock().total();
         let so_far = self.scenario.progress(phase).unwrap_or_else(|| {
             let counts = self.run.recorder.totals();
             let [ok, refused, unknown] = [Outcome::Ok, Outcome::Refused, Outcome::Unknown].map(|of| counts.of(of));

@@ -136,7 +136,8 @@ impl Run {
 
     /// Opens the leases of a client, in the buckets of this run.
     pub(crate) async fn leases<S: Store>(&self, store: &S, lease_ttl: Duration) -> Result<Leases<S>, OpenError> {
-        let (prefix, replicas) = (self.prefix.clone(), self.replicas);
+        let prefix = self.prefix.clone();
+        let replicas = self.replicas;
         Leases::open(self.env.clone(), store, &Config { prefix, lease_ttl, replicas, ..Config::default() }).await
     }
 
@@ -148,7 +149,8 @@ impl Run {
         due: impl Fn(u64) -> Instant,
         start: impl Fn(u64, Instant) -> F,
     ) {
-        let (mut number, mut under_way) = (0, FuturesUnordered::new());
+        let mut number = 0;
+        let mut under_way = FuturesUnordered::new();
         loop {
             tokio::select! {
                 biased;
@@ -330,7 +332,8 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn operation_due_at_the_end_does_not_start() {
         let env = Env::seeded(1);
-        let (start, run) = (env.now(), run(&env, &[], S));
+        let start = env.now();
+        let run = run(&env, &[], S);
         assert!(!run.before(start + S).await);
         run.end_at(start + S * 10);
         run.end_at(start + S * 11);
@@ -345,7 +348,8 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn drain_waits_for_a_task_until_its_timeout() {
         let env = Env::seeded(1);
-        let (start, run) = (env.now(), run(&env, &[], S));
+        let start = env.now();
+        let run = run(&env, &[], S);
         let after = |wait: Duration| {
             let env = env.clone();
             engine::tasks::spawn(async move { env.sleep(wait).await })
@@ -359,7 +363,8 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn interruption_wakes_waiting_tasks_and_drops_missed_operations() {
         let env = Env::seeded(1);
-        let (start, run) = (env.now(), run(&env, &["claim"], S));
+        let start = env.now();
+        let run = run(&env, &["claim"], S);
         run.end_at(start + S * 10);
         let interrupted = async {
             env.sleep(S * 3).await;

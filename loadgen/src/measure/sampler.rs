@@ -147,7 +147,8 @@ impl Reading {
             return None;
         }
         let mut times = fields.skip(10).map(str::parse::<u64>);
-        let (user, system) = (times.next()?.ok()?, times.next()?.ok()?);
+        let user = times.next()?.ok()?;
+        let system = times.next()?.ok()?;
         let rss_pages = statm.split_whitespace().nth(1)?.parse().ok()?;
         let suspended = matches!(state, "T" | "t");
         Some(Reading { cpu_ticks: user + system, rss_pages, disk_written: None, waited: None, suspended })
@@ -241,7 +242,9 @@ impl Sampler {
             process.sample(at);
             if process.pid.is_some() && process.suspended != before {
                 let (kind, detail) = if before { ("resume", "resumed") } else { ("suspend", "suspended") };
-                let (kind, server, detail) = (kind.to_owned(), name.clone(), detail.to_owned());
+                let kind = kind.to_owned();
+                let server = name.clone();
+                let detail = detail.to_owned();
                 state.faults.push(Fault { t_ns: nanos(at), kind, server, detail });
             }
             full |= process.samples.len() > MOST;
@@ -269,7 +272,8 @@ impl Sampler {
 
     /// Records which broker leads each stream at `at`. Only changes are kept.
     pub fn leaders(&self, at: Instant, now: BTreeMap<String, Option<String>>) {
-        let (t_ns, leaders) = (nanos(at.since(self.origin)), &mut self.state.lock().leaders);
+        let t_ns = nanos(at.since(self.origin));
+        let leaders = &mut self.state.lock().leaders;
         for (stream, server) in now {
             let last = leaders.iter().rfind(|led| led.stream == stream);
             if last.is_none_or(|last| last.server != server) {
@@ -299,7 +303,8 @@ impl Sampler {
 
     /// The machine, with its means between `from` and `to`; `None` when it was not sampled.
     pub fn machine(&self, from: Instant, to: Instant) -> Option<Machine> {
-        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let from = from.since(self.origin);
+        let to = to.since(self.origin);
         let state = self.state.lock();
         let mean = |process: &Process| process.cpu_percent(from, to).map(tenths);
         let [cpu, disk, memory] = &state.pressures;
@@ -339,7 +344,8 @@ impl Sampler {
 
     /// Every server, with its mean use and its lag between `from` and `to`.
     pub fn servers(&self, from: Instant, to: Instant) -> Vec<Server> {
-        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let from = from.since(self.origin);
+        let to = to.since(self.origin);
         let server = |(name, process): (&String, &Process)| {
             let measured = process.lag.iter().filter(|point| (nanos(from)..=nanos(to)).contains(&point.t_ns));
             let raft_lag_max = measured.map(|point| point.entries).max();
@@ -356,7 +362,8 @@ impl Sampler {
     /// The mean CPU of all servers together between `from` and `to`; 100 is one fully used core. `None` unless every server was
     /// sampled, because the sum would be too small.
     pub fn servers_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
-        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let from = from.since(self.origin);
+        let to = to.since(self.origin);
         let state = self.state.lock();
         let means = state.servers.values().map(|process| process.cpu_percent(from, to));
         means.sum::<Option<f64>>().filter(|_| !state.servers.is_empty()).map(tenths)
@@ -366,7 +373,8 @@ impl Sampler {
     /// used core.
     pub fn other_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
         let nodes = self.nodes_cpu_percent(from, to).unwrap_or_default();
-        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let from = from.since(self.origin);
+        let to = to.since(self.origin);
         let state = self.state.lock();
         let ours = state.servers.values().chain([&state.own]);
         // The machine's total does not include servers on other machines.
@@ -446,7 +454,8 @@ impl Process {
 
     fn push(&mut self, at: Duration, reading: Option<Reading>) {
         let Some(reading) = reading else { return self.set_pid(None, at) };
-        let (cpu, rss_bytes) = (self.before + cpu_time(reading.cpu_ticks), Some(reading.rss_bytes()));
+        let cpu = self.before + cpu_time(reading.cpu_ticks);
+        let rss_bytes = Some(reading.rss_bytes());
         self.suspended = reading.suspended;
         self.rss_bytes_max = self.rss_bytes_max.max(rss_bytes);
         let waited = reading.waited.map(|now| {
@@ -472,7 +481,8 @@ impl Process {
             return of(next);
         }
         let share = (at.saturating_sub(last.at).as_secs_f64() / width).clamp(0.0, 1.0);
-        let (last, next) = (of(last)?, of(next)?);
+        let last = of(last)?;
+        let next = of(next)?;
         Some(last + next.saturating_sub(last).mul_f64(share))
     }
 

@@ -68,7 +68,8 @@ impl StallWatch {
     }
 
     fn beat(&self, now: Instant) {
-        let (now, mut state) = (nanos(now.since(self.origin)), self.state.lock());
+        let now = nanos(now.since(self.origin));
+        let mut state = self.state.lock();
         let last = state.beat.replace(now).unwrap_or(now);
         let stalled = now.saturating_sub(last);
         if stalled >= nanos(STALL) {
@@ -84,7 +85,8 @@ impl StallWatch {
 
     /// How long the generator was stalled between `from` and `to`.
     pub(crate) fn within(&self, from: Instant, to: Instant) -> Duration {
-        let (from, to) = (nanos(from.since(self.origin)), nanos(to.since(self.origin)));
+        let from = nanos(from.since(self.origin));
+        let to = nanos(to.since(self.origin));
         let state = self.state.lock();
         let Some(beat) = state.beat else { return Duration::ZERO };
         // The latest stall may be undetected so far: after a pause, this task may run before the watch.

@@ -12,7 +12,8 @@ const REDRAWN: u64 = 1000;
 pub(crate) fn spread(values: &[f64]) -> Option<(f64, f64, f64)> {
     let mut values = values.to_vec();
     values.sort_by(f64::total_cmp);
-    let (least, most) = (*values.first()?, *values.last()?);
+    let least = *values.first()?;
+    let most = *values.last()?;
     // For an even number of values, the mean of the middle two.
     let median = f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2]);
     Some((median, least, most))
@@ -52,7 +53,8 @@ pub(crate) fn slope(points: &[(f64, f64)], doubt: f64) -> [f64; 3] {
 pub(crate) fn sustained_slope(points: &[(f64, f64)], doubt: f64) -> f64 {
     let lower_bound = |half: &[(f64, f64)]| {
         let [first, _, .., last] = half else { return f64::NEG_INFINITY };
-        let (span, steps) = (last.0 - first.0, (half.len() - 1) as f64);
+        let span = last.0 - first.0;
+        let steps = (half.len() - 1) as f64;
         if span <= 0.0 {
             return f64::NEG_INFINITY;
         }
@@ -98,7 +100,9 @@ impl Sure {
         let parts: Vec<&[Draw]> = draws.chunk_by(|a, b| a.part == b.part).collect();
         // A fixed seed, so that the same two files always give the same result.
         let env = Env::seeded(1);
-        let (mut sum, mut squares, mut redrawn) = (0.0, 0.0, 0.0);
+        let mut sum = 0.0;
+        let mut squares = 0.0;
+        let mut redrawn = 0.0;
         let mut chosen: Vec<&[f64]> = Vec::with_capacity(n);
         for _ in 0..REDRAWN {
             chosen.clear();
@@ -165,7 +169,10 @@ pub(crate) fn gamma(quantile: f64, mean: f64, variance: f64) -> f64 {
 /// The quantile of Student's t-distribution for 5 or more degrees of freedom (Abramowitz and Stegun 26.7.5).
 fn student(quantile: f64, freedom: f64) -> f64 {
     let x = normal(quantile);
-    let (x3, x5, x7, x9) = (x.powi(3), x.powi(5), x.powi(7), x.powi(9));
+    let x3 = x.powi(3);
+    let x5 = x.powi(5);
+    let x7 = x.powi(7);
+    let x9 = x.powi(9);
     x + (x3 + x) / (4.0 * freedom)
         + (5.0 * x5 + 16.0 * x3 + 3.0 * x) / (96.0 * freedom.powi(2))
         + (3.0 * x7 + 19.0 * x5 + 17.0 * x3 - 15.0 * x) / (384.0 * freedom.powi(3))

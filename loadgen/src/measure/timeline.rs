@@ -41,7 +41,8 @@ impl<P: Period, const MOST: usize> Timeline<P, MOST> {
         while nanos(at) / nanos(self.width) >= MOST as u64 {
             self.double();
         }
-        let (index, last) = ((nanos(at) / nanos(self.width)) as usize, self.periods.len().saturating_sub(1));
+        let index = (nanos(at) / nanos(self.width)) as usize;
+        let last = self.periods.len().saturating_sub(1);
         if index >= self.periods.len() {
             self.periods.resize(index + 1, P::default());
             self.periods[last..index].iter_mut().for_each(P::close);

@@ -66,7 +66,8 @@ impl Traffic {
     #[cfg(feature = "rollout")]
     pub(crate) fn watch(&self, connections: Vec<(Source, Coordination)>) {
         let mut state = self.0.lock();
-        (state.ended, state.connections) = (state.sums(), connections);
+        state.ended = state.sums();
+        state.connections = connections;
     }
 
     pub(crate) fn enter_phase(&self) {
@@ -77,7 +78,8 @@ impl Traffic {
 
     pub(crate) fn rows(&self) -> Vec<Row> {
         let state = self.0.lock();
-        let (now, mut rows) = (state.sums(), Vec::new());
+        let now = state.sums();
+        let mut rows = Vec::new();
         for (phase, start) in state.starts.iter().enumerate() {
             for (key, end) in state.starts.get(phase + 1).unwrap_or(&now) {
                 let start = start.get(key).copied().unwrap_or_default();

@@ -181,12 +181,16 @@ impl Account {
 
     /// Compares the turns with the deliveries and the records.
     pub(crate) fn judge(&self, records: &Records) -> Vec<Check> {
-        let (mut seats, mut deliveries) = (BTreeMap::<_, Vec<&Turn>>::new(), BTreeMap::<_, Vec<&Turn>>::new());
+        let mut seats = BTreeMap::<_, Vec<&Turn>>::new();
+        let mut deliveries = BTreeMap::<_, Vec<&Turn>>::new();
         for turn in self.turns.iter().filter(|turn| !turn.deliveries.is_empty()) {
             seats.entry(self.deliveries[turn.deliveries[0]].seat).or_default().push(turn);
             turn.deliveries.iter().for_each(|number| deliveries.entry(*number).or_default().push(turn));
         }
-        let (mut beside, mut repeated, mut again, mut interrupted) = (Vec::new(), Vec::new(), 0, 0);
+        let mut beside = Vec::new();
+        let mut repeated = Vec::new();
+        let mut again = 0;
+        let mut interrupted = 0;
         for turns in seats.values_mut() {
             turns.sort_by_key(|turn| turn.from);
             turns.retain(|turn| !self.was_frozen(&turn.process, turn.from));
@@ -201,7 +205,8 @@ impl Account {
             let answers = |tools| {
                 calls.iter().filter(|call| call.tokens.is_some() && !call.is_test && call.calls_tools == tools).count()
             };
-            let (first, last) = (answers(true), answers(false));
+            let first = answers(true);
+            let last = answers(false);
             worked.extend((first + last > 0).then_some(number));
             // A delivery that waits after its last round will be worked again.
             let more =
@@ -215,8 +220,8 @@ impl Account {
 
             // A turn's tokens count once, with its first delivery.
             calls.retain(|call| call.deliveries[0] == number);
-            let (faults, tokens) =
-                (self.interrupted(&calls, number, records), calls.iter().filter_map(|call| call.tokens));
+            let faults = self.interrupted(&calls, number, records);
+            let tokens = calls.iter().filter_map(|call| call.tokens);
             interrupted += usize::from(faults > 0);
             let test = calls.iter().filter(|call| call.is_test).filter_map(|call| call.tokens).max();
             let round = tokens.clone().max().unwrap_or_default() + test.unwrap_or_default();
@@ -233,11 +238,16 @@ impl Account {
         let known = [&worked, &records.waiting, &records.dead];
         let lost = accepted().filter(|(number, _)| !known.iter().any(|known| known.contains(number)));
         let mut missing: Vec<String> = lost.map(|(number, _)| format!("{} is lost", self.describe(number))).collect();
-        let (lost, sent, calls) = (missing.len(), accepted().count(), self.turns.len());
+        let lost = missing.len();
+        let sent = accepted().count();
+        let calls = self.turns.len();
         missing.extend(records.dead.iter().map(|number| format!("delivery-{number} is a dead letter")));
         let late = records.histories.iter().enumerate().filter(|(_, answers)| !answers.is_sorted());
         let late: Vec<String> = late.map(|(seat, answers)| format!("{} has {answers:?}", handle(seat))).collect();
-        let (twice, overlaps, disordered, done) = (repeated.len(), beside.len(), late.len(), worked.len());
+        let twice = repeated.len();
+        let overlaps = beside.len();
+        let disordered = late.len();
+        let done = worked.len();
         let [accepted, turns, worked, waiting, dead] =
             [sent, calls, done, records.waiting.len(), records.dead.len()].map(|number| count(number as u64));
         vec![
@@ -286,7 +296,8 @@ fn spend(
     let scopes: BTreeSet<_> = costs.keys().chain(spent.keys()).collect();
     let off = |scope: &&Option<usize>| {
         let Cost { tokens, below, above } = costs.get(*scope).copied().unwrap_or_default();
-        let (right, spent) = (tokens.saturating_sub(below)..=tokens + above, of(scope));
+        let right = tokens.saturating_sub(below)..=tokens + above;
+        let spent = of(scope);
         let scope = scope.map_or_else(|| "the company".to_owned(), handle);
         (!right.contains(&spent))
             .then(|| format!("{scope} has {spent} tokens, the provider {tokens}, and {right:?} is right"))
@@ -295,7 +306,8 @@ fn spend(
     let wrong = cases.len();
     let cost = costs.get(&None).copied().unwrap_or_default();
     let [spent, cost, below] = [of(&None), cost.tokens, cost.below].map(count);
-    let (turns, off) = (plural(interrupted as u64, "turn", "turns"), plural(wrong as u64, "budget", "budgets"));
+    let turns = plural(interrupted as u64, "turn", "turns");
+    let off = plural(wrong as u64, "budget", "budgets");
     let detail = format!(
         "{spent} tokens in the company's budget, {cost} at the provider ({below} in one round of {turns} interrupted), {off} off"
     );

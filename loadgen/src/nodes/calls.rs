@@ -83,7 +83,8 @@ impl Calls {
     }
 
     fn twice(&self) -> Check {
-        let (mut ids, mut steps) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut steps = BTreeSet::new();
         let again = self.begun.iter().filter(|Entry { id, work, .. }| {
             let known = work.messages.iter().filter(|message| !steps.insert((**message, work.step))).count();
             !ids.insert(id) || known > 0
@@ -98,7 +99,8 @@ impl Calls {
 
     /// The model reads a result only from the journal. So a call whose result it did not read must be unknown.
     fn unknown(&self, account: &Account, outcomes: &BTreeMap<usize, Outcome>) -> Check {
-        let (mut unknown, mut misnamed) = (BTreeSet::new(), BTreeSet::new());
+        let mut unknown = BTreeSet::new();
+        let mut misnamed = BTreeSet::new();
         for Entry { id, work, .. } in &self.begun {
             let has_result = self.ended.contains(id) && account.results.contains(id);
             if !has_result {
@@ -114,7 +116,8 @@ impl Calls {
         let invented = named.filter(|call| call.result == CallResult::Ok && !self.ended.contains(&call.id));
         misnamed.extend(invented.map(|call| &call.id));
         let cases = misnamed.iter().map(|id| format!("the outcomes misname the call {id}")).collect();
-        let (unknown, misnamed) = (unknown.len(), misnamed.len());
+        let unknown = unknown.len();
+        let misnamed = misnamed.len();
         let detail =
             format!("{unknown} tool calls began and left no result, {misnamed} are wrong or missing in an outcome");
         Check::of("unknown", self.begun(), cases, detail)

@@ -130,7 +130,9 @@ impl Load {
             deliveries.push(Delivery { seat, sent: env.now(), accepted: false, started });
             deliveries.len() - 1
         };
-        let (by, seat, mut wait) = (env.now() + PATIENCE, handle(seat), RESEND_AFTER.0);
+        let by = env.now() + PATIENCE;
+        let seat = handle(seat);
+        let mut wait = RESEND_AFTER.0;
         let mut outcome = Outcome::Unknown;
         for node in nodes.iter().cycle().skip(number % nodes.len()) {
             if let Ok(_accepted) = node::send(node, &seat, number).await {
@@ -150,7 +152,8 @@ impl Load {
 
     /// Waits until one of these processes has just begun a tool call, and counts the calls that the fault will hit.
     pub(crate) async fn aim(&self, fault: &'static str, processes: &[String], within: Duration) -> io::Result<Instant> {
-        let (env, by) = (&self.run.env, self.run.env.now() + within);
+        let env = &self.run.env;
+        let by = self.run.env.now() + within;
         self.calls.lock().read()?;
         let before = self.calls.lock().begun();
         loop {
@@ -169,7 +172,8 @@ impl Load {
     pub(crate) async fn outcomes(&self, nodes: &[Client]) -> Option<BTreeMap<usize, Ended>> {
         let seats: Vec<usize> = self.account.lock().deliveries.iter().map(|delivery| delivery.seat).collect();
         let reads = stream::iter(seats.into_iter().enumerate()).map(|(number, seat)| async move {
-            let (node, seat) = (&nodes[number % nodes.len()], handle(seat));
+            let node = &nodes[number % nodes.len()];
+            let seat = handle(seat);
             let read = self.run.final_read(PATIENCE, async || node::outcome(node, &seat, number).await).await;
             read.map(|outcome| outcome.map(|outcome| (number, outcome))).ok_or(())
         });

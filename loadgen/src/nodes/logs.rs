@@ -98,7 +98,8 @@ impl Logs {
         let field = |name: &str| {
             words.clone().find_map(|word| Some(word.strip_prefix(name)?.strip_prefix('=')?.trim_matches('"')))
         };
-        let (process, seat) = (process.to_owned(), field("seat").and_then(seat_number));
+        let process = process.to_owned();
+        let seat = field("seat").and_then(seat_number);
         match event {
             "seat_claimed" => {
                 self.claims.push(Claim { process, seat: seat?, token: field("token")?.parse().ok()?, at })

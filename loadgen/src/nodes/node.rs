@@ -59,7 +59,8 @@ pub(crate) fn clients<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> io::Resu
 
 /// Sends the message with this number. After an error the caller may send it again, because its id prevents a second turn.
 pub(crate) async fn send(node: &Client, seat: &str, number: usize) -> Result<Accepted, CallError> {
-    let (text, id) = (super::account::text(number), Some(format!("delivery-{number}")));
+    let text = super::account::text(number);
+    let id = Some(format!("delivery-{number}"));
     node.send(seat, &Message { text, id, conversation: None }).await
 }
 

@@ -160,14 +160,16 @@ impl<F> LoadModel<F> {
         let asked = probe_of.as_ref().and_then(|seat| self.failed.lock().get(seat).cloned()).unwrap_or(asked);
         let results: Vec<String> = turn.iter().filter(|message| message["role"] == "tool").map(text).collect();
         let calls_tools = tool_of(request).is_some() && self.uses_tools && results.is_empty() && probe_of.is_none();
-        let (key, model) = (key.clone(), body["model"].as_str().unwrap_or_default().to_owned());
+        let key = key.clone();
+        let model = body["model"].as_str().unwrap_or_default().to_owned();
         Call { key, model, probe_of, asked, results, calls_tools, bytes, from, to: self.env.now(), tokens: None }
     }
 }
 
 impl<F: Fn(Call) + Send + Sync + 'static> Model for LoadModel<F> {
     fn reply(&self, request: &Request, count: &Count) -> (Reply, u64) {
-        let (call, drawn) = (self.call(request), self.env.below(100) as usize);
+        let call = self.call(request);
+        let drawn = self.env.below(100) as usize;
         let work = |step| json!(Work { messages: numbers(&call.asked).collect(), step });
         let reply = match tool_of(request).filter(|_| call.calls_tools) {
             _ if drawn < self.answers.failing => Reply::Fails(500, "a failure of the script".to_owned()),

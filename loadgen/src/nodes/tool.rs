@@ -62,7 +62,8 @@ pub(crate) struct Fence {
 /// Runs the command until its input ends.
 pub(crate) async fn command(ToolArgs { file, process }: ToolArgs) -> Result<Exit, Exit> {
     let served = tasks::blocking(move || {
-        let (env, file) = (Env::system(), Arc::new(File::options().create(true).append(true).open(file)?));
+        let env = Env::system();
+        let file = Arc::new(File::options().create(true).append(true).open(file)?);
         io::stdin().lines().try_for_each(|line| serve(&env, &file, &process, &serde_json::from_str(&line?)?))
     });
     served.await.map(|()| Exit::Ok).map_err(|error| fail(Exit::Failed, format_args!("tool: {error}")))
@@ -75,7 +76,8 @@ fn serve(env: &Env, file: &Arc<File>, process: &str, request: &Value) -> io::Res
         move |key: &str, value: Value| write_line(io::stdout(), &json!({"jsonrpc": "2.0", "id": id, key: value}));
     match request["method"].as_str() {
         Some("initialize") => {
-            let (version, server) = (&params["protocolVersion"], json!({"name": "loadgen", "version": "1"}));
+            let version = &params["protocolVersion"];
+            let server = json!({"name": "loadgen", "version": "1"});
             reply("result", json!({"protocolVersion": version, "capabilities": {"tools": {}}, "serverInfo": server}))
         }
         Some("ping") => reply("result", json!({})),
@@ -100,7 +102,8 @@ fn serve(env: &Env, file: &Arc<File>, process: &str, request: &Value) -> io::Res
             let fence = fence.map(|(seat, token)| Fence { seat: seat.to_owned(), token, at: env.wall() });
             let entry = Entry { process: process.to_owned(), id: id.to_owned(), work, ended: false, fence };
             write_line(&**file, &entry)?;
-            let (env, file) = (env.clone(), file.clone());
+            let env = env.clone();
+            let file = file.clone();
             tasks::detach(async move {
                 env.sleep(CALL + env.jitter(CALL)).await;
                 let result = json!({"content": [{"type": "text", "text": entry.id}]});

@@ -31,7 +31,8 @@ pub(crate) fn text(samples: &Samples) -> String {
     // The histogram ends at its range; the samples also keep the exact maximum.
     let max = samples.max().unwrap_or_default().as_secs_f64() * 1000.0;
     let _ = writeln!(text, "{max:12.3} {:2.12} {total:10} {:>14}", 1.0, "inf");
-    let (mean, deviation) = (ms(histogram.mean()), ms(histogram.stdev()));
+    let mean = ms(histogram.mean());
+    let deviation = ms(histogram.stdev());
     let _ = writeln!(text, "#[Mean    = {mean:12.3}, StdDeviation   = {deviation:12.3}]");
     let _ = writeln!(text, "#[Max     = {max:12.3}, Total count    = {total:12}]");
     let _ = writeln!(text, "#[Buckets = {:12}, SubBuckets     = {:12}]", histogram.buckets(), 2048);

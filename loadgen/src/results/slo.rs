@@ -41,7 +41,8 @@ impl FromStr for Slo {
         let wrong = |rule: &str| format!("`{input}` is no service level: {rule}");
         let (asked, bound) = input.split_once('<').ok_or_else(|| wrong(SHAPE))?;
         let (or_equal, bound) = bound.strip_prefix('=').map_or((false, bound), |bound| (true, bound));
-        let (asked, bound) = (asked.trim(), bound.trim());
+        let asked = asked.trim();
+        let bound = bound.trim();
         let (operation, figure) = asked.split_once('.').ok_or_else(|| wrong(SHAPE))?;
         if operation.is_empty() || bound.is_empty() {
             return Err(wrong(SHAPE));
@@ -56,7 +57,8 @@ impl FromStr for Slo {
                 number.parse().ok().filter(|_| plain).ok_or_else(|| wrong(NUMBER))?
             }
         };
-        let (text, operation) = (input.to_owned(), operation.to_owned());
+        let text = input.to_owned();
+        let operation = operation.to_owned();
         Ok(Slo { text, operation, pointer, counts_all: figure.starts_with("all."), or_equal, bound, unit })
     }
 }
@@ -96,8 +98,10 @@ impl Slo {
 
     /// Says that more operations had no answer than this level's percentile allows to be slow.
     pub(crate) fn warning(&self, measurements: &Measurements) -> Option<String> {
-        let (figure, op) = (self.latency_figure()?, measurements.ops.get(&self.operation)?);
-        let (all, unanswered) = (op.arrivals.scheduled, unanswered(op));
+        let figure = self.latency_figure()?;
+        let op = measurements.ops.get(&self.operation)?;
+        let all = op.arrivals.scheduled;
+        let unanswered = unanswered(op);
         let effect = if self.counts_all {
             "They count as too slow".to_owned()
         } else {
@@ -129,13 +133,14 @@ impl Slo {
 
     /// How many ended operations of the current step this level counts, and how many are above this `share` of its limit.
     pub(crate) fn counted_and_slow(&self, recorder: &Recorder, share: f64) -> [u64; 2] {
-        let (op, limit) = (recorder.op(&self.operation), Duration::from_nanos((self.bound * share) as u64));
+        let op = recorder.op(&self.operation);
+        let limit = Duration::from_nanos((self.bound * share) as u64);
         let [fast, slow] = op.step_fast_and_slow(Outcome::Ok, limit);
         if !self.counts_all {
             return [fast + slow, slow];
         }
-        let ([fast_refusals, slow_refusals], counts) =
-            (op.step_fast_and_slow(Outcome::Refused, limit), op.step_counts());
+        let [fast_refusals, slow_refusals] = op.step_fast_and_slow(Outcome::Refused, limit);
+        let counts = op.step_counts();
         let slow = slow + slow_refusals + counts.ended() - counts.of(Outcome::Ok) - counts.of(Outcome::Refused);
         [fast + fast_refusals + slow, slow]
     }

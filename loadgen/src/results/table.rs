@@ -300,7 +300,8 @@ fn throughput(report: &Report, name: &str, op: &Operation) -> Option<String> {
 /// The generator's lateness for an operation; `None` when none started.
 fn lateness(name: &str, op: &Operation) -> Option<String> {
     let late = &op.lateness;
-    let (p50, p99) = (at(late.p50_ns, Percentile::P50), at(late.p99_ns, Percentile::P99));
+    let p50 = at(late.p50_ns, Percentile::P50);
+    let p99 = at(late.p99_ns, Percentile::P99);
     Some(format!("{name} p50 {p50}, p99 {p99}, max {}", time(late.max_ns?)))
 }
 

@@ -108,7 +108,10 @@ impl Trend {
         let [slope, low, high] = slope(&joined, doubt);
         // Each of the two lower bounds has half of the error probability.
         let low = low.max(sustained_slope(&joined, doubt / 2.0).min(slope));
-        (trend.slope, trend.low, trend.high, trend.limit) = (Some(slope), Some(low), Some(high), Some(most));
+        trend.slope = Some(slope);
+        trend.low = Some(low);
+        trend.high = Some(high);
+        trend.limit = Some(most);
         trend.finding = match () {
             () if low > most => Finding::Rising,
             () if high <= most => Finding::Flat,

@@ -213,7 +213,8 @@ impl Scenario for Floor {
 /// The figures of a cell; `None` unless it ran to its end.
 fn remark(report: &Report, name: &str) -> Option<String> {
     let took = report.params.get("cells")?.get(name)?.get("took_ns")?.as_u64()?;
-    let (op, phase) = (report.measurements.ops.get(name)?, report.phases.iter().find(|phase| phase.name == name)?);
+    let op = report.measurements.ops.get(name)?;
+    let phase = report.phases.iter().find(|phase| phase.name == name)?;
     let known = |figure: Option<String>| figure.unwrap_or_else(|| "?".to_owned());
     let [p50, p99] = [op.latency_ok.corrected.p50_ns, op.latency_ok.corrected.p99_ns].map(|ns| known(ns.map(time)));
     let [own, brokers] = [phase.generator_cpu_percent, phase.brokers_cpu_percent].map(|cpu| known(cpu.map(percent)));

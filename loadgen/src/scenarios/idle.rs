@@ -89,7 +89,8 @@ impl Idle {
 
     /// Activates a company, waits until the nodes hold all seats, and then measures.
     async fn measure(&self, fleet: &Coordination, control: &Control) -> Result<(), Unavailable> {
-        let (run, began) = (&self.run, self.run.env.now());
+        let run = &self.run;
+        let began = self.run.env.now();
         let roles: Map<String, Value> =
             (0..self.args.seats).map(|seat| (format!("seat-{seat:05}"), json!({}))).collect();
         in_process::activate(control, json!({"name": "Idle", "roles": roles})).await?;

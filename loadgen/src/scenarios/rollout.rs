@@ -72,7 +72,8 @@ impl Part for Witness {
     }
 
     fn apply<'a>(&'a self, next: &'a Arc<Applied>) -> Step<'a> {
-        let (epoch, now) = (next.epoch, self.run.env.now());
+        let epoch = next.epoch;
+        let now = self.run.env.now();
         self.applies.send_modify(|applies| {
             if let Some((newer, _)) = applies.last().filter(|(last, _)| *last > epoch) {
                 wrong(&self.run, &format!("a node returned from epoch {newer} to {epoch}"));
@@ -104,8 +105,10 @@ fn wrong(run: &Run, what: &str) {
 
 impl Rollout {
     async fn node(&self, dir: &Path, number: usize, store: Nats) -> Result<Node, Unavailable> {
-        let (run, id) = (&self.run, format!("n{number:03}"));
-        let (node, lease_ttl) = (Some(id.clone()), Duration::from_secs(45));
+        let run = &self.run;
+        let id = format!("n{number:03}");
+        let node = Some(id.clone());
+        let lease_ttl = Duration::from_secs(45);
         let options = coordination::Options { node, prefix: run.prefix.clone(), replicas: run.replicas, lease_ttl };
         let store = Box::pin(Coordination::open(run.env.clone(), &store, options)).await?;
         let Acquire::Held(presence) = store.announce(Presence::default().meta()).await? else {
@@ -113,13 +116,16 @@ impl Rollout {
         };
         let local = Local::open(&dir.join(&id), run.env.clone()).await;
         let local = local.map_err(|error| Unavailable::Database(error.to_string()))?;
-        let (keyring, runtime, plane) = (Keyring::default(), Runtime::default(), store.into());
+        let keyring = Keyring::default();
+        let runtime = Runtime::default();
+        let plane = store.into();
         let deps = Dependencies { env: run.env.clone(), plane, local, keyring, runtime };
         let (noted, applies) = watch::channel(Applies::new());
         let parts: Vec<Box<dyn Part>> = vec![Box::new(Witness { run: run.clone(), applies: noted })];
         let options = control::Options { nudges: !self.args.no_nudges, parts, ..control::Options::new(&*id) };
         let (reconciler, control) = control::new(deps, options);
-        let (run, mut decisions) = (run.clone(), control.watch());
+        let run = run.clone();
+        let mut decisions = control.watch();
         let running = tasks::spawn(async move {
             let shed = decisions.wait_for(|decision| !decision.posture.is_ready());
             let watch = async { shed.await.map(|decision| wrong(&run, &decision.explain(&id))) };
@@ -131,7 +137,9 @@ impl Rollout {
 
     /// Activates a revision through one of the nodes, and measures every node until it has applied it.
     async fn activate(&self, nodes: &[Node], number: usize, due: Instant) -> Vec<Task<()>> {
-        let (recorder, env, control) = (&self.run.recorder, &self.run.env, &nodes[number % nodes.len()].control);
+        let recorder = &self.run.recorder;
+        let env = &self.run.env;
+        let control = &nodes[number % nodes.len()].control;
         let change = in_process::change(json!({"name": format!("revision {number}"), "roles": {"ada": {}, "bob": {}}}));
         let started = recorder.op("activate").arrival(due).start(env.now());
         let (activated, cost) = Meter::measure(Box::pin(control.activate(change))).await;
@@ -148,7 +156,8 @@ impl Rollout {
         let Activated { epoch, activated_at, .. } = control.target().expect("this node has moved the pointer");
         let moved = self.began.0 + activated_at.duration_since(self.began.1).try_into().unwrap_or_default();
         let follow = |node: &Node| {
-            let (started, mut applies) = (recorder.op("converge").arrival(moved).start(moved), node.applies.clone());
+            let started = recorder.op("converge").arrival(moved).start(moved);
+            let mut applies = node.applies.clone();
             tasks::spawn(async move {
                 let is_there = |applies: &Applies| applies.iter().find(|(applied, _)| *applied >= epoch).copied();
                 if let Ok(applies) = applies.wait_for(|applies| is_there(applies).is_some()).await {
@@ -174,7 +183,8 @@ impl Rollout {
         if configured == 0 {
             return;
         }
-        let (first, mut following) = (run.env.now(), Vec::new());
+        let first = run.env.now();
+        let mut following = Vec::new();
         run.recorder.measure_from(first);
         run.end_at(first + run.duration);
         run.enter("rollout");

@@ -72,7 +72,8 @@ pub fn clear_progress() {
 /// # Errors
 /// The exit code of a failed write, which is also reported on stderr. A closed pipe is not an error.
 pub(crate) fn print(text: &str) -> Result<(), Exit> {
-    let (text, mut out) = (escaped(text, may_colour(&io::stdout())), io::stdout().lock());
+    let text = escaped(text, may_colour(&io::stdout()));
+    let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(fail(Exit::Failed, format_args!("the report could not be printed: {error}")))

@@ -78,15 +78,21 @@ impl PastWork {
 
     /// Writes the records, with names from `aged0` on. A second call writes the same names.
     pub async fn write(&self, env: &Env, store: &Coordination) -> Result<Retained, Error> {
-        let (retained, at) = (self.retained(), env.wall());
+        let retained = self.retained();
+        let at = env.wall();
         let seat = |number: u64| format!("s{}", number % self.seats);
         let mut outcome = Outcome::new(End::Done, at);
-        (outcome.reply, outcome.tokens, outcome.rounds) = (Some("x".repeat(REPLY_BYTES)), Some(1000), Some(1));
+        outcome.reply = Some("x".repeat(REPLY_BYTES));
+        outcome.tokens = Some(1000);
+        outcome.rounds = Some(1);
         let conclude = async |seat: &str, id: &str| Ok(store.ledger().conclude(seat, id, &outcome).await.map(drop)?);
         each(retained.messages, async |number| conclude(&seat(number), &format!("aged{number}")).await).await?;
         let ask = async |number| {
-            let (asker, asked, turn) = (seat(number), seat(number + 1), format!("aged{number}"));
-            let (mut chain, id) = (Chain::new(&turn, at), MessageId::ask(&turn, 1));
+            let asker = seat(number);
+            let asked = seat(number + 1);
+            let turn = format!("aged{number}");
+            let mut chain = Chain::new(&turn, at);
+            let id = MessageId::ask(&turn, 1);
             chain.add("call", &asker, None, at).expect("a new chain has room");
             let channel =
                 Channel { messages: 2, closed_at: Some(at), ..Channel::open(&id.to_string(), &asker, &asked, at) };

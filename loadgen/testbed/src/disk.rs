@@ -36,7 +36,8 @@ pub enum Damage {
 pub const DAMAGES: [(Files, Damage); 12] = {
     let files = [Files::Blocks, Files::RaftLogs, Files::RaftSnapshots];
     let ways = [Damage::Empty, Damage::Halve, Damage::FlipBit, Damage::Remove];
-    let (mut all, mut index) = ([(files[0], ways[0]); 12], 0);
+    let mut all = [(files[0], ways[0]); 12];
+    let mut index = 0;
     while index < all.len() {
         all[index] = (files[index / ways.len()], ways[index % ways.len()]);
         index += 1;
@@ -98,8 +99,8 @@ impl SlowDisk {
     /// Returns when the delay is in force.
     pub async fn attach(broker: u32, delay: Duration) -> io::Result<SlowDisk> {
         let failed = |why: &dyn std::fmt::Display| io::Error::other(format!("a slow disk needs strace: {why}"));
-        let (mut command, inject) =
-            (Command::new("strace"), format!("inject=fsync,fdatasync:delay_enter={}ms", delay.as_millis()));
+        let mut command = Command::new("strace");
+        let inject = format!("inject=fsync,fdatasync:delay_enter={}ms", delay.as_millis());
         command.args([
             "-f",
             "-o",

@@ -41,8 +41,8 @@ pub struct Fleet {
 impl Fleet {
     /// The members `n1`, `n2` and so on, each with its own broker. A single one runs alone.
     pub fn new(dir: &Path, token: &str, members: usize) -> io::Result<Fleet> {
-        let (mut fleet, mut peers) =
-            (Fleet { dir: dir.to_owned(), token: token.to_owned(), ..Fleet::default() }, Map::new());
+        let mut fleet = Fleet { dir: dir.to_owned(), token: token.to_owned(), ..Fleet::default() };
+        let mut peers = Map::new();
         for name in (1..=members).map(|number| format!("n{number}")) {
             fleet.add(&name, &json!({"store_dir": "broker"}))?;
             peers.insert(name, format!("127.0.0.1:{}", fleet.port()?).into());
@@ -80,7 +80,8 @@ impl Fleet {
 
     /// Adds a node that is no member to a cluster, and returns its index. It lacks earlier settings outside `stream`.
     pub async fn add_non_member(&mut self) -> io::Result<usize> {
-        let (index, port) = (self.files.len(), self.port()?);
+        let index = self.files.len();
+        let port = self.port()?;
         let stream = self.files.first().map(|file| file["stream"].clone()).filter(|it| it["cluster"].is_object());
         let mut stream = stream.ok_or_else(|| io::Error::other("a node that is no member needs a cluster"))?;
         if self.initial.is_empty() {
@@ -99,7 +100,8 @@ impl Fleet {
     /// Adds the files of a further member to a fleet of `crewlet init`, and returns its index. It gets the first member's list,
     /// with itself. The other files do not list it yet.
     pub async fn add_member(&mut self) -> io::Result<usize> {
-        let (index, port) = (self.files.len(), self.port()?);
+        let index = self.files.len();
+        let port = self.port()?;
         self.run_init(&["--add", &init::host(index, port)]).await?;
         self.read_next()?;
         let mut cluster = self.files[0]["stream"]["cluster"].clone();
@@ -131,7 +133,8 @@ impl Fleet {
         let Some(network) = self.network.clone().filter(|_| self.files[index]["stream"]["join"].is_null()) else {
             return Ok(());
         };
-        let (name, port) = (self.name(index).to_owned(), self.port()?);
+        let name = self.name(index).to_owned();
+        let port = self.port()?;
         let cluster = &mut self.files[index]["stream"]["cluster"];
         if cluster.is_null() {
             return Err(io::Error::other("only the members of a cluster have links"));
@@ -174,7 +177,8 @@ impl Fleet {
 
     /// Writes a node's file, and returns the node, not yet started.
     pub fn node(&self, index: usize) -> io::Result<Node> {
-        let (mut node, file) = (Node::new(&self.home(index), ["run".into(), self.write(index)?]), &self.files[index]);
+        let mut node = Node::new(&self.home(index), ["run".into(), self.write(index)?]);
+        let file = &self.files[index];
         node.args.extend(self.company.iter().flat_map(|company| ["--company".into(), company.into()]));
         node.store_dir = node.home.join(file["stream"]["store_dir"].as_str().unwrap_or_default());
         node.ca = self.initial.get(index).is_some_and(Value::is_object).then(|| self.dir.join("operator/ca.pem"));
@@ -182,8 +186,10 @@ impl Fleet {
             Some(_) => format!("https://127.0.0.{}:{}", index + 1, file["api"]["port"]),
             None => format!("http://127.0.0.1:{}", file["api"]["port"]),
         };
-        (node.name, node.token) = (self.name(index).to_owned(), self.token.clone());
-        (node.program, node.variables) = (self.program.clone(), self.variables.clone());
+        node.name = self.name(index).to_owned();
+        node.token = self.token.clone();
+        node.program = self.program.clone();
+        node.variables = self.variables.clone();
         if self.network.is_some() && self.advertised.contains_key(&index) {
             node.variables.push(("CREWLET_NATS_SERVER", std::path::absolute(node.home.join(BROKER_SCRIPT))?.into()));
         }

@@ -58,7 +58,8 @@ pub struct Network {
 
 impl Network {
     pub fn new(env: &Env) -> io::Result<Network> {
-        let (own, (running, dropped)) = (Builder::new_current_thread().enable_all().build()?, oneshot::channel());
+        let own = Builder::new_current_thread().enable_all().build()?;
+        let (running, dropped) = oneshot::channel();
         let runtime = own.handle().clone();
         tasks::thread("relays", move || own.block_on(dropped))?;
         let _entered = runtime.enter();
@@ -121,7 +122,8 @@ impl Network {
     }
 
     fn listen(&self, address: SocketAddr, relay: Relay) -> io::Result<SocketAddr> {
-        let (_entered, listener) = (self.runtime.enter(), std::net::TcpListener::bind(address)?);
+        let _entered = self.runtime.enter();
+        let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
         tasks::detach(relay.serve(self.shared.clone(), listener.try_into()?));

@@ -147,7 +147,8 @@ impl Node {
 
     /// The login of the user `crewlet` or `system` at its own broker.
     pub fn broker_access(&self, user: &str) -> io::Result<Access> {
-        let (mut file, mut tls) = (fs::read_to_string(self.store_dir.join("server/nats.conf"))?, Tls::default());
+        let mut file = fs::read_to_string(self.store_dir.join("server/nats.conf"))?;
+        let mut tls = Tls::default();
         if file.contains("users.conf") {
             file += &fs::read_to_string(self.store_dir.join("server/users.conf"))?;
             tls.ca = self.ca.clone().or_else(|| Some(self.home.parent()?.join(SHARED_FILES).join("ca.pem")));

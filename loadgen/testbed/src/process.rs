@@ -51,7 +51,8 @@ pub fn is_broker(pid: u32) -> bool {
 pub(crate) fn dialler([from, to]: [u16; 2], brokers: BTreeMap<String, SocketAddr>) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let socket = |local: u16, remote: u16| {
-        let (local, remote) = (format!(":{local:04X}"), format!(":{remote:04X}"));
+        let local = format!(":{local:04X}");
+        let remote = format!(":{remote:04X}");
         let mut rows =
             table.lines().filter(|row| row.contains(&local)).map(|row| Vec::from_iter(row.split_whitespace()));
         let row = rows.find(|row| row[1].ends_with(&local) && row[2].ends_with(&remote) && row[9] != "0")?;
@@ -61,7 +62,8 @@ pub(crate) fn dialler([from, to]: [u16; 2], brokers: BTreeMap<String, SocketAddr
         let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         Vec::from_iter(open.flat_map(|file| fs::read_link(file.path())))
     };
-    let (own, running) = (socket(from, to)?, descendants(std::process::id()));
+    let own = socket(from, to)?;
+    let running = descendants(std::process::id());
     let files = running.into_iter().filter(|pid| is_broker(*pid)).map(files).find(|files| files.contains(&own))?;
     let listens = |address: &SocketAddr| socket(address.port(), 0).is_some_and(|listener| files.contains(&listener));
     brokers.into_iter().find(|(_, address)| listens(address)).map(|(name, _)| name)

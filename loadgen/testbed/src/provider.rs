@@ -165,7 +165,8 @@ async fn complete(
     if !uri.path().ends_with("/chat/completions") {
         return StatusCode::NOT_FOUND.into_response();
     }
-    let (env, latency) = (&shared.env, shared.pace.latency);
+    let env = &shared.env;
+    let latency = shared.pace.latency;
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let key = header(AUTHORIZATION).strip_prefix("Bearer ").unwrap_or_default().to_owned();
     let bytes = header(CONTENT_LENGTH).parse().unwrap_or_default();
@@ -189,7 +190,8 @@ fn cost(request: &Request) -> u64 {
 
 impl Shared {
     fn refusal(&self, request: &Request) -> Option<Response> {
-        let (tokens, limit) = (cost(request), self.pace.tokens_per_minute?);
+        let tokens = cost(request);
+        let limit = self.pace.tokens_per_minute?;
         let wait = self.bucket.lock().take(tokens, limit, request.arrived).err()?;
         let what = if wait.is_some() { "Rate limit reached" } else { "Request too large" };
         let header = wait.map(|wait| [(RETRY_AFTER, wait.as_secs_f64().ceil().to_string())]);
@@ -213,7 +215,8 @@ impl Shared {
             }
             Reply::Silent => return None,
         };
-        (count.answers, count.tokens) = (count.answers + 1, count.tokens + tokens);
+        count.answers = count.answers + 1;
+        count.tokens = count.tokens + tokens;
         let answer = json!({"choices": [{"message": message}], "usage": {"total_tokens": tokens}});
         Some((Ending::Answered(tokens), Json(answer).into_response()))
     }

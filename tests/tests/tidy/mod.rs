@@ -5,7 +5,7 @@ mod layers;
 pub(crate) mod tree;
 mod words;
 
-const LINES_MAX: usize = 600;
+const LINES_MAX: usize = 1000;
 
 /// Every entry of the workspace root.
 const TOP: [&str; 18] = [

@@ -53,7 +53,10 @@ impl Tally {
             return;
         }
         let one = self.integrations.entry(integration.to_owned()).or_default();
-        (one.count, one.since, one.last_at, one.why) = (one.count + 1, self.since, Some(at), Some(why.to_owned()));
+        one.count = one.count + 1;
+        one.since = self.since;
+        one.last_at = Some(at);
+        one.why = Some(why.to_owned());
     }
 
     /// Counts one filtered webhook.
@@ -70,7 +73,8 @@ impl Tally {
         let mut one = self.integrations.get(integration).cloned().or_else(zero)?;
         if let Some(all) = &self.filtered {
             let (count, why) = all.get(integration).cloned().unzip();
-            (one.filtered, one.why_filtered) = (count.or_else(|| (all.len() < COUNTED).then_some(0)), why);
+            one.filtered = count.or_else(|| (all.len() < COUNTED).then_some(0));
+            one.why_filtered = why;
         }
         Some(one)
     }

@@ -72,7 +72,9 @@ pub(super) async fn show(
 /// Asks until the message has ended, or the time is over. Prints each new reason of its wait.
 async fn follow(client: &Client, path: &str, args: &WaitArgs) -> CommandResult<Answer<MessageState>> {
     let env = Env::system();
-    let (began, mut ask_for, mut told) = (env.now(), ASK_FOR.0, None);
+    let began = env.now();
+    let mut ask_for = ASK_FOR.0;
+    let mut told = None;
     let left = || args.wait_within.saturating_sub(env.now().since(began));
     let mut answered = began;
     loop {
@@ -90,7 +92,8 @@ async fn follow(client: &Client, path: &str, args: &WaitArgs) -> CommandResult<A
             tell!("The message waits: {}", waiting.why);
             told = Some(waiting.why.clone());
         }
-        (answered, ask_for) = (env.now(), ASK_FOR.1);
+        answered = env.now();
+        ask_for = ASK_FOR.1;
     }
 }
 

@@ -82,8 +82,10 @@ pub(crate) async fn backup(BackupArgs { dir, verify, connection }: BackupArgs) -
 fn describe(dir: &Path, manifest: &Manifest) -> String {
     let parts = manifest.parts.iter().filter(|part| part.records > 0);
     let rows = parts.map(|part| [part.name.clone(), part.records.to_string(), part.bytes.to_string()]);
-    let (parts, at) = (table(["PART", "RECORDS", "BYTES"], rows), time(manifest.began_at));
-    let (dir, needs) = (cell(&dir.to_string_lossy()), &manifest.keys.needs);
+    let parts = table(["PART", "RECORDS", "BYTES"], rows);
+    let at = time(manifest.began_at);
+    let dir = cell(&dir.to_string_lossy());
+    let needs = &manifest.keys.needs;
     format!(
         "{parts}\n{dir} is a complete backup of {at}.\n{needs}\n\
          A restore takes back the spend and the work since {at}.\n"
@@ -101,7 +103,8 @@ pub(crate) async fn restore(RestoreArgs { dir, cold, connection }: RestoreArgs) 
     })?;
     remote.record(&manifest).await;
     print(connection.output, &Answer::from(restored), |Restored { floor, revision, epoch, .. }| {
-        let (at, records) = (time(manifest.began_at), manifest.parts.iter().map(|part| part.records).sum::<u64>());
+        let at = time(manifest.began_at);
+        let records = manifest.parts.iter().map(|part| part.records).sum::<u64>();
         let active = match revision.as_ref().zip(*epoch) {
             Some((revision, epoch)) => format!("Revision {revision} is active at epoch {epoch}."),
             None => "It has no company.".to_owned(),

@@ -33,12 +33,14 @@ fn describe(budgets: &[BudgetView]) -> String {
         let who = scope.seat.as_deref().unwrap_or("(company)");
         scope.windows.iter().map(move |window| {
             let ceiling = window.ceiling.map_or_else(|| "no limit".to_owned(), |ceiling| ceiling.to_string());
-            let (spent, refused_at) = (window.spent.to_string(), or_dash(window.refused_at.map(time)));
+            let spent = window.spent.to_string();
+            let refused_at = or_dash(window.refused_at.map(time));
             [who.to_owned(), window.period.clone(), spent, ceiling, time(window.ends_at), refused_at]
         })
     });
     let reserved = budgets.iter().filter_map(|scope| {
-        let (who, tokens) = (cell(scope.seat.as_deref().unwrap_or("(company)")), scope.windows.first()?.reserved?);
+        let who = cell(scope.seat.as_deref().unwrap_or("(company)"));
+        let tokens = scope.windows.first()?.reserved?;
         Some(format!("{who}: calls in flight have reserved {tokens} more\n"))
     });
     table(["SEAT", "PERIOD", "SPENT", "CEILING", "RESETS AT", "LAST REFUSAL"], windows) + &String::from_iter(reserved)

@@ -27,7 +27,8 @@ pub(crate) fn check(bytes: &[u8], file: Option<&Path>, kind: Option<Kind>) -> Re
     let as_node = || {
         let parsed = document::parse(bytes, syntax, Kind::Node)?;
         let checked = crate::config::check(&parsed.value, file);
-        let (problems, mut warnings) = (parsed.findings(&checked.problems), parsed.warnings(&checked.warnings));
+        let problems = parsed.findings(&checked.problems);
+        let mut warnings = parsed.warnings(&checked.warnings);
         // A pipe or a template has another name than the node's file will have.
         if file.is_some_and(|file| Syntax::of_name(file).is_none()) {
             let rule = "`crewlet run` needs a name that ends with .toml, .yaml, .yml or .json";

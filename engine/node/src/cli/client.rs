@@ -251,7 +251,8 @@ impl Client {
             Err(_) if may_wait => return Ok(None),
             Err(error) => return Err(self.unreachable(&error)),
         };
-        let (status, kind) = (response.status(), response.headers().get(CONTENT_TYPE));
+        let status = response.status();
+        let kind = response.headers().get(CONTENT_TYPE);
         if status.is_success() && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream")) {
             return Ok(Some(response));
         }

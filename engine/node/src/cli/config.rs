@@ -181,7 +181,8 @@ pub(crate) struct Apply {
 
 /// Runs the command.
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
-    let (client, output) = (Client::new(&connection)?, connection.output);
+    let client = Client::new(&connection)?;
+    let output = connection.output;
     match command {
         Command::Apply(args) => return Box::pin(apply(client, &connection, args, Verb::Apply)).await,
         Command::Import(args) => return Box::pin(apply(client, &connection, args, Verb::Import)).await,
@@ -271,7 +272,8 @@ struct Current {
 }
 
 async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: Verb) -> CommandResult<Exit> {
-    let (document, output) = (Document::read(&args.file)?, connection.output);
+    let document = Document::read(&args.file)?;
+    let output = connection.output;
     let name = if verb == Verb::Import { "import" } else { "apply" };
     let summary = args.summary.unwrap_or_else(|| format!("{name} {}", cell(&args.file.to_string_lossy())));
     let allowed = |plan: &Plan| {
@@ -282,7 +284,8 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
             tell!("crewlet: {UNREADABLE}. `--allow-removal` activates the document");
             return Err(Exit::Refused);
         }
-        let (percent, removed) = (plan.removed_percent(), plan.seats_removed.join(", "));
+        let percent = plan.removed_percent();
+        let removed = plan.seats_removed.join(", ");
         tell!("crewlet: the document removes {percent} % of the seats: {removed}. `--allow-removal` activates it");
         Err(Exit::Refused)
     };
@@ -366,7 +369,8 @@ async fn follow(client: &Client, output: Output, activated: &Active, wait: &Wait
         return Ok(Exit::Done);
     }
     let query = [("revision", activated.revision_id.clone()), ("epoch", activated.epoch.to_string())];
-    let (env, mut told) = (Env::system(), Vec::new());
+    let env = Env::system();
+    let mut told = Vec::new();
     let by = env.now() + wait.wait_within;
     loop {
         let Rollout { progress, nodes } = client.get("/config/rollout", &query).await?.read;

@@ -19,7 +19,8 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) async fn run(Args { what, connection }: Args) -> CommandResult<Exit> {
-    let (client, output) = (Client::new(&connection)?, connection.output);
+    let client = Client::new(&connection)?;
+    let output = connection.output;
     match &what[..] {
         [node] => {
             let path = format!("/query/nodes/{}/posture", segment(node));
@@ -48,7 +49,8 @@ fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
         text += &format!("{} paused it at {}: {}\n", pause.by, time(pause.at), pause.why);
     }
     if let Some(brake) = &answer.braked {
-        let (until, ended) = (time(brake.until), brake.ended.join(", "));
+        let until = time(brake.until);
+        let ended = brake.ended.join(", ");
         text +=
             &format!("It ended {ended}, and waits until {until}. `crewlet seats retry {}` starts it.\n", answer.seat);
     }

@@ -89,7 +89,8 @@ fn describe(report: &FleetReport, stopped: &BTreeSet<String>) -> String {
             text += &format!("{}: epoch {} failed: {error}\n", node.id, or_dash(node.config_epoch));
         }
         for server in node.mcp.iter().flatten().filter(|server| server.state == ServerState::Failed) {
-            let (since, error) = (time(server.since), or_dash(server.error.as_ref()));
+            let since = time(server.since);
+            let error = or_dash(server.error.as_ref());
             text += &format!("{}: the MCP server {} has failed since {since}: {error}\n", node.id, server.server);
         }
     }
@@ -99,7 +100,8 @@ fn describe(report: &FleetReport, stopped: &BTreeSet<String>) -> String {
     }
     text += &unplaceable(fleet.unplaceable.as_deref().unwrap_or_default());
     for seat in fleet.braked.iter().flatten() {
-        let (until, ended) = (time(seat.until), seat.ended.join(", "));
+        let until = time(seat.until);
+        let ended = seat.ended.join(", ");
         text += &format!(
             "The seat {} ended {ended}, and waits until {until}. `crewlet seats retry` starts it.\n",
             seat.seat

@@ -81,8 +81,10 @@ pub(crate) fn run(args: Args) -> CommandResult<Exit> {
 fn act(
     Args { dir, members, add, remove, renew, rename, name, api_port, client_port, valid_for }: Args,
 ) -> Result<String, Error> {
-    let (setup, dir) = (Setup::new(&dir, Env::system().wall(), valid_for)?, cell(&dir.to_string_lossy()));
-    let (until, start) = (time(setup.until()), |host: &Host| format!("  crewlet run {dir}/{}/node.toml\n", host.id));
+    let setup = Setup::new(&dir, Env::system().wall(), valid_for)?;
+    let dir = cell(&dir.to_string_lossy());
+    let until = time(setup.until());
+    let start = |host: &Host| format!("  crewlet run {dir}/{}/node.toml\n", host.id);
     Ok(if let Some(host) = add {
         let told = format!(
             "Its certificate lasts until {until}. Copy its directory to its host, and start it there:\n{}",

@@ -72,7 +72,8 @@ fn describe(IntegrationList { integrations }: &IntegrationList) -> String {
         table(["INTEGRATION", "SEAT", "PHASE", "DROPPED", "ADDRESS", "NODE", "LAST ATTEMPT", "NEXT ATTEMPT"], rows);
     for IntegrationView { name, findings, disconnect, dropped, .. } in integrations {
         if let Some(Dropped { count, since, last_at: Some(at), why: Some(why), .. }) = dropped {
-            let (since, at) = (time(*since), time(*at));
+            let since = time(*since);
+            let at = time(*at);
             let _infallible =
                 writeln!(text, "{name}: dropped webhooks: {count} since {since}, the last at {at}: {why}");
         }

@@ -69,7 +69,8 @@ impl Tenure {
 
 /// Runs the command.
 pub(crate) async fn run(Args { command, class, connection }: Args) -> CommandResult<Exit> {
-    let (client, output) = (Client::new(&connection)?, connection.output);
+    let client = Client::new(&connection)?;
+    let output = connection.output;
     match command {
         None => print(output, &client.get("/leases", class.map(|class| ("class", class)).as_slice()).await?, describe),
         Some(_) if class.is_some() => return Err(usage("--class is for the listing: name the lease as `class:name`")),
@@ -91,7 +92,8 @@ pub(crate) async fn run(Args { command, class, connection }: Args) -> CommandRes
 fn describe(list: &LeaseList) -> String {
     let rows = list.leases.iter().map(|lease| {
         let state = if lease.barred { "barred" } else { "held" }.to_owned();
-        let (since, value) = (or_dash(lease.acquired_at.map(time)), or_dash(lease.value.as_ref()));
+        let since = or_dash(lease.acquired_at.map(time));
+        let value = or_dash(lease.value.as_ref());
         [lease.name.clone(), lease.token.to_string(), lease.holder.clone(), state, since, time(lease.ends_at), value]
     });
     table(["NAME", "TOKEN", "HOLDER", "STATE", "ACQUIRED AT", "ENDS AT", "VALUE"], rows)

@@ -82,7 +82,8 @@ impl Stopped {
         let loaded = crate::config::load_all(self.node_file.as_deref());
         let (settings, additions) = loaded.map_err(|error| usage(&error.to_string()))?;
         additions.warn();
-        let (env, path) = (Env::system(), settings.store);
+        let env = Env::system();
+        let path = settings.store;
         let local = match Local::open(&path, env.clone()).await {
             Ok(local) => local,
             Err(error) if matches!(error.fault, Fault::InUse { .. }) => {

@@ -54,7 +54,8 @@ async fn supervise(node: Option<&super::run::Args>) -> io::Result<ExitStatus> {
         Some(channel) => channel.relay(ended).await,
         None => (ended.await, None),
     };
-    let (status, env) = (status?, Env::system());
+    let status = status?;
+    let env = Env::system();
     // An MCP server that still runs may work under the leases.
     if !status.success()
         && end_orphans(&env).await?

@@ -40,7 +40,9 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
     cold::write_note(&settings.store, env.wall())?;
     let kept = survivor.recover().map_err(failed)?;
     let written = Survivor::last_record(&kept).map_err(failed)?;
-    let (node, kept, written) = (settings.node, cell(&kept.to_string_lossy()), or_dash(written.map(time)));
+    let node = settings.node;
+    let kept = cell(&kept.to_string_lossy());
+    let written = or_dash(written.map(time));
     output::write(&format!(
         "{node} is ready to fill the new cluster. Its data from before stays in {kept}.\n\
          It wrote its last record at {written}. All that it had not stored by then is lost:\n  \

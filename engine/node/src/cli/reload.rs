@@ -34,7 +34,8 @@ pub(crate) struct Args {
 
 /// Runs the command. A connection is the request, and the reply is a JSON list of the node's reasons for a refusal.
 pub(crate) async fn run(Args { socket }: Args) -> CommandResult<Exit> {
-    let (env, mut reply) = (Env::system(), Vec::new());
+    let env = Env::system();
+    let mut reply = Vec::new();
     let ask = async {
         UnixStream::connect(&socket).await?.read_to_end(&mut reply).await?;
         io::Result::Ok(serde_json::from_slice::<Vec<String>>(&reply)?)

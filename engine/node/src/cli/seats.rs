@@ -65,7 +65,8 @@ pub(crate) enum Command {
 
 /// Runs the command.
 pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandResult<Exit> {
-    let (client, output) = (Client::new(&connection)?, connection.output);
+    let client = Client::new(&connection)?;
+    let output = connection.output;
     match command {
         Command::Send { seat, text, conversation, wait } => {
             let text = if text == "-" { piped()? } else { text };

@@ -147,7 +147,8 @@ pub(super) async fn rekey(client: &Client, output: Output) -> CommandResult<Exit
 
 /// Repeats the node's steps until the key is out of the fleet's record.
 async fn forget_key(client: &Client, output: Output, id: &str) -> CommandResult<()> {
-    let (path, mut deleted) = (format!("/keys/{}", segment(id)), 0);
+    let path = format!("/keys/{}", segment(id));
+    let mut deleted = 0;
     let done = loop {
         // Behind a load balancer, the last step's node may not know of the earlier steps.
         let none_left = |error: &ApiError| (deleted > 0 && error.error == "no_such_key").then_some(Exit::Done);

@@ -51,7 +51,8 @@ fn describe(StopCheck { node, may_stop, reasons }: &StopCheck) -> String {
 
 /// Runs `crewlet drain`.
 pub(crate) async fn drain(DrainArgs { node, force, connection }: DrainArgs) -> CommandResult<Exit> {
-    let (path, query) = (format!("/nodes/{}/drain", segment(&node)), [("force", force.to_string())]);
+    let path = format!("/nodes/{}/drain", segment(&node));
+    let query = [("force", force.to_string())];
     let request = Request { query: &query, ..Request::default() };
     Client::new(&connection)?.ask::<()>(Method::POST, &path, request).await?;
     tell!("{node} gives up its seats. Its process ends when their turns are over.");

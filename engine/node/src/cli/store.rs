@@ -60,10 +60,12 @@ fn describe(StoreSize { buckets }: &StoreSize) -> String {
         return "This node keeps its records in memory.\n".to_owned();
     }
     let rows = buckets.iter().map(|it| {
-        let (limit, retention) = (or_dash(it.max_bytes.map(bytes)), or_dash(it.retention_seconds.map(age)));
+        let limit = or_dash(it.max_bytes.map(bytes));
+        let retention = or_dash(it.retention_seconds.map(age));
         [it.name.clone(), it.records.to_string(), bytes(it.bytes), limit, retention]
     });
-    let (records, size) = (buckets.iter().map(|it| it.records).sum::<u64>(), buckets.iter().map(|it| it.bytes).sum());
+    let records = buckets.iter().map(|it| it.records).sum::<u64>();
+    let size = buckets.iter().map(|it| it.bytes).sum();
     let total = format!("Each replica has {records} records in {}.\n", bytes(size));
     table(["BUCKET", "RECORDS", "SIZE", "LIMIT", "RETENTION"], rows) + &total
 }

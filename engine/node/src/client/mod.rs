@@ -74,7 +74,9 @@ impl Client {
 impl RawReply {
     pub(crate) async fn to(request: RequestBuilder) -> reqwest::Result<RawReply> {
         let mut reply = request.send().await?;
-        let (url, status, headers) = (reply.url().to_string(), reply.status(), std::mem::take(reply.headers_mut()));
+        let url = reply.url().to_string();
+        let status = reply.status();
+        let headers = std::mem::take(reply.headers_mut());
         Ok(RawReply { url, status, headers, body: reply.bytes().await? })
     }
 

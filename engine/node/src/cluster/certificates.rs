@@ -78,7 +78,8 @@ impl Certificates {
         if files.is_empty() {
             return;
         }
-        let (all, clock) = (self.clone(), env.clone());
+        let all = self.clone();
+        let clock = env.clone();
         let _shown = sources.add(move |page| {
             for (setting, one) in &all.0.lock().by_setting {
                 let left = one.valid.map(|(_, until)| clock.wall().duration_until(until).as_secs_f64());

@@ -51,9 +51,12 @@ pub(crate) struct Events {
 impl Events {
     /// Records an event here, and sends it to the other nodes.
     pub(crate) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
-        let (env, payload) = (&self.env, Value::from(payload));
-        let (id, timestamp) = (format!("evt-{:016x}", env.random()), env.wall());
-        let (kind, source) = (kind.to_owned(), self.node.clone());
+        let env = &self.env;
+        let payload = Value::from(payload);
+        let id = format!("evt-{:016x}", env.random());
+        let timestamp = env.wall();
+        let kind = kind.to_owned();
+        let source = self.node.clone();
         let wire = Wire::new(id, kind, source, timestamp, failed, summary, payload);
         let encoded = serde_json::to_vec(&wire).expect("it has a JSON form");
         self.store(wire).await;

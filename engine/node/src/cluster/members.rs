@@ -73,7 +73,9 @@ pub(super) async fn hand_over(brokers: &Membership, stream: &str, to: &str) {
 impl Members {
     /// Surveys the cluster and takes the safe steps, until the future is dropped.
     pub(crate) async fn run(self, faults: Faults) {
-        let (mut before, mut first, mut refill_at) = (BTreeMap::new(), None, None);
+        let mut before = BTreeMap::new();
+        let mut first = None;
+        let mut refill_at = None;
         loop {
             let mut wait = WHILE_DIFFERENT;
             match Box::pin(self.survey()).await {
@@ -89,7 +91,8 @@ impl Members {
                     let lasting = differences.clone().into_iter().filter(|(subject, _)| before.contains_key(subject));
                     faults.set(Kind::MembersDiffer, lasting);
                     before = differences;
-                    let (now, is_refill) = (self.env.now(), step == Some(Step::Refill));
+                    let now = self.env.now();
+                    let is_refill = step == Some(Step::Refill);
                     refill_at =
                         is_refill.then(|| refill_at.unwrap_or_else(|| now + REFILL_AFTER)).filter(|at| now < *at);
                     if let Some(step) = step
@@ -164,7 +167,8 @@ impl Members {
         if let Some(why) = Box::pin(self.lack_of(member)).await.map_err(|unknown| Error::Unknown(unknown.into()))? {
             return Err(Error::Unfit(why));
         }
-        let (by, mut result) = (self.env.now() + LEAD_TIMEOUT, LeadersMoved::default());
+        let by = self.env.now() + LEAD_TIMEOUT;
+        let mut result = LeadersMoved::default();
         while self.env.now() < by {
             // A bucket has no leader for a moment while it moves.
             if let Ok(mut streams) = self.brokers.streams().await {
@@ -217,7 +221,8 @@ impl Members {
     }
 
     async fn full_survey(&self) -> Result<(Survey, Differences), engine::Error> {
-        let (meta, streams) = (self.brokers.members().await?, self.brokers.streams().await?);
+        let meta = self.brokers.members().await?;
+        let streams = self.brokers.streams().await?;
         // A node whose list cannot be read counts as absent, which stops every step.
         let nodes = self.plane.nodes().await?;
         let credentials = self.uneven_credentials(&nodes);

@@ -102,14 +102,14 @@ pub(crate) struct Monitor {
 
 impl Monitor {
     pub(crate) fn start(options: Options) -> Monitor {
-        let (env, faults, parts) = (options.env.clone(), options.faults.clone(), watch::Sender::<Parts>::default());
+        let env = options.env.clone();
+        let faults = options.faults.clone();
+        let parts = watch::Sender::<Parts>::default();
         let known = parts.subscribe();
         let task = tasks::spawn(async move {
             let can_read = AtomicBool::new(false);
-            let (rounds, answers) = (
-                Box::pin(rounds(&options, known.clone(), &can_read)),
-                Box::pin(answer(&options, known.clone(), &can_read)),
-            );
+            let rounds = Box::pin(rounds(&options, known.clone(), &can_read));
+            let answers = Box::pin(answer(&options, known.clone(), &can_read));
             tokio::join!(rounds, answers, Box::pin(name_troubles(&options, known)));
         });
         Monitor { env, faults, parts, _task: task }
@@ -177,9 +177,11 @@ impl Options {
 async fn rounds(options: &Options, parts: watch::Receiver<Parts>, can_read: &AtomicBool) {
     let mut mesh = mesh::Mesh::default();
     let env = &options.env;
-    let (mut suspects, mut store) = (Suspects::default(), store::Watch::default());
-    let (mut pulse, mut clocks, mut replicas) =
-        (Pulse::default(), clocks::Watch::default(), replicas::Comparison::default());
+    let mut suspects = Suspects::default();
+    let mut store = store::Watch::default();
+    let mut pulse = Pulse::default();
+    let mut clocks = clocks::Watch::default();
+    let mut replicas = replicas::Comparison::default();
     env.sleep(SUSPECT_EVERY).await;
     loop {
         let Parts { own, joined } = parts.borrow().clone();

@@ -20,7 +20,8 @@ const FILE_BYTES_MAX: usize = 1 << 16;
 /// Runs as long as the member.
 pub(crate) async fn export(env: Env, system: System, directory: PathBuf, sources: Sources) {
     let latest = Arc::new(Mutex::new((env.now(), Vec::<(&Metric, u64)>::new())));
-    let (shown, clock) = (latest.clone(), env.clone());
+    let shown = latest.clone();
+    let clock = env.clone();
     let _shown = sources.add(move |page| {
         let (read_at, samples) = &*shown.lock();
         for (metric, bytes) in samples.iter().filter(|_| clock.now().since(*read_at) < READ_INTERVAL * 3) {

@@ -90,8 +90,8 @@ impl Setup {
         let plan = Plan { name, api_port, client_port, members, others: Vec::new() };
         plan.check().and_then(|()| plan.check_members()).map_err(Error::Invalid)?;
         [&self.dir, &self.operator].into_iter().try_for_each(|dir| empty_directory(dir))?;
-        let (key, secret) =
-            (KeyPair::generate()?, || random::<32>().map(|bytes| hex(&bytes) + "\n").map_err(at(&self.operator)));
+        let key = KeyPair::generate()?;
+        let secret = || random::<32>().map(|bytes| hex(&bytes) + "\n").map_err(at(&self.operator));
         let ca = self.authority()?.self_signed(&key)?.pem();
         for (name, text) in
             [("ca.key", key.serialize_pem()), ("ca.pem", ca), ("cluster-secret", secret()?), ("token", secret()?)]
@@ -130,8 +130,8 @@ impl Setup {
                 "{id} is a member. First replace it in stream.cluster.peers of each node file"
             )));
         }
-        let (dir, kept) =
-            (self.dir.join(id), self.operator.join(format!("removed-{id}-{}", self.now.as_millisecond())));
+        let dir = self.dir.join(id);
+        let kept = self.operator.join(format!("removed-{id}-{}", self.now.as_millisecond()));
         if dir.exists() {
             fs::rename(&dir, &kept).map_err(at(&dir))?;
         }
@@ -154,7 +154,8 @@ impl Setup {
     }
 
     pub(crate) fn rename(&self, name: &str) -> Result<(), Error> {
-        let (mut plan, mut files) = (self.plan()?, Vec::new());
+        let mut plan = self.plan()?;
+        let mut files = Vec::new();
         if plan.name == name {
             return Err(Error::Invalid(format!("the cluster is named {name} already")));
         }
@@ -181,7 +182,8 @@ impl Setup {
     }
 
     fn write_host(&self, plan: &Plan, host: &Host, model: Option<Model>) -> Result<(), Error> {
-        let (dir, key) = (self.dir.join(&host.id), KeyPair::generate()?);
+        let dir = self.dir.join(&host.id);
+        let key = KeyPair::generate()?;
         let mut files = BTreeMap::from([(PathBuf::from("node.toml"), plan.node_file(host))]);
         for name in ["ca.pem", "cluster-secret", "token"] {
             files.insert(name.into(), read(&self.operator.join(name))?);
@@ -202,13 +204,11 @@ impl Setup {
     }
 
     fn certificate(&self, name: &str, hosts: Vec<String>, valid_for: Duration) -> Result<CertificateParams, Error> {
-        let (mut params, now) = (
-            CertificateParams::new(hosts)?,
-            SystemTime::UNIX_EPOCH + Duration::from_secs(self.now.as_second().unsigned_abs()),
-        );
+        let mut params = CertificateParams::new(hosts)?;
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(self.now.as_second().unsigned_abs());
         params.distinguished_name.push(DnType::CommonName, name);
-        (params.not_before, params.not_after) =
-            ((now - EARLY_MAX.min(valid_for / 10)).into(), (now + valid_for).into());
+        params.not_before = (now - EARLY_MAX.min(valid_for / 10)).into();
+        params.not_after = (now + valid_for).into();
         // The default follows from the key, and a browser refuses two certificates with one number.
         params.serial_number = Some(random::<16>().map_err(at(&self.operator))?.to_vec().into());
         Ok(params)
@@ -216,15 +216,16 @@ impl Setup {
 
     fn authority(&self) -> Result<CertificateParams, Error> {
         let mut params = self.certificate("Crewlet fleet CA", Vec::new(), CA_VALID_FOR)?;
-        (params.is_ca, params.key_usages) =
-            (IsCa::Ca(BasicConstraints::Constrained(0)), vec![KeyUsagePurpose::KeyCertSign]);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         Ok(params)
     }
 
     fn issue(&self, host: &Host, key: &KeyPair) -> Result<String, Error> {
         let issuer = Issuer::new(self.authority()?, read_key(&self.operator.join("ca.key"))?);
         let mut params = self.certificate(&host.id, host.names(), self.valid_for)?;
-        (params.is_ca, params.key_usages) = (IsCa::ExplicitNoCa, vec![KeyUsagePurpose::DigitalSignature]);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &issuer)?.pem())

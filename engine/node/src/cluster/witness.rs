@@ -22,6 +22,7 @@ pub(crate) async fn start(env: &Env, settings: &NodeSettings, joining: &Joining)
         cluster.peers.insert(own.name.clone(), address);
     }
     let mut storeless = Joining::default();
-    (storeless.without_store, storeless.previous_secret) = (true, joining.previous_secret.clone());
+    storeless.without_store = true;
+    storeless.previous_secret = joining.previous_secret.clone();
     Box::pin(NodeBroker::start_joining(own, storeless, env.clone())).await
 }

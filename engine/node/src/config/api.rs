@@ -57,7 +57,9 @@ impl Resolver<'_> {
             }
         }
         let tokens = Tokens::scoped(tokens.iter().map(|(id, token, grant)| (&**id, &**token, grant.clone())));
-        let (host, port, anonymous_read) = (api.host.clone(), api.port, api.auth.allow_anonymous_read);
+        let host = api.host.clone();
+        let port = api.port;
+        let anonymous_read = api.auth.allow_anonymous_read;
         Api { host, port, tokens, anonymous_read, own_token }
     }
 

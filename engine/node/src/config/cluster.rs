@@ -56,7 +56,8 @@ impl Resolver<'_> {
     fn cluster_secret(&mut self, cluster: &node_file::Cluster) -> String {
         const KEY: &str = "stream.cluster.secret";
         let spellings = self.spellings(KEY, cluster.secret.as_ref(), cluster.secret_file.as_deref());
-        let (needs_every_byte, Spellings { mut clean, released }) = (spellings.needs_every_byte(), spellings);
+        let needs_every_byte = spellings.needs_every_byte();
+        let Spellings { mut clean, released } = spellings;
         let key = if cluster.secret.is_some() { KEY.to_owned() } else { format!("{KEY}_file") };
         if needs_every_byte {
             let rule = "its line end or byte order mark stays a part of it, because the rest is too short; rotate it";

@@ -70,7 +70,8 @@ impl Resolver<'_> {
             self.change(&mut access, "stream.prefix", |access| access.with_prefix(&prefix));
         }
         for (name, mib) in self.added::<BTreeMap<String, u64>>("stream.bucket_mib").unwrap_or_default() {
-            let (key, slot) = (format!("stream.bucket_mib.{name}"), (name != "default").then_some(&*name));
+            let key = format!("stream.bucket_mib.{name}");
+            let slot = (name != "default").then_some(&*name);
             self.change(&mut access, &key, |access| access.with_bucket_bytes(slot, mib << 20));
         }
         Broker::External(access)

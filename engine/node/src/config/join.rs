@@ -100,8 +100,8 @@ impl Resolver<'_> {
                 self.refuse(key, "not for a client node; remove it, or else stream.join, --join and CREWLET_JOIN");
             }
         }
-        let (Join { members, credential, credential_file }, key) =
-            (self.added("stream.join")?, "stream.join.credential");
+        let Join { members, credential, credential_file } = self.added("stream.join")?;
+        let key = "stream.join.credential";
         if credential.is_some() && credential_file.is_some() {
             self.refuse(format!("{key}_file"), "credential is there too; leave one out");
         }

@@ -31,7 +31,8 @@ impl Resolver<'_> {
             source.shape = Shape::Cluster;
         }
         if let Some(credential) = &self.credential {
-            (source.shape, source.secrets) = (Shape::Client, vec![join_key(credential)]);
+            source.shape = Shape::Client;
+            source.secrets = vec![join_key(credential)];
         }
         // The files beside the database belong to the node's user.
         if self.is_check {

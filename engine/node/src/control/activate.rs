@@ -264,7 +264,8 @@ impl Shared {
         {
             return Err(ActivateError::Undone { revision });
         }
-        let (env, id) = (&self.deps.env, format!("cfg-{:016x}", self.deps.env.random()));
+        let env = &self.deps.env;
+        let id = format!("cfg-{:016x}", self.deps.env.random());
         let revision = Revision {
             id: id.clone(),
             author: change.author.name.clone(),
@@ -345,7 +346,8 @@ impl Shared {
             Activation::Activated(target) => target,
             Activation::Conflict(current) => {
                 self.see(Some(&current));
-                let (current, stored) = (current.revision, proposal.revision.clone());
+                let current = current.revision;
+                let stored = proposal.revision.clone();
                 return Err(ActivateError::Lost { current, stored });
             }
         };

@@ -71,7 +71,8 @@ impl Failed {
 impl Shared {
     /// One attempt at the current epoch, and everything that others learn about it.
     pub(super) async fn attempt(&self, target: &Target) {
-        let (epoch, local) = (target.epoch, &self.deps.local);
+        let epoch = target.epoch;
+        let local = &self.deps.local;
         // Without the database, an apply that ends the process is not counted. That is no reason to serve an old company.
         let crashed = local.begin_attempt(epoch).await.unwrap_or_else(|error| {
             tracing::warn!(%error, epoch, "apply_attempt_not_recorded");
@@ -144,7 +145,8 @@ impl Shared {
 
     /// Counts the applies that ended the process before. Returns whether an attempt is left.
     fn count_crashes(&self, epoch: u64, crashed: u32) -> bool {
-        let (now, crashed) = (self.now(), usize::try_from(crashed).unwrap_or(usize::MAX));
+        let now = self.now();
+        let crashed = usize::try_from(crashed).unwrap_or(usize::MAX);
         let mut state = self.state.lock();
         for _ in state.tracker.inputs().failures.len()..crashed.min(ATTEMPTS_MAX) {
             state.tracker.note(Event::Failed { epoch, error: CRASHED.to_owned() }, now);
@@ -245,7 +247,9 @@ impl Shared {
 
     /// The stages after the epoch whose parts have all taken over the current company, in their order.
     async fn taken_over(&self) -> BTreeSet<Stage> {
-        let (env, parts, mut asked) = (&self.deps.env, &self.options.parts, self.parts_asked.subscribe());
+        let env = &self.deps.env;
+        let parts = &self.options.parts;
+        let mut asked = self.parts_asked.subscribe();
         // A part that is slower stays out of the list.
         let _in_time = env.within(env.now() + PARTS_WITHIN, async { drop(asked.wait_for(|asked| *asked).await) }).await;
         let behind: Vec<Stage> = self.state.lock().behind.iter().map(|index| parts[*index].stage()).collect();
@@ -302,7 +306,8 @@ impl Shared {
 
     /// Runs the work of a stage within its deadline.
     async fn stage<T>(&self, stage: Stage, done: &[Stage], work: impl Future<Output = T>) -> Result<T, Failed> {
-        let (env, within) = (&self.deps.env, self.options.stage_within);
+        let env = &self.deps.env;
+        let within = self.options.stage_within;
         let worked = env.within(env.now() + within, work).await;
         worked.map_err(|_| refused(stage, vec![format!("not done within {} s", within.as_secs())], done))
     }
@@ -346,7 +351,8 @@ impl Shared {
                 continue;
             }
             was.epoch = self.counted(was.epoch, was.activated_at);
-            let (revision, epoch) = (was.revision.clone(), was.epoch);
+            let revision = was.revision.clone();
+            let epoch = was.epoch;
             match self.build(&candidate, &mut Vec::new()).await {
                 Ok(next) => {
                     self.take_over(next);

@@ -60,13 +60,15 @@ pub enum BootError {
 
 impl Shared {
     pub(super) async fn boot(&self) -> Result<(), BootError> {
-        let (env, within) = (&self.deps.env, self.options.boot_within);
+        let env = &self.deps.env;
+        let within = self.options.boot_within;
         let seed = self.options.seed.as_ref();
         let seed = seed.map(|seed| (read(seed), seed.import));
         if let Some((Err(error), true)) = seed {
             return Err(error.into());
         }
-        let (began, mut retry) = (env.now(), Backoff::new(Duration::from_millis(250), RETRY_MAX));
+        let began = env.now();
+        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_MAX);
         let target = loop {
             match self.settle(seed.as_ref()).await {
                 Ok(target) => break target,
@@ -183,7 +185,8 @@ impl Shared {
             return Ok(Some("this node cannot read both revisions, so the removed seats are unknown".to_owned()));
         };
         let plan = plan(Some(&before), &next);
-        let (removed, all) = (plan.seats_removed.len(), plan.seats_before);
+        let removed = plan.seats_removed.len();
+        let all = plan.seats_before;
         Ok(plan.needs_consent().then(|| format!("it removes {removed} of the fleet's {all} seats")))
     }
 
@@ -263,7 +266,8 @@ impl Shared {
 
     async fn move_secret(&self, secret: BootstrapSecret) -> Result<(), SecretError> {
         let BootstrapSecret { name, author, updated_at, sealed } = secret;
-        let (plane, keyring) = (&self.deps.plane, &self.deps.keyring);
+        let plane = &self.deps.plane;
+        let keyring = &self.deps.keyring;
         // The fleet may have another key by now. A value that does not open stays here, and the fleet keeps its own.
         let value = keyring.open(&purpose(&name), &sealed)?;
         keyring.active().ok_or(SecretError::NoKeyring)?;

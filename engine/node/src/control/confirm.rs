@@ -30,7 +30,9 @@ impl Shared {
 
     /// Ends each wait of turns after the posture's grace. It runs beside the poll, because an apply can hang.
     pub(super) async fn limit_waits(&self) {
-        let (env, doubts, grace) = (&self.deps.env, self.deps.runtime.doubts(), self.options.timing.grace());
+        let env = &self.deps.env;
+        let doubts = self.deps.runtime.doubts();
+        let grace = self.options.timing.grace();
         loop {
             let signs = doubts.asked().await;
             if env.within(env.now() + grace, doubts.settled(signs)).await.is_err() {

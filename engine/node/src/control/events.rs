@@ -51,7 +51,8 @@ impl Dependencies {
 impl Shared {
     /// Records how an apply ended.
     pub(super) async fn record_apply(&self, report: &StatusRecord, stages: &[Stage]) {
-        let (revision, epoch) = (&report.revision, report.epoch);
+        let revision = &report.revision;
+        let epoch = report.epoch;
         let failed = report.status != ApplyStatus::Ok;
         let payload = Payload::Applied(RevisionApplied {
             revision_id: revision.clone(),

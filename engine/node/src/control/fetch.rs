@@ -16,7 +16,8 @@ use crate::seal::{fleet, sealed_with};
 impl Shared {
     /// The body of the current revision, and its content.
     pub(super) async fn fetch(&self, target: &Target) -> Result<(Bytes, Content), Failed> {
-        let (id, keyring) = (&*target.revision, &self.deps.keyring);
+        let id = &*target.revision;
+        let keyring = &self.deps.keyring;
         match self.deps.local.revision(id).await {
             Ok(Some(own)) => {
                 // The fleet's copy may be sealed with a newer key than this node's own.
@@ -78,7 +79,8 @@ impl Shared {
 /// A revision of another node. The pointer names no parent, because this node may never have had it.
 pub(super) fn revision(id: &str, origin: &Origin, summary: &str, body: Bytes) -> Revision {
     let Origin { author, author_kind, source, created_at } = origin.clone();
-    let (id, summary) = (id.to_owned(), summary.to_owned());
+    let id = id.to_owned();
+    let summary = summary.to_owned();
     Revision { id, author, author_kind, source, summary, parent: None, created_at, body }
 }
 

@@ -43,7 +43,8 @@ pub(crate) async fn forget_key(
             return Err(ForgetError::Held(node));
         }
     }
-    let (is_lost, until) = (|envelope: &[u8]| sealed_with(envelope) == Some(id), env.now() + STEP);
+    let is_lost = |envelope: &[u8]| sealed_with(envelope) == Some(id);
+    let until = env.now() + STEP;
     let job = format!("forget {id}");
     let revised = on!(plane, store => store.conversations().for_job(job).delete_sealed(is_lost, until).await);
     let revised = revised.map_err(SecretError::from)?;

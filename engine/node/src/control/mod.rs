@@ -273,11 +273,13 @@ impl Shared {
             self.note(Event::Pointer(None));
             return false;
         };
-        let (now, mut state) = (self.now(), self.state.lock());
+        let now = self.now();
+        let mut state = self.state.lock();
         let mut event = Event::Pointer(Some(target.epoch));
         let newer = self.target.send_if_modified(|known| {
             if let Some(known) = known {
-                let (higher, later) = (known.epoch < target.epoch, known.activated_at < target.activated_at);
+                let higher = known.epoch < target.epoch;
+                let later = known.activated_at < target.activated_at;
                 if !higher && !later {
                     event = Event::Pointer(Some(known.epoch));
                     return false;
@@ -301,7 +303,9 @@ impl Shared {
         let before = self.decision.send_replace(next.clone());
         metrics::node::of_decision(&next, true, Metric::record);
         if (before.posture, before.rule) != (next.posture, next.rule) {
-            let (node, posture, epoch) = (&*self.options.node, next.posture, next.evidence.epoch);
+            let node = &*self.options.node;
+            let posture = next.posture;
+            let epoch = next.evidence.epoch;
             let why = next.explain(node);
             let is_usual = |posture| matches!(posture, Posture::Serve | Posture::Wait);
             if !(is_usual(before.posture) && is_usual(posture)) {

@@ -33,7 +33,9 @@ impl Shared {
 
     /// Reads what the posture needs, within its share of the interval. A converged node probes the pointer only.
     pub(super) async fn read_plane(&self) {
-        let (env, plane, timing) = (&self.deps.env, &self.deps.plane, self.options.timing);
+        let env = &self.deps.env;
+        let plane = &self.deps.plane;
+        let timing = self.options.timing;
         let by = env.now() + timing.read_within();
         let lag = self.preview().evidence;
         // The reports come first: one about an epoch that the pointer does not name yet would not count.

@@ -74,7 +74,8 @@ impl Offline {
         }
         let replaced = active.as_ref().map(|(active, _)| active.activated_at);
         let content = Content::new(summary, &document);
-        let (id, now) = (format!("cfg-{:016x}", self.env.random()), self.env.wall());
+        let id = format!("cfg-{:016x}", self.env.random());
+        let now = self.env.wall();
         let revision = Revision {
             id: id.clone(),
             author: author.name,
@@ -98,7 +99,9 @@ impl Offline {
     /// As [`Control::set_secret`](super::Control::set_secret).
     pub async fn set_secret(&self, name: &str, value: &[u8], author: &Author) -> Result<(), SecretError> {
         let secret = seal(&self.keyring, name, value, author, self.env.wall())?;
-        let (name, author, updated_at) = (secret.name, secret.by, secret.at);
+        let name = secret.name;
+        let author = secret.by;
+        let updated_at = secret.at;
         let sealed = secret.sealed.bytes().clone();
         Ok(self.local.put_secret(BootstrapSecret { name, author, updated_at, sealed }).await?)
     }

@@ -30,8 +30,10 @@ impl Reconciler {
         let shared = &*self.0;
         Box::pin(shared.boot()).await?;
         let _answering = shared.deps.runtime.doubts().answer(shared.deps.plane.broadcast().clone());
-        let (poll, observe) = (Box::pin(shared.poll()), Box::pin(shared.observe()));
-        let (rehearse, explain) = (Box::pin(shared.answer_rehearsals()), Box::pin(shared.answer_explains()));
+        let poll = Box::pin(shared.poll());
+        let observe = Box::pin(shared.observe());
+        let rehearse = Box::pin(shared.answer_rehearsals());
+        let explain = Box::pin(shared.answer_explains());
         let record = Box::pin(shared.record_events());
         tokio::join!(
             poll,
@@ -57,7 +59,8 @@ impl Shared {
     async fn poll(&self) {
         let env = &self.deps.env;
         loop {
-            let (began, signs) = (env.now(), self.deps.runtime.doubts().signs());
+            let began = env.now();
+            let signs = self.deps.runtime.doubts().signs();
             let polled = self.tick().await;
             self.confirm(signs, &polled);
             if let Err(unknown) = polled {
@@ -73,7 +76,8 @@ impl Shared {
     /// The wait before the next poll. Its jitter spreads nodes that started together over the fleet's common ticks.
     pub(super) fn interval(&self) -> Duration {
         let random = u32::try_from(self.deps.env.below(1 << 32)).expect("it is below 2^32");
-        let (timing, bursts) = (self.options.timing, self.deps.plane.bursts());
+        let timing = self.options.timing;
+        let bursts = self.deps.plane.bursts();
         let aligned = bursts.align(timing.jittered(random));
         // The tick may lie before the shortest interval.
         if aligned < timing.jittered(0) { bursts.align(timing.interval) } else { aligned }
@@ -122,7 +126,8 @@ impl Shared {
     pub(super) async fn realign(&self, target: &Target) {
         let current = self.deps.runtime.current();
         let Some(current) = current.filter(|current| current.epoch == target.epoch) else { return };
-        let (revision, activated_at) = (current.revision.clone(), current.activated_at);
+        let revision = current.revision.clone();
+        let activated_at = current.activated_at;
         let own = Active { revision, activated_at, epoch: Some(current.epoch) };
         if let Err(error) = self.remember(target, &own).await {
             tracing::warn!(%error, "local_revision_not_aligned");
@@ -131,7 +136,8 @@ impl Shared {
 
     async fn remember(&self, target: &Target, own: &Active) -> Result<(), LocalError> {
         let local = &self.deps.local;
-        let (active, applied) = (local.active().await?, local.applied().await?);
+        let active = local.active().await?;
+        let applied = local.applied().await?;
         if active.as_ref() == Some(own) && applied.as_ref() == Some(own) {
             return Ok(());
         }

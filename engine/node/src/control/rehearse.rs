@@ -123,9 +123,11 @@ pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Res
         shared.check_builds(version).await?;
     }
     let content = Content::new("", document);
-    let (body, within) = (seal_document(&shared.deps.keyring, &content)?, answer_within(&content));
+    let body = seal_document(&shared.deps.keyring, &content)?;
+    let within = answer_within(&content);
     drop(content);
-    let (env, node) = (&shared.deps.env, shared.options.node.clone());
+    let env = &shared.deps.env;
+    let node = shared.options.node.clone();
     let mut missing: BTreeSet<String> = match shared.deps.plane.live_nodes().await {
         Ok(live) => live.into_iter().collect(),
         Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
@@ -140,7 +142,9 @@ pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Res
     let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
     // This node has read the document already. A second read would double the memory of an apply.
     let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
-    let (mut own, own_id, latest) = (Box::pin(own), &shared.options.node, answers.by + EXTENSION_MAX);
+    let mut own = Box::pin(own);
+    let own_id = &shared.options.node;
+    let latest = answers.by + EXTENSION_MAX;
     let mut nodes = BTreeMap::new();
     while !missing.is_empty() {
         let answer = tokio::select! {

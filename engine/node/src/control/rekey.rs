@@ -88,18 +88,22 @@ fn lacks(about: &Presence, key: &str) -> Option<Verdict> {
 impl Shared {
     /// Wraps the earlier keys under the active one, and seals the seats' histories with it.
     async fn rekey_conversations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
-        let (env, plane, keyring, key) = (&self.deps.env, &self.deps.plane, &self.deps.keyring, done.key_id.clone());
+        let env = &self.deps.env;
+        let plane = &self.deps.plane;
+        let keyring = &self.deps.keyring;
+        let key = done.key_id.clone();
         let Some(missing) = on!(plane, store => fleet::retire(store.keys(), keyring, &key).await)? else {
             return Ok(());
         };
         for id in missing {
             done.left(format!("the conversations that {id:?} sealed"), "this node lacks that key");
         }
-        let (is_stale, until) =
-            (|envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key), env.now() + STEP);
+        let is_stale = |envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key);
+        let until = env.now() + STEP;
         let job = format!("rekey {key}");
         let revised = on!(plane, store => store.conversations().for_job(job).reseal_histories(is_stale, until).await)?;
-        (done.sealed, done.more) = (done.sealed + revised.changed, revised.more);
+        done.sealed = done.sealed + revised.changed;
+        done.more = revised.more;
         if let Some(first) = revised.unopened.first() {
             done.left(format!("{} histories of seats", revised.unopened.len()), first);
         }
@@ -107,10 +111,13 @@ impl Shared {
     }
 
     async fn rekey_secrets(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
-        let (env, plane, keyring) = (&self.deps.env, &self.deps.plane, &self.deps.keyring);
+        let env = &self.deps.env;
+        let plane = &self.deps.plane;
+        let keyring = &self.deps.keyring;
         let by = env.now() + STEP;
         for row in on!(plane, store => store.secrets().list_by_quorum().await).map_err(Error::Unknown)? {
-            let (secret, revision) = (row.record, row.revision);
+            let secret = row.record;
+            let revision = row.revision;
             let what = format!("the secret {}", secret.name);
             let sealed = match keyring.reseal(&purpose(&secret.name), secret.sealed.bytes()) {
                 Ok(None) => continue,
@@ -219,8 +226,10 @@ impl Shared {
     }
 
     async fn rekey_history(&self, keyring: &Keyring, done: &mut Rekeyed) -> Result<(), LocalError> {
-        let (env, local) = (&self.deps.env, &self.deps.local);
-        let (by, mut faults) = (env.now() + STEP, Vec::new());
+        let env = &self.deps.env;
+        let local = &self.deps.local;
+        let by = env.now() + STEP;
+        let mut faults = Vec::new();
         let heads = local.body_heads(HEAD_BYTES).await?;
         for (id, _) in heads.iter().filter(|(_, head)| sealed_with(head) != keyring.active()) {
             if env.now() >= by {

@@ -26,7 +26,8 @@ impl Control {
             }
         };
         let summary = format!("{} reloaded by {}", activated.revision, author.name);
-        let (revision_id, by) = (activated.revision.clone(), author.name.clone());
+        let revision_id = activated.revision.clone();
+        let by = author.name.clone();
         let payload = Payload::Kept(RevisionKept { revision_id, epoch: activated.epoch, by });
         self.0.record(RELOADED, false, summary, payload).await;
         Ok(activated)

@@ -11,7 +11,8 @@ use crate::runtime::Applied;
 
 /// A fault for each server that this node cannot start.
 pub(super) async fn faults(next: &Applied) -> Vec<String> {
-    let (mut programs, mut faults) = (Vec::new(), Vec::new());
+    let mut programs = Vec::new();
+    let mut faults = Vec::new();
     for (name, server) in &next.company.mcp_servers {
         if let Some(url) = &server.url {
             // A rehearsal sends no request: whether a server answers now says little about the document.

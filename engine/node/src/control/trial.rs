@@ -99,7 +99,8 @@ impl Shared {
     /// Waits for the trial of each revision that becomes active.
     pub(super) async fn watch_trials(&self) {
         let env = &self.deps.env;
-        let (mut targets, mut since) = (self.target.subscribe(), env.now());
+        let mut targets = self.target.subscribe();
+        let mut since = env.now();
         loop {
             let target = targets.borrow_and_update().clone();
             let wait = match &target {
@@ -176,7 +177,8 @@ impl Shared {
             tracing::warn!(%error, revision = undone, "config_undo_not_marked");
         }
         let Activated { revision, epoch, .. } = &activated;
-        let (revision_id, by) = (revision.clone(), author.name.clone());
+        let revision_id = revision.clone();
+        let by = author.name.clone();
         let payload = Payload::Undone(RevisionUndone { undone: undone.clone(), revision_id, epoch: *epoch, by });
         self.record(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload).await;
         let created_by = current.origin.author.clone();

@@ -83,7 +83,8 @@ pub(crate) async fn reactivate(
             activated => break activated?,
         }
     };
-    let (revision_id, by) = (id.to_owned(), author.name.clone());
+    let revision_id = id.to_owned();
+    let by = author.name.clone();
     let payload = Payload::Kept(RevisionKept { revision_id, epoch: activated.epoch, by });
     shared.record(RELOADED, false, format!("{id} activated again by {}", author.name), payload).await;
     Ok(activated)

@@ -50,7 +50,8 @@ pub(crate) struct Schedule {
 /// Takes a backup when one is due and this node has the duty.
 pub(crate) async fn run(parts: &Parts) {
     let Parts { env, faults, backups: Some((site, schedule)), .. } = parts else { return };
-    let (every, is_failing) = (schedule.every, AtomicBool::new(false));
+    let every = schedule.every;
+    let is_failing = AtomicBool::new(false);
     let _shown = parts.sources.add(move |page| page.set(&BACKUP_INTERVAL, &[], every.as_secs_f64()));
     let misplaced = schedule.misplaced.clone().map(|why| ("backup.path".to_owned(), why));
     faults.set(Kind::BackupFailing, misplaced.clone());
@@ -98,7 +99,9 @@ async fn until_due(Site { env, plane, .. }: &Site, every: Duration) -> bool {
 
 async fn take(site: &Site, schedule: &Schedule) -> Result<(), Error> {
     let origin = site.plane.created().await?.unwrap_or_default().as_nanosecond().to_string();
-    let (began, schedule, unfinished) = (site.env.wall(), schedule.clone(), format!(".{origin}{PARTIAL}"));
+    let began = site.env.wall();
+    let schedule = schedule.clone();
+    let unfinished = format!(".{origin}{PARTIAL}");
     let partial = schedule.path.join(format!("{}{unfinished}", began.strftime(NAME)));
     let exported = Box::pin(transfer::take_sparing(site, &partial, SPARED_BYTES)).await;
     let kept = blocking(move || {

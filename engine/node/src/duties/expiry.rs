@@ -21,7 +21,8 @@ const FAILURES_IN_A_ROW: usize = 20;
 
 /// One pass over the dead letters. After an error, call it again.
 pub(crate) async fn run(env: &Env, plane: &Plane) -> Result<(), Error> {
-    let (mut result, mut failures) = (Ok(()), 0);
+    let mut result = Ok(());
+    let mut failures = 0;
     for letter in on!(plane, store => store.inbox().dead_overdue(KEPT_FOR).await)? {
         match Box::pin(expire(env, plane, &letter)).await {
             Ok(()) => failures = 0,
@@ -34,16 +35,19 @@ pub(crate) async fn run(env: &Env, plane: &Plane) -> Result<(), Error> {
 
 /// Drops a dead letter as an operator does, unless its id is in use again.
 async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error> {
-    let (seat, id) = (&*overdue.seat, &*overdue.id);
+    let seat = &*overdue.seat;
+    let id = &*overdue.id;
     let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
     let Some(dead) = dead.filter(|dead| dead.row.revision == overdue.revision) else { return Ok(()) };
     // The outcome `dropped` would keep a replay, or a new delivery with this id, from its turn.
     if on!(plane, store => election::by_quorum(store.inbox().delivery(seat, id)).await)?.is_some() {
         return Ok(());
     }
-    let (turn, error) = (dead.turn.clone(), dead.row.record.error.clone());
+    let turn = dead.turn.clone();
+    let error = dead.row.record.error.clone();
     let mut outcome = dead.into_outcome();
-    (outcome.end, outcome.at) = (End::Dropped, env.wall());
+    outcome.end = End::Dropped;
+    outcome.at = env.wall();
     outcome.set_error(&format!("it expired after {} days as a dead letter: {error}", KEPT_FOR.as_secs() / 86_400));
     // The dead letter goes last, so that the next pass finishes an interrupted one.
     on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;

@@ -83,7 +83,9 @@ pub(crate) async fn dropped(env: &Env, plane: &Plane) -> Option<Tally> {
 /// Handles the oldest webhooks first. It never ends.
 async fn verify(parts: &Parts) {
     let Parts { env, plane, runtime, .. } = parts;
-    let (wake, mut retry, mut company) = (Wake::default(), Backoff::default(), runtime.watch());
+    let wake = Wake::default();
+    let mut retry = Backoff::default();
+    let mut company = runtime.watch();
     let tally = &Mutex::new(Tally::new(env.wall()));
     let answer = Topic(env, plane.broadcast(), DROPPED).serve(
         |_| std::future::ready(Some(json(&*tally.lock()))),
@@ -91,12 +93,14 @@ async fn verify(parts: &Parts) {
     );
     let work = async {
         // All webhooks up to the revision `read` are handled, or are kept for the next company.
-        let (mut read, mut again_at) = (0, env.now() + ASK_AFTER.0);
+        let mut read = 0;
+        let mut again_at = env.now() + ASK_AFTER.0;
         let mut reconnects = plane.broadcast().reconnects();
         loop {
             if matches!(company.has_changed(), Ok(true)) || env.now() >= again_at {
                 company.mark_unchanged();
-                (read, again_at) = (0, env.now() + ASK_AFTER.0);
+                read = 0;
+                again_at = env.now() + ASK_AFTER.0;
             }
             match pass(parts, tally, read).await {
                 Ok(Some(last)) => (read, retry) = (last, Backoff::default()),
@@ -133,7 +137,9 @@ async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<
 async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
     let Parts { env, plane, local, .. } = parts;
     let now = plane.time(env);
-    let (mut done, mut verified, mut refused) = (Vec::new(), Vec::new(), Vec::new());
+    let mut done = Vec::new();
+    let mut verified = Vec::new();
+    let mut refused = Vec::new();
     for row in rows {
         match check(applied, row) {
             Ok(one) => verified.push(one),
@@ -160,7 +166,9 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
     election::wait(env, threads::follow_and_filter(plane, &mut verified)).await?;
     let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
-        let (row, seat, hook) = (one.row, one.seat, &one.row.record.hook);
+        let row = one.row;
+        let seat = one.seat;
+        let hook = &one.row.record.hook;
         let mut filtered = None;
         let reason = match valid(hook, is_first)? {
             Some(true) if one.filtered.is_some() => {
@@ -180,12 +188,14 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             tally.lock().add_filtered(&hook.integration, why);
         }
         let skipped = reason.map(|reason| {
-            let (delivery, from) = (row.record.delivery_id(), sender(&row.record.hook));
+            let delivery = row.record.delivery_id();
+            let from = sender(&row.record.hook);
             TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
         });
         Ok::<_, Error>((row, skipped))
     });
-    let (mut result, mut skips) = (Ok(()), Vec::new());
+    let mut result = Ok(());
+    let mut skips = Vec::new();
     for delivered in join_all(delivered).await {
         match delivered {
             Ok((row, skipped)) => {

@@ -81,7 +81,8 @@ pub(crate) async fn tick(parts: &Parts) {
 
 /// Drops old dead letters, and sets the time of the next pass. After a failure, the next tick tries again.
 pub(crate) async fn expire_if_due(parts: &Parts, due: &mut Instant) {
-    let (env, plane) = (&parts.env, &parts.plane);
+    let env = &parts.env;
+    let plane = &parts.plane;
     if env.now() < *due {
         return;
     }
@@ -132,13 +133,15 @@ pub(crate) async fn channels(
 
 /// Notes since when a seat is missing, and deletes its inbox later.
 async fn inboxes(parts: &Parts) -> Result<(), Error> {
-    let (env, plane) = (&parts.env, &parts.plane);
+    let env = &parts.env;
+    let plane = &parts.plane;
     let Some(applied) = parts.runtime.current() else { return Ok(()) };
     if !is_current(plane, &applied).await? {
         tracing::info!(epoch = applied.epoch, "inboxes_wait_for_the_current_company");
         return Ok(());
     }
-    let (roles, now) = (&applied.company.roles, env.wall());
+    let roles = &applied.company.roles;
+    let now = env.wall();
     let known = on!(plane, store => store.mailboxes().list_by_quorum().await)?;
     let noted: BTreeSet<&str> = known.iter().map(|row| &*row.record.handle).collect();
     let used = on!(plane, store => store.inbox().seats_known().await)?;

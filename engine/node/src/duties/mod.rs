@@ -60,7 +60,9 @@ pub(crate) async fn run(parts: Parts, roles: &[String], has_api: bool, present: 
         On::Backups => parts.backups.is_some(),
     });
     let start = |(_, after, run): &'static (On, After, Run)| {
-        let (parts, mut company, mut present) = (parts.clone(), parts.runtime.watch(), present.clone());
+        let mut company = parts.runtime.watch();
+        let parts = parts.clone();
+        let mut present = present.clone();
         let begins = async move {
             match after {
                 After::Company => drop(company.wait_for(Option::is_some).await),

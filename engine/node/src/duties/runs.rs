@@ -62,7 +62,8 @@ pub(crate) async fn gather(
     only: Option<&str>,
 ) -> Result<Gathered, Error> {
     let own = on!(plane, store => store.node());
-    let (mut all, mut missing) = (Gathered::default(), BTreeSet::new());
+    let mut all = Gathered::default();
+    let mut missing = BTreeSet::new();
     // A node tells its own history also while the store is away.
     if only != Some(own) {
         let live = plane.nodes().await?;
@@ -107,7 +108,8 @@ pub(crate) async fn gather(
 
 /// Answers the questions of other nodes. Every node does, because it may have had the role `workers` earlier.
 pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Local, node: String) {
-    let (local, node) = (&local, &node);
+    let local = &local;
+    let node = &node;
     let answer = |question: bytes::Bytes| async move {
         let mut answer = Answer::default();
         answer.node.clone_from(node);

@@ -46,7 +46,8 @@ pub(crate) async fn run(parts: &Parts) {
 }
 
 async fn follow(parts: &Parts) {
-    let (mut handled, mut starts) = (HashSet::new(), Starts::default());
+    let mut handled = HashSet::new();
+    let mut starts = Starts::default();
     let mut known: Option<Timetable> = None;
     loop {
         let mut seen = HashSet::new();
@@ -136,7 +137,9 @@ impl Timetable {
 
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.
 async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
-    let (env, plane, local) = (parts.env.clone(), parts.plane.clone(), parts.local.clone());
+    let env = parts.env.clone();
+    let plane = parts.plane.clone();
+    let local = parts.local.clone();
     let now = plane.time(&env);
     let claim = async { on!(&plane, store => store.fires().claim_fire(fire, now).await) };
     match election::wait(&env, claim).await {
@@ -148,10 +151,14 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
             return false;
         }
     }
-    let (id, from) = (delivery_id(due.schedule, due.at), format!("schedule:{}", due.schedule));
+    let id = delivery_id(due.schedule, due.at);
+    let from = format!("schedule:{}", due.schedule);
     let delivery = Delivery { id, from, text: due.message.to_owned(), at: now };
-    let (seat, fire, until) = (due.seat.to_owned(), fire.to_owned(), env.now() + SEND_WITHIN);
-    let (schedule, due_at) = (due.schedule.to_owned(), due.at);
+    let seat = due.seat.to_owned();
+    let fire = fire.to_owned();
+    let until = env.now() + SEND_WITHIN;
+    let schedule = due.schedule.to_owned();
+    let due_at = due.at;
     let is_non_member = parts.is_non_member;
     // No other node sends it, so this one does even if it loses the duty.
     tasks::detach(async move {

@@ -65,7 +65,8 @@ impl Audit {
     }
 
     fn is_repeat(&self, repeat: Repeat) -> bool {
-        let (now, mut recorded) = (self.api.0.env.now(), self.recorded.lock());
+        let now = self.api.0.env.now();
+        let mut recorded = self.recorded.lock();
         let is_recent = recorded.get(&repeat).is_some_and(|at| now.since(*at) < REPEAT_AFTER);
         if !is_recent {
             recorded.insert(repeat, now);
@@ -102,9 +103,13 @@ pub(super) async fn record(State(audit): State<Audit>, request: Request, next: N
     };
     // The key of an erased conversation can name a person.
     let path = if route.contains("/conversations/") { route } else { request.uri().path() };
-    let (by, route, path) = (by.to_owned(), route.to_owned(), cut(path, PATH_BYTES_MAX).into_owned());
-    let (env, (recording, recorded)) = (audit.api.0.env.clone(), oneshot::channel());
-    let (method, events) = (request.method().clone(), events(&audit.api));
+    let by = by.to_owned();
+    let route = route.to_owned();
+    let path = cut(path, PATH_BYTES_MAX).into_owned();
+    let env = audit.api.0.env.clone();
+    let (recording, recorded) = oneshot::channel();
+    let method = request.method().clone();
+    let events = events(&audit.api);
     let mut pending = Pending { audit, events, by, method, route, path, status: None, recording: Some(recording) };
     let response = next.run(request).await;
     pending.status = Some(response.status());
@@ -143,13 +148,16 @@ impl Drop for Pending {
         {
             return;
         }
-        let (by, method, path) = (self.by.clone(), self.method.to_string(), self.path.clone());
+        let by = self.by.clone();
+        let method = self.method.to_string();
+        let path = self.path.clone();
         let status = self.status.map(|status| status.as_u16());
         tracing::info!(by, method, path, status, "operator_action");
         let Some(events) = self.events.take().or_else(|| events(&self.audit.api)) else { return };
         let result = self.status.map_or_else(|| "no reply, the result is unknown".to_owned(), |it| it.to_string());
         let summary = format!("{by} sent {method} {path}: {result}");
-        let (failed, recording) = (!self.status.is_some_and(|status| status.is_success()), self.recording.take());
+        let failed = !self.status.is_some_and(|status| status.is_success());
+        let recording = self.recording.take();
         let payload = Payload::Action(OperatorAction { by, method, route: self.route.clone(), path, status });
         tasks::detach(async move {
             events.record(OPERATOR_ACTION, failed, summary, payload).await;

@@ -387,7 +387,8 @@ async fn activate(
     }
     let confirm_within = options.confirm_within;
     let author = author(operator);
-    let (again, known) = (options.again, false);
+    let again = options.again;
+    let known = false;
     let change = Change { document, summary, author, source, expect, confirm_within, again, known };
     Ok(created(active(control.activate(change).await?, warnings)))
 }

@@ -46,7 +46,8 @@ pub(super) async fn dead_letters(
     Plane(control): Plane,
     Query(Paging { limit, after }): Query<Paging>,
 ) -> Result<(Warnings, Json<DeadLetters>), ApiError> {
-    let (is_whole, mut warnings) = (limit.is_none() && after.is_none(), Warnings::default());
+    let is_whole = limit.is_none() && after.is_none();
+    let mut warnings = Warnings::default();
     let (limit, bytes) = match is_whole {
         true => (WHOLE_MAX, WHOLE_BYTES_MAX),
         false => (warnings.within("limit", limit.unwrap_or(PAGE_MAX), 1..=PAGE_MAX) as usize, PAGE_BYTES_MAX),

@@ -39,8 +39,9 @@ impl Change {
         leases: &Leases,
         target: Target,
     ) -> Result<(Warnings, Arc<Snapshot>), Failure> {
-        let (wait, after, mut warnings) =
-            (self.wait.unwrap_or_default(), self.after.unwrap_or_default(), Warnings::default());
+        let wait = self.wait.unwrap_or_default();
+        let after = self.after.unwrap_or_default();
+        let mut warnings = Warnings::default();
         if wait > WAIT_MAX {
             warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
         }

@@ -59,7 +59,9 @@ pub(super) async fn renew(
     Clients { leases, .. }: Clients,
     JsonBody(RenewLeases { leases: proofs }): JsonBody<RenewLeases>,
 ) -> Result<Json<LeaseRenewals>, Failure> {
-    let (arrived, api, leases) = (api.0.env.now(), &api, &leases);
+    let arrived = api.0.env.now();
+    let api = &api;
+    let leases = &leases;
     let names = checked_names(&proofs)?;
     let renewals = names.into_iter().zip(proofs).map(|(name, proof)| async move {
         let answer = bounded(api, true, Box::pin(leases.renew(&name, proof.token, &proof.secret))).await;
@@ -74,7 +76,8 @@ fn checked_names(proofs: &[NamedLeaseProof]) -> Result<Vec<Name>, LeaseError> {
         let rule = format!("at most {LEASES_MAX} in one request");
         return Err(BadArgument::new("leases", proofs.len().to_string(), rule).into());
     }
-    let (mut names, mut seen) = (Vec::new(), HashSet::new());
+    let mut names = Vec::new();
+    let mut seen = HashSet::new();
     for proof in proofs {
         check_secret(&proof.secret)?;
         let name = Name::parse(&proof.name)?;

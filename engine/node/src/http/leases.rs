@@ -90,8 +90,10 @@ pub(super) async fn acquire(
     Query(Waiting { wait }): Query<Waiting>,
     JsonBody(AcquireLease { ttl_ms, holder, secret, value }): JsonBody<AcquireLease>,
 ) -> Result<Response, Failure> {
-    let (arrived, name) = (api.0.env.now(), Name::parse(&name)?);
-    let (wait, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
+    let arrived = api.0.env.now();
+    let name = Name::parse(&name)?;
+    let wait = wait.unwrap_or_default();
+    let mut warnings = Warnings::default();
     if wait > WAIT_MAX {
         warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
     }
@@ -121,7 +123,8 @@ pub(super) async fn renew(
     Path(name): Path<String>,
     JsonBody(LeaseProof { token, secret }): JsonBody<LeaseProof>,
 ) -> Result<Response, Failure> {
-    let (arrived, name) = (api.0.env.now(), Name::parse(&name)?);
+    let arrived = api.0.env.now();
+    let name = Name::parse(&name)?;
     let answer = bounded(&api, true, Box::pin(leases.renew(&name, token, &secret))).await?;
     Ok(match answer {
         Ok(grant) => held(&name, &grant, secret, arrived),
@@ -174,8 +177,10 @@ pub(super) async fn list(
 impl HeldLease {
     /// The client sent its request before `arrived`, so its own sum ends before the grant does.
     pub(super) fn new(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> HeldLease {
-        let (name, holder) = (name.as_str().to_owned(), node_of(&grant.owner));
-        let (waited_ms, valid_ms) = (millis(grant.sent.since(arrived)), millis(grant.lasts));
+        let name = name.as_str().to_owned();
+        let holder = node_of(&grant.owner);
+        let waited_ms = millis(grant.sent.since(arrived));
+        let valid_ms = millis(grant.lasts);
         HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }
     }
 }

@@ -102,7 +102,8 @@ pub(super) async fn show(
     Path((seat, id)): Path<(String, String)>,
     Query(Patience { wait, to_final }): Query<Patience>,
 ) -> Result<(Warnings, Json<MessageState>), ApiError> {
-    let (asked, mut warnings) = (wait.unwrap_or_default(), Warnings::default());
+    let asked = wait.unwrap_or_default();
+    let mut warnings = Warnings::default();
     if asked > WAIT_MAX {
         warnings.add(format!("`wait` is at most {} s: ask again", WAIT_MAX.as_secs()));
     }
@@ -123,8 +124,11 @@ async fn follow(
     wait: Duration,
     to_final: bool,
 ) -> Result<Result<(String, OutcomeView), Why>, ApiError> {
-    let (env, plane) = (&control.deps().env, &control.deps().plane);
-    let (until, mut pause, mut trail) = (env.now() + wait, POLL_AFTER.0, Trail::new(plane, seat, id, to_final));
+    let env = &control.deps().env;
+    let plane = &control.deps().plane;
+    let until = env.now() + wait;
+    let mut pause = POLL_AFTER.0;
+    let mut trail = Trail::new(plane, seat, id, to_final);
     let id = loop {
         match trail.look().await {
             Ok(Stands::Ended(id, outcome)) => return Ok(Ok((id, (*outcome).into()))),

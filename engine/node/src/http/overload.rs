@@ -94,7 +94,8 @@ impl Storing {
             }
         }
         let admitted = self.admit(env, is_overloaded())?;
-        let (mut work, mut by) = (pin!(work), admitted.at + USUAL_WAIT);
+        let mut work = pin!(work);
+        let mut by = admitted.at + USUAL_WAIT;
         loop {
             match env.within(by, &mut work).await {
                 Ok(done) => return Ok(done),
@@ -107,7 +108,8 @@ impl Storing {
     }
 
     fn admit<'a>(&'a self, env: &'a Env, is_overloaded: bool) -> Result<Admitted<'a>, ApiError> {
-        let (mut state, now) = (self.0.lock(), env.now());
+        let mut state = self.0.lock();
+        let now = env.now();
         if is_overloaded {
             state.overloaded_at = Some(now);
         }
@@ -124,7 +126,8 @@ impl Storing {
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
-        let (mut state, now) = (self.storing.0.lock(), self.env.now());
+        let mut state = self.storing.0.lock();
+        let now = self.env.now();
         state.began.extract_if(.., |began| *began == self.at).next();
         state.was_late = now.since(self.at) >= LATE.max(state.transit);
         self.storing.1.notify_waiters();

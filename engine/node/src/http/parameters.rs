@@ -35,7 +35,8 @@ struct Route {
 
 impl Routes {
     pub(super) fn of(description: &OpenApi) -> Routes {
-        let (paths, mut routes) = (json!(description.paths), BTreeMap::new());
+        let paths = json!(description.paths);
+        let mut routes = BTreeMap::new();
         // The sender of a webhook chooses its own parameters.
         for (path, methods) in
             paths.as_object().into_iter().flatten().filter(|(path, _)| !path.starts_with("/webhooks/"))

@@ -52,7 +52,9 @@ impl Api {
     responses((status = 200, body = Health))
 )]
 pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
-    let (probe, control, seats) = (api.probe(), api.control(), api.0.progress.lock().seats.clone());
+    let probe = api.probe();
+    let control = api.control();
+    let seats = api.0.progress.lock().seats.clone();
     let waiting_for = api.0.progress.lock().waiting_for.clone();
     let seats_waiting = seats.as_ref().map(|_| api.waits().counts());
     let is_blocked = seats_waiting.iter().flatten().any(|(reason, _)| reason.needs_operator());

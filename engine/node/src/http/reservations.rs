@@ -51,7 +51,8 @@ pub(super) async fn reserve(
         Shortage::NeverFits => "never_fits",
         _ => "over_budget",
     };
-    let (seat, window) = (seat.filter(|_| no_room.refused.scope != Scope::Org), no_room.refused.refusal.window);
+    let seat = seat.filter(|_| no_room.refused.scope != Scope::Org);
+    let window = no_room.refused.refusal.window;
     let refusal = ReservationRefusal {
         error,
         detail: no_room.to_string(),

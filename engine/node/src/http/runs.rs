@@ -48,10 +48,12 @@ pub(super) async fn runs(
     Query(Filter { seat, schedule, node, before, limit }): Query<Filter>,
 ) -> Result<(Warnings, Json<ScheduledRuns>), ApiError> {
     let Dependencies { env, plane, local, .. } = control.deps();
-    let (mut warnings, mut question) = (Warnings::default(), Question::default());
+    let mut warnings = Warnings::default();
+    let mut question = Question::default();
     question.limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
     question.before = before.map(|before| extract::past("before", &before, env.wall())).transpose()?;
-    (question.seat, question.schedule) = (seat, schedule);
+    question.seat = seat;
+    question.schedule = schedule;
     let gathered = Box::pin(gather(env, plane, local, &question, node.as_deref())).await;
     let Gathered { runs, nodes, older, silent } = gathered.map_err(|error| match error {
         Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),

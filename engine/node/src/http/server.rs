@@ -101,8 +101,10 @@ async fn accept(
 ) {
     // Dropping the sender ends the handshakes and the streams.
     let accepting = watch::Sender::new(());
-    let (graceful, places) = (GracefulShutdown::new(), Arc::new(Semaphore::new(connections(raise_files()))));
-    let (mut stop, mut connections) = (pin!(stop), FuturesUnordered::new());
+    let graceful = GracefulShutdown::new();
+    let places = Arc::new(Semaphore::new(connections(raise_files())));
+    let mut stop = pin!(stop);
+    let mut connections = FuturesUnordered::new();
     loop {
         let accept = async {
             let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
@@ -122,7 +124,8 @@ async fn accept(
         };
         // A delayed small answer is the only cost of a failure.
         let _slower = stream.set_nodelay(true);
-        let (app, watcher) = (app.clone(), graceful.watcher());
+        let app = app.clone();
+        let watcher = graceful.watcher();
         let peer = Peer { env: env.clone(), accepting: accepting.subscribe(), cut: Arc::default() };
         let served = match certificate.as_ref().map(Certificate::acceptor) {
             None => tasks::spawn(async move {
@@ -130,7 +133,8 @@ async fn accept(
                 drop(place);
             }),
             Some(acceptor) => {
-                let (env, mut accepting) = (env.clone(), accepting.subscribe());
+                let env = env.clone();
+                let mut accepting = accepting.subscribe();
                 tasks::spawn(async move {
                     let accept = env.within(env.now() + HANDSHAKE_WITHIN, acceptor.accept(stream));
                     let Some(handshake) = unless(accepting.changed(), accept).await else { return };
@@ -158,7 +162,8 @@ async fn answer(
     graceful: Watcher,
     headers_within: Duration,
 ) {
-    let (app, own) = (TowerToHyperService::new(app), peer.clone());
+    let app = TowerToHyperService::new(app);
+    let own = peer.clone();
     let app = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(own.clone());
         app.call(request)

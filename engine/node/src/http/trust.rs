@@ -46,7 +46,8 @@ impl Confirmed {
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let Some(control) = api.control() else { return next.run(request).await };
     let Dependencies { env, plane, runtime, .. } = control.deps();
-    let (path, writes) = (request.uri().path(), !request.method().is_safe());
+    let path = request.uri().path();
+    let writes = !request.method().is_safe();
     let is_write_of = |routes: &[&str]| writes && routes.iter().any(|route| path.starts_with(route));
     if is_write_of(&DATED) && plane.offsets(env).is_far_off() {
         let refusal = ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "wrong_clock");

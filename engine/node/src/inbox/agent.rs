@@ -39,7 +39,8 @@ impl Agent for Agents {
 
     async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
         let Attempt { seat, pace, .. } = attempt;
-        let (_running, mark) = (self.activity.turn(), pace.mark());
+        let _running = self.activity.turn();
+        let mark = pace.mark();
         let at_work = async {
             mark.is_due().await;
             let _working = self.brakes.begin(seat.handle()).await;

@@ -48,7 +48,8 @@ pub(super) async fn read(
     if first <= emptied || bytes > BYTES_MAX as u64 {
         return Ok(None);
     }
-    let (plane, asked) = (&shared.plane, shared.env.now());
+    let plane = &shared.plane;
+    let asked = shared.env.now();
     let front =
         async { on!(plane, store => store.inbox().arrivals(seat, (emptied, last), DELIVERIES_MAX, BYTES_MAX).await) };
     let beside = OptionFuture::from(only.as_deref().map(|id| async move {

@@ -75,7 +75,9 @@ impl Attempts {
 
     /// As [`Attempts::begin`], when the mark is due. It tries again until the attempt is over.
     pub(super) async fn begin_beside(&mut self, held: &Held<'_>, first: &str, mark: Mark<'_>) {
-        let (Shared { env, waits, .. }, seat, mut retry) = (held.shared, held.seat.handle(), Backoff::default());
+        let Shared { env, waits, .. } = held.shared;
+        let seat = held.seat.handle();
+        let mut retry = Backoff::default();
         while mark.is_due().await {
             let Err(error) = self.begin(held, first).await else { return };
             tracing::warn!(seat, %error, "turn_not_recorded");
@@ -99,7 +101,8 @@ impl Attempts {
     pub(super) fn end(&mut self, held: &Held<'_>, first: &str) {
         self.settle(held);
         held.counts.forget(first);
-        (self.last, self.alone) = (None, self.alone.saturating_sub(1));
+        self.last = None;
+        self.alone = self.alone.saturating_sub(1);
     }
 
     /// An attempt has stopped. Its count stays if it failed by itself. `separable` deliveries could run alone.
@@ -112,7 +115,8 @@ impl Attempts {
             Stop::Waits(..) | Stop::Aside(..) | Stop::NoBudget(_) | Stop::Overtaken => return self.spare(held).await,
             Stop::Fenced => return,
         };
-        let (seat, failures) = (held.seat.handle(), held.counts.with(first));
+        let seat = held.seat.handle();
+        let failures = held.counts.with(first);
         tracing::warn!(seat, id = first, error, failures, "delivery_failed");
         self.last_of(first).failure = Some((error.clone(), most));
         self.settle(held);

@@ -121,7 +121,9 @@ impl<'a> Counts<'a> {
         if running.is_empty() {
             return;
         }
-        let (env, plane, seat) = (env.clone(), self.plane.clone(), self.seat.to_owned());
+        let env = env.clone();
+        let plane = self.plane.clone();
+        let seat = self.seat.to_owned();
         tasks::detach(async move {
             let spare = || async {
                 let known = on!(&plane, store => store.inbox().failures(&seat).await)?;

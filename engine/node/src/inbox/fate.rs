@@ -41,7 +41,8 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         }
         (None, None, None) => Outcome::new(End::Dropped, env.wall()),
     };
-    (outcome.end, outcome.at) = (End::Dropped, env.wall());
+    outcome.end = End::Dropped;
+    outcome.at = env.wall();
     // An erasure finds the outcome by its key.
     outcome.conversation = outcome.conversation.or_else(|| waiting.as_ref()?.conversation.clone());
     outcome.set_error(&format!("{by} dropped it"));
@@ -63,7 +64,8 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
 
 /// Erases a conversation with its waiting work and its replies. After an unknown or with `more`, call it again.
 pub(crate) async fn erase_all(env: &Env, plane: &Plane, key: &ConversationKey) -> Result<Erased, Error> {
-    let (until, mut work) = (env.now() + ERASE_WITHIN, ErasedWork::default());
+    let until = env.now() + ERASE_WITHIN;
+    let mut work = ErasedWork::default();
     // A turn may ask or answer during a scan, so the last scan must find nothing.
     while !work.more {
         let letters = on!(plane, store => Box::pin(store.conversations().letters(key)).await)?;
@@ -84,7 +86,8 @@ pub(crate) async fn erase_all(env: &Env, plane: &Plane, key: &ConversationKey) -
         let job = format!("erase {key}");
         let revised =
             on!(plane, store => Box::pin(store.conversations().for_job(job).erase_outcomes(key, until)).await)?;
-        (work.outcomes, work.more) = (revised.changed, revised.more);
+        work.outcomes = revised.changed;
+        work.more = revised.more;
         work.unreadable += revised.unopened.len();
     }
     let seats = on!(plane, store => Box::pin(store.conversations().erase(key)).await)?;

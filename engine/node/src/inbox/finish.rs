@@ -38,11 +38,13 @@ impl Removals {
         outcome: Outcome,
         later: bool,
     ) {
-        let (env, plane) = (env.clone(), plane.clone());
+        let env = env.clone();
+        let plane = plane.clone();
         // An asker waits for the answer.
         let later = later && !rows.iter().any(|row| channels::is_message(&row.record.delivery));
         let (stores, stored) = oneshot::channel::<()>();
-        let ((_hold, held), (removes, removed)) = (oneshot::channel::<()>(), oneshot::channel::<()>());
+        let (_hold, held) = oneshot::channel::<()>();
+        let (removes, removed) = oneshot::channel::<()>();
         tasks::detach(async move {
             let seat = rows.first().map(|row| &*row.record.seat);
             let failed = |error| tracing::warn!(seat, %error, "turn_not_recorded");

@@ -34,7 +34,8 @@ pub(super) struct Held<'a> {
 impl<'a> Held<'a> {
     pub(super) fn new(shared: &'a Shared, seat: &'a Seat) -> Held<'a> {
         let (head, lanes, reports, changed, running) = Default::default();
-        let (counts, valve) = (Counts::new(&shared.plane, seat.handle()), Valve::new(&shared.clock));
+        let counts = Counts::new(&shared.plane, seat.handle());
+        let valve = Valve::new(&shared.clock);
         Held { shared, seat, head, counts, valve, lanes, reports, changed, running }
     }
 
@@ -49,7 +50,8 @@ impl<'a> Held<'a> {
         if self.concurrency().is_some() {
             return Ok(true);
         }
-        let (Shared { env, plane, .. }, mut known) = (self.shared, self.shared.has_no_older_node.lock().await);
+        let Shared { env, plane, .. } = self.shared;
+        let mut known = self.shared.has_no_older_node.lock().await;
         if let Some((_, answer)) = known.filter(|(at, _)| env.now().since(*at) < BUILDS_AGE_MAX) {
             return Ok(answer);
         }

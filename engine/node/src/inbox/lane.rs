@@ -79,7 +79,9 @@ impl Start<'_> {
         run.skip(run.journal.removed.as_slice(), SkipReason::DeadLetter).await;
         let LaneRun { held, journal, mut report, .. } = run;
         drop(journal);
-        let (waits, seat, lane) = (&held.shared.waits, held.seat.handle(), &report.lane);
+        let waits = &held.shared.waits;
+        let seat = held.seat.handle();
+        let lane = &report.lane;
         held.show_running(lane, Vec::new());
         let is_aside = matches!(&stepped, Err(stop) if held.holds_only_its_lane(stop));
         let (next, why) = match stepped {
@@ -115,7 +117,8 @@ impl LaneRun<'_> {
         letters: Vec<Letter<Waiting>>,
         place: Place<'_>,
     ) -> Result<Next, Stop> {
-        let (held, given) = (self.held, letters.len());
+        let held = self.held;
+        let given = letters.len();
 
         // 2. Remove the deliveries that have an outcome. Go on from a journal, or choose the deliveries of a new turn.
         let rows = Vec::from_iter(self.choose(letters).await?.into_iter().map(|letter| letter.row));
@@ -179,7 +182,8 @@ impl LaneRun<'_> {
 
     async fn turn(&mut self, agent: &impl Agent, rows: Vec<Row<Waiting>>, place: Place<'_>) -> Result<Next, Stop> {
         let held = self.held;
-        let (Shared { env, plane, runtime, waits, .. }, seat) = (held.shared, held.seat.handle());
+        let Shared { env, plane, runtime, waits, .. } = held.shared;
+        let seat = held.seat.handle();
 
         // 4. Wait for the current company, and pass the valve. Run the turn, and count it as failed in case it ends this process.
         let is_current = self.journal.turn().is_none() && runtime.confirmed().now_or_never().is_some();
@@ -222,7 +226,10 @@ impl LaneRun<'_> {
     ) -> Result<Outcome, Stop> {
         let LaneRun { held, journal, report: Report { lane, retries: Retries { attempts, .. }, .. }, beside, .. } =
             self;
-        let (seat, conversation, id, mut spent) = (held.seat, lane.as_ref(), &deliveries[0].id, Spent::default());
+        let seat = held.seat;
+        let conversation = lane.as_ref();
+        let id = &deliveries[0].id;
+        let mut spent = Spent::default();
         let attempt = async {
             held.show_running(lane, deliveries.iter().map(|delivery| delivery.id.clone()).collect());
             let ended = match seat.state().is_open() {
@@ -255,7 +262,8 @@ impl LaneRun<'_> {
     }
 
     async fn finish(&mut self, rows: Vec<Row<Waiting>>, mut outcome: Outcome, is_in_burst: bool) -> Result<(), Stop> {
-        let (Shared { env, plane, .. }, count) = (self.held.shared, rows.len());
+        let Shared { env, plane, .. } = self.held.shared;
+        let count = rows.len();
         self.report.retries.attempts.add_waste(&mut outcome);
         self.end_attempts(&rows);
         // A journal is closed only after its deliveries have left.
@@ -264,7 +272,8 @@ impl LaneRun<'_> {
     }
 
     fn end_attempts(&mut self, rows: &[Row<Waiting>]) {
-        let (waits, seat) = (&self.held.shared.waits, self.held.seat.handle());
+        let waits = &self.held.shared.waits;
+        let seat = self.held.seat.handle();
         self.report.retries.attempts.end(self.held, &rows[0].record.delivery.id);
         self.report.left.extend(rows.iter().map(|row| row.record.delivery.id.clone()));
         waits.end_lane(seat, &self.report.lane);
@@ -273,7 +282,8 @@ impl LaneRun<'_> {
 
     /// Removes the deliveries that the ledger knows. Returns whether there were any.
     async fn remove_worked(&mut self, letters: &[Letter<Waiting>]) -> Result<bool, Error> {
-        let (Shared { env, plane, .. }, seat) = (self.held.shared, self.held.seat.handle());
+        let Shared { env, plane, .. } = self.held.shared;
+        let seat = self.held.seat.handle();
         let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
         let worked = match self.beside.worked.take() {
             Some(worked) => worked,
@@ -310,7 +320,8 @@ impl LaneRun<'_> {
 
     /// Makes dead letters of a turn's deliveries. Its journal stays with them.
     async fn give_up(&mut self, rows: &[Row<Waiting>], error: &str) -> Result<(), Stop> {
-        let (Shared { env, plane, .. }, seat) = (self.held.shared, self.held.seat.handle());
+        let Shared { env, plane, .. } = self.held.shared;
+        let seat = self.held.seat.handle();
         let mut outcome = self.journal.outcome(End::DeadLetter, env.wall());
         outcome.set_error(error);
         outcome.conversation.clone_from(&self.report.lane);

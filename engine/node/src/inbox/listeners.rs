@@ -64,7 +64,8 @@ impl Listeners {
     /// Tells `wake` of each announcement for a seat, in a company with this many seats. It never ends.
     pub(super) async fn listen(&self, env: &Env, plane: &Plane, seat: &str, wake: &Arc<Wake>, company: usize) {
         if Arc::strong_count(&self.own) <= OWN_MIN.max(company / PARTS) {
-            let (_counted, subject) = (self.own.clone(), subject(seat));
+            let _counted = self.own.clone();
+            let subject = subject(seat);
             return Box::pin(listen(env, plane, &subject, wake)).await;
         }
         let _place = self.join(env, plane, seat, wake);

@@ -105,7 +105,8 @@ impl Inboxes {
     ) -> Inboxes {
         let places = Places::new(max_concurrent);
         let (seats, first_look, listeners, has_no_older_node) = Default::default();
-        let (wall, fleet) = (env.clone(), plane.clone());
+        let wall = env.clone();
+        let fleet = plane.clone();
         let clock = Box::new(move || fleet.time(&wall));
         Inboxes(Arc::new(Shared {
             env,
@@ -132,8 +133,8 @@ impl Inboxes {
     /// As [`Inboxes::work`], with an agent that keeps a journal.
     pub(crate) async fn serve(&self, seat: &Seat, agent: &impl Agent) {
         let Shared { env, plane, runtime, waits, seats, listeners, .. } = &*self.0;
-        let (wake, company) =
-            (Arc::new(Wake::default()), runtime.current().map_or(0, |applied| applied.company.roles.len()));
+        let wake = Arc::new(Wake::default());
+        let company = runtime.current().map_or(0, |applied| applied.company.roles.len());
         seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
         let held = Held::new(&self.0, seat);
         let mut worker = Worker::new(&held, &wake);

@@ -59,7 +59,8 @@ impl Held<'_> {
             }
             Stop::Aside(reason, why, Some(wait)) => (Next::Window(wait), reason, why),
             Stop::NoBudget(refused) => {
-                let (scope, window) = (&refused.scope, &refused.refusal.window);
+                let scope = &refused.scope;
+                let window = &refused.refusal.window;
                 tracing::info!(seat, %scope, window = %window.label, until = %window.end, "seat_without_budget");
                 let whose = if matches!(scope, Scope::Org) { "company" } else { "seat" };
                 let left = if self.reserves() { ", or has less left than this request reserves" } else { "" };

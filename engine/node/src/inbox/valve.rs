@@ -99,7 +99,9 @@ impl<'a> Valve<'a> {
                 "the seat has reached the `rate` of its role, and goes on in the next second",
             );
         }
-        let (env, waits, seat) = (env.clone(), waits.clone(), seat.to_owned());
+        let env = env.clone();
+        let waits = waits.clone();
+        let seat = seat.to_owned();
         *self.shown.lock() = Some(tasks::spawn(async move {
             env.sleep(wait + WINDOW).await;
             waits.clear_rate(&seat);
@@ -109,7 +111,8 @@ impl<'a> Valve<'a> {
 
 impl Drop for Passage<'_> {
     fn drop(&mut self) {
-        let (now, Carried { running, ended }) = (window((self.valve.clock)()), &mut *self.valve.carried.lock());
+        let now = window((self.valve.clock)());
+        let Carried { running, ended } = &mut *self.valve.carried.lock();
         if let Some(own) = running.iter().position(|from| *from == self.window) {
             running.swap_remove(own);
         }

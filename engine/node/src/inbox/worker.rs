@@ -80,14 +80,17 @@ impl<'a> Worker<'a> {
         let Shared { env, plane, first_look, .. } = self.held.shared;
         // The first message says that the seat listens.
         self.wake.until_heard().await;
-        let (_covered, losses) = (self.wake.take(), plane.broadcast().losses());
+        let _covered = self.wake.take();
+        let losses = plane.broadcast().losses();
         let empty_at = unless(self.wake.until_heard(), first_look.empty_at(env, plane, self.held.seat.handle())).await;
         self.caught_up = empty_at.flatten().map(|through| CaughtUp { through, losses });
     }
 
     /// The next lanes that begin, maybe none. `None` when the node gives the seat up.
     async fn next_starts(&mut self, agent: &impl Agent) -> Option<Vec<Start<'a>>> {
-        let (held, mut retry, mut has_failed) = (self.held, Backoff::default(), false);
+        let held = self.held;
+        let mut retry = Backoff::default();
+        let mut has_failed = false;
         loop {
             // Get the place before reading the inbox. The turn then includes deliveries that arrived during the wait.
             let place = unless(ended(held.seat), self.until_admitted(agent)).await?;
@@ -152,7 +155,8 @@ impl<'a> Worker<'a> {
 
     /// Waits for another company. Ends the waits for a budget when an operator has dropped all deliveries.
     async fn while_full(&mut self) {
-        let (Shared { env, plane, waits, .. }, seat) = (self.held.shared, self.held.seat.handle());
+        let Shared { env, plane, waits, .. } = self.held.shared;
+        let seat = self.held.seat.handle();
         let emptied = async {
             while waits.of(seat).is_some_and(|wait| wait.reason == Reason::Budget) {
                 self.wake.notified().await;
@@ -181,7 +185,8 @@ impl<'a> Worker<'a> {
     async fn start(&mut self, place: Place<'a>, room: usize) -> Result<Option<Vec<Start<'a>>>, Stop> {
         let held = self.held;
         let Shared { env, plane, waits, places, .. } = held.shared;
-        let (journal, losses) = (Journal::new(env, plane, waits, held.seat, &held.head), plane.broadcast().losses());
+        let journal = Journal::new(env, plane, waits, held.seat, &held.head);
+        let losses = plane.broadcast().losses();
         let (skipped, gives_way) = held.lanes.lock().skip(room);
         let (front, mut beside) = self.read(&skipped, losses).await?;
         let abandoned = self.forget_absent(&front, journal.unattended());
@@ -202,8 +207,8 @@ impl<'a> Worker<'a> {
         self.caught_up = is_last.then_some(CaughtUp { through: front.through, losses });
         let mut starts = Vec::new();
         for ((lane, letters), place) in ready.into_iter().zip(places) {
-            let (ids, (stays, dropped)) =
-                (letters.iter().map(|it| it.row.record.delivery.id.clone()), oneshot::channel());
+            let ids = letters.iter().map(|it| it.row.record.delivery.id.clone());
+            let (stays, dropped) = oneshot::channel();
             held.lanes.lock().begin(&lane);
             self.given.push((lane.clone(), ids.collect(), stays));
             let report = Report { retries: self.retries.remove(&lane).unwrap_or_default(), lane, ..Report::default() };
@@ -214,7 +219,9 @@ impl<'a> Worker<'a> {
     }
 
     async fn read(&mut self, skipped: &BTreeSet<Lane>, losses: u64) -> Result<(Front, Beside), Error> {
-        let (shared, seat, heard) = (self.held.shared, self.held.seat.handle(), self.wake.take());
+        let shared = self.held.shared;
+        let seat = self.held.seat.handle();
+        let heard = self.wake.take();
         if let Some(emptied) = self.caught_up.take().filter(|it| it.losses == losses && skipped.is_empty())
             && let Some(read) = announced::read(shared, seat, emptied.through, heard).await?
         {
@@ -229,7 +236,8 @@ impl<'a> Worker<'a> {
 
     /// Ends the waits and counts of deliveries that have left the inbox. Returns those of `turns` that seem to have none left.
     fn forget_absent(&mut self, front: &Front, mut turns: Vec<Turn>) -> Vec<Turn> {
-        let (held, counted) = (self.held, self.held.counts.deliveries());
+        let held = self.held;
+        let counted = self.held.counts.deliveries();
         let given =
             self.given.iter().flat_map(|(_, ids, _)| ids).chain(self.retries.values().flat_map(|it| &it.oldest));
         let mut absent: BTreeSet<String> =

@@ -182,7 +182,9 @@ pub(crate) fn newest(mut rows: Vec<EventRow>, limit: u32) -> Vec<EventRow> {
 
 /// Gives the oldest events of the outbox a batch's id.
 fn form(db: &Transaction<'_>, id: String, bytes_max: usize) -> Result<Batch, Fault> {
-    let (mut events, mut bytes, mut last) = (Vec::new(), 0, 0_i64);
+    let mut events = Vec::new();
+    let mut bytes = 0;
+    let mut last = 0_i64;
     let mut select = db.prepare_cached(&format!("SELECT rowid, {ROW}, payload FROM outbox ORDER BY rowid"))?;
     for row in select.query_map((), |row| Ok((row.get(0)?, full_event(row)?)))? {
         let (number, event) = row?;

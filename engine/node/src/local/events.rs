@@ -23,7 +23,8 @@ impl Local {
     /// # Errors
     /// See [`Fault`].
     pub async fn record_event(&self, event: &Event) -> Result<(), LocalError> {
-        let (event, arrivals) = (event.clone(), self.0.arrivals.clone());
+        let event = event.clone();
+        let arrivals = self.0.arrivals.clone();
         if let Some(recent) = self.0.recent.get() {
             return self.pass_on(recent.clone(), event).await;
         }
@@ -42,7 +43,8 @@ impl Local {
     pub async fn events(&self, query: &EventQuery) -> Result<Vec<EventRow>, LocalError> {
         let EventQuery { kind, source, before, without_turns, limit } = query.clone();
         self.read(move |db| {
-            let (mut given, limit) = (Vec::<(&str, &dyn ToSql)>::new(), limit.min(EventQuery::LIMIT_MAX));
+            let mut given = Vec::<(&str, &dyn ToSql)>::new();
+            let limit = limit.min(EventQuery::LIMIT_MAX);
             let mut filters = audit_filter(kind.as_deref());
             for (name, value, sql) in [
                 (":kind", &kind, " AND kind = :kind"),
@@ -141,7 +143,8 @@ pub(super) fn log(db: &Transaction<'_>, event: &Event) -> Result<bool, Fault> {
 /// Adds an event to a table, unless the table has it. Returns whether it is new.
 pub(super) fn insert(db: &Transaction<'_>, table: &str, batch: Option<&str>, event: &Event) -> Result<bool, Fault> {
     let EventRow { id, kind, source, timestamp, failed, summary } = &event.row;
-    let (at, payload) = (nanos(*timestamp), event.payload.to_string());
+    let at = nanos(*timestamp);
+    let payload = event.payload.to_string();
     let mut values: Vec<&dyn ToSql> = vec![id, kind, source, &at, failed, summary, &payload];
     let (column, value) = match &batch {
         Some(batch) => {

@@ -45,7 +45,9 @@ impl Local {
                 rows = page(db, Some(Cursor { row: 0, ..rows.start }))?;
             }
             let mut select = db.prepare_cached(&format!("SELECT {ROW}, payload FROM events WHERE id = ?1"))?;
-            let (mut events, mut cursor, mut bytes) = (Vec::new(), rows.start, 0);
+            let mut events = Vec::new();
+            let mut cursor = rows.start;
+            let mut bytes = 0;
             for (after, row) in rows.events {
                 if !LOCAL_TYPES.contains(&&*row.kind) {
                     let event = select.query_row([row.id], full_event)?;

@@ -98,7 +98,9 @@ impl Local {
         lock: Option<std::fs::File>,
     ) -> Result<Local, LocalError> {
         let (fault, state) = watch::channel(None);
-        let (heal_at, connection, arrivals) = (env.now(), Some(connection), watch::Sender::new(()));
+        let heal_at = env.now();
+        let connection = Some(connection);
+        let arrivals = watch::Sender::new(());
         let owner =
             Owner { path: path.clone(), env, connection, fault, arrivals: arrivals.clone(), heal_at, _lock: lock };
         let send = owner.start().map_err(|error| Fault::from(error).at(&path))?;

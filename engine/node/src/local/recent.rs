@@ -73,7 +73,8 @@ impl Local {
     }
 
     pub(super) async fn pass_on(&self, recent: Arc<Mutex<Recent>>, event: Event) -> Result<(), LocalError> {
-        let (arrivals, outbox) = (self.0.arrivals.clone(), self.0.outbox.clone());
+        let arrivals = self.0.arrivals.clone();
+        let outbox = self.0.outbox.clone();
         let is_own = recent.lock().node == event.row.source;
         let show = move |row| {
             recent.lock().push(row);

@@ -40,7 +40,8 @@ fn displace(db: &Transaction<'_>, new: &Revision) -> Result<usize, Fault> {
     }
     // SQLite knows the length of a body without reading it.
     let mut select = db.prepare_cached("SELECT id, length(body) FROM revisions ORDER BY created_at DESC, id DESC")?;
-    let (mut beyond, mut bytes) = (Vec::new(), 0);
+    let mut beyond = Vec::new();
+    let mut bytes = 0;
     for (newer, row) in select.query_map((), |row| Ok((row.get(0)?, row.get::<_, u32>(1)? as usize)))?.enumerate() {
         let (id, size) = row?;
         bytes += size;
@@ -48,7 +49,8 @@ fn displace(db: &Transaction<'_>, new: &Revision) -> Result<usize, Fault> {
             beyond.push((id, size));
         }
     }
-    let (mut deleted, mut freed) = (0, 0);
+    let mut deleted = 0;
+    let mut freed = 0;
     while (deleted < DISPLACED || freed < new.body.len())
         && let Some((id, size)) = beyond.pop()
     {

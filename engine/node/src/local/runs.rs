@@ -53,7 +53,8 @@ impl Local {
                     fired_at: instant(row, "fired_at")?,
                 })
             };
-            let (before, limit) = (before.map_or(i64::MAX, nanos), limit.min(EventQuery::LIMIT_MAX));
+            let before = before.map_or(i64::MAX, nanos);
+            let limit = limit.min(EventQuery::LIMIT_MAX);
             let rows = select.query_map(params![before, seat, schedule, limit], read)?;
             Ok(rows.collect::<Result<_, _>>()?)
         })

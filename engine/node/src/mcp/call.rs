@@ -72,7 +72,8 @@ impl Servers {
     pub(crate) async fn call(&self, target: &Target, arguments: JsonObject, meta: Meta<'_>) -> Called {
         let not_sent = || Called::Error(target.error("the server does not run"));
         let Some(client) = self.started(&target.row).await else { return not_sent() };
-        let (env, running) = (&self.0.env, client.calls.subscribe());
+        let env = &self.0.env;
+        let running = client.calls.subscribe();
         let params = CallToolRequestParams::new(target.tool.clone()).with_arguments(arguments);
         let request = ClientRequest::CallToolRequest(CallToolRequest::new(params));
         let conversation = meta.conversation.map(|key| ("crewlet/conversation".to_owned(), key.as_str().into()));

@@ -91,7 +91,8 @@ where
         let service = handshake(&changes, transport).await?;
         // A cached list would hide a server that has gone.
         service.set_response_cache_config(ClientCacheConfig::disabled()).await;
-        let (peer, listed) = (service.peer().clone(), changes.count());
+        let peer = service.peer().clone();
+        let listed = changes.count();
         let tools = list(&peer).await?;
         Ok((service, Client { peer, spec: spec.clone(), tools, calls: watch::Sender::default(), changes, listed }))
     };
@@ -142,12 +143,16 @@ async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
     if peer.peer_info().is_none_or(|server| server.capabilities.tools.is_none()) {
         return Ok(Arc::default());
     }
-    let (mut tools, mut cursor, mut bytes, mut values) = (Vec::new(), None, 0, 0);
+    let mut tools = Vec::new();
+    let mut cursor = None;
+    let mut bytes = 0;
+    let mut values = 0;
     for _page in 0..PAGES_MAX {
         let params = PaginatedRequestParams::default().with_cursor(cursor);
         let page = peer.list_tools(Some(params)).await.map_err(|error| not_listed(&error))?;
         let text = serde_json::to_vec(&page.tools).expect("it was read from JSON");
-        (bytes, values) = (bytes + text.len(), values + json::values(&text));
+        bytes = bytes + text.len();
+        values = values + json::values(&text);
         if bytes > BYTES_MAX || values > VALUES_MAX {
             return Err(format!(
                 "its list of tools {}",
@@ -179,16 +184,19 @@ fn not_listed(error: &ServiceError) -> String {
 impl Client {
     /// A test for later states of this server: whether their tools include every change that is known now.
     pub(super) fn is_current(&self) -> impl Fn(&Client) -> bool + use<> {
-        let (changes, count) = (self.changes.clone(), self.changes.count());
+        let changes = self.changes.clone();
+        let count = self.changes.count();
         move |later| later.listed >= count || !later.changes.0.same_channel(&changes.0)
     }
 
     /// Publishes the server's tools, now and after each change. Returns why a server over HTTP counts as gone.
     pub(super) async fn follow(mut self, env: &Env, server: &str, publish: impl Fn(Client)) -> String {
-        let (peer, changes) = (self.peer.clone(), self.changes.clone());
+        let peer = self.peer.clone();
+        let changes = self.changes.clone();
         let is_remote = self.spec.endpoint().is_some();
         let lists = async {
-            let (mut announced, mut probes) = (changes.0.subscribe(), is_remote);
+            let mut announced = changes.0.subscribe();
+            let mut probes = is_remote;
             loop {
                 publish(self.clone());
                 env.sleep(LIST_PAUSE).await;
@@ -200,7 +208,8 @@ impl Client {
                 self.listed = changes.count();
                 let error = match env.within(env.now() + LIST_WITHIN, Box::pin(list(&peer))).await {
                     Ok(Ok(tools)) => {
-                        (self.tools, probes) = (tools, is_remote);
+                        self.tools = tools;
+                        probes = is_remote;
                         continue;
                     }
                     // Some servers answer one request at a time.

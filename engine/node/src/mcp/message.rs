@@ -152,7 +152,8 @@ impl Message {
     }
 
     fn exceed(&mut self, excess: Excess) {
-        (self.excess, self.kept) = (self.excess.or(Some(excess)), Vec::new());
+        self.excess = self.excess.or(Some(excess));
+        self.kept = Vec::new();
     }
 
     fn keep(&mut self, byte: u8) {
@@ -246,7 +247,8 @@ impl Message {
                     self.kept.extend_from_slice(stand_in.to_string().as_bytes());
                     self.values = values + 1;
                 }
-                (self.member, self.is_skipping) = (Member::Result, false);
+                self.member = Member::Result;
+                self.is_skipping = false;
             }
             _ => {}
         }

@@ -87,7 +87,8 @@ pub(crate) fn summary(rows: &Rows) -> Vec<Summary> {
                 None => error.clone(),
             });
             summary.error = error.map(|error| cut(&error, ERROR_BYTES_MAX).into_owned());
-            (summary.state, summary.since) = (row.state, row.since);
+            summary.state = row.state;
+            summary.since = row.since;
         }
     }
     summaries.into_values().collect()
@@ -117,7 +118,9 @@ struct Server {
 impl Servers {
     /// No servers yet.
     pub fn new(env: Env) -> Servers {
-        let (servers, rows, clients) = (Mutex::default(), watch::Sender::default(), Clients::default());
+        let servers = Mutex::default();
+        let rows = watch::Sender::default();
+        let clients = Clients::default();
         Servers(Arc::new(Shared { env, servers, rows, clients, warned: Mutex::default() }))
     }
 
@@ -150,7 +153,9 @@ impl Servers {
         // The last failure says nothing about a new specification, so a turn that begins now waits for its start.
         self.0.rows.send_if_modified(|rows| {
             let Some(row) = rows.get_mut(name).filter(|row| is_new && row.state == State::Failed) else { return false };
-            (row.state, row.error, row.since) = (State::Starting, None, self.0.env.wall());
+            row.state = State::Starting;
+            row.error = None;
+            row.since = self.0.env.wall();
             true
         });
         server.wanted.send_replace(spec);
@@ -160,7 +165,9 @@ impl Servers {
         let Shared { env, rows, clients, .. } = &*self.0;
         let (wanted, told) = watch::channel(Some(spec));
         let (killed, is_killed) = watch::channel(false);
-        let (env, rows, clients) = (env.clone(), rows.clone(), clients.clone());
+        let env = env.clone();
+        let rows = rows.clone();
+        let clients = clients.clone();
         let report = server::Report { server, env, rows, clients, killed: is_killed };
         // A turn that begins now waits for the server.
         report.set(State::Starting, None);
@@ -170,7 +177,8 @@ impl Servers {
 
 /// Stops servers, and waits for their ends. Once `fenced` completes, it kills them.
 async fn end(servers: impl Iterator<Item = Server>, fenced: impl Future<Output = ()>) {
-    let (mut killed, mut running) = (Vec::new(), Vec::new());
+    let mut killed = Vec::new();
+    let mut running = Vec::new();
     for server in servers {
         server.wanted.send_replace(None);
         killed.push(server.killed);
@@ -193,7 +201,8 @@ impl Part for Servers {
 
     fn apply<'a>(&'a self, next: &'a Arc<Applied>) -> Step<'a> {
         Box::pin(async move {
-            let (mut wanted, mut faults) = (BTreeMap::new(), Vec::new());
+            let mut wanted = BTreeMap::new();
+            let mut faults = Vec::new();
             for (name, server) in next.company.mcp_servers.iter().filter(|(_, server)| server.shared) {
                 match Spec::resolve(server, &next.values) {
                     Ok(spec) => drop(wanted.insert(name.clone(), Arc::new(spec))),

@@ -33,14 +33,17 @@ enum Line {
 }
 
 async fn copy(env: &Env, spec: &Spec, from: impl AsyncRead + Unpin, mut to: impl FnMut(Line)) {
-    let (mut from, mut line) = (BufReader::new(from), Vec::new());
-    let (mut since, mut lines) = (env.now(), 0_usize);
+    let mut from = BufReader::new(from);
+    let mut line = Vec::new();
+    let mut since = env.now();
+    let mut lines = 0_usize;
     while read_line(&mut from, &mut line, LINE_MAX + spec.secrets.longest()).await {
         if env.now().since(since) >= WINDOW {
             if lines > LINES_MAX {
                 to(Line::Dropped(lines - LINES_MAX));
             }
-            (since, lines) = (env.now(), 0);
+            since = env.now();
+            lines = 0;
         }
         lines += 1;
         if lines <= LINES_MAX {

@@ -33,7 +33,8 @@ impl Servers {
     /// Starts the own servers that a seat lacks, and stops those that the company has removed. A failed one gets the
     /// company's current settings. Returns the references without a value, by row.
     pub(super) fn follow_own(&self, seat: &str, applied: &Applied) -> BTreeMap<String, String> {
-        let (mut wanted, mut faults) = (BTreeMap::new(), BTreeMap::new());
+        let mut wanted = BTreeMap::new();
+        let mut faults = BTreeMap::new();
         let own = applied.company.roles.get(seat).into_iter().flat_map(|role| &role.mcp_servers);
         for (name, own) in own {
             let Some(mut server) = applied.company.mcp_servers.get(name).cloned() else { continue };
@@ -46,10 +47,12 @@ impl Servers {
                 Err(unset) => drop(faults.insert(row, unset.to_string())),
             }
         }
-        let (mut servers, prefix) = (self.0.servers.lock(), format!("{seat}/"));
+        let mut servers = self.0.servers.lock();
+        let prefix = format!("{seat}/");
         let held = servers.range(prefix.clone()..).take_while(|(row, _)| row.starts_with(&prefix));
         for (row, server) in held.filter(|(row, _)| !faults.contains_key(*row)) {
-            let (next, now) = (wanted.remove(row), server.wanted.borrow().clone());
+            let next = wanted.remove(row);
+            let now = server.wanted.borrow().clone();
             let has_failed = self.0.rows.borrow().get(row).is_some_and(|row| row.state == State::Failed);
             if next != now && (has_failed || next.is_none() || now.is_none()) {
                 self.want(row, server, next);

@@ -26,7 +26,8 @@ pub(super) async fn run(
     killed: impl Future<Output = ()>,
     publish: impl Fn(Client),
 ) -> Option<String> {
-    let (changes, mut moved) = (Changes::default(), pin!(moved));
+    let changes = Changes::default();
+    let mut moved = pin!(moved);
     let transport = || {
         let http = Http::new(spec, endpoint, changes.clone())?;
         Ok(StreamableHttpClientTransport::with_client(http, config()))

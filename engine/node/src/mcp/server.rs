@@ -63,7 +63,8 @@ impl Report {
 
 /// Runs what is wanted, until the sender of `wanted` is dropped. Its last value has to be `None`.
 pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<Spec>>>) {
-    let (env, server) = (&report.env, &*report.server);
+    let env = &report.env;
+    let server = &*report.server;
     let mut failures = 0;
     loop {
         let spec = wanted.borrow_and_update().clone();

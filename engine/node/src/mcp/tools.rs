@@ -79,7 +79,8 @@ impl Servers {
 
     /// The connection to a server, after a start that is under way. `None` if it does not run.
     pub(super) async fn started(&self, row: &str) -> Option<Client> {
-        let (env, mut changes) = (&self.0.env, self.0.clients.subscribe());
+        let env = &self.0.env;
+        let mut changes = self.0.clients.subscribe();
         let by = env.now() + RESTART_WITHIN;
         loop {
             let client = changes.borrow_and_update().get(row).cloned();
@@ -100,7 +101,8 @@ impl Servers {
         // rmcp hands over an announcement in a task of its own, which may be ready to run.
         tokio::task::yield_now().await;
         let is_current = self.started(row).await?.is_current();
-        let (env, mut clients) = (&self.0.env, self.0.clients.subscribe());
+        let env = &self.0.env;
+        let mut clients = self.0.clients.subscribe();
         let listed = async { drop(clients.wait_for(|clients| clients.get(row).is_none_or(&is_current)).await) };
         // A slow list leaves the turn with the earlier one.
         let _late = env.within(env.now() + LIST_WITHIN, listed).await;

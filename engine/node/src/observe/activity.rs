@@ -46,7 +46,8 @@ impl Activity {
 
     /// Counts the work of a seat that was given up, until the result is dropped.
     pub fn end(&self, seat: &str, token: u64) -> Running<impl FnMut() + use<>> {
-        let (key, ending) = ((token, seat.to_owned()), self.ending.clone());
+        let key = (token, seat.to_owned());
+        let ending = self.ending.clone();
         ending.lock().insert(key.clone(), self.env.now());
         Running(move || {
             ending.lock().remove(&key);
@@ -60,7 +61,8 @@ impl Activity {
 
     /// Counts a turn that has an outcome.
     pub(crate) fn complete(&self) {
-        let (mut seconds, now) = (self.completed.lock(), self.env.now());
+        let mut seconds = self.completed.lock();
+        let now = self.env.now();
         match seconds.front_mut() {
             Some((began, turns)) if now.since(*began) < Duration::from_secs(1) => *turns += 1,
             _ => seconds.push_front((now, 1)),
@@ -70,7 +72,8 @@ impl Activity {
 
     /// How many turns were completed in the last minute.
     pub(crate) fn turns_per_minute(&self) -> u64 {
-        let (seconds, now) = (self.completed.lock(), self.env.now());
+        let seconds = self.completed.lock();
+        let now = self.env.now();
         seconds.iter().filter(|(began, _)| now.since(*began) < MINUTE).map(|(_, turns)| turns).sum()
     }
 

@@ -47,7 +47,9 @@ struct Shared {
 impl Changes {
     /// The changes of a node. [`Changes::run`] writes them.
     pub fn new(env: Env, plane: Plane) -> Changes {
-        let (noted, wake, journal) = (Mutex::default(), Notify::new(), tokio::sync::Mutex::default());
+        let noted = Mutex::default();
+        let wake = Notify::new();
+        let journal = tokio::sync::Mutex::default();
         Changes(Arc::new(Shared { env, plane, noted, wake, journal }))
     }
 
@@ -111,7 +113,8 @@ impl Changes {
         };
         let journal = journal.unwrap_or_else(|| Journal::new(node));
         if let Some(earlier) = journal.unfinished().filter(|earlier| *earlier != process) {
-            let (names, why) = (vec![earlier.to_owned()], "the node found it at its next start".to_owned());
+            let names = vec![earlier.to_owned()];
+            let why = "the node found it at its next start".to_owned();
             let mut noted = noted.lock();
             let at = noted.first().map_or_else(|| env.wall(), |change| change.at);
             noted.insert(0, Change { at, kind: Kind::NodeLost, names, more: 0, why });
@@ -131,7 +134,8 @@ impl Changes {
     /// Records the processes that disappear from the fleet's list of nodes. It never ends.
     pub async fn watch_nodes(&self) {
         let Shared { env, plane, noted, wake, .. } = &*self.0;
-        let (mut members, process) = (Members::default(), on!(plane, store => store.owner().to_owned()));
+        let mut members = Members::default();
+        let process = on!(plane, store => store.owner().to_owned());
         let mut listed = BTreeSet::new();
         loop {
             env.sleep(plane.bursts().align(LOOK_EVERY / 2 + env.jitter(LOOK_EVERY))).await;

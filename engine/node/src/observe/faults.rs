@@ -53,8 +53,10 @@ impl Faults {
 
     /// Names a fault whose end the node cannot see. It ends `time` after the last call.
     pub(crate) fn raise_for(&self, time: Duration, kind: Kind, subject: &str, detail: String) {
-        let (faults, key) = (Faults { timers: Arc::default(), ..self.clone() }, (kind.clone(), subject.to_owned()));
-        let (ending, at) = (key.clone(), self.env.now() + time);
+        let faults = Faults { timers: Arc::default(), ..self.clone() };
+        let key = (kind.clone(), subject.to_owned());
+        let ending = key.clone();
+        let at = self.env.now() + time;
         let timer = tasks::spawn(async move {
             faults.env.sleep_until(at).await;
             faults.clear(ending.0, &ending.1);

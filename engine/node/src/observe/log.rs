@@ -95,7 +95,8 @@ pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
     }
     // The standard hook writes to standard error itself.
     std::panic::set_hook(Box::new(|panic| {
-        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let thread = std::thread::current();
+        let trace = Backtrace::capture();
         let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
         let text = format!("thread '{}' {panic}{trace}", thread.name().unwrap_or("<unnamed>"));
         say_as(Level::ERROR, "panic", &text);

@@ -84,7 +84,8 @@ impl Waits {
     }
 
     fn show(&self, seat: &str, wait: Wait) {
-        let (key, now) = (Key::of(seat, wait.reason, &wait.why), self.env.now());
+        let key = Key::of(seat, wait.reason, &wait.why);
+        let now = self.env.now();
         let mut state = self.state.lock();
         match state.seats.insert(seat.to_owned(), (wait.clone(), key.clone())) {
             Some((_, before)) if before == key => return,

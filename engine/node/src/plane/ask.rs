@@ -42,7 +42,8 @@ pub(crate) fn json(value: &impl Serialize) -> Bytes {
 impl<'a> Topic<'a> {
     /// Asks every node that listens.
     pub(crate) async fn ask_all(self, question: Bytes, within: Duration) -> Result<Answers<'a>, Unknown> {
-        let (Topic(env, broadcast, subject), by) = (self, self.0.now() + within);
+        let Topic(env, broadcast, subject) = self;
+        let by = self.0.now() + within;
         let late = |_| Unknown::settled("send", subject, coordproto::answer::Cause::Timeout);
         Ok(Answers { env, listener: env.within(by, broadcast.ask(subject, question)).await.map_err(late)??, by })
     }

@@ -13,7 +13,8 @@ use crate::plane::{Plane, node_of, on};
 
 /// Ends when the seats are bound, or the fleet's lease TTL forbids it.
 pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
-    let (mut retry, mut logged) = (Backoff::new(Duration::from_secs(1), Duration::from_secs(60)), Vec::new());
+    let mut retry = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+    let mut logged = Vec::new();
     let in_force = || on!(&plane, store => store.seat_ttl());
     while in_force() < Some(seat_ttl) {
         match Box::pin(try_once(&plane, seat_ttl)).await {

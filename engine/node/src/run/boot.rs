@@ -49,7 +49,9 @@ pub(super) async fn boot(
     api: &Api,
     join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<Booted, RunError> {
-    let (deadline, has_api, faults) = (&BootDeadline::new(env), settings.api.is_some(), api.faults());
+    let deadline = &BootDeadline::new(env);
+    let has_api = settings.api.is_some();
+    let faults = api.faults();
     let announced = presence::located(&settings);
     let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
     let is_temporary = broker.is_of_client_node() && store.as_os_str().is_empty();
@@ -67,23 +69,27 @@ pub(super) async fn boot(
 
     wait_for(api, "its database");
     let local = if is_temporary { Local::temporary(env.clone())? } else { Local::open(&store, env.clone()).await? };
-    let (present, runtime) = (api.presence().subscribe(), Runtime::default());
+    let present = api.presence().subscribe();
+    let runtime = Runtime::default();
     monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
     let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };
     let deps = Dependencies { env: env.clone(), plane, local, keyring, runtime };
 
     wait_for(api, "the fleet's keys");
-    let (Dependencies { plane, local, keyring, .. }, members) = (deps.clone(), brokers.clone());
+    let Dependencies { plane, local, keyring, .. } = deps.clone();
+    let members = brokers.clone();
     let options = keeper::Options { env: env.clone(), plane, local, keyring, faults: faults.clone(), members };
     let mut keeper = Keeper::new(options);
     Box::pin(keeper.start(deadline.at())).await?;
     let mut tasks = vec![tasks::spawn(keeper.run())];
     if let Some(server) = server.as_ref().filter(|_| brokers.contains(&node)) {
-        let (directory, sources) = (server.directory().to_owned(), api.sources().clone());
+        let directory = server.directory().to_owned();
+        let sources = api.sources().clone();
         tasks.push(tasks::spawn(crate::cluster::resources::export(env.clone(), server.system(), directory, sources)));
     }
     let members = server.as_ref().filter(|_| brokers.len() > 1).map(|server| {
-        let (listed, brokers) = (Listed::new(brokers.clone(), replicas), server.membership());
+        let listed = Listed::new(brokers.clone(), replicas);
+        let brokers = server.membership();
         Members {
             env: env.clone(),
             node: node.clone(),

@@ -28,7 +28,8 @@ struct Note {
 
 /// Call it after the database is open, and before the first claim. After a failure, the leases end by their TTL.
 pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
-    let (path, owner) = (database.to_owned(), on!(plane, store => store.owner().to_owned()));
+    let path = database.to_owned();
+    let owner = on!(plane, store => store.owner().to_owned());
     super::supervised::tell_owner(&owner);
     let released = match tasks::blocking(move || succeed(&path, owner)).await {
         Ok(ended) if ended.is_empty() => return,
@@ -55,7 +56,8 @@ pub(super) async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), en
 
 /// Adds this process to the note beside the database. Returns those that have provably ended.
 fn succeed(database: &Path, owner: String) -> io::Result<Vec<String>> {
-    let (path, file) = (database.with_added_extension("owners"), fs::metadata(database.with_added_extension("lock"))?);
+    let path = database.with_added_extension("owners");
+    let file = fs::metadata(database.with_added_extension("lock"))?;
     let lock = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, file.dev(), file.ino());
     // A note that is missing or cut off proves nothing.
     let note = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Note>(&bytes).ok());

@@ -37,7 +37,8 @@ impl Fleet<'_> {
                 let server = self.start(alone.clone(), Joining::default(), api).await?;
                 let plane = self.connect(server.access(), None, api).await?;
                 wait_for(api, "the export of the records that it kept alone");
-                let (site, mut retry) = (self.site(plane), Backoff::default());
+                let site = self.site(plane);
+                let mut retry = Backoff::default();
                 loop {
                     // The node may have run alone again since an earlier export.
                     remove(&export).await.map_err(|error| failed(directory, &error))?;
@@ -62,7 +63,8 @@ impl Fleet<'_> {
         }
         if LoneData::was_used_aside(directory)? {
             let aside = directory.join(LoneData::ASIDE);
-            let (aside, export) = (aside.display(), export.display());
+            let aside = aside.display();
+            let export = export.display();
             let why = format!(
                 "a node has run on {aside} since the export. To bring its records, set stream.store_dir to {aside}. \
                  To join without them, delete {export}"
@@ -81,7 +83,9 @@ impl Fleet<'_> {
         export: Option<&Path>,
         api: &Api,
     ) -> Result<(), RunError> {
-        let (began, mut within, mut told) = (self.env.now(), CALL_STEP, String::new());
+        let began = self.env.now();
+        let mut within = CALL_STEP;
+        let mut told = String::new();
         let others: Vec<&str> = members.iter().map(String::as_str).filter(|member| *member != self.node).collect();
         loop {
             let asked = self.env.now();
@@ -91,7 +95,8 @@ impl Fleet<'_> {
                 let found = others.iter().zip(&answers).filter(|(_, answer)| selected(answer));
                 found.map(|(member, _)| *member).collect::<Vec<_>>().join(", ")
             };
-            let (bringing, silent) = (those(|answer| *answer == Ok(true)), those(Result::is_err));
+            let bringing = those(|answer| *answer == Ok(true));
+            let silent = those(Result::is_err);
             // Each of two such members would wait for the other.
             if let Some(export) = export.filter(|_| !bringing.is_empty()) {
                 let why = format!(
@@ -136,14 +141,17 @@ impl Fleet<'_> {
         plane: Plane,
         api: &Api,
     ) -> Result<(), RunError> {
-        let (directory, site, mut retry) = (server.directory(), self.site(plane), Backoff::default());
+        let directory = server.directory();
+        let site = self.site(plane);
+        let mut retry = Backoff::default();
         let aside = directory.join(LoneData::ASIDE);
         wait_for(api, "the import of the records that it kept alone");
         loop {
             let imported = backup::leases::import(&site, export).and_then(|()| backup::import(&site, export));
             let Err(error) = self.deadline.excluding(Box::pin(imported)).await else { break };
             if !error.is_retriable() || self.deadline.is_over() {
-                let (aside, export) = (aside.display(), export.display());
+                let aside = aside.display();
+                let export = export.display();
                 let mut why =
                     format!("{error}. To run alone again, set stream.store_dir to {aside}, without stream.cluster");
                 if matches!(error, backup::Error::NotEmpty { .. }) {

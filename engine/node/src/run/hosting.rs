@@ -39,11 +39,18 @@ impl Hosting {
         draining: watch::Receiver<bool>,
         says: &mut About,
     ) -> io::Result<Hosting> {
-        let (seats, activity, beat) = (seats::Handle::default(), Activity::new(env.clone()), Beat::new(env.clone()));
-        let (status, turns, waits, most) =
-            (seats.status(), activity.turns(), api.waits(), about.max_concurrent as usize);
-        (says.servers, says.status, says.turns) = (Some(servers.rows()), Some(status.clone()), Some(turns.clone()));
-        (says.waits, says.waits_changed) = (Some(waits.clone()), Some(waits.changes()));
+        let seats = seats::Handle::default();
+        let activity = Activity::new(env.clone());
+        let beat = Beat::new(env.clone());
+        let status = seats.status();
+        let turns = activity.turns();
+        let waits = api.waits();
+        let most = about.max_concurrent as usize;
+        says.servers = Some(servers.rows());
+        says.status = Some(status.clone());
+        says.turns = Some(turns.clone());
+        says.waits = Some(waits.clone());
+        says.waits_changed = Some(waits.changes());
         says.activity = Some(activity.clone());
         api.watch_seats(SeatHost { host: seats.clone(), beat: beat.clone(), activity: activity.clone() });
         let options = seats::Options {
@@ -61,7 +68,9 @@ impl Hosting {
         let answering = tasks::spawn(holder::answer(waits.clone(), plane.broadcast().clone(), node.clone(), held_back));
         let watchdog = Watchdog::start(beat.clone(), on!(plane, store => store.lease_ttl()))?;
         let deps = seats::Dependencies { env: env.clone(), runtime: runtime.clone(), posture: control.watch(), beat };
-        let (mut company, mut present, handle) = (runtime.watch(), api.presence().subscribe(), seats.clone());
+        let mut company = runtime.watch();
+        let mut present = api.presence().subscribe();
+        let handle = seats.clone();
         let may_start = async move {
             control.polled().await;
             // Without a company or a presence, this node would take a share that it cannot work.
@@ -69,8 +78,9 @@ impl Hosting {
             drop(present.wait_for(|present| *present).await);
         };
         let host = on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)));
-        let (faults, mut changes, cannot_read) =
-            (api.faults().clone(), api.faults().watch(), seats.cannot_read.clone());
+        let faults = api.faults().clone();
+        let mut changes = api.faults().watch();
+        let cannot_read = seats.cannot_read.clone();
         let following = tasks::spawn(async move {
             while changes.changed().await.is_ok() {
                 cannot_read.store(faults.alone_cannot_read(), Ordering::Relaxed);

@@ -61,7 +61,8 @@ impl Fleet<'_> {
             Broker::Embedded(settings) => *settings,
         };
         let export = Box::pin(self.pack(&settings, api)).await?;
-        let (in_cluster, mut joining) = (settings.cluster.is_some(), self.joining.clone());
+        let in_cluster = settings.cluster.is_some();
+        let mut joining = self.joining.clone();
         joining.brings_data = export.is_some();
         let server = self.start(settings, joining, api).await.map_err(grow::name_unfinished)?;
         api.watch_broker(server.state());
@@ -117,7 +118,8 @@ impl Fleet<'_> {
         mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
         waits: impl Fn(&engine::Error),
     ) -> Result<T, RunError> {
-        let (began, mut retry) = (self.env.now(), Backoff::new(Duration::from_millis(250), RETRY_MAX));
+        let began = self.env.now();
+        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_MAX);
         loop {
             match connect().await {
                 Ok(connected) => return Ok(connected),

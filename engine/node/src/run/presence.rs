@@ -73,7 +73,8 @@ pub(crate) struct About {
 
 /// A presence with the node's cluster and addresses.
 pub(super) fn located(Settings { node, broker, api, .. }: &Settings) -> Presence {
-    let (mut about, mut own) = (Presence::default(), None);
+    let mut about = Presence::default();
+    let mut own = None;
     let machine = crate::config::host_name();
     let machine = machine.as_deref();
     about.client = broker.is_of_client_node().then_some(true);
@@ -83,8 +84,8 @@ pub(super) fn located(Settings { node, broker, api, .. }: &Settings) -> Presence
         let listed = cluster.peers.get(node);
         own = listed.and_then(|listed| listed.rsplit_once(':')).map(|(host, _)| host);
         let listens = || address(&cluster.listen.ip().to_string(), cluster.listen.port(), machine);
-        (about.cluster, about.broker_address) =
-            (Some(cluster.name.clone()), Some(listed.cloned().unwrap_or_else(listens)));
+        about.cluster = Some(cluster.name.clone());
+        about.broker_address = Some(listed.cloned().unwrap_or_else(listens));
     }
     about.api_address = api.as_ref().map(|api| address(&api.host, api.port, own.or(machine)));
     about
@@ -107,11 +108,16 @@ pub(super) fn announced(
     brokers: &[String],
     replicas: Option<u8>,
 ) -> Presence {
-    (about.roles, about.labels) = (Some(file.roles.clone()), Some(file.labels.clone()));
-    (about.max_concurrent, about.started_at) = (Some(file.max_concurrent), Some(env.wall()));
-    (about.version, about.binds) = (Some(env!("CARGO_PKG_VERSION").to_owned()), Some(true));
-    (about.company_version, about.event_protocol) = (Some(company::VERSION), Some(events::PROTOCOL));
-    (about.brokers, about.replicas) = (Some(brokers.iter().cloned().collect()), replicas);
+    about.roles = Some(file.roles.clone());
+    about.labels = Some(file.labels.clone());
+    about.max_concurrent = Some(file.max_concurrent);
+    about.started_at = Some(env.wall());
+    about.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    about.binds = Some(true);
+    about.company_version = Some(company::VERSION);
+    about.event_protocol = Some(events::PROTOCOL);
+    about.brokers = Some(brokers.iter().cloned().collect());
+    about.replicas = replicas;
     about
 }
 
@@ -123,7 +129,9 @@ impl About {
         }
         if let Some(status) = &mut self.status {
             let seats::Status { seats, withdrawn, .. } = *status.borrow_and_update();
-            (about.seats, about.withdrawn, about.places) = (Some(seats), Some(withdrawn), Some(true));
+            about.seats = Some(seats);
+            about.withdrawn = Some(withdrawn);
+            about.places = Some(true);
         }
         about.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
         about.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());
@@ -240,7 +248,8 @@ pub(crate) async fn stay_present<S: Store>(
 }
 
 async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, about: &mut About) -> Lease<S> {
-    let (mut look_at, mut seen) = (env.now(), None);
+    let mut look_at = env.now();
+    let mut seen = None;
     loop {
         match fleet.announce(about.stored()).await {
             Ok(Acquire::Held(lease)) => {
@@ -257,7 +266,8 @@ async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, about: &mut Abou
                     if seen.is_some() && deadline > seen {
                         tracing::error!(node = fleet.node(), %by, "node_id_in_use");
                     }
-                    (look_at, seen) = (env.now() + fleet.lease_ttl() / 2, deadline);
+                    look_at = env.now() + fleet.lease_ttl() / 2;
+                    seen = deadline;
                 }
             }
             Err(error) => tracing::warn!(%error, "presence_unknown"),

@@ -51,8 +51,8 @@ struct Reload {
 
 /// Reloads until the task is dropped.
 pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Task<()> {
-    let (Reloads { mut signals, socket, watch_certificates, file, flags }, mut certificates) =
-        (std::mem::take(&mut additions.reloads), additions.certificates.clone());
+    let Reloads { mut signals, socket, watch_certificates, file, flags } = std::mem::take(&mut additions.reloads);
+    let mut certificates = additions.certificates.clone();
     // Only the broker's checks know the node's address. The API may share its file, so it comes last.
     certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
     let reload = Arc::new(Reload {
@@ -82,7 +82,8 @@ pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut A
                 }
                 else => return,
             };
-            let (mut refusals, blocking) = (reload.certificates(&mut watched, true).await, reload.clone());
+            let mut refusals = reload.certificates(&mut watched, true).await;
+            let blocking = reload.clone();
             match tasks::blocking(move || blocking.tokens_and_keys()).await {
                 Ok(()) => tracing::info!("tokens_and_keys_reloaded"),
                 Err(error) => {
@@ -105,7 +106,9 @@ fn lists_tokens(settings: &Settings) -> bool {
 impl Reload {
     /// Reloads those that have changed, or `all`. Returns the reasons of the refusals.
     async fn certificates(&self, watched: &mut [Watched], all: bool) -> Vec<String> {
-        let (now, mut refused, mut refusals) = (self.env.now(), None, Vec::new());
+        let now = self.env.now();
+        let mut refused = None;
+        let mut refusals = Vec::new();
         let watched = Vec::from_iter(watched.iter_mut().filter(|one| all || one.is_automatic));
         let read = Vec::from_iter(watched.iter().map(|one| one.files.clone()));
         let digests = tasks::blocking(move || Vec::from_iter(read.iter().map(Files::digest))).await;
@@ -134,7 +137,8 @@ impl Reload {
                 (_, Ok(())) => tracing::info!("broker_certificate_reloaded"),
                 (_, Err(error)) => tracing::error!(%error, "broker_certificate_not_reloaded"),
             }
-            (*tried, *retry_at) = (digest, loaded.is_err().then(|| now + RETRY_INTERVAL));
+            *tried = digest;
+            *retry_at = loaded.is_err().then(|| now + RETRY_INTERVAL);
             refusals.extend(loaded.err().filter(|why| !refusals.contains(why)));
         }
         refusals

@@ -47,9 +47,12 @@ pub(super) struct Running<'a> {
 
 impl<'a> Running<'a> {
     pub(super) fn start(mut booted: Booted, seed: Option<Seed>, api: &'a Api) -> Result<Running<'a>, RunError> {
-        let (node, about, deps) = (&booted.node, &booted.about, &booted.deps);
+        let node = &booted.node;
+        let about = &booted.about;
+        let deps = &booted.deps;
         let Dependencies { env, plane, local, keyring, .. } = deps;
-        let (has_role, present) = (|role| about.roles.iter().any(|own| own == role), api.presence().subscribe());
+        let has_role = |role| about.roles.iter().any(|own| own == role);
+        let present = api.presence().subscribe();
         let servers = has_role(placement::SEATS).then(|| Servers::new(env.clone()));
         let options = control::Options {
             boot_within: booted.by.since(env.now()),
@@ -62,7 +65,8 @@ impl<'a> Running<'a> {
         // Before the control plane runs, which records the first event.
         let custody = custody::start(deps.events(node), has_role(custody::ROLE), api.faults().clone(), present.clone());
 
-        let (draining, (leave, left)) = (watch::Sender::new(false), oneshot::channel());
+        let draining = watch::Sender::new(false);
+        let (leave, left) = oneshot::channel();
         let mut says = About {
             node: booted.announced.clone(),
             posture: Some(control.watch()),
@@ -81,11 +85,15 @@ impl<'a> Running<'a> {
         }
         booted.tasks.push(tasks::spawn(control::watch_references(control.clone(), api.faults().clone())));
         let stay = on!(plane, store => stay_present(env.clone(), store.clone(), says, api.presence(), left).boxed());
-        let (presence, reconciler) = ((leave, tasks::spawn(stay)), tasks::spawn(reconciler.run()).join().boxed());
+        let presence = (leave, tasks::spawn(stay));
+        let reconciler = tasks::spawn(reconciler.run()).join().boxed();
         booted.tasks.extend([runs, tasks::spawn(record_presence(control.changes().clone(), present.clone()))]);
 
-        let ((mut parts, hand_over), polls, roles) = (Parts::of(&control), control.clone(), about.roles.clone());
-        (parts.faults, parts.sources) = (api.faults().clone(), api.sources().clone());
+        let (mut parts, hand_over) = Parts::of(&control);
+        let polls = control.clone();
+        let roles = about.roles.clone();
+        parts.faults = api.faults().clone();
+        parts.sources = api.sources().clone();
         parts.is_non_member = booted.announced.client == Some(true)
             || booted.announced.brokers.as_ref().is_some_and(|members| !members.is_empty() && !members.contains(node));
         parts.backups = booted.backups.take().map(|schedule| (booted.site.clone(), schedule));
@@ -104,7 +112,9 @@ impl<'a> Running<'a> {
         started: impl FnOnce(&Control),
         stop: impl Future<Output = Duration>,
     ) -> Result<Instant, BootError> {
-        let (api, control, Booted { deps, site, about, .. }) = (self.api, &self.control, &self.booted);
+        let api = self.api;
+        let control = &self.control;
+        let Booted { deps, site, about, .. } = &self.booted;
         wait_for(api, "its first look at the fleet's configuration");
         let serve = async {
             control.polled().await;

@@ -29,26 +29,37 @@ pub(super) fn worker(
     host: &seats::Handle,
     api: &Api,
 ) -> seats::Worker {
-    let (waits, sources, lossy) = (api.waits().clone(), api.sources(), api.faults().lossy.clone());
+    let waits = api.waits().clone();
+    let sources = api.sources();
+    let lossy = api.faults().lossy.clone();
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
     let skips = Some(Skips::new(&env, &plane, &local));
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
-    let (changes, status, cannot_read) = (control.changes().clone(), host.status(), host.cannot_read.clone());
+    let changes = control.changes().clone();
+    let status = host.status();
+    let cannot_read = host.cannot_read.clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turns = Turns::with_faults(
         api.faults().clone(),
         turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() },
     );
     let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
-    let (agents, looking) = (Agents { turns, brakes, activity }, inboxes.clone());
+    let agents = Agents { turns, brakes, activity };
+    let looking = inboxes.clone();
     let looking: Task<()> = tasks::spawn(async move { looking.run_with(&lossy).await });
     Arc::new(move |seat: Seat| {
         // Both end with the last clone of this worker.
         let _kept = (&looking, &shown);
-        let (inboxes, agents, servers, runtime) = (inboxes.clone(), agents.clone(), servers.clone(), runtime.clone());
-        let (changes, status, cannot_read) = (changes.clone(), status.clone(), cannot_read.clone());
+        let inboxes = inboxes.clone();
+        let agents = agents.clone();
+        let servers = servers.clone();
+        let runtime = runtime.clone();
+        let changes = changes.clone();
+        let status = status.clone();
+        let cannot_read = cannot_read.clone();
         Box::pin(async move {
-            let (handle, Agents { brakes, activity, .. }) = (seat.handle(), &agents);
+            let handle = seat.handle();
+            let Agents { brakes, activity, .. } = &agents;
             changes.note(Kind::SeatsTaken, [handle], "");
             let work = async {
                 if !brakes.pass(&seat).await {
@@ -101,7 +112,8 @@ async fn start(
     if let Some(Err(faults)) = applied.map(|applied| servers.start_own(seat, applied)) {
         tracing::warn!(seat, ?faults, "seat_servers_not_started");
     }
-    let (mut rows, prefix) = (servers.rows(), format!("{seat}/"));
+    let mut rows = servers.rows();
+    let prefix = format!("{seat}/");
     async move {
         if working.is_some() {
             let starts =

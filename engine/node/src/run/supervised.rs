@@ -56,7 +56,8 @@ impl Parent {
     /// Passes the node's notifications on until it has `ended`. Returns the owner of its leases too.
     pub(crate) async fn relay<T>(self, ended: impl Future<Output = T>) -> (T, Option<String>) {
         let read = async {
-            let (mut lines, mut owner) = (BufReader::new(self.lines).lines(), None);
+            let mut lines = BufReader::new(self.lines).lines();
+            let mut owner = None;
             while let Ok(Some(line)) = lines.next_line().await {
                 match line.strip_prefix(OWNER) {
                     Some(name) => owner = Some(name.to_owned()),
@@ -107,7 +108,8 @@ pub(crate) async fn release(env: &Env, settings: Settings, joining: &Joining, pr
 }
 
 async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: &str) -> Result<(), RunError> {
-    let (node, mut members) = (node_of(process), settings.broker.members(&settings.node));
+    let node = node_of(process);
+    let mut members = settings.broker.members(&settings.node);
     members.retain(|member| *member != node);
     let (access, witness) = match settings.broker {
         Broker::External(access) => (access, None),

@@ -30,7 +30,8 @@ impl Keyring {
     }
 
     pub(super) fn wrap_for_clients(&self, record: &mut FleetKeys) -> Result<(), SealError> {
-        let (mut keys, admitted) = (self.all(), self.0.state.read().admitted.clone());
+        let mut keys = self.all();
+        let admitted = self.0.state.read().admitted.clone();
         keys.retain(|id, _| !admitted.is_empty() && record.keys.contains_key(id));
         keys.iter().try_for_each(|(id, material)| wrap(record, (id, material), &admitted))
     }

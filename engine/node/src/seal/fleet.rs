@@ -68,7 +68,8 @@ impl Keyring {
         match Sealer::seal(self, WAITS, &serde_json::to_vec(waits).expect("it has a JSON form")) {
             Ok(None) => {}
             Ok(Some(sealed)) => {
-                (about.waits, about.sealed_waits) = (None, Some(base64_simd::STANDARD.encode_to_string(sealed)));
+                about.waits = None;
+                about.sealed_waits = Some(base64_simd::STANDARD.encode_to_string(sealed));
             }
             // Readers show the waits of this node as unknown.
             Err(_) => about.waits = None,

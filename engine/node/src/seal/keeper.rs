@@ -111,7 +111,9 @@ impl Keeper {
 
     /// Looks again when a record did not open, when another node says so, and from time to time. It never ends.
     pub(crate) async fn run(mut self) {
-        let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
+        let env = self.with.env.clone();
+        let plane = self.with.plane.clone();
+        let keyring = self.with.keyring.clone();
         let heard = |event| match event {
             // The first look follows anyway.
             TopicEvent::Subscribed => {}
@@ -119,7 +121,8 @@ impl Keeper {
         };
         let listen = Topic(&env, plane.broadcast(), CHANGED).hear(heard, drop);
         let look = async {
-            let (mut retry, mut was_at_rest) = (Backoff::default(), false);
+            let mut retry = Backoff::default();
+            let mut was_at_rest = false;
             loop {
                 env.sleep(SOONEST).await;
                 let next = Box::pin(self.look()).await.unwrap_or_else(|error| {
@@ -147,7 +150,8 @@ impl Keeper {
     pub(super) async fn look(&mut self) -> Result<Next, Error> {
         // A look without an answer ends the agreement.
         let agreed_since = self.agreed_since.take();
-        let (plane, keyring) = (self.with.plane.clone(), self.with.keyring.clone());
+        let plane = self.with.plane.clone();
+        let keyring = self.with.keyring.clone();
         let known = on!(&plane, store => fleet::refresh(store.keys(), &keyring).await)?;
         if keyring.is_of_client_node() {
             return Ok(self.follow(&known.unwrap_or_default()).await);
@@ -183,7 +187,8 @@ impl Keeper {
 
     /// Whether the record is absent because the cluster has lost records. A new key would then replace the real ones.
     async fn awaits_lost_record(&mut self, is_present: bool) -> Result<bool, Error> {
-        let (Options { plane, faults, .. }, source) = (&self.with, &self.with.keyring.0.source);
+        let Options { plane, faults, .. } = &self.with;
+        let source = &self.with.keyring.0.source;
         if !is_present {
             let created = plane.created().await?;
             let unreadable = |error| Unknown::settled("read", "keys", Cause::undecodable(error));
@@ -234,8 +239,11 @@ impl Keeper {
 
     /// When to look again, if a fleet without a record may not begin to seal now.
     async fn waits_to_begin(&mut self, others: &Others, agreed_since: Option<Instant>) -> Result<Option<Next>, Error> {
-        let (env, plane, keyring) = (self.with.env.clone(), self.with.plane.clone(), self.with.keyring.clone());
-        let (source, is_listed) = (&keyring.0.source, keyring.0.listed.active().is_some());
+        let env = self.with.env.clone();
+        let plane = self.with.plane.clone();
+        let keyring = self.with.keyring.clone();
+        let source = &keyring.0.source;
+        let is_listed = keyring.0.listed.active().is_some();
         if source.keeps_old_format {
             self.tell("secrets.keep_old_format is set".to_owned());
             return Ok(Some(Next::AtRest));
@@ -268,7 +276,8 @@ impl Keeper {
 
     /// Names the keys that stored data needs, in a fleet without a record.
     async fn waits_for_keys(&mut self, missing: BTreeSet<String>) -> Result<Next, Error> {
-        let (plane, keyring) = (self.with.plane.clone(), self.with.keyring.clone());
+        let plane = self.with.plane.clone();
+        let keyring = self.with.keyring.clone();
         // A copy that cannot be read names no wraps.
         let mut lost = keyring.0.source.read_copy().unwrap_or_default().unwrap_or_default();
         lost.keys.retain(|id, _| missing.contains(id));
@@ -306,7 +315,8 @@ impl Keeper {
             tracing::info!(key, note = keyring.needed_for_restore(), "records_sealed");
         }
         // The database may have revisions under keys that this record lacks, if the store is another one now.
-        let (source, mut copy) = (&keyring.0.source, record.clone());
+        let source = &keyring.0.source;
+        let mut copy = record.clone();
         if let Ok(Some(earlier)) = source.read_copy() {
             let lacked = |id: &String| !record.keys.contains_key(id) || !keyring.can_use(record, id);
             let mut kept = earlier;
@@ -325,7 +335,8 @@ impl Keeper {
     fn name_faults(&self, record: &FleetKeys, missing: BTreeSet<String>, others: &Others) {
         let Options { keyring, faults, .. } = &self.with;
         let key = |id: String| {
-            let (remedy, page) = (keyring.remedy(record, &id), "docs/operating/secrets.md");
+            let remedy = keyring.remedy(record, &id);
+            let page = "docs/operating/secrets.md";
             (
                 id,
                 format!(

@@ -61,12 +61,14 @@ fn about_key_file(source: &Source, error: &std::io::Error) -> String {
 
 /// Makes the node's own key, unless it has one. Returns its id.
 pub(super) fn make_key(keyring: &Keyring) -> Result<String, String> {
-    let (source, own) = (&keyring.0.source, keyring.0.state.read().own.clone());
+    let source = &keyring.0.source;
+    let own = keyring.0.state.read().own.clone();
     if let Some(id) = own {
         return Ok(id);
     }
     let (id, material) = source.make_key().map_err(|error| about_key_file(source, &error))?;
-    let (file, note) = (source.key_file().unwrap_or_default(), "a restore of a backup needs this file: keep a copy");
+    let file = source.key_file().unwrap_or_default();
+    let note = "a restore of a backup needs this file: keep a copy";
     tracing::warn!(key = id, file = %file.display(), note, "key_made");
     keyring.add(id.clone(), material);
     keyring.0.state.write().own = Some(id.clone());

@@ -75,7 +75,8 @@ pub(super) fn wrap(
 impl Keyring {
     /// This node's keys, and those that they unwrap from a record.
     fn reachable(&self, record: &FleetKeys) -> BTreeMap<String, Material> {
-        let (source, mut keys) = (&self.0.source, self.all());
+        let source = &self.0.source;
+        let mut keys = self.all();
         loop {
             let wrapper = |id: &str| {
                 let derived = source.secrets.iter().chain(&source.former).find(|(secret, _)| secret == id);
@@ -130,7 +131,8 @@ impl Keyring {
 
     /// Wraps the keys that this node has learnt under its roots. The keys of `secrets.keys` stay in the files.
     pub(super) fn wrap_learnt(&self, record: &mut FleetKeys) -> Result<(), SealError> {
-        let (roots, learnt) = (self.roots(), self.0.state.read().learnt.clone());
+        let roots = self.roots();
+        let learnt = self.0.state.read().learnt.clone();
         if roots.is_empty() {
             return Ok(());
         }

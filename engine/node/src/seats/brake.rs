@@ -51,7 +51,8 @@ impl Brakes {
     /// The brakes of a node that holds no seat yet.
     pub fn new(env: Env, plane: Plane, changes: Changes) -> Brakes {
         let seats = Seats::new(env.clone(), plane.clone());
-        let (crashes, suspects) = (tokio::sync::Mutex::default(), Mutex::default());
+        let crashes = tokio::sync::Mutex::default();
+        let suspects = Mutex::default();
         Brakes(Arc::new(Shared { env, plane, changes, seats, crashes, suspects }))
     }
 
@@ -153,7 +154,8 @@ impl Shared {
         if unjudged.peek().is_none() {
             return Ok(Some(found.clone()));
         }
-        let (mut live, mut brake) = (self.live().await?, found.record.clone());
+        let mut live = self.live().await?;
+        let mut brake = found.record.clone();
         let mut ended: Vec<&AtWork> = unjudged.filter(|at_work| at_work.is_evidence(&live)).collect();
         let reaches_limit = !ended.is_empty() && brake.ended.len() + ended.len() >= CRASHES_MIN;
         if reaches_limit {

@@ -183,7 +183,8 @@ pub async fn pause(env: &Env, plane: &Plane, pause: &SeatPause) -> Result<Paused
         }
         Create::Exists(row) => return Err(PauseError::Already(Box::new(row.record))),
     }
-    let (seat, by) = (pause.handle.clone(), env.now() + plane.allow(CONFIRM_WITHIN, 8));
+    let seat = pause.handle.clone();
+    let by = env.now() + plane.allow(CONFIRM_WITHIN, 8);
     let mut holder = None;
     let confirmed = env.within(by, confirm(env, plane, pause, &mut holder)).await;
     let has_turn = matches!(&confirmed, Ok(Some(Confirmation { has_turn: true, .. })));

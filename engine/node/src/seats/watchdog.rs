@@ -104,10 +104,11 @@ impl Watchdog {
     pub fn start(beat: Beat, most: Duration) -> io::Result<Watchdog> {
         let (disarm, disarmed) = mpsc::channel::<()>();
         let mut looked = beat.since_start();
-        let (every, mut look) = (LOOK_EVERY.min(most / 5), move || {
+        let every = LOOK_EVERY.min(most / 5);
+        let mut look = move || {
             let now = beat.since_start();
             judge(beat.last(), std::mem::replace(&mut looked, now), now, most)
-        });
+        };
         #[cfg(all(test, target_os = "linux"))]
         if crate::sim::is_running() {
             let is_armed = move || disarmed.try_recv() == Err(mpsc::TryRecvError::Empty);
@@ -140,7 +141,8 @@ impl Drop for Watchdog {
 
 /// Ends the process without unwinding, because a destructor could wait for what stands still.
 fn end(lag: Duration, most: Duration) -> ! {
-    let (lag, most) = (lag.as_secs_f32(), most.as_secs_f32());
+    let lag = lag.as_secs_f32();
+    let most = most.as_secs_f32();
     let text = format!(
         "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {most:.1} s"
     );

@@ -126,8 +126,13 @@ impl ServerView {
             ServerState::Starting => presence::ServerState::Starting,
             ServerState::Failed => presence::ServerState::Failed,
         };
-        (said.server, said.shared, said.error, said.since) = (self.server, self.shared, self.error, self.since);
-        (said.running, said.failed, said.tools) = (self.running, self.failed, self.tools);
+        said.server = self.server;
+        said.shared = self.shared;
+        said.error = self.error;
+        said.since = self.since;
+        said.running = self.running;
+        said.failed = self.failed;
+        said.tools = self.tools;
         said
     }
 
@@ -159,7 +164,9 @@ pub(crate) async fn read(sources: Sources<'_>) -> Result<(FleetReport, Nodes), e
             .map(|lease| HeldView { name: bare(lease), node: node_of(&lease.owner), token: lease.epoch })
             .collect()
     };
-    let (seats, duties, now) = (held(seats), held(duties), sources.env.wall());
+    let seats = held(seats);
+    let duties = held(duties);
+    let now = sources.env.wall();
     let about = nodes_of(&present);
     let live = about.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
     let (free, unplaceable) = sources.runtime.current().map(|applied| unheld(&applied, &live, &seats)).unzip();

@@ -18,7 +18,8 @@ use crate::runtime::Applied;
 
 /// `None` for a seat that the company does not have.
 pub(crate) async fn read(sources: Sources<'_>, seat: &str) -> Result<Option<SeatPlacement>, engine::Error> {
-    let (plane, now) = (sources.plane, sources.env.wall());
+    let plane = sources.plane;
+    let now = sources.env.wall();
     let applied = sources.runtime.current();
     let Some(role) = applied.as_ref().and_then(|applied| applied.company.roles.get(seat)) else { return Ok(None) };
     let lease = format!("seat:{seat}");
@@ -35,7 +36,8 @@ pub(crate) async fn read(sources: Sources<'_>, seat: &str) -> Result<Option<Seat
     // A node claims no seat while a lease protocol is in use that closes its gate.
     let oldest = present.iter().min_by_key(|lease| lease.protocol);
     let eligibility = |lease: &LeaseView| {
-        let (id, node) = (bare(lease), Presence::read(lease.meta.as_ref()).placement());
+        let id = bare(lease);
+        let node = Presence::read(lease.meta.as_ref()).placement();
         let obstacle = obstacle(&role.placement, &id, &node).map(|obstacle| obstacle.to_string());
         let blocked = oldest.filter(|oldest| oldest.protocol < oldest_beside(lease.protocol));
         let obstacle = obstacle.or_else(|| Some(format!("it waits for the upgrade of {}", bare(blocked?))));

@@ -7,7 +7,9 @@ pub(crate) const VALUES_MAX: usize = 250_000;
 
 /// How many values a text has. An empty array or object counts twice. The text need not be valid.
 pub(crate) fn values(text: &[u8]) -> usize {
-    let (mut count, mut in_string, mut is_escaped) = (1, false, false);
+    let mut count = 1;
+    let mut in_string = false;
+    let mut is_escaped = false;
     for byte in text {
         match byte {
             _ if is_escaped => is_escaped = false,

@@ -23,7 +23,8 @@ impl Secrets {
     /// The text without its secrets, and cut after `limit` bytes. To hide one that the cut divides, the text goes on for
     /// [`longest`](Secrets::longest) bytes.
     pub(crate) fn redact(&self, text: &[u8], limit: usize) -> String {
-        let (mut shown, mut at) = (Vec::new(), 0);
+        let mut shown = Vec::new();
+        let mut at = 0;
         while at < text.len().min(limit) {
             match self.0.iter().find(|secret| text[at..].starts_with(secret.as_bytes())) {
                 Some(secret) => {

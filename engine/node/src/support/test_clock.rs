@@ -16,7 +16,8 @@ static CLOCKS: Mutex<Vec<Env>> = Mutex::new(Vec::new());
 /// Lets a clock follow the offset in the file that `TESTBED_CLOCK_FILE` names, in seconds. Without it, this does nothing.
 pub(crate) fn follow(env: &Env) {
     let Some(file) = std::env::var_os("TESTBED_CLOCK_FILE").map(PathBuf::from) else { return };
-    let (env, mut clocks) = (env.clone(), CLOCKS.lock());
+    let env = env.clone();
+    let mut clocks = CLOCKS.lock();
     clocks.push(env.clone());
     set(&clocks, &file);
     if clocks.len() == 1 {

@@ -102,7 +102,10 @@ impl Budget<'_> {
             return self.settle(tokens).await;
         }
         let (windows, now) = self.windows()?;
-        let (plane, seat, caps, sent) = (self.plane.clone(), self.seat.to_owned(), self.caps, self.env.now());
+        let plane = self.plane.clone();
+        let seat = self.seat.to_owned();
+        let caps = self.caps;
+        let sent = self.env.now();
         let charge =
             async move { on!(&plane, store => store.budgets().charge(&seat, tokens, &windows, &caps, now).await) };
         let mut goes_on = GoesOn(Some(Box::pin(election::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
@@ -174,7 +177,8 @@ impl Unanswered<'_> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let (tokens, seat) = (self.tokens, self.budget.seat.to_owned());
+        let tokens = self.tokens;
+        let seat = self.budget.seat.to_owned();
         if tokens == 0 {
             return;
         }

@@ -149,7 +149,8 @@ impl Client {
             Owner::Key if tokens > 0 => Owner::Outage,
             owner => owner,
         };
-        let (why, status) = (provider.shown(&describe(status, &failure.words)), status.as_u16());
+        let why = provider.shown(&describe(status, &failure.words));
+        let status = status.as_u16();
         let none = NoAnswer { owner, why, tokens, status, wait, is_too_long, is_rate_limit };
         Err(NoAnswer { wait: wait.filter(|_| none.may_pass()), ..none })
     }
@@ -169,9 +170,11 @@ impl Client {
         let mut headers = provider.headers.clone();
         headers.extend(key.header.clone());
         let post = http.post(provider.url.as_str()).headers(headers).body(request.clone());
-        let (sent_at, mut has_status) = (self.env.now(), false);
+        let sent_at = self.env.now();
+        let mut has_status = false;
         let exchange = async {
-            let (mut reply, mut body) = (outbound::send(post).await?, Vec::new());
+            let mut reply = outbound::send(post).await?;
+            let mut body = Vec::new();
             has_status = true;
             while body.len() <= ANSWER_BYTES_MAX
                 && let Some(more) = reply.chunk().await?

@@ -44,7 +44,8 @@ impl Cooling {
     /// Takes note of a refusal, and tells the other nodes.
     pub(super) async fn report(&self, credential: &Credential, until: Timestamp, why: &str) {
         self.extend(credential, until);
-        let (provider, hint) = (credential.entry(), credential.hint());
+        let provider = credential.entry();
+        let hint = credential.hint();
         tracing::warn!(provider, hint, %until, why, "credential_cools");
         if let Err(unknown) = on!(&self.plane, store => store.cooldowns().report(credential, until).await) {
             tracing::warn!(provider, hint, %unknown, "credential_cooldown_not_reported");
@@ -60,7 +61,8 @@ impl Cooling {
             self.known.lock().retain(|_, until| *until > now);
             for cooling in on!(&self.plane, store => store.cooldowns().active(now).await).or_safe_default() {
                 if self.extend(&cooling.credential, cooling.until) {
-                    let (provider, hint) = (cooling.credential.entry(), cooling.credential.hint());
+                    let provider = cooling.credential.entry();
+                    let hint = cooling.credential.hint();
                     let seconds = now.duration_until(cooling.until).as_secs();
                     tracing::info!(provider, hint, seconds, "credential_cooled_by_peer");
                 }

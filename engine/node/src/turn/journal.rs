@@ -142,7 +142,8 @@ impl<'a> Journal<'a> {
 
     /// The deliveries of a turn that still wait.
     pub(crate) async fn letters_of(&self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
-        let (plane, seat) = (self.plane, self.seat.handle());
+        let plane = self.plane;
+        let seat = self.seat.handle();
         let read = turn.deliveries.iter().map(|id| {
             confirm_absence(move || async move { on!(plane, store => store.inbox().delivery(seat, id).await) })
         });
@@ -161,7 +162,8 @@ impl<'a> Journal<'a> {
             }
             self.close_abandoned(self.unattended()).await?;
         }
-        let (seat, ids) = (self.seat.handle(), Vec::from_iter(turn.deliveries.iter().map(String::as_str)));
+        let seat = self.seat.handle();
+        let ids = Vec::from_iter(turn.deliveries.iter().map(String::as_str));
         // The read before the turn may have failed open, or a deposed leader may have answered it.
         let worked = || async { on!(self.plane, store => store.ledger().worked_by_quorum(seat, &ids).await) };
         let (worked, places) = self.until_answered(|| try_join(worked(), self.places(&turn.deliveries))).await?;
@@ -198,7 +200,8 @@ impl<'a> Journal<'a> {
     /// Adds an entry. One that an earlier holder stored at its position comes first. Without a journal it stores nothing.
     pub(super) async fn add(&mut self, mut entry: Entry) -> Result<(), Stop> {
         if let Some(Turn { id, .. }) = self.turn() {
-            let (seat, position) = (self.seat.handle(), self.entries.len());
+            let seat = self.seat.handle();
+            let position = self.entries.len();
             loop {
                 let add =
                     || async { on!(self.plane, store => store.inbox().add_entry(seat, id, position, &entry).await) };
@@ -262,7 +265,8 @@ impl<'a> Journal<'a> {
 
     /// Where these deliveries are. A replay stores the delivery before it deletes the dead letter, so this order sees one.
     async fn places(&self, ids: &[String]) -> Result<Vec<Place>, Error> {
-        let (plane, seat) = (self.plane, self.seat.handle());
+        let plane = self.plane;
+        let seat = self.seat.handle();
         let place = ids.iter().map(|id| async move {
             let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
             Ok((dead.and_then(|dead| dead.turn), on!(plane, store => store.inbox().delivery(seat, id).await)?))

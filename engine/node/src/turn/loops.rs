@@ -69,7 +69,8 @@ impl Loops {
         let echo = echoes.filter_map(|post| Some((post.depth + 1, *heard.get(&post.digest)?))).max();
         // A text that the agent only passes on is its sender's, who may repeat it.
         let is_own = |digest: &u64| !heard.contains_key(digest) || posts.iter().any(|post| post.digest == *digest);
-        let (own, depth) = (Vec::from_iter(written.into_iter().filter(is_own)), echo.map_or(0, |(depth, _)| depth));
+        let own = Vec::from_iter(written.into_iter().filter(is_own));
+        let depth = echo.map_or(0, |(depth, _)| depth);
         posts.extend(own.into_iter().map(|digest| Post { digest, turn, depth, at: now }));
         let excess = posts.len().saturating_sub(REMEMBERED_POSTS);
         posts.drain(..excess);
@@ -80,7 +81,8 @@ impl Loops {
 /// The digests of the posts in a JSON text.
 fn posts_in(seat: &str, json: &str) -> BTreeSet<u64> {
     let whole: Value = serde_json::from_str(json).unwrap_or_default();
-    let (mut found, mut open) = (BTreeSet::new(), vec![("", &whole)]);
+    let mut found = BTreeSet::new();
+    let mut open = vec![("", &whole)];
     while let Some((name, value)) = open.pop() {
         match value {
             Value::Object(fields) => open.extend(fields.iter().map(|(name, value)| (name.as_str(), value))),

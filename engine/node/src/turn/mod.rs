@@ -244,7 +244,8 @@ impl Turns {
     /// If an earlier call with one of them stopped after a tool call, this one goes on from its journal.
     /// The turn runs in the conversation that the inbox has for the first of them.
     pub async fn run(&self, seat: &Seat, deliveries: &[Delivery]) -> Ended {
-        let (Shared { options, waits, .. }, head) = (&*self.0, SharedHead::default());
+        let Shared { options, waits, .. } = &*self.0;
+        let head = SharedHead::default();
         let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &head);
         let run = async {
             journal.read().await?;
@@ -255,7 +256,9 @@ impl Turns {
             }
             journal.is_held()?;
             let stored = conversation_of(&options.plane, seat.handle(), deliveries).await?;
-            let (conversation, spent, pace) = (stored.as_ref(), &mut Spent::default(), &Pace::at_once());
+            let conversation = stored.as_ref();
+            let spent = &mut Spent::default();
+            let pace = &Pace::at_once();
             let outcome =
                 self.attempt(Attempt { seat, conversation, deliveries, journal: &mut journal, spent, pace }).await?;
             journal.close(deliveries.len()).await?;
@@ -276,7 +279,8 @@ impl Turns {
 
     /// One attempt at a turn, from where its journal stands.
     pub(crate) async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
-        let (env, Attempt { seat, conversation, deliveries, journal, spent, pace }) = (&self.0.options.env, attempt);
+        let env = &self.0.options.env;
+        let Attempt { seat, conversation, deliveries, journal, spent, pace } = attempt;
         let began = env.now();
         let mut counted = Counted { outcome: Stop::Fenced.name(), spent: &mut *spent };
         let work =
@@ -287,7 +291,8 @@ impl Turns {
         drop(counted);
         if spent.tokens > 0 || matches!(ended, Ok(_) | Err(Stop::Refused(_))) {
             TURN_SECONDS.observe(env.now().since(began).as_secs_f64());
-            let (event, local) = (self.0.event(seat, deliveries, spent, name), self.0.options.local.clone());
+            let event = self.0.event(seat, deliveries, spent, name);
+            let local = self.0.options.local.clone();
             let record = async move {
                 if let Err(error) = local.record_event(&event).await {
                     tracing::warn!(%error, kind = TURN_ENDED, "event_not_stored");
@@ -332,7 +337,8 @@ impl Shared {
     /// The turn for the node's own event log, without a word of its messages. The ids lead to the reply.
     fn event(&self, seat: &Seat, deliveries: &[Delivery], spent: &Spent, outcome: &str) -> Event {
         let Options { env, plane, .. } = &self.options;
-        let (handle, Spent { rounds, tokens, estimated }) = (seat.handle(), spent);
+        let handle = seat.handle();
+        let Spent { rounds, tokens, estimated } = spent;
         let row = EventRow {
             id: format!("evt-{:016x}", env.random()),
             kind: TURN_ENDED.to_owned(),

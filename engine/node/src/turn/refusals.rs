@@ -44,7 +44,8 @@ impl Suspicion {
         // The probe has the same settings. So a rejection that spares it is about the message, even if it names a setting.
         let is_rejection = matches!(none.status, 400 | 422) && none.owner == Owner::Configuration;
         let is_blamed = self.has_last_chance || is_probed && (is_rejection || !none.may_pass());
-        (self.has_last_chance, self.fails_alone) = (is_probed && self.is_overdue(now), self.fails_alone || is_probed);
+        self.has_last_chance = is_probed && self.is_overdue(now);
+        self.fails_alone = self.fails_alone || is_probed;
         self.failures += u32::from(!none.is_rate_limit);
         if is_probed || none.is_rate_limit {
             self.patient_until.get_or_insert_with(|| now + none.wait.unwrap_or_default().clamp(least, PATIENCE_MAX));

@@ -40,12 +40,15 @@ impl Requests<'_> {
         tools: &mut Toolbox,
         is_last: bool,
     ) -> Result<Answer, Stop> {
-        let (Shared { options, refusals, tool_limits, .. }, seat) = (self.shared, self.seat.handle());
-        let (mut refusal_of_all_tools, mut proved) = (None, None);
+        let Shared { options, refusals, tool_limits, .. } = self.shared;
+        let seat = self.seat.handle();
+        let mut refusal_of_all_tools = None;
+        let mut proved = None;
         loop {
             self.budget.has_room().await?;
             let request = self.fitting(entries, tools, is_last)?;
-            let (earlier, now) = (refusal_of_all_tools.take(), options.env.now());
+            let earlier = refusal_of_all_tools.take();
+            let now = options.env.now();
             let needs_probe = self.suspicion(|it| it.needs_probe(now));
             let mut asked = Asked { request, entries, tools, is_last, proved, needs_probe, is_probed: false };
             let (none, stop) = match Box::pin(self.ask(&mut asked)).await {
@@ -81,7 +84,8 @@ impl Requests<'_> {
 
     /// A failure, and how the attempt stops unless a changed request helps.
     fn judge(&self, missed: Missed, asked: &Asked<'_>) -> Result<(NoAnswer, Stop), Stop> {
-        let (name, now) = (self.provider.name(), self.shared.options.env.now());
+        let name = self.provider.name();
+        let now = self.shared.options.env.now();
         let why = |none: &NoAnswer| format!("the provider {name}: {}", none.why);
         let aside =
             |reason, none: &NoAnswer| Stop::Aside(reason, why(none), none.wait.filter(|wait| *wait > SHORT_WAIT_MAX));

@@ -37,7 +37,10 @@ const SERVER_WITHIN: SignedDuration = SignedDuration::from_secs(60);
 /// Runs the agent of a seat until its turn ends. Everything comes from the one company in `applied`.
 pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
     let Attempt { seat, conversation, deliveries, journal, spent, pace } = attempt;
-    let (env, plane, company, handle) = (&shared.options.env, &shared.options.plane, &applied.company, seat.handle());
+    let env = &shared.options.env;
+    let plane = &shared.options.plane;
+    let company = &applied.company;
+    let handle = seat.handle();
     let role = company.roles.get(handle).ok_or_else(|| waits(Reason::Seat, "the company has no such seat"))?;
     let provider = Provider::resolve(applied, handle).map_err(|why| waits(Reason::Configuration, why))?;
     let caps = Caps { org: company.budget, seat: role.budget };
@@ -70,7 +73,8 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
     let turn = Remembered::turn_of(deliveries);
-    let (told, before) = (instructions(company, handle, role) + &tools.advice, past.record.before(turn.as_deref()));
+    let told = instructions(company, handle, role) + &tools.advice;
+    let before = past.record.before(turn.as_deref());
     let prompt = Prompt::new(told, (before, &past.record.calls), deliveries, work.as_ref(), &company.time_zone);
     let mut requests = Requests {
         shared,
@@ -82,7 +86,8 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
         prompt,
         spent,
     };
-    let (mut size, mut has_room) = (Size::default(), false);
+    let mut size = Size::default();
+    let mut has_room = false;
     let ending = Ending { shared, seat, past: &past, turn: turn.as_deref(), deliveries, company, keeps_calls };
     loop {
         is_held(seat)?;
@@ -93,7 +98,8 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                 // The node may lose the seat before the charge.
                 let uncharged = Unanswered { budget: &budget, tokens: answer.tokens };
                 is_held(seat)?;
-                let (tokens, missing) = (answer.tokens, tools.missing.iter().map(|missing| missing.server.clone()));
+                let tokens = answer.tokens;
+                let missing = tools.missing.iter().map(|missing| missing.server.clone());
                 let mut round = Round::new(env.wall(), provider.name(), answer, is_last, missing.collect());
                 round.prompt_shortened = requests.prompt.is_shortened;
                 let has_calls = round.end.is_none();
@@ -179,8 +185,10 @@ async fn call_once(
     journal: &mut Journal<'_>,
     call: &Call,
 ) -> Result<Entry, Stop> {
-    let (turn, position) = (journal.turn().ok_or(Stop::Overtaken)?, journal.entries().len());
-    let (id, has_begun) = (turn.call_id(position), turn.has_begun(position));
+    let turn = journal.turn().ok_or(Stop::Overtaken)?;
+    let position = journal.entries().len();
+    let id = turn.call_id(position);
+    let has_begun = turn.has_begun(position);
     let prepared = tools.prepare(&call.name, &call.arguments);
     // One delivery would become a dead letter instead. Of several, the sound ones need their reply.
     let is_barred = turn.deliveries.len() > 1 && turn.suspects(journal.entries(), call);
@@ -210,7 +218,8 @@ async fn call_once(
 /// Makes the journal's next call, which is an ask. Its repetition has no second effect, so its result is never unknown.
 async fn ask_seat(seat: &Seat, asker: &Asker<'_>, journal: &mut Journal<'_>, call: &Call) -> Result<Entry, Stop> {
     let turn = journal.turn().ok_or(Stop::Overtaken)?;
-    let (id, turn) = (turn.ask_id(journal.entries().len()), turn.id.clone());
+    let id = turn.ask_id(journal.entries().len());
+    let turn = turn.id.clone();
     journal.begin_call().await?;
     is_held(seat)?;
     Ok(match asker.ask(&turn, &id, &call.arguments).await? {
@@ -267,8 +276,8 @@ impl Ending<'_> {
         if outcome.end == End::Filtered {
             return Ok(outcome);
         }
-        let (asked, replied) =
-            (heard(deliveries, company, journal.entries()), outcome.reply.clone().unwrap_or_default());
+        let asked = heard(deliveries, company, journal.entries());
+        let replied = outcome.reply.clone().unwrap_or_default();
         let said = Exchange { at: outcome.at, asked, replied };
         let calls = if keeps_calls { calls(journal.entries()) } else { Vec::new() };
         let append = || histories.append(&options.env, &options.plane, seat, past.clone(), (turn, &said, &calls));

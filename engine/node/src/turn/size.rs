@@ -27,10 +27,12 @@ impl Size {
     pub(super) fn allows_call(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries.iter().skip(self.entries) {
             if let Entry::Called { text, .. } = entry {
-                (self.calls, self.bytes) = (self.calls + 1, self.bytes + text.len());
+                self.calls = self.calls + 1;
+                self.bytes = self.bytes + text.len();
             } else {
                 let text = serde_json::to_vec(entry).expect("it has a JSON form");
-                (self.bytes, self.values) = (self.bytes + text.len(), self.values + json::values(&text));
+                self.bytes = self.bytes + text.len();
+                self.values = self.values + json::values(&text);
             }
         }
         self.entries = entries.len();

@@ -55,8 +55,11 @@ impl Toolbox {
 
         // The node's own tool comes first, so that the limit never leaves it out.
         let mut offered = Vec::from_iter(channels::tool::offered(company, seat));
-        let (mut named, mut missing) = (BTreeMap::new(), Vec::new());
-        let (mut above_limit, mut unknown, mut advice) = (Vec::new(), Vec::new(), String::new());
+        let mut named = BTreeMap::new();
+        let mut missing = Vec::new();
+        let mut above_limit = Vec::new();
+        let mut unknown = Vec::new();
+        let mut advice = String::new();
         for serving in servers.serving(applied, seat, &chosen).await {
             let Serving { server, row, tools, instructions } = match serving {
                 Ok(serving) => serving,

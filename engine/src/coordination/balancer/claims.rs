@@ -175,7 +175,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Returns a seat, and leaves the rest of the offer to the next sweep.
     fn halt(&mut self, seat: String) {
         self.reports.returned.push(seat);
-        (self.claims.is_halted, self.claims.has_missed, self.claims.granted) = (true, true, 0);
+        self.claims.is_halted = true;
+        self.claims.has_missed = true;
+        self.claims.granted = 0;
     }
 
     fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {

@@ -109,7 +109,8 @@ impl Placer {
 
     /// Drops what this balancer knows, because it has missed reports.
     pub(super) fn forget(&mut self) {
-        (self.map, self.clients) = (None, BTreeMap::new());
+        self.map = None;
+        self.clients = BTreeMap::new();
     }
 
     fn pause(&self, first: Duration, most: Duration) -> Duration {
@@ -189,7 +190,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             return;
         }
         let offer = Offer { placer: self.fleet.node().to_owned(), number: env.random(), seats, is_ready: true };
-        (client.demand.room, client.offer) = (Vec::new(), Some((offer.clone(), env.now())));
+        client.demand.room = Vec::new();
+        client.offer = Some((offer.clone(), env.now()));
         self.placer.note(node, &offer.seats, true);
         self.send_to(node, Message::Offer(offer));
     }
@@ -218,7 +220,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             changes.extend(offered.map(|seat| (seat.clone(), Place { node: node.clone(), is_held: true })));
         }
         self.placer.listing = Some(Listing { began: self.env.now(), changes });
-        let (fleet, unhinted) = (self.fleet.clone(), self.placer.map.is_none().then_some(groups));
+        let fleet = self.fleet.clone();
+        let unhinted = self.placer.map.is_none().then_some(groups);
         self.work.push(Box::pin(async move { Event::Seats(read_places(&fleet, unhinted.as_deref()).await) }));
     }
 
@@ -235,7 +238,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 places.extend(listed);
                 // Their counts are older than the listing, and they may have got seats from another placer.
                 placer.clients.retain(|_, client| client.waits() || client.offer.is_some() || client.reported >= began);
-                (placer.map, placer.failures) = (Some(Map::new(groups.clone(), places)), 0);
+                placer.map = Some(Map::new(groups.clone(), places));
+                placer.failures = 0;
                 changes.into_iter().for_each(|(seat, place)| placer.note(&place.node, &[seat], place.is_held));
             }
             Err(error) => {

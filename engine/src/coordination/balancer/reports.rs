@@ -85,7 +85,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Sends a report, if there is anything to say. A node that holds its share sends none.
     pub(super) fn report(&mut self) {
         self.reports.at = None;
-        let (returned, mut demand) = (std::mem::take(&mut self.reports.returned), self.demand());
+        let returned = std::mem::take(&mut self.reports.returned);
+        let mut demand = self.demand();
         let is_news = demand.as_ref().is_some_and(|demand| {
             let waits = !demand.room.is_empty();
             std::mem::replace(&mut self.reports.is_expected, waits) || waits
@@ -97,12 +98,15 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         let placer = self.placer_id().to_owned();
         if placer != self.reports.placer {
-            (self.reports.placer, self.reports.silent, self.reports.unready_since) = (placer.clone(), None, None);
+            self.reports.placer = placer.clone();
+            self.reports.silent = None;
+            self.reports.unready_since = None;
         }
         self.reports.silent.get_or_insert(0);
         let mut parts = returned.chunks(LIST_MAX);
         for left in (0..parts.len().max(1)).rev() {
-            let (returned, demand) = (parts.next().unwrap_or_default().to_vec(), demand.take_if(|_| left == 0));
+            let returned = parts.next().unwrap_or_default().to_vec();
+            let demand = demand.take_if(|_| left == 0);
             self.send_to(&placer, Message::Report(Report { returned, demand, ..self.empty_report() }));
         }
     }
@@ -150,7 +154,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.report_at(now);
         }
         if !seats.is_empty() {
-            (self.reports.offer, self.reports.is_expected) = (number, true);
+            self.reports.offer = number;
+            self.reports.is_expected = true;
             self.claim(seats);
         }
     }

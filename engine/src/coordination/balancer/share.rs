@@ -58,7 +58,8 @@ impl Groups {
         eligible.sort_by_key(|(_, shares)| shares.len());
         let mut plan = Plan::default();
         for (placement, shares) in eligible {
-            let (own, share) = (own.remove(&Some(placement)).unwrap_or_default(), shares[id]);
+            let own = own.remove(&Some(placement)).unwrap_or_default();
+            let share = shares[id];
             if own.len() < share {
                 plan.room.push((placement.clone(), share - own.len()));
             }

@@ -83,7 +83,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         let silence = now.since(std::mem::replace(&mut self.named_at, now));
         if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.names.len() > 1 {
-            (self.settling, self.was_away) = (None, true);
+            self.settling = None;
+            self.was_away = true;
             self.nodes_at = now;
             self.placer.forget();
         }
@@ -127,7 +128,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 return;
             }
         };
-        let (mut listed, mut has_new) = (BTreeSet::new(), false);
+        let mut listed = BTreeSet::new();
+        let mut has_new = false;
         for lease in leases {
             let Some(id) = node_id(lease.resource.name()) else { continue };
             has_new |= !self.nodes.contains_key(&id);

@@ -72,7 +72,8 @@ impl Line {
     pub(super) fn held_for(&mut self, token: u64, time: Duration, now: Instant) {
         // The answer to a release can follow the next holder's grant.
         if token >= self.granted {
-            (self.granted, self.held_until) = (token, Some(now + time));
+            self.granted = token;
+            self.held_until = Some(now + time);
         }
         self.used = Some(now);
         self.prepared.take_if(|(tenure, _)| tenure.token == token);
@@ -143,12 +144,15 @@ impl Line {
         &mut self,
         is_released: impl Fn(&Tenure, Instant) -> bool,
     ) -> Option<(Tenure, oneshot::Receiver<Handover>)> {
-        let (has_waiters, ended, granted) = (self.has_waiters(), self.ended, self.granted);
+        let has_waiters = self.has_waiters();
+        let ended = self.ended;
+        let granted = self.granted;
         let (tenure, _) = self.prepared.take_if(|(tenure, heard)| {
             has_waiters && tenure.token != ended && tenure.token >= granted && is_released(tenure, *heard)
         })?;
         let (answer, answered) = oneshot::channel();
-        (self.ended, self.offer) = (tenure.token, Some((tenure.clone(), answer)));
+        self.ended = tenure.token;
+        self.offer = Some((tenure.clone(), answer));
         Some((tenure, answered))
     }
 
@@ -169,7 +173,8 @@ impl Line {
         match notice {
             Notice::Waiting { node, since, granted } if node != self.node => {
                 let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
-                let (behind, was_first) = (self.next_behind().cloned(), is_first(self));
+                let behind = self.next_behind().cloned();
+                let was_first = is_first(self);
                 self.others.retain(|(_, other)| *other != node);
                 self.others.extend(since.map(|since| (since, node.clone())));
                 self.granted = self.granted.max(granted);

@@ -69,7 +69,8 @@ pub(super) struct Leader {
 
 impl Leader {
     pub(super) fn write_answered(&mut self, now: Instant) {
-        (self.written_at, self.failing) = (Some(now), None);
+        self.written_at = Some(now);
+        self.failing = None;
     }
 
     /// Returns how long all writes have failed.

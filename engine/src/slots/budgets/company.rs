@@ -144,11 +144,13 @@ impl<B: Bucket> Company<B> {
         let (mut order, mut to) = {
             let mut state = self.state.lock();
             state.number += 1;
-            (order.batch.sender, order.batch.number) = (self.name, state.number);
+            order.batch.sender = self.name;
+            order.batch.number = state.number;
             (Arc::new(order), state.counter(env.now()))
         };
         let unknown = |landing, cause| Unknown { op: "charge", resource: self.key.as_str().into(), cause, landing };
-        let (mut message, mut silent) = (None::<Bytes>, None::<Silent>);
+        let mut message = None::<Bytes>;
+        let mut silent = None::<Silent>;
         loop {
             let reply = if let Some(counter) = to.take() {
                 let known = self.state.lock().revision;
@@ -280,7 +282,8 @@ impl<B: Bucket> Company<B> {
                 let Some(company) = company.upgrade() else { return };
                 match Order::decode(&asked.payload) {
                     Ok(order) => {
-                        let (order, answer) = (Arc::new(order), Answer::There(asked));
+                        let order = Arc::new(order);
+                        let answer = Answer::There(asked);
                         if company.submit(Waiting { order, shared: true, silent: None, answer, until: None }) {
                             company.write_on();
                         }
@@ -296,7 +299,8 @@ impl<B: Bucket> Company<B> {
 
     /// Takes the batches that wait. Returns them, and whether other processes made some of them.
     fn take_waiting(&self) -> (Vec<Waiting>, bool) {
-        let (now, mut state) = (self.bucket.env().now(), self.state.lock());
+        let now = self.bucket.env().now();
+        let mut state = self.state.lock();
         state.waits_since = None;
         let set = std::mem::take(&mut state.inbox);
         let for_others = set.iter().any(|waiting| !matches!(waiting.answer, Answer::Here(_)));
@@ -393,8 +397,10 @@ impl<B: Bucket> Company<B> {
             let avoided = state.avoided.filter(|(_, until)| now < *until).map(|(avoided, _)| avoided);
             (last.map_or(Begin::Reading, |(last, _)| Begin::Found(Some(last))), avoided)
         };
-        let (until, mut decisions, mut elsewhere, mut beside) =
-            (election::deadline(now + CHARGE_WITHIN), 0, None, None);
+        let until = election::deadline(now + CHARGE_WITHIN);
+        let mut decisions = 0;
+        let mut elsewhere = None;
+        let mut beside = None;
         let mut replaced_at = env.wall();
         let (mut replies, left) = loop {
             let counted = change(&self.bucket, &self.key, begin, Some(until), |stands| {
@@ -405,7 +411,9 @@ impl<B: Bucket> Company<B> {
                 let record = record(stands.and_then(|version| version.value.as_ref()))?;
                 let (revision, written) =
                     stands.map_or_else(|| (0, env.wall()), |version| (version.revision, version.written));
-                (elsewhere, beside, replaced_at) = (None, None, written);
+                elsewhere = None;
+                beside = None;
+                replaced_at = written;
                 if let Some(record) = &record
                     && let counter = record.batches.counter
                     && counter != 0
@@ -440,7 +448,8 @@ impl<B: Bucket> Company<B> {
                 (None, left) => (counts, begin) = (self.serve().await, Begin::Found(left.last(&self.bucket))),
             }
         };
-        let (now, revision) = (env.now(), left.revision());
+        let now = env.now();
+        let revision = left.revision();
         let mut state = self.state.lock();
         // Lower than before if the store went back to an older copy.
         state.revision = revision;

@@ -180,7 +180,8 @@ impl<B: Bucket> Counter<B> {
 
     /// A record as the leader has it. A probe confirms the remembered one.
     pub(super) async fn current(&self, key: &Key) -> Result<Option<Version>, Unknown> {
-        let (remembered, by) = (self.seen.lock().get(key).cloned(), self.bucket.deadline());
+        let remembered = self.seen.lock().get(key).cloned();
+        let by = self.bucket.deadline();
         if let Some(version) =
             remembered.filter(|_| !election::needs_quorum()).map(|last| last.map(|last| last.version))
             && let revision = version.as_ref().map_or(0, |version| version.revision)
@@ -238,7 +239,8 @@ impl<B: Bucket> Work<B> {
     /// removed, and the next charge starts a new task.
     fn take(&mut self) -> Option<(Order, Vec<Told>)> {
         let mut queues = self.counter.queues.lock();
-        let (mut order, mut callers) = (Order::new(Vec::new(), Vec::new()), Vec::new());
+        let mut order = Order::new(Vec::new(), Vec::new());
+        let mut callers = Vec::new();
         if let Some(queue) = queues.get_mut(&self.key) {
             queue.retain(Waiting::is_wanted);
             let most = queue.len().min(self.counter.most);

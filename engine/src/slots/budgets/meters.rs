@@ -60,7 +60,8 @@ impl<S: Store> Budgets<S> {
             tokio::task::coop::consume_budget().await;
             // Ignore keys that name no scope.
             let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
-            let (place, viewed) = (Place { scope, key }, record(Some(&value)).and_then(|record| view(record.as_ref())));
+            let place = Place { scope, key };
+            let viewed = record(Some(&value)).and_then(|record| view(record.as_ref()));
             let viewed = viewed.map_err(|cause| place.undecodable(OP, cause))?;
             views.push((place.scope, viewed));
         }

@@ -38,7 +38,8 @@ impl Terms {
 
     /// The refusal of tokens that are above a ceiling by themselves. It needs no request.
     pub fn never_fits(&self, windows: &Windows) -> Option<NoRoom> {
-        let (unspent, seat) = (tally::used(None, windows), self.seat.as_deref());
+        let unspent = tally::used(None, windows);
+        let seat = self.seat.as_deref();
         let scopes = seat
             .map(|seat| (Scope::Seat(seat.into()), self.caps.seat))
             .into_iter()
@@ -105,7 +106,8 @@ impl NoRoom {
 impl fmt::Display for NoRoom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NoRoom { shortage, refused: Refused { scope, refusal }, tokens } = self;
-        let (whose, period) = (if *scope == Scope::Org { "company" } else { "seat" }, refusal.window.label.period());
+        let whose = if *scope == Scope::Org { "company" } else { "seat" };
+        let period = refusal.window.label.period();
         let budget = format!("the {whose}'s budget of {} tokens a {period}", refusal.limit);
         match shortage {
             Shortage::Reserved => write!(f, "other calls have reserved the rest of {budget}"),
@@ -131,8 +133,8 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<Result<Reservation, NoRoom>, Error> {
         operation::write(&self.counter.bucket, async {
-            let (hold, seat) =
-                (Hold::new(terms.tokens, terms.ttl, now)?, terms.seat.as_deref().map(Place::seat).transpose()?);
+            let hold = Hold::new(terms.tokens, terms.ttl, now)?;
+            let seat = terms.seat.as_deref().map(Place::seat).transpose()?;
             if let Some(no_room) = terms.never_fits(windows) {
                 return Ok(Err(no_room));
             }
@@ -143,7 +145,8 @@ impl<S: Store> Budgets<S> {
             if terms.caps.seat == Ceilings::default() {
                 places.reverse();
             }
-            let (budgets, windows) = (self.clone(), windows.clone());
+            let budgets = self.clone();
+            let windows = windows.clone();
             let refused =
                 outliving(|caller| async move { budgets.take(places, hold, (&windows, now), caller).await }).await;
             Ok(match refused.unwrap_or_else(|| Err(ended("reserve", &Scope::Org)))? {
@@ -178,7 +181,8 @@ impl<S: Store> Budgets<S> {
                     "reservation_exceeded"
                 );
             }
-            let (budgets, step) = (self.clone(), Step::settle(reservation.hold, tokens, windows, now));
+            let budgets = self.clone();
+            let step = Step::settle(reservation.hold, tokens, windows, now);
             let settled = outliving(|_| async move { budgets.end(places, step).await }).await;
             Ok(settled.unwrap_or_else(|| Err(ended("settle", &Scope::Org)))?)
         })
@@ -193,7 +197,8 @@ impl<S: Store> Budgets<S> {
         (windows, now): (&Windows, Timestamp),
         caller: Caller,
     ) -> Result<Option<Refused>, Unknown> {
-        let (mut held, mut result) = (Vec::new(), Ok(None));
+        let mut held = Vec::new();
+        let mut result = Ok(None);
         for (place, ceilings) in places {
             let job = Job::Reservation(Step::take(hold, windows, ceilings, now));
             result =

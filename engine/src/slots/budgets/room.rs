@@ -22,7 +22,9 @@ impl<S: Store> Budgets<S> {
     /// An invalid handle, before anything is sent; or unknown. Do not make the call after an unknown.
     pub async fn has_room(&self, seat: &str, windows: &Windows, caps: &Caps) -> Result<bool, Error> {
         operation::read(&self.counter.bucket, async {
-            let (counter, org, seat) = (&self.counter, Place::org(), Place::seat(seat)?);
+            let counter = &self.counter;
+            let org = Place::org();
+            let seat = Place::seat(seat)?;
             let company = counter.company_read.run(|_| false, || counter.bucket.get(&org.key));
             let own = seat.has_room(counter.current(&seat.key), windows, caps.seat);
             let (company, own) = try_join(org.has_room(company, windows, caps.org), own).await?;

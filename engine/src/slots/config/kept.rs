@@ -30,7 +30,8 @@ impl<S: Store> Activations<S> {
     /// An invalid revision or a copy too large, before anything is sent. Unknown.
     pub async fn keep(&self, keep: Keep<'_>, copy: &KeptRecord) -> Result<(), Error> {
         operation::write(&self.bucket, async {
-            let (key, value) = (key(keep)?, copy.encode());
+            let key = key(keep)?;
+            let value = copy.encode();
             modify(&self.bucket, &key, Begin::Reading, ("keep", key.as_str()), |there| {
                 Ok(match there.map(KeptRecord::decode) {
                     Some(Ok(there)) if there.was.epoch >= copy.was.epoch => Step::Keep(()),

@@ -111,7 +111,8 @@ impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
 
     /// Returns whether it reached the bucket's end.
     async fn by_index(&self, bucket: &impl Bucket, revised: &mut Revised) -> Result<bool, Error> {
-        let (every, by) = (Filter::every(), || bucket.env().now() + LIST_WITHIN);
+        let every = Filter::every();
+        let by = || bucket.env().now() + LIST_WITHIN;
         let index = bucket.index(&every, by()).await?;
         let keys = Vec::from_iter(index.keys().filter(|key| *key != Key::barrier()));
         for keys in keys.chunks(READ_AT_ONCE) {
@@ -127,7 +128,8 @@ impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
     async fn by_pages(&self, bucket: &impl Bucket, place: &mut Place, revised: &mut Revised) -> Result<bool, Error> {
         revised.unopened.extend_from_slice(&place.unopened);
         loop {
-            let (changed, unopened) = (revised.changed, revised.unopened.len());
+            let changed = revised.changed;
+            let unopened = revised.unopened.len();
             let (records, next) = bulk::page(bucket, place.cursor.clone()).await?;
             if !self.revise(bucket, records, revised).await? {
                 return Ok(false);

@@ -71,7 +71,8 @@ impl Backlog {
 
 /// The first keys that may still fit into `bytes` after `read`, and how many of them have no known size.
 pub(super) fn next_read(queue: &[&Queued], mut read: usize, bytes: usize) -> (Vec<Key>, usize) {
-    let (mut keys, mut without_size) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut without_size = 0;
     for Queued { key, size, .. } in queue {
         let is_first = read == 0;
         read += size.unwrap_or(1);

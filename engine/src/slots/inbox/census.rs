@@ -64,7 +64,8 @@ impl<S: Store> Inbox<S> {
     /// Unknown.
     pub async fn count_waiting(&self, census: &mut Census) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Waiting::filter(), self.bucket.deadline());
+            let filter = Waiting::filter();
+            let by = self.bucket.deadline();
             let counted = self.count_keys(&filter, &mut census.waiting, by).await;
             counted.map(|(keys, _)| keys).map_err(|unknown| unknown.during("count", filter.as_str()))
         })
@@ -82,7 +83,8 @@ impl<S: Store> Inbox<S> {
         left_out: impl Fn(&str) -> bool,
     ) -> Result<Option<Duration>, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Waiting::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = Waiting::filter();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let told = |unknown: Unknown| unknown.during("oldest", filter.as_str());
             let stream =
                 census.waiting.stream.ok_or_else(|| Unknown::settled("oldest", filter.as_str(), Cause::Timeout))?;
@@ -102,7 +104,8 @@ impl<S: Store> Inbox<S> {
     /// Unknown.
     pub async fn count_dead(&self, census: &mut DeadCensus) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = DeadLetter::filter();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let count = async {
                 let (keys, stream) = self.count_keys(&filter, &mut census.dead, by).await?;
                 if keys == 0 {
@@ -138,7 +141,8 @@ impl<S: Store> Inbox<S> {
             }
         }
         let index = self.bucket.index(filter, by).await?;
-        let (keys, stream) = (index.len() as u64, index.stream());
+        let keys = index.len() as u64;
+        let stream = index.stream();
         *class = Class { is_short: keys <= SHORT, stream: Some(stream), index: (keys <= SHORT).then_some(index) };
         Ok((keys, stream))
     }
@@ -178,7 +182,8 @@ impl<S: Store> Inbox<S> {
             *through = (*through).min(first.saturating_sub(1));
         }
         skipped.retain(|_, first| *first <= *through);
-        let (mut after, mut most) = (*through, 1);
+        let mut after = *through;
+        let mut most = 1;
         'pages: for _ in 0..PAGES {
             let page = self.bucket.tail(filter, after, most, by).await?;
             for (key, version) in page.entries {

@@ -57,14 +57,17 @@ impl<S: Store> Inbox<S> {
         bytes: usize,
     ) -> Result<DeadPage, Unknown> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = DeadLetter::filter();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let told = |unknown: Unknown| unknown.during("list", filter.as_str());
             let index = self.bucket.index(&filter, by).await.map_err(told)?;
             let mut names: Vec<_> = index.keys().filter_map(|key| Some((name_of(&key)?, key))).collect();
             names.retain(|((seat, id), _)| after.is_none_or(|after| (seat.as_str(), id.as_str()) > after));
             // Escaped keys sort differently from names.
             names.sort_unstable();
-            let (mut page, mut read, mut names) = (DeadPage::default(), 0, names.into_iter());
+            let mut page = DeadPage::default();
+            let mut read = 0;
+            let mut names = names.into_iter();
             while names.len() > 0 {
                 // About as many as still fit, judged by those so far.
                 let fit = bytes.saturating_sub(read).checked_div(read / page.letters.len().max(1));
@@ -95,7 +98,8 @@ impl<S: Store> Inbox<S> {
     /// Unknown. A stale replica can leave some for the next call, or name one that is gone.
     pub async fn dead_overdue(&self, kept: Duration) -> Result<Vec<Overdue>, Error> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (DeadLetter::filter(), self.bucket.env().now() + LIST_WITHIN);
+            let filter = DeadLetter::filter();
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let told = |unknown: Unknown| unknown.during("list", filter.as_str());
             let index = self.index_if_short(&filter, by).await.map_err(told)?;
             let now = match &index {

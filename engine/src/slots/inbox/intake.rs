@@ -151,9 +151,10 @@ impl<S: Store> Inbox<S> {
         record: &R,
         grows_to: usize,
     ) -> Result<Offered, Error> {
-        let (key, value) = (record.key()?, wrap(conversation, record.encode()));
-        let (bytes, most) =
-            (value.len().max(grows_to), self.bucket.value_bytes_max().saturating_sub(DEAD_LETTER_BYTES));
+        let key = record.key()?;
+        let value = wrap(conversation, record.encode());
+        let bytes = value.len().max(grows_to);
+        let most = self.bucket.value_bytes_max().saturating_sub(DEAD_LETTER_BYTES);
         if bytes > most {
             let rule = format!("a delivery has at most {} as JSON", input::bytes(most as u64));
             return Err(BadArgument::new("value", format!("{bytes} bytes for {key}"), rule).into());

@@ -123,14 +123,16 @@ impl<S: Store> Inbox<S> {
         turn: Option<&Turn>,
     ) -> Result<(), Error> {
         operation::write(&self.bucket, async {
-            let (Waiting { seat, delivery }, mut outcome) = (waiting.record.clone(), outcome.clone());
+            let Waiting { seat, delivery } = waiting.record.clone();
+            let mut outcome = outcome.clone();
             let dead =
                 DeadLetter { seat, delivery, error: outcome.error.take().unwrap_or_default(), given_up_at: outcome.at };
             let conversation = match outcome.conversation.clone() {
                 None => self.conversation_of(waiting).await?,
                 named => named,
             };
-            let (key, mut earlier) = (dead.key()?, Earlier { turn: turn.cloned(), outcome: Some(outcome) });
+            let key = dead.key()?;
+            let mut earlier = Earlier { turn: turn.cloned(), outcome: Some(outcome) };
             let mut value = sealing::seal(&self.bucket, &key, earlier.beside(&dead, conversation.as_ref()))?;
             if value.len() > self.bucket.value_bytes_max() {
                 // The largest delivery leaves room for little more than the error. It was alone in its turn.

@@ -67,7 +67,8 @@ impl<S: Store> Inbox<S> {
         bytes: usize,
     ) -> Result<Front, Error> {
         operation::list(&self.bucket, async {
-            let (filter, by) = (Waiting::of(seat)?, self.bucket.env().now() + LIST_WITHIN);
+            let filter = Waiting::of(seat)?;
+            let by = self.bucket.env().now() + LIST_WITHIN;
             let read = async {
                 let known = backlog.queue.iter().filter(|it| !it.is_in(skipped)).take(limit).count();
                 if (known == 0 || backlog.is_short && known < limit)
@@ -76,7 +77,8 @@ impl<S: Store> Inbox<S> {
                     return Ok(front);
                 }
                 let open = Vec::from_iter(backlog.queue.iter().filter(|it| !it.is_in(skipped)).take(limit));
-                let (mut found, mut asked) = (Vec::new(), 0);
+                let mut found = Vec::new();
+                let mut asked = 0;
                 loop {
                     let (keys, without_size) = next_read(&open[asked..], bytes_of(&found), bytes);
                     if keys.is_empty() {
@@ -228,7 +230,8 @@ impl<S: Store> Inbox<S> {
         }
         let (keys, seq) = self.order(filter, index.as_ref(), by).await?;
         let kept: HashMap<&Key, &Queued> = backlog.queue.iter().map(|it| (&it.key, it)).collect();
-        let (mut queue, mut new) = (Vec::new(), Vec::new());
+        let mut queue = Vec::new();
+        let mut new = Vec::new();
         for key in keys {
             match kept.get(&key) {
                 Some(known) => queue.push(Queued::clone(known)),
@@ -288,9 +291,12 @@ impl<S: Store> Inbox<S> {
         bytes: usize,
     ) -> Result<(Vec<Letter<Waiting>>, Vec<Queued>), Unknown> {
         found.sort_unstable_by_key(|(_, row)| row.revision);
-        let (mut letters, mut learned, mut read) = (Vec::new(), Vec::new(), 0);
+        let mut letters = Vec::new();
+        let mut learned = Vec::new();
+        let mut read = 0;
         for (key, row) in found {
-            let (size, mut lane) = (row.record.len(), None);
+            let size = row.record.len();
+            let mut lane = None;
             read += size;
             if read <= bytes || letters.is_empty() {
                 let letter = Letter::decode(&self.bucket, &key, row)?;
@@ -322,7 +328,8 @@ impl<S: Store> Inbox<S> {
         by: Instant,
     ) -> Result<Vec<(Key, Version)>, Unknown> {
         let mut scan = self.bucket.pass(filter, Values::Without, by).await?;
-        let (mut found, mut left) = (Vec::new(), scan.to_deliver());
+        let mut found = Vec::new();
+        let mut left = scan.to_deliver();
         while left > 0 {
             // The last keys may have been purged since the broker counted them.
             let until = if may_end_early { by.min(self.bucket.env().now() + SILENCE_MAX) } else { by };

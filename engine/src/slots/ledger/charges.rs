@@ -39,7 +39,8 @@ impl<S: Store> Ledger<S> {
         own: &mut Option<Last>,
     ) -> Result<Option<ChargeRecord>, Error> {
         operation::write(&self.bucket, async {
-            let (key, value) = (key_of(id, record.stage)?, record.encode());
+            let key = key_of(id, record.stage)?;
+            let value = record.encode();
             let noted = change(&self.bucket, &key, Begin::Found(own.take()), None, |found| {
                 let found = found.and_then(|version| version.value.as_deref());
                 Ok(match found.map(ChargeRecord::decode).transpose()? {

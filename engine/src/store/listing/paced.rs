@@ -38,7 +38,8 @@ pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) ->
         ControlFlow::Break(listing) => return Ok(listing),
         ControlFlow::Continue(index) => index,
     };
-    let (now, keys) = (bucket.env().now(), index.len() as u64);
+    let now = bucket.env().now();
+    let keys = index.len() as u64;
     bucket.notes().mirrors.learn(filter, keys, index.stream());
     // The rest of the deadline is a reserve for stale or silent members.
     let target = now + by.since(now) / 3;
@@ -58,8 +59,10 @@ pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) ->
 /// Pauses as long as the rest can end by `target`.
 async fn get_paced<B: Bucket>(bucket: &B, index: &Index, target: Instant, by: Instant) -> Result<Collected, Unknown> {
     let env = bucket.env();
-    let (names, proof) = (index.names().collect::<Vec<_>>(), Proof::Sequence(index.last_seq));
-    let (mut rest, mut entries) = (&names[..], Vec::with_capacity(names.len()));
+    let names = index.names().collect::<Vec<_>>();
+    let proof = Proof::Sequence(index.last_seq);
+    let mut rest = &names[..];
+    let mut entries = Vec::with_capacity(names.len());
     while rest.len() > KEYS {
         let sent = env.now();
         // After a failure, `copies` requests these keys again.

@@ -45,7 +45,8 @@ impl State {
 
     pub(crate) fn raise_age(&mut self, ages: Ages) {
         if self.age < Some(ages.seat_ttl) {
-            (self.age, self.ages) = (Some(ages.seat_ttl), Some(ages));
+            self.age = Some(ages.seat_ttl);
+            self.ages = Some(ages);
         }
     }
 

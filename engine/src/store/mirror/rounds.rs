@@ -83,8 +83,10 @@ impl<B: Bucket> Request<'_, B> {
         origin: Option<&Origin>,
         mut first: Option<Head>,
     ) -> Result<StreamState, Failure> {
-        let (bucket, by) = (self.bucket, self.by);
-        let (mut stale, mut is_pruned) = (0, false);
+        let bucket = self.bucket;
+        let by = self.by;
+        let mut stale = 0;
+        let mut is_pruned = false;
         mirror.require(self.barrier.map_or(0, |barrier| barrier.revision));
         for _ in 0..ROUNDS {
             if self.barrier.is_some() && mirror.needs_barrier() {
@@ -123,14 +125,16 @@ impl<B: Bucket> Request<'_, B> {
 
     /// Reads records until the mirror is at the leader's last sequence.
     async fn reach(&self, mirror: &mut Mirror, round: &mut Round, last_seq: u64) -> Result<(), Failure> {
-        let (env, mut stale) = (self.bucket.env(), 0);
+        let env = self.bucket.env();
+        let mut stale = 0;
         let pauses_until = env.now() + self.by.since(env.now()) / 2;
         while mirror.judge(round) == Finding::Behind {
             if stale == STALE_MOST {
                 return Err(unknown(Cause::Stale { answered: mirror.cursor(), known: last_seq }).into());
             }
             catch_up(self.bucket, stale).await;
-            let (sent, cursor) = (env.now(), mirror.cursor());
+            let sent = env.now();
+            let cursor = mirror.cursor();
             let tail = self.tail(mirror, Some(last_seq)).await?;
             mirror.apply(round, &tail.entries);
             stale = if tail.pending > 0 && mirror.cursor() > cursor { 0 } else { stale + 1 };

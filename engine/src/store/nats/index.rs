@@ -24,7 +24,9 @@ impl NatsBucket {
     }
 
     pub(super) async fn read_index(&self, filter: &Filter, in_pages: bool, by: Instant) -> Result<Index, Unknown> {
-        let (subject, mut pages, mut first) = (self.subject(filter.as_str()), Pages::default(), None);
+        let subject = self.subject(filter.as_str());
+        let mut pages = Pages::default();
+        let mut first = None;
         let unknown = |cause| self.unknown(OP, cause);
         loop {
             let info = self.info(Some((&subject, pages.offset())), by).await?.ok_or_else(|| self.gone(OP))?;

@@ -63,7 +63,8 @@ where
         let Some(reached) = records.last().map(|record| record.revision) else { break };
         let is_end = reached >= last && reached - after == records.len() as u64;
         page.extend(records);
-        let (rest, bytes) = (last.saturating_sub(reached), page.iter().map(|record| record.value.len()).sum::<usize>());
+        let rest = last.saturating_sub(reached);
+        let bytes = page.iter().map(|record| record.value.len()).sum::<usize>();
         let is_full = page.len() >= 3 * most || bytes >= DRAIN_BYTES / 2;
         if is_end || rest > most as u64 || is_full && rest > 0 {
             return Ok((page, Some(rest)));
@@ -96,7 +97,8 @@ impl NatsBucket {
     /// Boxed, because the futures of its callers are near the compiler's limit of depth.
     pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<Tail, Unknown>> {
         Box::pin(async move {
-            let (keys, began) = (self.notes().records(), self.env().now());
+            let keys = self.notes().records();
+            let began = self.env().now();
             let batch_time = Duration::from_nanos(keys.saturating_mul(VISIT_NANOS));
             if keys > VISITED_KEYS_MAX
                 && self.jetstream.distance().transit() * WALK_WRITES < batch_time.max(WALK_TIME_MIN)

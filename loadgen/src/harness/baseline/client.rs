@@ -78,8 +78,12 @@ impl RawClient {
     pub(super) async fn connect(address: &str, user: Option<&User>, id: u64) -> Result<RawClient, BaselineError> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let (stream, inbox) = (BufReader::with_capacity(READ, stream), format!("_INBOX.{id:016x}."));
-        let (server, out, line, body) = (String::new(), Vec::new(), String::new(), Vec::new());
+        let stream = BufReader::with_capacity(READ, stream);
+        let inbox = format!("_INBOX.{id:016x}.");
+        let server = String::new();
+        let out = Vec::new();
+        let line = String::new();
+        let body = Vec::new();
         let mut client = RawClient { stream, server, inbox, out, line, body };
         client.read_line().await?;
         let info = client.line.strip_prefix("INFO ").and_then(|info| serde_json::from_str(info).ok());

@@ -132,7 +132,8 @@ fn remark(report: &Report, op: &str, entry: &Value) -> Option<String> {
     let number = |name: &str| entry.get(name)?.as_u64();
     let raw = number("p50_ns").filter(|p50| *p50 > 0)?;
     let burst = if entry.get("bursts")?.as_bool()? { "in bursts of" } else { "at once," };
-    let (connections, in_flight) = (number("connections")?, count(number("in_flight")?));
+    let connections = number("connections")?;
+    let in_flight = count(number("in_flight")?);
     Some(format!(
         "{op}: ratio to floor {:.2} (p50 {}; raw {} {burst} {in_flight} over {connections}: {}, {})",
         own as f64 / raw as f64,

@@ -111,7 +111,8 @@ impl Testbed {
         if matches!(load.request, Request::TwoWrites | Request::TwoWritesApart) {
             let worker = self.workers(1).await?.remove(0);
             let companies = (0..load.connections).map(company).collect();
-            let (counted, charges) = (self.timely(PATIENCE, worker.count(companies)).await?, latency.count());
+            let counted = self.timely(PATIENCE, worker.count(companies)).await?;
+            let charges = latency.count();
             if counted != charges {
                 return Err(BaselineError::Unexpected(format!("{counted} charges instead of {charges}")));
             }
@@ -131,7 +132,8 @@ impl Testbed {
     async fn worker(&self, number: usize) -> Result<Worker, BaselineError> {
         let address = &self.addresses[number % self.addresses.len()];
         let client = RawClient::connect(address, self.user.as_ref(), self.env.random()).await?;
-        let (env, stream) = (self.env.clone(), format!("KV_{}", self.bucket));
+        let env = self.env.clone();
+        let stream = format!("KV_{}", self.bucket);
         Ok(Worker { until: env.now(), env, client, stream, answers: Answers::default() })
     }
 

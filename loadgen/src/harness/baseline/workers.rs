@@ -90,7 +90,8 @@ impl Worker {
         mut keys: impl Iterator<Item = usize>,
         in_flight: usize,
     ) -> Result<Samples, BaselineError> {
-        let (client, stream) = (&mut self.client, &self.stream);
+        let client = &mut self.client;
+        let stream = &self.stream;
         let mut ready: Vec<usize> = (0..in_flight).collect();
         let mut sent = vec![self.env.now(); in_flight];
         let filter = format!(r#"{{"subjects_filter":"{class}.>"}}"#);
@@ -126,7 +127,8 @@ impl Worker {
     pub(super) async fn scans(mut self, filter: String, keys: u64) -> Result<Samples, BaselineError> {
         const CREATE: u32 = 0;
         const DELETE: u32 = 1;
-        let (client, stream) = (&mut self.client, &self.stream);
+        let client = &mut self.client;
+        let stream = &self.stream;
         while self.env.now() < self.until {
             let began = self.env.now();
             let name = format!("s{:016x}", self.env.random());
@@ -136,7 +138,9 @@ impl Worker {
             let config = ConsumerConfig::pass(name.clone(), deliver.clone(), &filter, INACTIVE_THRESHOLD);
             let subject = format!("$JS.API.CONSUMER.CREATE.{stream}.{name}.{filter}");
             client.send(CREATE, subject, "", &requests::consumer_create(stream, &config));
-            let (mut delivered, mut created, mut pending) = (0, false, None);
+            let mut delivered = 0;
+            let mut created = false;
+            let mut pending = None;
             while !created || pending != Some(0) {
                 let message = client.next().await?;
                 if let Some(position) = message.reply.strip_prefix("$JS.ACK.") {
@@ -172,12 +176,14 @@ impl Worker {
     /// Repeats charges: reads the records of a company and a seat at once, then adds one to each, the company first. Only the
     /// company's record is shared. After a conflict the worker waits like the engine.
     pub(super) async fn charges(mut self, company: String, seat: String) -> Result<Samples, BaselineError> {
-        let (client, stream) = (&mut self.client, &self.stream);
+        let client = &mut self.client;
+        let stream = &self.stream;
         let subjects = [&company, &seat];
         while self.env.now() < self.until {
             let began = self.env.now();
             (0..).zip(subjects).for_each(|(number, subject)| read(client, number, stream, subject));
-            let (mut found, mut conflicts) = ([None; 2], 0);
+            let mut found = [None; 2];
+            let mut conflicts = 0;
             while found.contains(&None) {
                 let message = client.next().await?;
                 if let Some(number @ 0..=1) = message.number().map(|number| number as usize) {

@@ -23,7 +23,8 @@ impl Sampler {
 
     /// The mean CPU of all nodes together between `from` and `to`; 100 is one fully used core. `None` without samples.
     pub(crate) fn nodes_cpu_percent(&self, from: Instant, to: Instant) -> Option<f64> {
-        let (from, to) = (from.since(self.origin), to.since(self.origin));
+        let from = from.since(self.origin);
+        let to = to.since(self.origin);
         let state = self.state.lock();
         state.nodes.values().filter_map(|node| node.cpu_percent(from, to)).reduce(|sum, more| sum + more).map(tenths)
     }

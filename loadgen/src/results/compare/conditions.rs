@@ -52,7 +52,8 @@ pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
     let [was, is] =
         [before, after].map(|report| known(report.params.get("sizing").and_then(|sizing| sizing.get("seats"))));
     differ("seats that held", was, is);
-    let (was, is) = (before.own.other_cpu_percent, after.own.other_cpu_percent);
+    let was = before.own.other_cpu_percent;
+    let is = after.own.other_cpu_percent;
     let alike = match (was, is) {
         (Some(was), Some(is)) => (was - is).abs() <= OTHER_WORK,
         (None, None) => true,

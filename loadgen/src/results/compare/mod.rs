@@ -183,7 +183,8 @@ impl Comparison {
         let doubt = DOUBT / pending.len() as f64;
         for Pending { mut row, threshold, sure: [was, is] } in pending {
             let ratio = was.ratio(is, doubt);
-            (row.ratio, row.finding) = (Some(ratio), Finding::of(ratio, threshold));
+            row.ratio = Some(ratio);
+            row.finding = Finding::of(ratio, threshold);
             found.rows.push(row);
         }
         found.rows.sort_by(|a, b| (&a.of, &a.figure).cmp(&(&b.of, &b.figure)));
@@ -232,7 +233,9 @@ impl Comparison {
                 || ["-".to_owned(), "exact".to_owned()],
                 |[ratio, low, high]| [format!("{ratio:.2}"), format!("{low:.2} to {high:.2}")],
             );
-            let (of, figure, finding) = (row.of.clone(), row.figure.clone(), row.finding.name().to_owned());
+            let of = row.of.clone();
+            let figure = row.figure.clone();
+            let finding = row.finding.name().to_owned();
             vec![of, figure, row.before.clone(), row.after.clone(), ratio, between, finding]
         });
         let header = ["", "figure", "before", "after", "ratio", "interval", "result"];
@@ -249,14 +252,16 @@ impl Comparison {
     }
 
     fn anomalies(&mut self, before: &Report, after: &Report) {
-        let (was, is) = (before.findings.anomalies.each(), after.findings.anomalies.each());
+        let was = before.findings.anomalies.each();
+        let is = after.findings.anomalies.each();
         for ((name, was), is) in was.into_iter().zip(is.into_values()).filter(|((_, was), is)| was + is > 0) {
             self.exact("anomalies", &name, was, count(is), Finding::exact(was, is));
         }
     }
 
     fn counts(&mut self, name: &str, was: &Operation, is: &Operation, calm: bool) {
-        let (was, is) = (&was.arrivals, &is.arrivals);
+        let was = &was.arrivals;
+        let is = &is.arrivals;
         let unknown = ("unknown", was.unknown, is.unknown);
         let counts = [("errors", was.errors, is.errors), ("dropped", was.dropped, is.dropped)];
         for (figure, was, is) in counts.into_iter().chain(calm.then_some(unknown)).filter(|(_, was, is)| was + is > 0) {
@@ -341,7 +346,8 @@ impl Comparison {
             let whole = at(&draws.iter().map(|draw| &draw.weights[..]).collect::<Vec<_>>())?;
             Some((Sure::of(&draws, &at)?, time((whole * 1000.0) as u64)))
         };
-        let ((was, before), (is, after)) = (of(0)?, of(1)?);
+        let (was, before) = of(0)?;
+        let (is, after) = of(1)?;
         let row = Row::new(name, figure, [before, after], Finding::CannotTell);
         Some(Pending { row, threshold: quantile.threshold, sure: [was, is] })
     }
@@ -385,7 +391,8 @@ impl Quantile {
         let up_to = |index: usize| blocks.iter().map(|block| block[index]).sum::<f64>();
         let total = up_to(tops.len().checked_sub(1)?);
         let wanted = total * self.of_ten_thousand as f64 / 10_000.0;
-        let (mut low, mut high) = (0, tops.len() - 1);
+        let mut low = 0;
+        let mut high = tops.len() - 1;
         while low < high {
             let middle = (low + high) / 2;
             if up_to(middle) >= wanted { high = middle } else { low = middle + 1 }

@@ -30,9 +30,11 @@ pub(crate) fn summary(report: &Report, remarks: &[String], style: &Style) -> Str
     }
     let mut operations: Vec<_> = met(report).collect();
     operations.sort_by_key(|(_, op)| std::cmp::Reverse(op.arrivals.ok + op.arrivals.refused));
-    let (all, shown) = (operations.len(), OPERATIONS.min(LINES - lines.len() - 3));
+    let all = operations.len();
+    let shown = OPERATIONS.min(LINES - lines.len() - 3);
     let rows = operations.into_iter().take(shown).map(|(name, op)| {
-        let (arrivals, latency) = (&op.arrivals, &op.latency.corrected);
+        let arrivals = &op.arrivals;
+        let latency = &op.latency.corrected;
         let max = latency.max_ns.map_or_else(|| "-".to_owned(), time);
         let [p50, p99] =
             [(latency.p50_ns, Percentile::P50), (latency.p99_ns, Percentile::P99)].map(|(ns, of)| at(ns, of));

@@ -56,7 +56,8 @@ impl Leases for Engine {
     const RENEWS_APART: bool = false;
 
     async fn claim(&self, node: usize, seat: &str) -> Claimed<Lease> {
-        let (leases, request) = (&self.0[node], self.request(node, &format!("seat:{seat}"))?);
+        let leases = &self.0[node];
+        let request = self.request(node, &format!("seat:{seat}"))?;
         let claim = match self.1.get(node) {
             Some(presence) => leases.claim_under(presence, &request).await,
             None => leases.claim(&request).await,
@@ -114,7 +115,8 @@ pub(super) struct EngineRecords {
 
 impl EngineRecords {
     pub(super) async fn open(spec: BucketSpec, writer: &Nats, store: &Nats) -> Result<EngineRecords, Unavailable> {
-        let (writer, reader) = (writer.open(&spec).await?, store.open(&spec).await?);
+        let writer = writer.open(&spec).await?;
+        let reader = store.open(&spec).await?;
         Ok(EngineRecords { spec, writer, store: store.clone(), reader })
     }
 }

@@ -64,7 +64,8 @@ impl Cluster {
             members => members.map_err(unavailable)?,
         };
         let cluster = Cluster { members, endpoints: clients, _data: data };
-        let (env, by) = (&run.env, run.env.now() + READY_WITHIN);
+        let env = &run.env;
+        let by = run.env.now() + READY_WITHIN;
         loop {
             let answer = async { cluster.client(0).await?.get("ready", None).await };
             match env.within(by, Box::pin(answer)).await {

@@ -55,7 +55,8 @@ impl Leases for EtcdNode {
     const RENEWS_APART: bool = false;
 
     async fn claim(&self, node: usize, seat: &str) -> Claimed<Attached> {
-        let (Node { keys, lease, .. }, key) = (&self.0[node], format!("{SEATS}{seat}"));
+        let Node { keys, lease, .. } = &self.0[node];
+        let key = format!("{SEATS}{seat}");
         let revision = etcd::create(keys.clone(), &key, node, *lease).await?;
         Ok(revision.map(|revision| (Attached { key, revision }, revision.cast_unsigned())))
     }

@@ -55,7 +55,8 @@ async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
 /// Kills only the node of the leading member. Its broker still grants leases for a moment, so this returns the longest pause.
 #[cfg(feature = "rollout")]
 async fn of_nodes(run: &Run) -> Result<(Instant, Instant), Failed> {
-    let (env, nodes) = (&run.env, super::handover::http::Nodes::start(run).await?);
+    let env = &run.env;
+    let nodes = super::handover::http::Nodes::start(run).await?;
     env.sleep(RUNS_FOR).await;
     let leader = nodes.gather().await?;
     env.sleep(RUNS_FOR).await;
@@ -87,8 +88,10 @@ async fn longest_pause<T>(
     watched: Duration,
     claim: impl AsyncFn(&str) -> Claimed<T>,
 ) -> Result<(Instant, Instant), Failed> {
-    let (env, killed) = (&run.env, run.env.now());
-    let (mut last, mut longest) = (killed, (killed, killed));
+    let env = &run.env;
+    let killed = run.env.now();
+    let mut last = killed;
+    let mut longest = (killed, killed);
     let due = (0..).map(|number| CLAIM_EVERY * number).take_while(|after| *after < GRANTED_WITHIN);
     let claim = async |after: Duration| {
         env.sleep_until(killed + after).await;

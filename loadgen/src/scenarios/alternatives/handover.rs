@@ -104,7 +104,8 @@ fn record(run: &Run, turn: &str, measured: Result<Vec<(Instant, Instant)>, Failu
 /// Passes the lock on. Returns when each release was sent, and when the next holder had its reply.
 async fn measure(env: &Env, lock: &impl Lock) -> Result<Vec<(Instant, Instant)>, Failure> {
     let (mut proof, mut token) = in_time(env, lock.acquire(0)).await?.ok_or(Failure::NotGranted)?;
-    let (mut holder, mut times) = (0, Vec::new());
+    let mut holder = 0;
+    let mut times = Vec::new();
     for waiter in CYCLE.repeat(1 + CYCLES) {
         let acquire = async { (in_time(env, lock.acquire(waiter)).await, env.now()) };
         let release = async {

@@ -36,7 +36,8 @@ impl Kv {
         BucketSpec { name: bucket, replicas, .. }: BucketSpec,
         max_age: Duration,
     ) -> Result<Kv, Unavailable> {
-        let (num_replicas, storage) = (usize::from(replicas), StorageType::File);
+        let num_replicas = usize::from(replicas);
+        let storage = StorageType::File;
         let config = Config { bucket, history: 1, max_age, num_replicas, storage, ..Config::default() };
         let mut stores = Vec::new();
         for _ in 0..nodes {
@@ -78,7 +79,8 @@ impl Leases for Kv {
 
     /// The usual way reads the revision first. The cheapest way uses the revision of the last write.
     async fn renew(&self, node: usize, leases: &mut [Held], cheapest: bool) -> Vec<Answer> {
-        let (store, owner) = (&self.0[node], node.to_string());
+        let store = &self.0[node];
+        let owner = node.to_string();
         let renew = async |held: &mut Held| {
             if !cheapest {
                 let entry = store.entry(&held.seat).await.map_err(failed)?;

@@ -158,7 +158,9 @@ fn median(figures: &[f64]) -> Option<f64> {
 
 impl Alternatives {
     async fn open(&self, target: &Target, first: &Nats) -> Result<Designs, Unavailable> {
-        let (run, args, mut designs) = (&self.run, &self.args, Designs::default());
+        let run = &self.run;
+        let args = &self.args;
+        let mut designs = Designs::default();
         let has = |name: &str| args.has(|turn| turn == name);
         // The leases outlast the time between two turns of one design, even on a busy machine.
         let ttl = (args.heartbeat + args.slice(run)) * 12 + Duration::from_secs(60);
@@ -191,7 +193,8 @@ impl Alternatives {
 
     /// Writes the plain records. That follows the work on seats, because etcd claims more slowly once it has them.
     async fn fill(&self, designs: &mut Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
-        let (run, args) = (&self.run, &self.args);
+        let run = &self.run;
+        let args = &self.args;
         run.enter("fill");
         let records = EngineRecords::open(run.bucket(RECORDS), &target.store(args.nodes).await?, first).await?;
         let records = Box::pin(Class::fill(run, records, args.seats)).await;
@@ -256,13 +259,15 @@ impl Alternatives {
     }
 
     async fn lease_turn<L: Leases>(&self, fleet: &mut Fleet<L>, turn: &'static str, round: usize) -> Option<f64> {
-        let (run, (operation, design)) = (&self.run, parts(turn));
+        let run = &self.run;
+        let (operation, design) = parts(turn);
         let answered = || run.recorder.op(turn).counts().of(Outcome::Ok);
         if operation == "renew" && self.args.bound {
             // A connection's pings follow its last reply, so they fall on whole seconds only after one heartbeat.
             fleet.work(turn).await;
         }
-        let (from, before) = (run.env.now(), answered());
+        let from = run.env.now();
+        let before = answered();
         match operation {
             "list" => return median(&fleet.list(turn).await),
             "renew" => {

@@ -86,7 +86,9 @@ pub(super) struct Fleet<L: Leases> {
 impl<L: Leases> Fleet<L> {
     pub(super) fn new(run: &Arc<Run>, args: &PeersArgs, design: L) -> Fleet<L> {
         let node = |number| {
-            let (run, args, design) = (run.clone(), args.clone(), design.clone());
+            let run = run.clone();
+            let args = args.clone();
+            let design = design.clone();
             Node { run, args, design, number, seats: Vec::new(), leases: Vec::new() }
         };
         Fleet { nodes: (0..args.nodes).map(node).collect(), tokens: Vec::new() }
@@ -104,7 +106,9 @@ impl<L: Leases> Fleet<L> {
     /// A seat that was released goes to the next node. Its token must then be higher.
     pub(super) async fn claim(&mut self, turn: &'static str, round: usize) {
         let Node { run, args, design, .. } = &self.nodes[0];
-        let (seats, nodes, claimers) = (args.seats, args.nodes, args.claimers.unwrap_or(args.nodes));
+        let seats = args.seats;
+        let nodes = args.nodes;
+        let claimers = args.claimers.unwrap_or(args.nodes);
         let (kind, moves) = match parts(turn).0 {
             "reclaim" => ('s', 1),
             "reclaim_offered" => ('s', 2),
@@ -119,7 +123,9 @@ impl<L: Leases> Fleet<L> {
         }
         let before: Arc<[u64]> = if moves > 0 { self.tokens.as_slice().into() } else { vec![0; seats].into() };
         let tasks = (0..claimers).map(|claimer| {
-            let (run, design, before) = (run.clone(), design.clone(), before.clone());
+            let run = run.clone();
+            let design = design.clone();
+            let before = before.clone();
             tasks::spawn(async move {
                 let mut claimed = Vec::new();
                 for number in (claimer..seats).step_by(claimers) {
@@ -169,8 +175,11 @@ impl<L: Leases> Fleet<L> {
 
     /// One node repeats a listing, and returns how many seconds each correct one took.
     pub(super) async fn list(&self, turn: &str) -> Vec<f64> {
-        let (Node { run, args, .. }, held) = (&self.nodes[0], self.held());
-        let (began, mut listings, mut took) = (run.env.now(), 0, Vec::new());
+        let Node { run, args, .. } = &self.nodes[0];
+        let held = self.held();
+        let began = run.env.now();
+        let mut listings = 0;
+        let mut took = Vec::new();
         while listings < LISTINGS || run.env.now() < began + args.slice(run) {
             listings += 1;
             took.extend(self.list_once(turn, &held).await);
@@ -200,14 +209,18 @@ impl<L: Leases> Fleet<L> {
 impl<L: Leases> Node<L> {
     async fn work(&mut self, turn: &'static str) -> Vec<f64> {
         let Node { run, args, design, number, leases, .. } = self;
-        let (run, design, number, heartbeat) = (&**run, &*design, *number, args.heartbeat);
+        let run = &**run;
+        let design = &*design;
+        let number = *number;
+        let heartbeat = args.heartbeat;
         let began = run.env.now();
         match turn.split('/').next() {
             Some("renew") => {
                 let at_once = if L::RENEWS_APART { 1 } else { leases.len().max(1) };
                 let bursts = leases.len().div_ceil(at_once) as f64;
                 // The nodes spread their renewals evenly over the heartbeat.
-                let (offset, is_aligned) = (number as f64 / args.nodes as f64, args.bound);
+                let offset = number as f64 / args.nodes as f64;
+                let is_aligned = args.bound;
                 let renewals = leases.chunks_mut(at_once).enumerate().map(|(place, leases)| async move {
                     let after = heartbeat.mul_f64((place as f64 + offset) / bursts);
                     let due = began + if is_aligned { Duration::from_secs(after.as_secs()) } else { after };

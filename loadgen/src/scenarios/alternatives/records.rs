@@ -96,8 +96,11 @@ impl<R: Records> Class<R> {
 
     /// Repeats the listing of a turn for `length`, and returns how many seconds each correct one took.
     pub(super) async fn list(&mut self, turn: &'static str, length: Duration) -> Vec<f64> {
-        let (run, all) = (self.run.clone(), self.versions.len());
-        let (until, mut listings, mut took) = (run.env.now() + length, 0, Vec::new());
+        let run = self.run.clone();
+        let all = self.versions.len();
+        let until = run.env.now() + length;
+        let mut listings = 0;
+        let mut took = Vec::new();
         while listings < LISTINGS || run.env.now() < until {
             listings += 1;
             if turn.starts_with("list_resting/") {
@@ -145,7 +148,8 @@ fn value(record: usize, version: u64) -> Vec<u8> {
 }
 
 fn check<'a>(versions: &[Option<u64>], entries: impl Iterator<Item = (&'a [u8], &'a [u8])>) -> Wrong {
-    let (mut wrong, mut listed) = (Wrong::default(), vec![false; versions.len()]);
+    let mut wrong = Wrong::default();
+    let mut listed = vec![false; versions.len()];
     for (name, found) in entries {
         let record = std::str::from_utf8(name).ok().and_then(|name| name.parse::<usize>().ok());
         let Some(record) = record.filter(|record| listed.get(*record) == Some(&false)) else {

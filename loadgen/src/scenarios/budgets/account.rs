@@ -66,7 +66,9 @@ impl Account {
 
     /// Records the answer to a charge on a seat.
     pub fn told(&mut self, seat: usize, tokens: u64, answer: &Result<Charge, ChargeError>) {
-        let (org, own, caps) = (&mut self.org, &mut self.seats[seat], &self.caps[seat]);
+        let org = &mut self.org;
+        let own = &mut self.seats[seat];
+        let caps = &self.caps[seat];
         match answer {
             Ok(Charge { gate, counters }) => {
                 org.count(&counters.org, tokens);

@@ -72,7 +72,8 @@ async fn plain<B: Bucket>(bucket: &B, seat: &str, tokens: u64, day: &Day, caps: 
     let [company, own] = &scopes;
     let org = count(bucket, company, tokens, day, &caps.org).await?;
     let uncounted = |unknown: Unknown| {
-        let (seat, org) = (seat.into(), Box::new(org.usage));
+        let seat = seat.into();
+        let org = Box::new(org.usage);
         ChargeError::SeatUncounted { seat, tokens, org, unknown }
     };
     let own = match count(bucket, own, tokens, day, &caps.seat).await {

@@ -204,11 +204,13 @@ impl Charging {
 
     /// Charges until every method had its rounds, or the run is over.
     async fn load<S: Store>(&self, nodes: Vec<Vec<Client<S>>>) {
-        let (run, args) = (&self.run, &self.args);
+        let run = &self.run;
+        let args = &self.args;
         let first = run.env.now();
         run.recorder.measure_from(first);
         run.enter("charging");
-        let (all, mut day) = (args.chargers(), 0);
+        let all = args.chargers();
+        let mut day = 0;
         for (number, chargers) in (1..).zip(&all) {
             let end = args.rounds.is_none().then(|| first + run.duration * number / all.len() as u32);
             let mut left = args.rounds.unwrap_or(usize::MAX);
@@ -276,7 +278,9 @@ impl Charging {
         let seats: Vec<u64> = counters.iter().map(|counters| counters.seat.day.spent).collect();
         let found = account.settle(org, &seats);
         if found.total() > 0 {
-            let (way, chargers, day) = (turn.way.name(), turn.chargers, &turn.day.now);
+            let way = turn.way.name();
+            let chargers = turn.chargers;
+            let day = &turn.day.now;
             tracing::error!(way, chargers, %day, ?found, "budget_wrong");
         }
         let mut all = self.run.found.lock();
@@ -287,7 +291,9 @@ impl Charging {
 
     /// Makes the charges of a round: all at the same time, or each when it is due. Returns whether any charge was unknown.
     async fn round<S: Store>(&self, turn: &Turn, tokens: &[u64], clients: &[Client<S>], account: &mut Account) -> bool {
-        let (run, nodes, op) = (&self.run, turn.seats.len(), self.run.recorder.op(turn.way.op()));
+        let run = &self.run;
+        let nodes = turn.seats.len();
+        let op = self.run.recorder.op(turn.way.op());
         let first = run.env.now();
         let due_at = |charger: usize| first + self.args.rate.map_or(Duration::ZERO, |rate| rate.offset(charger as u64));
         let mut charges = Vec::with_capacity(tokens.len());
@@ -297,9 +303,12 @@ impl Charging {
                 run.record_dropped(op, (charger..turn.rounds[0].len()).map(due_at));
                 break;
             }
-            let (node, env) = (charger % nodes, run.env.clone());
-            let (client, seat, day, caps) =
-                (clients[node].clone(), turn.seats[node].clone(), turn.day.clone(), turn.caps[node]);
+            let node = charger % nodes;
+            let env = run.env.clone();
+            let client = clients[node].clone();
+            let seat = turn.seats[node].clone();
+            let day = turn.day.clone();
+            let caps = turn.caps[node];
             let arrival = op.arrival(due);
             charges.push(tasks::spawn(async move {
                 let started = arrival.start(env.now());
@@ -311,7 +320,8 @@ impl Charging {
         let took = self.run.env.now().since(first);
         let calls: Vec<Calls> = clients.iter().map(Client::calls).collect();
         // One request may serve several charges, so each charge gets an equal share. The shares add up to the total.
-        let (all, count) = (calls.iter().map(|calls| calls.total()).sum::<u64>(), told.len() as u64);
+        let all = calls.iter().map(|calls| calls.total()).sum::<u64>();
+        let count = told.len() as u64;
         let mut unknown = false;
         self.tally.with(turn.chargers, turn.way, |charges| {
             charges.round(took, all, calls.iter().map(|calls| calls.put).sum());

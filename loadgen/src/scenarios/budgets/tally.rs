@@ -81,7 +81,8 @@ impl Charges {
     fn rate(&self, turns: Range<usize>) -> Option<f64> {
         let until =
             |turns: usize| turns.checked_sub(1).and_then(|last| self.turns.get(last)).copied().unwrap_or_default();
-        let ((before, idle), (answered, busy)) = (until(turns.start), until(turns.end));
+        let (before, idle) = until(turns.start);
+        let (answered, busy) = until(turns.end);
         Some((answered - before) as f64 / (busy - idle).as_secs_f64()).filter(|rate| rate.is_finite())
     }
 
@@ -141,7 +142,8 @@ impl Tally {
         let ways = args.ways();
         let of = |chargers: usize| {
             let way = |way: &Way| {
-                let (charges, later) = (self.of(chargers, *way), ways.iter().skip_while(|other| *other != way).skip(1));
+                let charges = self.of(chargers, *way);
+                let later = ways.iter().skip_while(|other| *other != way).skip(1);
                 let mut reported = charges.reported();
                 let times = |other: &Way| (other.name(), charges.times(&self.of(chargers, *other)));
                 reported["times"] = later.map(times).collect();

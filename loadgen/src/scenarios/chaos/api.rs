@@ -116,7 +116,8 @@ impl Api {
 
     /// The budgets and the histories of a fleet at rest. The budgets are left out if their month has ended.
     pub(super) async fn records(&self, is_same_month: impl Fn() -> bool) -> Result<Records, String> {
-        let (mut records, mut spent) = (Records::default(), BTreeMap::new());
+        let mut records = Records::default();
+        let mut spent = BTreeMap::new();
         let mut busy_tokens = 0;
         for BudgetView { seat, windows } in self.patient(0).budgets().await? {
             let month = windows.iter().find(|window| window.period == "month").ok_or("a budget has no month")?;

@@ -85,7 +85,8 @@ impl Evidence<'_> {
     fn fences(&self) -> impl Iterator<Item = Claim> {
         self.calls.iter().filter_map(|call| {
             let fence = call.fence.as_ref()?;
-            let (process, at) = (call.process.clone(), self.clock.instant(fence.at));
+            let process = call.process.clone();
+            let at = self.clock.instant(fence.at);
             Some(Claim { process, seat: seat_number(&fence.seat)?, token: fence.token, at })
         })
     }
@@ -123,7 +124,8 @@ impl Evidence<'_> {
 
     /// A seat's fencing token has one holder and only grows. So do the epochs of the company.
     pub(super) fn tokens(&self) -> Check {
-        let (mut cases, mut moves) = (Vec::new(), 0);
+        let mut cases = Vec::new();
+        let mut moves = 0;
         for claims in self.claims().values() {
             moves += claims.len() - 1;
             // A frozen process logs its claim late.
@@ -134,7 +136,8 @@ impl Evidence<'_> {
                 );
             }
         }
-        let (mut holders, fences) = (BTreeMap::<_, BTreeSet<&str>>::new(), self.fences().collect::<Vec<_>>());
+        let mut holders = BTreeMap::<_, BTreeSet<&str>>::new();
+        let fences = self.fences().collect::<Vec<_>>();
         for Claim { process, seat, token, .. } in self.logs.claims.iter().chain(&fences) {
             holders.entry((*seat, *token)).or_default().insert(process);
         }
@@ -166,7 +169,8 @@ impl Evidence<'_> {
     pub(super) fn company(&self) -> Check {
         let known: BTreeMap<u64, u64> =
             self.seen.activations.iter().filter_map(|it| Some((it.epoch, it.company?))).collect();
-        let (mut evidence, mut cases) = (0, Vec::new());
+        let mut evidence = 0;
+        let mut cases = Vec::new();
         for turn in &self.account.turns {
             let Some(&newest) = turn.deliveries.iter().max() else { continue };
             let sent = self.account.deliveries[newest].sent;
@@ -178,7 +182,9 @@ impl Evidence<'_> {
             let mut replaced = known.values().filter(|earlier| *earlier < company).peekable();
             evidence += usize::from(replaced.peek().is_some());
             if replaced.any(|earlier| model(*earlier) == turn.model) {
-                let (process, delivery, used) = (&turn.process, self.account.describe(newest), &turn.model);
+                let process = &turn.process;
+                let delivery = self.account.describe(newest);
+                let used = &turn.model;
                 cases.push(format!(
                     "{process} worked {delivery} under {used}, after it applied {} at epoch {epoch}",
                     model(*company)

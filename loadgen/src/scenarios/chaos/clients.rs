@@ -81,8 +81,8 @@ impl Trial<'_> {
             let last = self.last_accepted(REPEATED, |other| other == seat);
             join_all(last.into_iter().map(|number| self.repeat(number, place))).await;
         };
-        let (env, all) =
-            (&self.chaos.run.env, stream::iter(0..self.api.seats).for_each_concurrent(SEATS_AT_ONCE, of_seat));
+        let env = &self.chaos.run.env;
+        let all = stream::iter(0..self.api.seats).for_each_concurrent(SEATS_AT_ONCE, of_seat);
         // Later repeats would miss the election.
         let _late = env.within(env.now() + 5 * PAUSE, all).await;
     }
@@ -101,7 +101,8 @@ impl Trial<'_> {
         let sent = env.now();
         // Without a grant, the client holds nothing.
         let Ok(Reply::Yes(held)) = self.api.node(place).acquire("chaos", &terms, 0).await else { return };
-        let (token, from) = (held.token, env.now());
+        let token = held.token;
+        let from = env.now();
         env.sleep(PAUSE).await;
         let until: Instant = match (env.now(), self.api.node(place + 1).renew(&held).await) {
             (sent, Ok(Reply::Yes(renewed))) => end(&renewed, sent),
@@ -123,8 +124,8 @@ impl Trial<'_> {
     /// Charges under a new id, and repeats that through the next node.
     async fn charge(&self, place: usize) {
         let number = {
-            let (charges, seat) =
-                (&mut self.receipts.lock().charges, self.chaos.run.env.below(self.api.seats as u64) as usize);
+            let charges = &mut self.receipts.lock().charges;
+            let seat = self.chaos.run.env.below(self.api.seats as u64) as usize;
             charges.push(Charge { seat, ..Charge::default() });
             charges.len() - 1
         };
@@ -145,8 +146,8 @@ impl Trial<'_> {
 
     /// Repeats every charge without a result, until only those are left whose node has ended.
     pub(super) async fn settle_charges(&self) {
-        let (env, ended) =
-            (&self.chaos.run.env, Vec::from_iter(self.cluster.ends.lock().iter().map(|end| end.process.clone())));
+        let env = &self.chaos.run.env;
+        let ended = Vec::from_iter(self.cluster.ends.lock().iter().map(|end| end.process.clone()));
         let by = env.now() + SETTLE_WITHIN;
         for charge in &mut self.receipts.lock().charges {
             charge.may_stay_open = ended.iter().any(|process| charge.processes.contains(process));

@@ -275,17 +275,20 @@ impl Cluster {
 
     /// Puts a node with a new id, a new address and an empty disk in the place of a stopped one. Only its own file has it.
     pub(super) fn replace(&self, place: usize) -> io::Result<()> {
-        let (mut files, node) = (self.files.lock(), &mut self.members.lock()[place].node);
+        let mut files = self.files.lock();
+        let node = &mut self.members.lock()[place].node;
         files.replace(place, &format!("n{}", self.named.fetch_add(1, Ordering::Relaxed) + 1))?;
         let old = std::mem::replace(node, files.node(place)?);
-        (node.program, node.variables) = (old.program, old.variables);
+        node.program = old.program;
+        node.variables = old.variables;
         Ok(())
     }
 }
 
 impl Member {
     fn ended(&mut self, status: ExitStatus, now: Instant) -> End {
-        let (process, ending) = (self.node.process(), self.ending.take());
+        let process = self.node.process();
+        let ending = self.ending.take();
         let is_right = match ending {
             _ if status.code() == Some(WATCHDOG) => true,
             Some((signal, _)) => signal == Signal::KILL || status.success(),

@@ -79,7 +79,8 @@ impl Trial<'_> {
     }
 
     async fn fault(&self, episode: usize, fault: &Fault) -> Result<(), Failure> {
-        let (run, Fault { kind, members, .. }) = (&self.chaos.run, fault);
+        let run = &self.chaos.run;
+        let Fault { kind, members, .. } = fault;
         run.env.sleep(fault.after).await;
         if *kind == Kind::Leader {
             Box::pin(self.make_leader(members[0], fault.buckets)).await;
@@ -90,7 +91,8 @@ impl Trial<'_> {
             let processes: Vec<String> = members.iter().map(|place| self.cluster.process(*place)).collect();
             self.chaos.load.aim(kind.name(), &processes, AIM_WITHIN).await?;
         }
-        let (start, origin) = (run.env.now(), run.recorder.origin());
+        let start = run.env.now();
+        let origin = run.recorder.origin();
         let nodes: Vec<String> = members.iter().map(|place| self.cluster.name(*place)).collect();
         let entry = Entry {
             episode,
@@ -125,7 +127,8 @@ impl Trial<'_> {
 
     /// Begins a fault, and ends it after its time.
     async fn cause(&self, fault: &Fault) -> Result<(), Failure> {
-        let (env, cluster) = (&self.chaos.run.env, &self.cluster);
+        let env = &self.chaos.run.env;
+        let cluster = &self.cluster;
         let Fault { kind, way, ref members, length, .. } = *fault;
         match (kind, way) {
             (Kind::Kill, Way::Broker) => self.hit(members[0], way, Signal::KILL).await?,
@@ -180,10 +183,12 @@ impl Trial<'_> {
     }
 
     async fn freeze(&self, place: usize, way: Way, length: Duration) -> Result<(), Failure> {
-        let (env, from) = (&self.chaos.run.env, self.chaos.run.env.now());
+        let env = &self.chaos.run.env;
+        let from = self.chaos.run.env.now();
         self.hit(place, way, Signal::STOP).await?;
         if way != Way::Broker {
-            let (process, to) = (self.cluster.process(place), env.now() + length + WAKING);
+            let process = self.cluster.process(place);
+            let to = env.now() + length + WAKING;
             let span = || Interruption { process: Some(process.clone()), seat: None, from, to };
             let mut account = self.chaos.load.account.lock();
             account.frozen.push(span());

@@ -57,7 +57,8 @@ impl Trial<'_> {
         let login = |user| {
             Box::pin(connect(self.cluster.broker_access((place + 1) % self.cluster.member_count(), user), ASK_WITHIN))
         };
-        let (user, system) = (login("crewlet").await?, login("system").await?);
+        let user = login("crewlet").await?;
+        let system = login("system").await?;
         let to = |member: &str| json!({"placement": {"preferred": member}});
         let meta = ask(&system, "$SYS.REQ.SERVER.PING.JSZ", &json!({"leader_only": true})).await?;
         if meta["server"]["name"] == *chosen {
@@ -65,7 +66,8 @@ impl Trial<'_> {
             return Err("the cluster's leader moves".into());
         }
         let moved = SLOTS.map(async |slot| {
-            let (stream, is_chosen) = (format!("KV_crewlet_{}", slot.name), buckets.contains(&slot.name));
+            let stream = format!("KV_crewlet_{}", slot.name);
+            let is_chosen = buckets.contains(&slot.name);
             let info = ask(&user, &format!("$JS.API.STREAM.INFO.{stream}"), &json!({})).await?;
             let is_right = (info["cluster"]["leader"].as_str().ok_or("no leader")? == chosen) == is_chosen;
             if !is_right {

@@ -51,8 +51,8 @@ pub(super) struct Receipts {
 impl Receipts {
     /// The others served while a member was slow. `None` without such a fault.
     pub(super) fn progress(&self) -> Option<Check> {
-        let (all, cases) =
-            (self.progress.len(), Vec::from_iter(self.progress.iter().filter_map(|it| it.clone().err())));
+        let all = self.progress.len();
+        let cases = Vec::from_iter(self.progress.iter().filter_map(|it| it.clone().err()));
         let detail = format!("{} of {all} slow members held up the others", cases.len());
         (all > 0).then(|| Check::of("progress", all, cases, detail))
     }
@@ -126,7 +126,8 @@ impl Receipts {
             for (scope, charge) in self.charges.iter().flat_map(|charge| [(None, charge), (Some(charge.seat), charge)])
             {
                 let (least, most) = right.entry(scope).or_default();
-                (*least, *most) = (*least + u64::from(charge.is_confirmed), *most + 1);
+                *least = *least + u64::from(charge.is_confirmed);
+                *most = *most + 1;
             }
             for (scope, (least, most)) in right {
                 let tokens = spent.entry(scope).or_default();
@@ -137,7 +138,8 @@ impl Receipts {
                 }
             }
         }
-        let (all, open) = (self.charges.len(), self.open().count());
+        let all = self.charges.len();
+        let open = self.open().count();
         let detail = format!("{all} charges with a repeated id, {open} in doubt, {} wrong answers", cases.len());
         Check::of("charges", all, cases, detail)
     }

@@ -210,7 +210,8 @@ impl Episode {
 pub(super) fn plan(seed: u64, duration: Duration, members: usize, kinds: &[Kind]) -> Vec<Episode> {
     let mut draw = Draw { random: Env::seeded(seed), members, duration, drawn: BTreeMap::new() };
     let repeatable: Vec<Kind> = kinds.iter().copied().filter(|kind| *kind != Kind::Upgrade).collect();
-    let (mut episodes, mut long) = (Vec::<Episode>::new(), Vec::new());
+    let mut episodes = Vec::<Episode>::new();
+    let mut long = Vec::new();
     if kinds.contains(&Kind::Upgrade) {
         episodes.push(draw.episode(WARM_UP, Kind::Upgrade, false, &repeatable));
     }
@@ -323,7 +324,8 @@ impl Draw {
         };
         let spares_process = matches!(way, Way::Silent | Way::Closed | Way::Ahead | Way::Behind);
         let is_free = |member: &usize| spares_process || others.iter().all(|other| !other.processes().contains(member));
-        let (mut free, mut members) = ((0..self.members).filter(is_free).collect::<Vec<_>>(), Vec::new());
+        let mut free = (0..self.members).filter(is_free).collect::<Vec<_>>();
+        let mut members = Vec::new();
         for _ in 0..count {
             let member = self.any(&free)?;
             free.retain(|other| *other != member);

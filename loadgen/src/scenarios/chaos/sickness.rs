@@ -42,7 +42,9 @@ impl Trial<'_> {
     }
 
     pub(super) async fn slow_down(&self, Fault { kind, members, length, .. }: &Fault) -> Result<(), Failure> {
-        let (env, name, mut disk) = (&self.chaos.run.env, self.cluster.name(members[0]), None);
+        let env = &self.chaos.run.env;
+        let name = self.cluster.name(members[0]);
+        let mut disk = None;
         let sound = (members[0] + 1) % self.cluster.member_count();
         // Through the sick member, an acquire pays the delay several times.
         let limit = DELAY + 3 * self.acquire_time(sound).await;
@@ -79,7 +81,8 @@ impl Trial<'_> {
 
     /// An acquire without a grant counts as a timeout.
     async fn acquire_time(&self, place: usize) -> Duration {
-        let (env, mut times) = (&self.chaos.run.env, [REQUEST_TIMEOUT; ACQUIRES]);
+        let env = &self.chaos.run.env;
+        let mut times = [REQUEST_TIMEOUT; ACQUIRES];
         let terms = AcquireLease { ttl_ms: None, holder: None, secret: None, value: None };
         for time in &mut times {
             let sent = env.now();

@@ -64,7 +64,8 @@ impl Trial<'_> {
 
     /// Backs up a fleet at rest, and restores it into an empty one.
     pub(super) async fn restore(&self) -> Result<(), Failure> {
-        let (_no_load, places) = (self.sending.write().await, self.cluster.places());
+        let _no_load = self.sending.write().await;
+        let places = self.cluster.places();
         self.whole("before a restore").await?;
         let backup = self.back_up().await?;
 
@@ -116,7 +117,8 @@ impl Trial<'_> {
 
     /// Restarts a node once the fleet can do without it, and waits until it serves.
     pub(super) async fn restart(&self, place: usize) -> Result<(), Failure> {
-        let (name, places) = (self.cluster.name(place), self.cluster.places());
+        let name = self.cluster.name(place);
+        let places = self.cluster.places();
         self.until("ok-to-stop", async |_| self.api.may_stop(place, &name).await).await?;
         self.end(&[place], Signal::INT).await?;
         self.cluster.start(place);

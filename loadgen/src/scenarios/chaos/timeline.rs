@@ -64,7 +64,8 @@ impl Figures {
             let entries = || timeline.iter().filter(move |entry| entry.kind == kind);
             let mut times: Vec<u64> = entries().filter_map(|entry| entry.recovery_ns).collect();
             times.sort_unstable();
-            let (median_ns, max_ns) = (times.get(times.len() / 2).copied(), times.last().copied());
+            let median_ns = times.get(times.len() / 2).copied();
+            let max_ns = times.last().copied();
             let named_max_ns = entries().filter_map(|entry| entry.named_ns).max();
             (kind, Recovery { faults: entries().count(), median_ns, max_ns, named_max_ns })
         };

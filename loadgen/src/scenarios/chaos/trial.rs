@@ -90,7 +90,8 @@ pub(super) struct Trial<'a> {
 impl<'a> Trial<'a> {
     pub(super) async fn new(chaos: &'a Chaos, dir: &'a Path) -> Result<Trial<'a>, Unavailable> {
         let Chaos { run, args, load, .. } = chaos;
-        let (calls, program) = (dir.join("calls"), args.previous.as_deref().or(args.crewlet.as_deref()));
+        let calls = dir.join("calls");
+        let program = args.previous.as_deref().or(args.crewlet.as_deref());
         *load.calls.lock() = Calls::create(&calls)?;
         if args.alone && args.faults != [Kind::PowerCut] {
             return Err(Unavailable::Client("--alone works only with --faults power_cut".to_owned()));
@@ -159,11 +160,14 @@ impl<'a> Trial<'a> {
 
     /// Records what one node says about faults and seats. A node under a fault may say nothing.
     async fn watch(&self, place: usize) -> Infallible {
-        let (env, seen, mut reads) = (&self.chaos.run.env, &self.chaos.seen, 0);
+        let env = &self.chaos.run.env;
+        let seen = &self.chaos.seen;
+        let mut reads = 0;
         loop {
             env.sleep(ASK_EVERY).await;
             let Ok(health) = self.api.node(place).health().await else { continue };
-            let (at, by) = (env.now(), health.node);
+            let at = env.now();
+            let by = health.node;
             let faults = health.faults.into_iter();
             seen.lock().sightings.extend(faults.map(|it| Sighting {
                 at,
@@ -208,7 +212,8 @@ impl<'a> Trial<'a> {
 
     /// Sends messages and causes the faults. Then reads the fleet at rest; `None` if it does not answer.
     pub(super) async fn run(&self) -> Result<Option<Stored>, Failure> {
-        let (run, first) = (&self.chaos.run, self.chaos.run.env.now());
+        let run = &self.chaos.run;
+        let first = self.chaos.run.env.now();
         run.recorder.measure_from(first);
         run.enter("load");
         let twin = self.plant().await?;
@@ -258,8 +263,10 @@ impl<'a> Trial<'a> {
         what: &str,
         attempt: impl AsyncFn(usize) -> Result<T, String>,
     ) -> Result<T, Failure> {
-        let (env, within) = (&self.chaos.run.env, self.chaos.args.whole_within);
-        let (mut last, mut place) = ("no answer".to_owned(), env.below(self.api.nodes.len() as u64) as usize);
+        let env = &self.chaos.run.env;
+        let within = self.chaos.args.whole_within;
+        let mut last = "no answer".to_owned();
+        let mut place = env.below(self.api.nodes.len() as u64) as usize;
         let attempts = async {
             loop {
                 match Box::pin(attempt(place)).await {
@@ -278,7 +285,8 @@ impl<'a> Trial<'a> {
 
     /// Waits until all nodes serve, none names a fault, any one may stop, and every message from before now has ended.
     pub(super) async fn whole(&self, when: &str) -> Result<(), Failure> {
-        let (since, places) = (self.chaos.run.env.wall(), self.cluster.places());
+        let since = self.chaos.run.env.wall();
+        let places = self.cluster.places();
         let attempt = async |_| {
             self.api.serving(&places).await?;
             self.api.sound().await?;

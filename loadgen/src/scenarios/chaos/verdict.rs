@@ -23,9 +23,13 @@ use crate::support::units::plural;
 impl Trial<'_> {
     /// The checks of a run whose nodes have ended. Without `stored`, the run ended early.
     pub(super) fn judge(&self, stored: Option<Stored>, failure: Option<&Failure>) -> io::Result<Vec<Check>> {
-        let (chaos, clock, is_complete) = (self.chaos, Clock::of(&self.chaos.run), stored.is_some());
+        let chaos = self.chaos;
+        let clock = Clock::of(&self.chaos.run);
+        let is_complete = stored.is_some();
         let mut logs = Logs::read(self.dir, clock)?;
-        let (mut account, mut calls, seen) = (chaos.load.account.lock(), chaos.load.calls.lock(), chaos.seen.lock());
+        let mut account = chaos.load.account.lock();
+        let mut calls = chaos.load.calls.lock();
+        let seen = chaos.seen.lock();
         calls.read()?;
         account.interruptions.append(&mut logs.interruptions);
         account.interruptions.extend(self.cluster.ends.lock().iter().map(|end| Interruption {
@@ -126,7 +130,8 @@ impl Trial<'_> {
 
     /// The checks that the fleet became whole, that each step succeeded, and that each process ended as it should.
     fn progress(&self, failure: Option<&Failure>) -> [Check; 3] {
-        let (mut not_whole, mut failed) = (Vec::new(), Vec::new());
+        let mut not_whole = Vec::new();
+        let mut failed = Vec::new();
         match failure {
             Some(Failure::NotWhole(why)) => not_whole.push(why.clone()),
             Some(failure) => failed.push(failure.to_string()),
@@ -151,7 +156,8 @@ impl Trial<'_> {
 
     /// Writes the faults and the provider's calls beside the nodes' logs, with the same clock.
     pub(super) fn write_evidence(&self) -> io::Result<()> {
-        let (clock, origin) = (Clock::of(&self.chaos.run), self.chaos.run.recorder.origin());
+        let clock = Clock::of(&self.chaos.run);
+        let origin = self.chaos.run.recorder.origin();
         let at = |ns: u64| clock.wall(origin + Duration::from_nanos(ns));
         let mut lines = Vec::new();
         for entry in &*self.chaos.timeline.lock() {
@@ -161,7 +167,8 @@ impl Trial<'_> {
         let account = self.chaos.load.account.lock();
         lines.extend(account.turns.iter().map(|turn| {
             let seat = turn.deliveries.first().map(|first| handle(account.deliveries[*first].seat)).unwrap_or_default();
-            let (from, to) = (clock.wall(turn.from), clock.wall(turn.to));
+            let from = clock.wall(turn.from);
+            let to = clock.wall(turn.to);
             format!(
                 "{from:.6} provider: process={} seat={seat} deliveries={:?} model={} calls_tools={} tokens={:?} until={to:.6}\n",
                 turn.process, turn.deliveries, turn.model, turn.calls_tools, turn.tokens

@@ -29,7 +29,8 @@ impl Company {
         nodes: &mut [Node],
         target: &Target,
     ) -> Result<(), Unavailable> {
-        let (env, sampler) = (&self.run.env, &self.run.sampler);
+        let env = &self.run.env;
+        let sampler = &self.run.sampler;
         let node = &mut nodes[0];
         if self.args.kill {
             return Ok(self.kill(fleet, node).await?);
@@ -82,7 +83,8 @@ impl Company {
         if let Some(owner) = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name)) {
             self.tenures.lock().kill(owner, env.now());
         }
-        let (from, by) = (env.now(), env.now() + fleet.lease_ttl() + PATIENCE);
+        let from = env.now();
+        let by = env.now() + fleet.lease_ttl() + PATIENCE;
         self.note("kill", &node.name, "killed");
         self.stop(node, Signal::KILL, -1).await;
         self.interrupted(Some(node), from);

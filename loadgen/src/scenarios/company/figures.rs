@@ -31,7 +31,8 @@ pub(super) struct Figures {
 
 impl Figures {
     pub(super) fn of(run: &Run, seats_held: Option<Duration>) -> Figures {
-        let (cpu, sent) = (run.brokers_cpu(LOAD), run.recorder.op("send").counts().started);
+        let cpu = run.brokers_cpu(LOAD);
+        let sent = run.recorder.op("send").counts().started;
         let each = |(percent, length): (f64, Duration)| nanos(length.mul_f64(percent / 100.0)).checked_div(sent);
         let deliver = run.recorder.snapshot().into_iter().find(|op| op.name == "deliver");
         let deliver = deliver.and_then(|op| op.measured.latency(&[Outcome::Ok]).corrected.percentile(Percentile::P50));

@@ -162,7 +162,8 @@ impl Company {
     async fn watch(&self, fleet: &Coordination) -> Infallible {
         let env = &self.run.env;
         loop {
-            let (asked, clock) = (env.now(), Clock::of(&self.run));
+            let asked = env.now();
+            let clock = Clock::of(&self.run);
             match fleet.list("seat").await {
                 Ok(leases) => {
                     let began = |at: Option<Timestamp>| at.map_or_else(|| env.now(), |at| clock.instant(at));
@@ -269,7 +270,8 @@ impl Company {
         records.dead = numbers(&letters.iter().map(|row| &*row.record.delivery.id).collect::<Vec<_>>());
         let windows = Windows::at(self.began, &Zone::parse("time_zone", "UTC")?)?;
         let month = tally::used(None, &windows).month.window;
-        let (mut spent, mut is_over) = (BTreeMap::new(), false);
+        let mut spent = BTreeMap::new();
+        let mut is_over = false;
         for (scope, used) in fleet.budgets().usage(&windows).await? {
             let seat = match &scope {
                 Scope::Org => None,
@@ -289,7 +291,8 @@ impl Company {
 
     /// Answers every question about the run. Each wrong answer is an anomaly.
     fn judge(&self, mut records: Records, outcomes: Option<&BTreeMap<usize, Ended>>) -> bool {
-        let (clock, account) = (Clock::of(&self.run), self.load.account.lock());
+        let clock = Clock::of(&self.run);
+        let account = self.load.account.lock();
         let ended = outcomes.into_iter().flatten().map(|(number, outcome)| (*number, clock.instant(outcome.at)));
         records.ended.extend(ended);
         let (ended, wrong_ends) = self.ends.lock().clone();

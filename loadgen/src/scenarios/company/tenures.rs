@@ -72,7 +72,8 @@ impl Tenures {
     /// Checks that no seat was without a living node for longer than `most`. The length of a hand-over depends on the machine,
     /// so it is only a figure.
     pub(super) fn judge(&self, most: Duration) -> [Check; 2] {
-        let ([handed_over, dark], most) = (self.longest().map(nanos), nanos(most));
+        let [handed_over, dark] = self.longest().map(nanos);
+        let most = nanos(most);
         let no_node = format!("a seat had no living node for {} at most, and {} is the limit", time(dark), time(most));
         let free = format!("a seat of a draining node was free for {} at most", time(handed_over));
         [

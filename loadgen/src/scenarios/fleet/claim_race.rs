@@ -46,7 +46,9 @@ struct Group {
 
 impl ClaimRace {
     pub(super) fn new(ctx: Context, plan: Plan, first: Instant) -> ClaimRace {
-        let (begun, groups, spare) = (watch::Sender::new(0), Mutex::default(), Mutex::default());
+        let begun = watch::Sender::new(0);
+        let groups = Mutex::default();
+        let spare = Mutex::default();
         ClaimRace { ctx, plan, first, begun, groups, spare, settled: AtomicU64::new(0) }
     }
 
@@ -69,7 +71,9 @@ impl ClaimRace {
             let rivals = self.plan.rivals(wave, seat);
             let spare = if self.plan.args.steady { self.spare.lock().pop() } else { None };
             let name = || Resource::parse(&format!("seat:contest-{wave}-{seat}")).expect("numbers make a name");
-            let (undecided, unknown, winner) = (rivals.into(), 0.into(), Mutex::new(None));
+            let undecided = rivals.into();
+            let unknown = 0.into();
+            let winner = Mutex::new(None);
             Arc::new(Group { seat: spare.unwrap_or_else(name), rivals, undecided, unknown, winner })
         };
         self.groups.lock().entry((wave, seat)).or_insert_with(fresh).clone()
@@ -109,7 +113,8 @@ impl ClaimRace {
 
     /// All claims are answered: checks them against the record and releases the seat.
     async fn settle<S: Store>(&self, leases: &Leases<S>, group: &Group) {
-        let (run, seat) = (&self.ctx.run, &group.seat);
+        let run = &self.ctx.run;
+        let seat = &group.seat;
         let unknown = group.unknown.load(Ordering::Relaxed);
         let winner = group.winner.lock().take();
         self.settled.fetch_add((group.rivals - unknown) as u64, Ordering::Relaxed);

@@ -120,7 +120,8 @@ impl Fleet {
 
     /// Runs on these leases, one of each node.
     pub(crate) async fn load<S: Store>(&self, leases: Vec<Leases<S>>) {
-        let (run, nodes) = (&self.run, self.nodes());
+        let run = &self.run;
+        let nodes = self.nodes();
         let Some(mut tasks) = nodes.bring_up(&leases).await else { return };
         let up = run.env.now();
         let measured_from = up + self.args.warmup;
@@ -173,7 +174,9 @@ impl Scenario for Fleet {
 
     fn new(args: FleetArgs, run: Arc<Run>) -> Fleet {
         let plan = Plan::new(&args, run.duration, run.seed);
-        let (model, seats_held, claims_settled) = (Model::new(&run.found), Mutex::default(), AtomicU64::new(0));
+        let model = Model::new(&run.found);
+        let seats_held = Mutex::default();
+        let claims_settled = AtomicU64::new(0);
         Fleet { run, args, plan, model, seats_held, claims_settled }
     }
 

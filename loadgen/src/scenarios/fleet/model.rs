@@ -68,7 +68,8 @@ impl Account {
     /// Compares the tenure at `index` with those of all other owners.
     fn check_alone(&mut self, index: usize, anomalies: &mut Anomalies) {
         for other in 0..self.tenures.len() {
-            let (own, rival) = (&self.tenures[index], &self.tenures[other]);
+            let own = &self.tenures[index];
+            let rival = &self.tenures[other];
             if own.owner != rival.owner && own.overlaps(rival) && !(own.shared && rival.shared) {
                 anomalies.double_holders += 1;
                 self.tenures[index].shared = true;
@@ -89,13 +90,16 @@ impl Model {
         let mut resources = self.resources.lock();
         let anomalies = &mut *self.found.lock();
         let account = resources.entry(lease.resource().name().into()).or_default();
-        let (epoch, until) = (lease.epoch(), lease.good_until());
+        let epoch = lease.epoch();
+        let until = lease.good_until();
         let index = match account.of(lease) {
             // A repeated claim by the holder extends its tenure, unless that has ended.
             Some(index) => {
                 let own = &mut account.tenures[index];
                 anomalies.epochs_reused += u64::from(own.over);
-                (own.until, own.stopped, own.over) = (own.until.max(until), false, false);
+                own.until = own.until.max(until);
+                own.stopped = false;
+                own.over = false;
                 index
             }
             None => {
@@ -128,7 +132,9 @@ impl Model {
         self.tell(lease, |own, anomalies| {
             // By the holder's own bound, the lease was still valid.
             anomalies.live_leases_lost += u64::from(now < lease.good_until());
-            (own.until, own.stopped, own.over) = (own.until.min(now), true, true);
+            own.until = own.until.min(now);
+            own.stopped = true;
+            own.over = true;
         });
     }
 

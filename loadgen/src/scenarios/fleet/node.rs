@@ -53,7 +53,9 @@ impl<S: Store> Node<S> {
     ) -> Node<S> {
         let owner = format!("{id}:{:016x}", ctx.run.env.random());
         let presence = Resource::parse(&format!("node:{id}")).expect("a node's id makes a name");
-        let (held, lost, listing) = (Mutex::default(), Notify::new(), Semaphore::new(1));
+        let held = Mutex::default();
+        let lost = Notify::new();
+        let listing = Semaphore::new(1);
         Node { ctx, leases, id, owner, presence, seats, held, lost, first_beat, listing }
     }
 
@@ -66,7 +68,8 @@ impl<S: Store> Node<S> {
             // The seats stay for the final listing.
             keeper.abandon().await;
         });
-        let (mut recording, mut holds) = (FuturesUnordered::new(), true);
+        let mut recording = FuturesUnordered::new();
+        let mut holds = true;
         loop {
             tokio::select! {
                 biased;
@@ -83,7 +86,8 @@ impl<S: Store> Node<S> {
 
     /// Claims the presence and the seats, and again after a loss, until the run is over.
     async fn hold(&self, keeper: &Keeper<S>, up: mpsc::Sender<()>) {
-        let (run, mut up) = (&self.ctx.run, Some(up));
+        let run = &self.ctx.run;
+        let mut up = Some(up);
         loop {
             self.claim_missing(keeper, &self.presence).await;
             let seats = stream::iter(&self.seats).take_while(|_| ready(!run.is_over()));
@@ -128,7 +132,8 @@ impl<S: Store> Node<S> {
     }
 
     fn beats_after(&self, at: Instant) -> impl Iterator<Item = Instant> {
-        let (first, interval) = (self.first_beat, self.ctx.heartbeat);
+        let first = self.first_beat;
+        let interval = self.ctx.heartbeat;
         let passed = (at.since(first).as_nanos() / interval.as_nanos()) as u32;
         (passed..).map(move |number| first + interval * number).skip_while(move |beat| *beat <= at)
     }
@@ -181,7 +186,9 @@ impl<S: Store> Node<S> {
     }
 
     async fn list_nodes(&self, presence: &Lease) {
-        let (op, now, barrier) = ("membership/quorum", self.ctx.run.env.now(), self.leases.barrier(presence));
+        let op = "membership/quorum";
+        let now = self.ctx.run.env.now();
+        let barrier = self.leases.barrier(presence);
         let Ok(_listing) = self.listing.try_acquire() else { return drop(self.ctx.run.recorder.op(op).arrival(now)) };
         let began = barrier.sent;
         membership::list(&self.ctx, &self.leases, op, now, &ReadConsistency::Quorum(barrier), began).await;

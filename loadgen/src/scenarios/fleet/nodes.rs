@@ -143,12 +143,14 @@ impl Context {
     /// Returns when nothing more came up for too long.
     async fn stalled(&self) {
         let env = &self.run.env;
-        let (mut most, mut since) = (0, env.now());
+        let mut most = 0;
+        let mut since = env.now();
         while env.now().since(since) < BRING_UP_PATIENCE {
             env.sleep(Duration::from_secs(1)).await;
             let up = self.held("seat:s") + self.held("node:");
             if up > most {
-                (most, since) = (up, env.now());
+                most = up;
+                since = env.now();
             }
         }
     }

@@ -46,7 +46,8 @@ pub(super) struct Wrong {
 impl Account {
     /// An account without written keys. The order is: rewritten keys, keys that come and go, unchanged keys.
     pub(super) fn new(args: &ListingArgs) -> Account {
-        let (churned, extra) = (args.churned(), args.extra());
+        let churned = args.churned();
+        let extra = args.extra();
         let named = |name: String| Resource::parse(&name).expect("a number makes a name").key().clone();
         let kept = |number: usize| named(format!("node:k{number:06}"));
         let coming = (0..extra).map(|number| named(format!("node:x{number:06}")));
@@ -87,7 +88,8 @@ impl Account {
     pub(super) fn check(&self, before: &Before, listed: &[(Key, Version)]) -> Wrong {
         let state = self.state.lock();
         let began = |number: usize| before.0.get(number).unwrap_or_else(|| &state[number]);
-        let (mut wrong, mut seen) = (Wrong::default(), vec![false; self.keys.len()]);
+        let mut wrong = Wrong::default();
+        let mut seen = vec![false; self.keys.len()];
         for (key, version) in listed {
             // Ignores keys that this run did not write.
             let Some(&number) = self.numbers.get(key) else { continue };

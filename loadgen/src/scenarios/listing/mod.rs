@@ -173,7 +173,8 @@ impl Listing {
 
     /// Writes the keys, then lists them until the count is reached or the run is over. The readers are the first clients.
     async fn load<S: Store>(&self, mut clients: Vec<Client<S>>) {
-        let (run, account) = (&self.run, &self.account);
+        let run = &self.run;
+        let account = &self.account;
         let pen =
             |client: &Client<S>| Pen { run: run.clone(), account: account.clone(), bucket: client.bucket.clone() };
         run.enter(LOAD);
@@ -187,7 +188,8 @@ impl Listing {
             run.end_at(first + run.duration);
         }
         run.enter("listing");
-        let (writing, churned) = (clients.split_off(self.args.readers), self.args.churned());
+        let writing = clients.split_off(self.args.readers);
+        let churned = self.args.churned();
         let mut tasks = Vec::new();
         for (key, client) in (0..churned).zip(writing.iter().cycle()) {
             let writer = Writer::new(pen(client), key, Some(churned + key).filter(|_| key < self.args.extra()));
@@ -198,7 +200,9 @@ impl Listing {
         }
         let turns = std::iter::repeat_n(Arc::new(Turns::new(&self.args)), clients.len());
         for (client, turns) in clients.into_iter().zip(turns) {
-            let (run, account, tally) = (run.clone(), account.clone(), self.tally.clone());
+            let run = run.clone();
+            let account = account.clone();
+            let tally = self.tally.clone();
             tasks.push(tasks::spawn(Reader { run, account, tally, client }.run(turns)));
         }
         run.over().await;
@@ -235,7 +239,8 @@ impl Scenario for Listing {
     }
 
     fn new(args: ListingArgs, run: Arc<Run>) -> Listing {
-        let (account, tally) = (Arc::new(Account::new(&args)), Tally::new(&run.found));
+        let account = Arc::new(Account::new(&args));
+        let tally = Tally::new(&run.found);
         Listing { run, args, account, tally }
     }
 
@@ -250,7 +255,8 @@ impl Scenario for Listing {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
-        let (args, strategies) = (&self.args, self.args.strategies());
+        let args = &self.args;
+        let strategies = self.args.strategies();
         let mut results = vec![
             ("churned", args.churned().into()),
             ("extra", args.extra().into()),

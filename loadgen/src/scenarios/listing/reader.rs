@@ -41,7 +41,8 @@ impl Turns {
     pub(super) fn next(&self) -> Option<Strategy> {
         let number = self.handed_out.fetch_add(1, Ordering::Relaxed);
         let ways = self.strategies.len() as u64;
-        let (round, within) = (number / (self.length * ways), number % (self.length * ways));
+        let round = number / (self.length * ways);
+        let within = number % (self.length * ways);
         // The last round has shorter turns.
         let length = self.count.saturating_sub(round.saturating_mul(self.length)).min(self.length);
         let way = within.checked_div(length).filter(|way| *way < ways)?;
@@ -74,7 +75,8 @@ impl<S: Store> Reader<S> {
 
     /// Makes one listing. Before a quorum listing, it copies the account and then makes the write.
     async fn list(&self, strategy: Strategy) -> Result<(), Unknown> {
-        let (run, Client { counting, bucket }) = (&self.run, &self.client);
+        let run = &self.run;
+        let Client { counting, bucket } = &self.client;
         let filter = Class::node().filter();
         let before = self.account.before();
         let certified = match strategy {

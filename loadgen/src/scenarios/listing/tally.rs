@@ -47,7 +47,8 @@ impl Tally {
         listings.old += old;
         listings.leader_reads += leader_reads;
         // A naive listing promises nothing, and only a quorum listing promises the newest revisions.
-        let (whole, new) = (u64::from(strategy != Strategy::Naive), u64::from(strategy == Strategy::Quorum));
+        let whole = u64::from(strategy != Strategy::Naive);
+        let new = u64::from(strategy == Strategy::Quorum);
         let mut found = self.found.lock();
         found.listing_short += whole * short;
         found.listing_double += whole * double;

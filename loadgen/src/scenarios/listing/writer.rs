@@ -120,7 +120,8 @@ impl<B: Bucket> Writer<B> {
     }
 
     async fn write(&self, number: u64, due: Instant) -> Result<(), Error> {
-        let (pen, left) = (&self.pen, COMING_AND_GOING - 1 - number % COMING_AND_GOING);
+        let pen = &self.pen;
+        let left = COMING_AND_GOING - 1 - number % COMING_AND_GOING;
         // Skips the additional key while a write to it is in flight.
         if let Some(extra) = self.extra.filter(|_| left < 2)
             && let Ok(mut there) = self.there.try_lock()

@@ -57,7 +57,8 @@ pub(super) async fn mailbox<S: Store>(ctx: &Context<S>, number: u64, due: Instan
 /// A dispatch is due: the scheduler claims it before it fires. For some dispatches, the scheduler's successor claims at the same
 /// time.
 pub(super) async fn dispatch<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let (fire, at) = (format!("f{number}"), ctx.wall());
+    let fire = format!("f{number}");
+    let at = ctx.wall();
     let nodes = if number.is_multiple_of(Share::FIRED_TWICE) { 2 } else { 1 };
     let claims = (0..nodes).map(|n| ctx.node(number + n).fires().claim_fire(&fire, at));
     ctx.compete(("fires/claim", &fire), due, |fire| *fire == Fire::Claimed, claims).await;
@@ -65,7 +66,8 @@ pub(super) async fn dispatch<S: Store>(ctx: &Context<S>, number: u64, due: Insta
 
 /// The trim: reads every position, hold and backup, and publishes a floor for each domain.
 pub(super) async fn trim<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let (positions, others) = (ctx.node(number).positions(), ctx.node(number + 1).positions());
+    let positions = ctx.node(number).positions();
+    let others = ctx.node(number + 1).positions();
     ctx.list("positions_node/list", &positions.nodes, due).await;
     ctx.list("positions_hold/list", &positions.holds, ctx.now()).await;
     ctx.list("positions_backup/list", &positions.backups, ctx.now()).await;
@@ -82,7 +84,8 @@ pub(super) async fn trim<S: Store>(ctx: &Context<S>, number: u64, due: Instant) 
 pub(super) async fn backup<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
     let ops = ["positions_hold/take", "", "positions_hold/update", "positions_hold/release"];
     lifecycle::<S, Hold>(ctx, (number, due), ops, |node| &node.positions().holds).await;
-    let (backups, owner) = (&ctx.node(number).positions().backups, format!("owner{}", number % 2));
+    let backups = &ctx.node(number).positions().backups;
+    let owner = format!("owner{}", number % 2);
     ctx.raise("positions_backup/record", backups, &owner, ctx.now()).await;
 }
 
@@ -134,7 +137,8 @@ pub(super) async fn rebase<S: Store>(ctx: &Context<S>, number: u64, due: Instant
 /// The collector reports its results, and a booting node agrees on the location of the files.
 pub(super) async fn collection<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
     let Some(mut found) = ctx.take("collection") else { return ctx.skip("objects/record", due) };
-    let (value, node) = (found.next(), ctx.node(number));
+    let value = found.next();
+    let node = ctx.node(number);
     let pass = CollectionRecord { node: node.id.clone(), at: instant(value), found: value.into() };
     if ctx.run.ask("objects/record", due, |()| true, node.objects().record_collection(&pass)).await.is_err() {
         return;

@@ -48,7 +48,9 @@ impl<S: Store> Node<S> {
         store: &S,
         leases: Leases<S>,
     ) -> Result<Node<S>, coordination::Error> {
-        let (node, prefix, lease_ttl) = (Some(id.clone()), run.prefix.clone(), leases.lease_ttl());
+        let node = Some(id.clone());
+        let prefix = run.prefix.clone();
+        let lease_ttl = leases.lease_ttl();
         let options = Options { node, prefix, replicas: run.replicas, lease_ttl };
         let slots = Box::pin(Coordination::open(run.env.clone(), store, options)).await?;
         let owner = format!("{id}:{:016x}", run.env.random());

@@ -52,7 +52,8 @@ impl<S: Store, R: Numbered> Lifecycle<'_, S, R> {
             return;
         }
         ctx.models.members.lock().leaving(R::FAMILY, name);
-        let (wanted, over) = (R::with(name, 1), record.stands.1);
+        let wanted = R::with(name, 1);
+        let over = record.stands.1;
         let answers =
             ctx.compete((remove, name), ctx.now(), applied, tables.map(|table| wanted.remove(table, over))).await;
         // The record has no other writers, so the later removal must find nothing.

@@ -138,8 +138,11 @@ pub(crate) struct Mix {
 
 impl Mix {
     fn nodes(&self) -> fleet::Context {
-        let (run, model, heartbeat) = (self.run.clone(), self.model.clone(), HEARTBEAT);
-        let (seats, nodes) = (self.args.seats, self.args.nodes());
+        let run = self.run.clone();
+        let model = self.model.clone();
+        let heartbeat = HEARTBEAT;
+        let seats = self.args.seats;
+        let nodes = self.args.nodes();
         fleet::Context { run, model, heartbeat, seats, nodes, joining: None }
     }
 
@@ -155,7 +158,8 @@ impl Mix {
 
     /// A hash of the schedule: equal when two runs do the same at the same times.
     fn schedule_digest(&self) -> u64 {
-        let (args, mut digest) = (&self.args, Digest::default());
+        let args = &self.args;
+        let mut digest = Digest::default();
         digest.add(args.seats as u64);
         digest.add(self.run.seed);
         digest.add(nanos(self.warmup()));
@@ -167,7 +171,8 @@ impl Mix {
     }
 
     async fn load<S: Store>(&self, nodes: Vec<Node<S>>) {
-        let (run, fleet) = (&self.run, self.nodes());
+        let run = &self.run;
+        let fleet = self.nodes();
         let Some(mut group) = Box::pin(Group::start(fleet.clone(), nodes, self.args.turns, None)).await else { return };
         let leases: Vec<Leases<S>> = group.ctx.nodes.iter().map(|node| node.leases.clone()).collect();
         let measured_from = group.began + self.warmup();
@@ -256,7 +261,8 @@ impl<S: Store> Group<S> {
 /// Checks the final spending of the company and of every seat, with no request in flight. Also checks the remaining windows of
 /// the valve.
 async fn final_count<S: Store>(ctx: &Context<S>) {
-    let (remembered, now) = (turn::REMEMBERED, ctx.now());
+    let remembered = turn::REMEMBERED;
+    let now = ctx.now();
     let verdict = ctx.models.valve.lock().settled(turn::LIMIT, remembered, now + remembered);
     ctx.judge(verdict, "notifications");
     let usage = async || ctx.nodes[0].budgets().usage(&ctx.windows).await;
@@ -307,7 +313,8 @@ impl Scenario for Mix {
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
-        let (args, nodes) = (&self.args, self.args.nodes());
+        let args = &self.args;
+        let nodes = self.args.nodes();
         let in_all = |stream: Stream| (stream.name.to_owned(), stream.in_all(args.seats, nodes).to_string().into());
         vec![
             ("nodes", nodes.into()),

@@ -30,7 +30,8 @@ const CLOSED_FOR: Duration = Duration::from_secs(10);
 pub(super) async fn activate<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
     // One activation at a time, so that the expected revision is current.
     let Some(turn) = ctx.take("activation") else { return ctx.skip("config/activate", due) };
-    let (node, other) = (ctx.node(number), ctx.node(number + 1));
+    let node = ctx.node(number);
+    let other = ctx.node(number + 1);
     let before = ctx.models.activations.lock().newest();
     if let Ok(current) = ctx.run.ask("config/target", due, Option::is_some, node.config().target()).await {
         ctx.judge(ctx.models.activations.lock().told(before, current.as_ref()), "pointer");
@@ -61,7 +62,9 @@ async fn attempt<S: Store>(
 ) -> Outcome {
     let body = Bytes::from(format!("{revision} as {} sealed it for activation {number}", node.id));
     let now = ctx.wall();
-    let (author, author_kind, source) = ("somebody".into(), "operator".into(), "api".into());
+    let author = "somebody".into();
+    let author_kind = "operator".into();
+    let source = "api".into();
     let origin = Origin { author, author_kind, source, created_at: now };
     let proposal = Proposal { expect: expect.map(str::to_owned), ..Proposal::new(revision, origin) };
     let before = {
@@ -117,7 +120,8 @@ pub(super) async fn reconcile<S: Store>(ctx: &Context<S>, node: &Node<S>) {
 
 /// Connects a surface. Two nodes then disconnect it at the same time.
 pub(super) async fn surface<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let (mut state, nodes) = (Monotonic::new(format!("connected{number}")), [ctx.node(number), ctx.node(number + 1)]);
+    let mut state = Monotonic::new(format!("connected{number}"));
+    let nodes = [ctx.node(number), ctx.node(number + 1)];
     if !ctx.put("integrations/put", nodes[0].integrations(), &mut state, due).await {
         return;
     }

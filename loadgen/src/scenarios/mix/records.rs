@@ -88,7 +88,9 @@ numbered! {
         |mailbox| (mailbox.handle.clone(), mailbox.newer["number"].as_u64().unwrap_or(u64::MAX));
     SeatPause "pauses":
         |handle, number| {
-            let (handle, by, why) = (handle.into(), BY.into(), number.to_string());
+            let handle = handle.into();
+            let by = BY.into();
+            let why = number.to_string();
             SeatPause { handle, by, why, at: instant(number), turn_stopped: false }
         },
         |pause| (pause.handle.clone(), of_bytes(pause.why.as_bytes()))
@@ -102,7 +104,8 @@ numbered! {
         |hold| (hold.id.clone(), of_pins(&hold.pins));
     Maintenance "positions_maintenance":
         |log, number| {
-            let (operation, at) = (format!("resize-{log}"), instant(number));
+            let operation = format!("resize-{log}");
+            let at = instant(number);
             Maintenance { log: log.into(), operation, by: BY.into(), at, state: number.into() }
         },
         |operation| (operation.log.clone(), operation.state.as_u64().unwrap_or(u64::MAX));
@@ -114,13 +117,16 @@ numbered! {
         |admission| (admission.node.clone(), of_instant(admission.at));
     Backup "positions_backup":
         |owner, number| {
-            let (backup, covers, at) = (format!("backup{number}"), pins(number), instant(number));
+            let backup = format!("backup{number}");
+            let covers = pins(number);
+            let at = instant(number);
             Backup { owner: owner.into(), backup, covers, at }
         },
         |backup| (backup.owner.clone(), of_pins(&backup.covers));
     Floor "positions_floor":
         |domain, number| {
-            let (terms, at) = (pins(number), instant(number));
+            let terms = pins(number);
+            let at = instant(number);
             Floor { domain: domain.into(), floor: number, trim_to: number, terms, blocked_by: None, at }
         },
         |floor| (floor.domain.clone(), floor.floor);

@@ -43,7 +43,8 @@ pub(super) async fn cool<S: Store>(ctx: &Context<S>, node: &Node<S>, number: u64
 /// A seat asks another seat. The channel is opened and read at the other seat's node. Both sides write at the same time, both
 /// close it, and it must stay silent afterwards.
 pub(super) async fn channel<S: Store>(ctx: &Context<S>, number: u64, nodes: [&Node<S>; 2], due: Instant) {
-    let (run, id) = (&ctx.run, format!("c{number}"));
+    let run = &ctx.run;
+    let id = format!("c{number}");
     let judge = |is_right| ctx.judge(holds(is_right, Violation::Record), format_args!("channel {id}"));
     let [asker, asked] = nodes.map(|node| node.channels());
     (0..=2).for_each(|messages| ctx.models.members.lock().sending(Channel::FAMILY, &id, messages));
@@ -61,7 +62,8 @@ pub(super) async fn channel<S: Store>(ctx: &Context<S>, number: u64, nodes: [&No
     if run.before(due + CONVERSATION / 2).await {
         return;
     }
-    let (is_open, now) = (|passage: &Passage| matches!(passage, Passage::Open(_)), ctx.now());
+    let is_open = |passage: &Passage| matches!(passage, Passage::Open(_));
+    let now = ctx.now();
     let count = [asker, asked].map(|channels| run.ask("channels/count", now, is_open, channels.count_message(&id)));
     let counted = join_all(count).await;
     let certainly = counted.iter().filter(|passage| passage.is_ok()).count() as u64;
@@ -72,7 +74,8 @@ pub(super) async fn channel<S: Store>(ctx: &Context<S>, number: u64, nodes: [&No
         return;
     }
     ctx.models.members.lock().leaving(Channel::FAMILY, &id);
-    let (at, closed) = (ctx.wall(), |close: &Close| matches!(close, Close::Closed(_)));
+    let at = ctx.wall();
+    let closed = |close: &Close| matches!(close, Close::Closed(_));
     let later = at.saturating_add(SignedDuration::from_secs(1)).unwrap_or(at);
     let closes = [asker.close(&id, at), asked.close(&id, later)];
     let closes = ctx.compete(("channels/close", &id), ctx.now(), closed, closes).await;

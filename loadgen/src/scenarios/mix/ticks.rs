@@ -43,7 +43,8 @@ pub(super) async fn duty<S: Store>(ctx: &Context<S>, name: &str, ttl: Duration, 
 /// A node checks the pointer, applies a new revision, reports it, and reads the other nodes' reports.
 pub(super) async fn reconcile<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
     const FAMILY: &str = "status";
-    let (run, node) = (&ctx.run, ctx.node(number));
+    let run = &ctx.run;
+    let node = ctx.node(number);
     let before = ctx.models.activations.lock().newest();
     if let Ok(target) = run.ask("config/target", due, Option::is_some, node.config().target()).await {
         let verdict = ctx.models.activations.lock().told(before, target.as_ref());
@@ -52,7 +53,8 @@ pub(super) async fn reconcile<S: Store>(ctx: &Context<S>, number: u64, due: Inst
             apply(ctx, node, &target).await;
         }
     }
-    let (epoch, sent) = (node.applied.load(Ordering::Relaxed), ctx.now());
+    let epoch = node.applied.load(Ordering::Relaxed);
+    let sent = ctx.now();
     let report = StatusRecord { epoch, revision: "r".into(), status: ApplyStatus::Ok, error: String::new() };
     ctx.models.members.lock().sending(FAMILY, &node.id, epoch);
     if run.ask("status/record", sent, |()| true, node.status().record_apply(&node.id, &report)).await.is_ok() {
@@ -82,7 +84,9 @@ async fn apply<S: Store>(ctx: &Context<S>, node: &Node<S>, target: &Target) {
 }
 
 pub(super) async fn pull<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let (node, began, at) = (ctx.node(number), ctx.now(), ctx.wall());
+    let node = ctx.node(number);
+    let began = ctx.now();
+    let at = ctx.wall();
     if let Ok(cooling) = ctx.run.ask("cooldowns/since", due, |_| true, node.cooldowns().active(at)).await {
         let rows: Vec<_> = cooling.iter().map(|cooling| (cooling.credential.to_string(), cooling.until)).collect();
         let verdict = ctx.models.cooldowns.lock().read(began, at, &rows);
@@ -92,7 +96,8 @@ pub(super) async fn pull<S: Store>(ctx: &Context<S>, number: u64, due: Instant) 
 
 /// A node publishes its position in every log. Every fourth time it reads the positions back first, as after a restart.
 pub(super) async fn positions<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let (id, table) = (&ctx.node(number).id, &ctx.node(number).positions().nodes);
+    let id = &ctx.node(number).id;
+    let table = &ctx.node(number).positions().nodes;
     let again = (number / ctx.nodes.len() as u64).is_multiple_of(Share::READ_BACK);
     let all = DOMAINS.map(async |domain| {
         let name = format!("{id} {domain}");

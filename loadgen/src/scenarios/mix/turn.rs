@@ -122,7 +122,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     async fn claim(&self, node: &Node<S>, due: Instant) -> (Attempt, Outcome) {
         let attempt = node.deliveries().attempt("webhook", &self.key()).expect("it has a name");
-        let (ctx, is_first) = (self.ctx, |told: &Delivery| *told == Delivery::First);
+        let ctx = self.ctx;
+        let is_first = |told: &Delivery| *told == Delivery::First;
         let claim = node.deliveries().claim(&attempt, CLAIM_TTL, ctx.wall());
         let observed = Outcome::of(&ctx.run.ask("claims/claim", due, is_first, claim).await, is_first);
         (attempt, observed)
@@ -152,12 +153,14 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Sends one notification through the valve, or a burst beyond its limit.
     async fn let_through(&self) {
-        let (ctx, valve) = (self.ctx, &self.ctx.models.valve);
+        let ctx = self.ctx;
+        let valve = &self.ctx.models.valve;
         let takes = if self.is_one_of(Share::BURST) { LIMIT + 2 } else { 1 };
         let due = ctx.now();
         let all = (0..takes).map(async |take| {
             let node = if take.is_multiple_of(2) { self.own } else { self.other };
-            let (now, is_allowed) = (ctx.wall(), |permit: &Permit| *permit == Permit::Allowed);
+            let now = ctx.wall();
+            let is_allowed = |permit: &Permit| *permit == Permit::Allowed;
             let window = (self.handle.clone(), window_start(now, WINDOW).unwrap_or(now));
             valve.lock().taking(&window, ctx.now());
             let allow = node.rate().allow(&self.handle, LIMIT, WINDOW, now);
@@ -170,7 +173,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Asks the ledger about the trigger. It must return the recorded words after the write, and nothing before it.
     async fn worked(&self, recorded: Option<&str>) {
-        let (ctx, key) = (self.ctx, self.key());
+        let ctx = self.ctx;
+        let key = self.key();
         let node = if recorded.is_some() { self.other } else { self.own };
         let keys = [&*key];
         let asked = node.ledger().worked(&self.handle, &keys);
@@ -182,7 +186,8 @@ impl<'a, S: Store> Turn<'a, S> {
     }
 
     async fn record(&self, detail: &str) -> Result<bool, Error> {
-        let (ctx, key) = (self.ctx, self.key());
+        let ctx = self.ctx;
+        let key = self.key();
         let record = self.own.ledger().record(&self.handle, &key, detail, ctx.wall());
         ctx.run.ask("ledger/record", ctx.now(), |first| *first, record).await
     }
@@ -211,7 +216,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Runs every round, with the side operations. Returns whether the turn may end normally: `false` when the run ended first.
     async fn rounds(&self) -> bool {
-        let (ctx, nodes) = (self.ctx, [self.own, self.other]);
+        let ctx = self.ctx;
+        let nodes = [self.own, self.other];
         let beside = async {
             if self.is_one_of(Share::COOLED) {
                 side_operations::cool(ctx, self.own, self.number).await;
@@ -225,7 +231,8 @@ impl<'a, S: Store> Turn<'a, S> {
             }
             if self.is_one_of(Share::RUN) {
                 let ops = ["sandbox_runs/create", "sandbox_runs/get", "sandbox_runs/update", "sandbox_runs/delete"];
-                let (name, tables) = (format!("run{}", self.number), nodes.map(|node| node.sandbox_runs()));
+                let name = format!("run{}", self.number);
+                let tables = nodes.map(|node| node.sandbox_runs());
                 Lifecycle::<S, SandboxRun> { ctx, tables, ops, name, changes: (3, ROUND) }.run(ctx.now()).await;
             }
         };
@@ -253,7 +260,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Charges a round. Returns whether another round may follow; `None` when the answer is unknown.
     async fn charge(&self, due: Instant) -> Option<bool> {
-        let (ctx, caps) = (self.ctx, self.caps());
+        let ctx = self.ctx;
+        let caps = self.caps();
         let charge = self.own.budgets().charge(&self.handle, TOKENS, &ctx.windows, &caps, ctx.wall());
         let is_admitted = |charge: &Charge| charge.gate == Gate::Admitted;
         let charge =
@@ -265,7 +273,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Records spending after the fact.
     pub(super) async fn post_charge(&self) {
-        let (ctx, tokens) = (self.ctx, TOKENS / 10);
+        let ctx = self.ctx;
+        let tokens = TOKENS / 10;
         let charge = self.own.budgets().post_charge(&self.handle, tokens, &ctx.windows);
         self.spend("budgets/post_charge", (ctx.now(), tokens), |_| true, charge, |counters| counters).await;
     }
@@ -305,7 +314,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// Records a call that was not made, because the charge before it was refused.
     async fn refuse(&self) {
-        let (ctx, caps) = (self.ctx, self.caps());
+        let ctx = self.ctx;
+        let caps = self.caps();
         let refuse = self.own.budgets().refuse(&self.handle, &ctx.windows, &caps, ctx.wall());
         let told = ctx.run.ask("budgets/refuse", ctx.now(), Option::is_some, refuse).await;
         self.judge(holds(!matches!(told, Ok(None)), Violation::SpendOff), "full window");
@@ -316,7 +326,8 @@ impl<'a, S: Store> Turn<'a, S> {
     }
 
     async fn is_followed(&self, expected: bool) {
-        let (ctx, name) = (self.ctx, format!("t{}", self.number));
+        let ctx = self.ctx;
+        let name = format!("t{}", self.number);
         let thread = self.thread(&name);
         let asked = self.other.follows().following(&thread);
         let told = ctx.run.ask("follows/following", ctx.now(), |told| *told == Following::Yes, asked).await;
@@ -327,7 +338,8 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// The seat answers in its thread and sometimes leaves it. If two nodes record the departure at the same time, one succeeds.
     async fn talk(&self) {
-        let (ctx, name) = (self.ctx, format!("t{}", self.number));
+        let ctx = self.ctx;
+        let name = format!("t{}", self.number);
         let thread = self.thread(&name);
         let follow = self.own.follows().follow(&thread);
         if ctx.run.ask("follows/follow", ctx.now(), |()| true, follow).await.is_err() {

@@ -51,13 +51,15 @@ pub(super) async fn until(
     within: Duration,
     mut look: impl AsyncFnMut() -> Result<Option<String>, engine::Error>,
 ) -> bool {
-    let (env, by) = (&run.env, run.env.now() + within);
+    let env = &run.env;
+    let by = run.env.now() + within;
     loop {
         let began = env.now();
         let missing = Box::pin(look()).await.unwrap_or_else(|error| Some(format!("unknown: {error}")));
         if missing.is_none() || env.now() >= by {
             let mut seen = seen.lock();
-            (seen.waiting, seen.waits) = (None, seen.waits + 1);
+            seen.waiting = None;
+            seen.waits = seen.waits + 1;
             seen.overdue.extend(missing.iter().map(|missing| format!("{}: {missing}", run.phase())));
             return missing.is_none();
         }
@@ -111,7 +113,8 @@ impl<'a> Nodes<'a> {
         self.reap();
         let Overload { run, seen, .. } = self.of;
         let end = async |node: &mut Node| {
-            let (sent, status) = (node.signal(signal), node.ended(&run.env).await);
+            let sent = node.signal(signal);
+            let status = node.ended(&run.env).await;
             let mut seen = seen.lock();
             seen.ends += 1;
             if sent.is_err() || status != expected {
@@ -143,7 +146,8 @@ impl<'a> Nodes<'a> {
         self.reap();
         let running: BTreeSet<&str> =
             self.all.iter().filter(|node| node.pid().is_some()).map(|node| &*node.name).collect();
-        let (mut shares, mut dead) = (BTreeMap::new(), 0);
+        let mut shares = BTreeMap::new();
+        let mut dead = 0;
         for lease in self.fleet.list("node").await? {
             let name = lease.resource.name().trim_start_matches("node:");
             if !running.contains(name) || self.gone.contains(&lease.owner) {
@@ -156,7 +160,8 @@ impl<'a> Nodes<'a> {
             }
         }
         if shares.len() < running.len() || dead > 0 {
-            let (present, running) = (shares.len(), running.len());
+            let present = shares.len();
+            let running = running.len();
             return Ok(Some(format!("{present} of {running} nodes take seats, {dead} ended ones are listed")));
         }
         if goal == Goal::Present {
@@ -166,7 +171,8 @@ impl<'a> Nodes<'a> {
             self.of.seen.lock().listed.see(lease.resource.name(), &lease.owner, lease.epoch);
             shares.entry(lease.owner).and_modify(|share| *share += 1);
         }
-        let (held, seats) = (shares.values().sum::<usize>(), self.of.args.seats);
+        let held = shares.values().sum::<usize>();
+        let seats = self.of.args.seats;
         let [least, most] = [shares.values().min(), shares.values().max()].map(|share| share.copied().unwrap_or(0));
         let is_reached = held == seats && (goal == Goal::Held || most - least <= 1);
         Ok((!is_reached).then(|| format!("{held} of {seats} seats held, {least} to {most} on a node")))

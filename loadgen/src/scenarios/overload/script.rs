@@ -75,7 +75,9 @@ impl Script<'_> {
         let ids = letters.iter().flatten().map(|row| &row.record.delivery.id);
         let mut seen = seen.lock();
         seen.dead = ids.filter_map(|id| id.strip_prefix("delivery-")?.parse().ok()).collect();
-        (seen.leases, seen.is_worked, seen.is_whole) = (at_start.zip(at_end), is_worked, true);
+        seen.leases = at_start.zip(at_end);
+        seen.is_worked = is_worked;
+        seen.is_whole = true;
         Ok(())
     }
 
@@ -97,7 +99,8 @@ impl Script<'_> {
         let Script { run, args, seen, sender, .. } = *self;
         let from = run.env.now();
         let killed = nodes.kill(0..args.kill()).await;
-        let (t_ns, server) = (nanos(from.since(run.recorder.origin())), format!("a group of nodes ({})", killed.len()));
+        let t_ns = nanos(from.since(run.recorder.origin()));
+        let server = format!("a group of nodes ({})", killed.len());
         seen.lock().killed = Some(Fault { t_ns, kind: "kill".into(), server, detail: "killed".into() });
         nodes.reach(Goal::Held).await;
         // The provider may read a request after the end of its process.
@@ -124,7 +127,8 @@ impl Script<'_> {
     }
 
     async fn overload(&self, sustainable: Rate) {
-        let (run, rate) = (self.run, sustainable.of_each(TIMES.into()));
+        let run = self.run;
+        let rate = sustainable.of_each(TIMES.into());
         {
             let figures = &mut self.seen.lock().figures;
             figures.scheduled = rate.within(run.duration);

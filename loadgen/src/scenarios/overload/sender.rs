@@ -57,7 +57,8 @@ impl<'a> Sender<'a> {
     pub(super) async fn start(run: &'a Arc<Run>, seats: usize, seen: &'a Mutex<Seen>) -> Result<Self, Unavailable> {
         let load = Load::new(run.clone(), seats);
         let answered: Arc<[Notify]> = (0..seats).map(|_| Notify::new()).collect();
-        let (account, clients) = (load.account.clone(), answered.clone());
+        let account = load.account.clone();
+        let clients = answered.clone();
         let ended = move |call: Call| {
             let mut account = account.lock();
             let seat = numbers(&call.asked).find_map(|number| Some(account.deliveries.get(number)?.seat));
@@ -83,7 +84,9 @@ impl<'a> Sender<'a> {
 
     /// Sends messages to random seats, open-loop, until `work` ends. Then waits for their replies.
     pub(super) async fn during<T>(&self, rate: Rate, work: impl Future<Output = T>) -> T {
-        let (env, part, first) = (&self.run.env, self.run.part(), self.run.env.now());
+        let env = &self.run.env;
+        let part = self.run.part();
+        let first = self.run.env.now();
         let send = |number, due| self.send(number as usize, env.below(self.answered.len() as u64) as usize, due);
         let work = async {
             let done = work.await;
@@ -99,8 +102,11 @@ impl<'a> Sender<'a> {
     ///
     /// A client keeps its seat. So its next turn also waits for the last writes of the one before.
     pub(super) async fn closed_loop(&self, length: Duration) -> u64 {
-        let (env, seats, worked) = (&self.run.env, self.answered.len(), Cell::new(0));
-        let (end, clients) = (env.now() + length, (self.nodes.len() * CLIENTS.0).min(CLIENTS.1).min(seats));
+        let env = &self.run.env;
+        let seats = self.answered.len();
+        let worked = Cell::new(0);
+        let end = env.now() + length;
+        let clients = (self.nodes.len() * CLIENTS.0).min(CLIENTS.1).min(seats);
         let client = async |client: usize| {
             let seat = client * seats / clients;
             while env.now() < end {
@@ -119,7 +125,8 @@ impl<'a> Sender<'a> {
 
     /// Sends a message through the first node from `node` on that has a place. Returns its number if it was accepted.
     async fn send(&self, node: usize, seat: usize, due: Instant) -> Option<usize> {
-        let (Run { env, recorder, .. }, phase) = (self.run, self.run.phase());
+        let Run { env, recorder, .. } = self.run;
+        let phase = self.run.phase();
         let arrival = recorder.op("send").arrival(due);
         let mut nodes = (node..node + self.nodes.len()).map(|node| &self.nodes[node % self.nodes.len()]);
         let (to, place) = match nodes.find_map(|(to, places)| Some((to, places.clone().try_acquire_owned().ok()?))) {

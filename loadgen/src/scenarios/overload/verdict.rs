@@ -116,7 +116,8 @@ impl Seen {
     }
 
     fn tokens(&self) -> Check {
-        let (moves, mut cases) = (self.claimed.moves, [&*self.claimed.wrong, &*self.listed.wrong].concat());
+        let moves = self.claimed.moves;
+        let mut cases = [&*self.claimed.wrong, &*self.listed.wrong].concat();
         let detail = format!("{} moves of seats, {} with a token that did not grow", count(moves as u64), cases.len());
         // The restart moves every seat. Logs without a move would also hide the faults.
         cases.extend((self.is_whole && moves == 0).then(|| "the nodes' logs show no move".to_owned()));
@@ -161,7 +162,8 @@ impl Seen {
             lease.map_or_else(|| "no holder".to_owned(), |(owner, token)| format!("token {token} on {owner}"))
         };
         let changed = |name: &&String| {
-            let (was, is) = (before.get(*name), after.get(*name));
+            let was = before.get(*name);
+            let is = after.get(*name);
             (was != is).then(|| format!("{name} had {}, and has {}", shown(was), shown(is)))
         };
         let cases: Vec<String> = names.iter().filter_map(changed).collect();
@@ -185,7 +187,8 @@ impl Seen {
     /// A fleet that still refuses messages has a low request rate, too.
     fn accepts(&self) -> Check {
         let messages = self.figures.messages_of(RECOVERED);
-        let (accepted, all) = (messages.accepted, messages.sent() + messages.unreachable);
+        let accepted = messages.accepted;
+        let all = messages.sent() + messages.unreachable;
         let detail = format!("{} of {} messages accepted after the recovery", count(accepted), count(all));
         Check { evidence: Some(all), ..Check::new("accepts", (all - accepted) as usize, detail) }
     }

@@ -60,7 +60,8 @@ impl<S: Store> Group<S> {
 
 impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
     pub(super) fn new(run: &Arc<Run>, load: Load, heartbeat: Duration, open: O) -> Fleet<S, O> {
-        let (model, beats_from) = (Model::new(&run.found), run.env.now());
+        let model = Model::new(&run.found);
+        let beats_from = run.env.now();
         let turns = super::turns_by_default();
         Fleet { run: run.clone(), load, heartbeat, turns, open, model, beats_from, groups: Vec::new(), named: (0, 0) }
     }
@@ -68,14 +69,16 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Fleet<S, O> {
     /// Starts a group; `None` when its seats did not come up within a lease's TTL.
     async fn start(&self, joining: Joining, seats: usize) -> Result<Option<Group<S>>, Unavailable> {
         let nodes = mix::nodes(seats);
-        let (run, all) = (self.run.part(), self.run.clone());
+        let run = self.run.part();
+        let all = self.run.clone();
         let part = run.clone();
         let ends_with_run = tasks::spawn(async move {
             all.over().await;
             part.interrupt();
         });
         let stores = first_then_all(nodes, async |number| (self.open)(joining.node + number).await).await?;
-        let (model, heartbeat) = (self.model.clone(), self.heartbeat);
+        let model = self.model.clone();
+        let heartbeat = self.heartbeat;
         let context = Context { run: run.clone(), model, heartbeat, seats, nodes, joining: Some(joining) };
         let opened =
             first_then_all(nodes, async |number| self.node(&run, joining.node + number, &stores[number]).await);
@@ -175,9 +178,11 @@ impl<S: Store, O: AsyncFn(usize) -> Result<S, Unavailable>> Resize for Fleet<S, 
         while self.seats() < seats {
             // The first group creates the buckets and founds the company.
             let at_once = if self.groups.is_empty() { 1 } else { usize::MAX };
-            let (mut planned, firsts) = (Vec::new(), (self.seats()..seats).step_by(GROUP).take(at_once));
+            let mut planned = Vec::new();
+            let firsts = (self.seats()..seats).step_by(GROUP).take(at_once);
             for (group, first) in (self.groups.len()..).zip(firsts) {
-                let ((seat, node), more) = (self.named, GROUP.min(seats - first));
+                let (seat, node) = self.named;
+                let more = GROUP.min(seats - first);
                 self.named = (seat + more, node + mix::nodes(more));
                 planned.push((Joining { seat, node, beats_from: self.beats_from, group }, more));
             }

@@ -26,8 +26,10 @@ fn with_headroom([disk, memory]: [u64; 2]) -> [u64; 2] {
 }
 
 pub(super) fn sentence(messages: Rate) -> String {
-    let (used, kept) = (predict(messages), spoken(*LEDGER_RETENTION.end()));
-    let ([disk, memory], [planned_disk, planned_memory]) = (used.map(bytes), with_headroom(used).map(bytes));
+    let used = predict(messages);
+    let kept = spoken(*LEDGER_RETENTION.end());
+    let [disk, memory] = used.map(bytes);
+    let [planned_disk, planned_memory] = with_headroom(used).map(bytes);
     format!(
         " After {kept} of this load, with replies of {REPLY_BYTES} bytes, each member uses {disk} of disk and {memory} of memory: \
          give it {planned_disk} and {planned_memory}."

@@ -168,7 +168,8 @@ impl Size {
     }
 
     async fn search(&self, fleet: &mut impl Resize, brokers: Option<&Brokers<'_>>) -> Result<Answer, Unavailable> {
-        let (run, before) = (&self.run, self.state.lock().before);
+        let run = &self.run;
+        let before = self.state.lock().before;
         if let Some(seats) = self.args.seats {
             let next = (Stage::Prove, seats as u64);
             let verdict = self.step(fleet, next, brokers).await?;
@@ -216,7 +217,9 @@ impl Size {
             let generator = limit.as_ref().is_some_and(|limit| limit.resource == Resource::Generator);
             {
                 let mut state = self.state.lock();
-                (state.seats, state.too_many, state.limit) = (search.holds(), search.too_many(), limit);
+                state.seats = search.holds();
+                state.too_many = search.too_many();
+                state.limit = limit;
                 state.upper_end = search.upper_end();
             }
             if let Some(seats) = search.found() {
@@ -237,7 +240,8 @@ impl Size {
         let run = &self.run;
         run.enter("look");
         self.doing("looking for other work on this machine".to_owned());
-        let (from, [stolen_before, _]) = (run.env.now(), run.sampler.stolen_and_disk_wait());
+        let from = run.env.now();
+        let [stolen_before, _] = run.sampler.stolen_and_disk_wait();
         run.before(from + LOOK).await;
         run.sampler.sample();
         let other_cpu_percent = run.sampler.other_cpu_percent(from, run.env.now());
@@ -270,7 +274,8 @@ impl Size {
         (stage, seats): (Stage, u64),
         brokers: Option<&Brokers<'_>>,
     ) -> Result<Option<StepVerdict>, Unavailable> {
-        let (run, before) = (&self.run, fleet.seats() as u64);
+        let run = &self.run;
+        let before = fleet.seats() as u64;
         if before != seats {
             run.enter("grow");
             self.doing(format!("{} seats: changing the fleet from {}", shown(seats), shown(before)));
@@ -306,7 +311,8 @@ impl Size {
 
     /// How a step ends, and its time limit.
     fn plan(&self, stage: Stage, burst: usize, has_brokers: bool) -> (Plan, Duration) {
-        let (window, full) = (self.window(), self.window() * PROOF);
+        let window = self.window();
+        let full = self.window() * PROOF;
         let is_idle = has_brokers && self.state.lock().steps.last().is_none_or(step::is_idle);
         let proof_time = self.args.proof_time.unwrap_or(full * 2);
         let of_seats = if self.args.proof_time.is_some() { Purpose::Answer } else { Purpose::Check };
@@ -327,8 +333,10 @@ impl Size {
         burst: usize,
         brokers: Option<&Brokers<'_>>,
     ) -> Result<StepVerdict, Unavailable> {
-        let (run, (plan, length)) = (&self.run, self.plan(stage, burst, brokers.is_some()));
-        let (mut slow, mut disturbed) = (0, 0);
+        let run = &self.run;
+        let (plan, length) = self.plan(stage, burst, brokers.is_some());
+        let mut slow = 0;
+        let mut disturbed = 0;
         loop {
             run.enter(stage.name());
             self.doing(format!("{} seats: measuring for up to {}", shown(seats), duration::format(length)));
@@ -339,7 +347,8 @@ impl Size {
             let pids = brokers.map(Brokers::pids).unwrap_or_default();
             let (step, evidence) =
                 Box::pin(Measuring::begin(run, pids, (stage, seats), length).check(&self.slos, plan)).await;
-            let (used, is_overloaded) = (step::used(&step), step::is_overloaded(&step));
+            let used = step::used(&step);
+            let is_overloaded = step::is_overloaded(&step);
             let is_long =
                 stage == Stage::Prove || plan.purpose == Purpose::Explore && run.env.now().since(began) >= length;
             let misses_repeatedly = evidence.misses_repeatedly;

@@ -150,7 +150,8 @@ impl Search {
 
     /// Takes the result of a step.
     pub(super) fn measured(&mut self, (stage, seats): (Stage, u64), holds: bool, used: f64, evidence: &Evidence) {
-        (self.used, self.is_near_level) = (used, false);
+        self.used = used;
+        self.is_near_level = false;
         self.halved += u32::from(stage == Stage::Halve);
         self.unproved = stage == Stage::Prove && !holds;
         if stage == Stage::Prove {

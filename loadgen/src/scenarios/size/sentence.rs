@@ -178,7 +178,8 @@ pub(super) mod tests {
         says(
             "This cluster carries **12,000 seats** with heartbeats alone at renew p99 < 50 ms, but not with one broker lost.",
             |sizing| {
-                (sizing.load, sizing.too_many) = (Load::Heartbeats, None);
+                sizing.load = Load::Heartbeats;
+                sizing.too_many = None;
                 sizing.lost_broker.iter_mut().for_each(|lost| lost.lapsed = 7);
             },
         );
@@ -223,7 +224,9 @@ pub(super) mod tests {
             sizing.steps.extend([Step { seats: 20_000, ..slow() }, Step { answers_per_second: 3.0, ..slow() }]);
         });
         says("**No answer**: the run ended early.", |sizing| {
-            (sizing.answer, sizing.seats, sizing.steps) = (Answer::None, None, Vec::new());
+            sizing.answer = Answer::None;
+            sizing.seats = None;
+            sizing.steps = Vec::new();
         });
     }
 }

@@ -108,7 +108,8 @@ impl<'a> Measuring<'a> {
         (stage, seats): (Stage, u64),
         length: Duration,
     ) -> Self {
-        let (from, wrong_before) = (run.env.now(), run.found.lock().wrong());
+        let from = run.env.now();
+        let wrong_before = run.found.lock().wrong();
         run.recorder.begin_step(&(from..from + length));
         run.sampler.sample();
         Measuring { run, stage, seats, from, length, waits: DiskWaits::new(&run.env, brokers), wrong_before }
@@ -132,7 +133,8 @@ impl<'a> Measuring<'a> {
     /// Checks the service levels until the plan ends the step.
     pub(super) async fn check(mut self, slos: &[Slo], plan: Plan) -> (Step, Evidence) {
         let Measuring { run, from, length, .. } = self;
-        let (mut progress, mut readings) = (Progress::new(slos, plan, length), NoiseReadings::default());
+        let mut progress = Progress::new(slos, plan, length);
+        let mut readings = NoiseReadings::default();
         readings.read(run, false);
         let decided = async {
             loop {
@@ -169,7 +171,8 @@ impl<'a> Measuring<'a> {
     /// `failures` gives the reasons against the step, apart from its service levels.
     fn finish(self, to: Instant, levels: &[Slo], failures: impl FnOnce(&Measurements) -> Vec<String>) -> Step {
         let Measuring { run, stage, seats, from, waits, wrong_before, .. } = self;
-        let (sampler, origin) = (&run.sampler, run.recorder.origin());
+        let sampler = &run.sampler;
+        let origin = run.recorder.origin();
         let recorded = run.recorder.step();
         let measurements = &Measurements::of(&recorded);
         let wrong = run.found.lock().wrong() - wrong_before;
@@ -257,7 +260,8 @@ fn unanswered(measurements: &Measurements) -> Vec<String> {
 fn written(usage: &Usage, from_ns: u64, to_ns: u64) -> Option<f64> {
     let within = usage.series.iter().filter(|point| (from_ns..=to_ns).contains(&point.t_ns));
     let written: Vec<_> = within.filter_map(|point| Some((point.t_ns, point.disk_written_bytes?))).collect();
-    let ((began, first), (ended, last)) = (written.first()?, written.last()?);
+    let (began, first) = written.first()?;
+    let (ended, last) = written.last()?;
     let seconds = (ended - began) as f64 / 1e9;
     (seconds > 0.0).then(|| (last.saturating_sub(*first) as f64 / seconds).round())
 }
@@ -373,7 +377,8 @@ pub(super) mod tests {
         let why = ["97 of 6,050 answers were unknown", "59 leases ended"];
         assert_eq!(unanswered(&measurements), why);
         for op in measurements.ops.values_mut() {
-            (op.arrivals.scheduled, op.arrivals.refused) = (op.arrivals.scheduled * 2, 0);
+            op.arrivals.scheduled = op.arrivals.scheduled * 2;
+            op.arrivals.refused = 0;
         }
         assert!(unanswered(&measurements)[0].ends_with(" operations were not answered"));
         measurements.ops.clear();

@@ -33,7 +33,9 @@ impl Tail {
     /// Takes the step's totals after another second. Returns whether that second had slow answers.
     pub(super) fn update(&mut self, answers: u64, slow: u64) -> bool {
         let sample = slow.saturating_sub(self.slow);
-        (self.answers, self.slow, self.largest) = (answers, slow, self.largest.max(sample));
+        self.answers = answers;
+        self.slow = slow;
+        self.largest = self.largest.max(sample);
         self.variance += (sample as f64).powi(2);
         sample > 0
     }

@@ -55,7 +55,8 @@ pub(super) async fn leak(leaks: &[Leak], run: &Run, target: &Target, store: &Nat
     let mut leaked: Vec<Box<dyn Any + Send>> = Vec::new();
     let mut before = run.recorder.totals().ended();
     loop {
-        let (now, ended) = (run.env.now(), run.recorder.totals().ended());
+        let now = run.env.now();
+        let ended = run.recorder.totals().ended();
         for leak in leaks {
             match leak {
                 Leak::Memory => leaked.push(Box::new(vec![1_u8; BYTES * (ended - before) as usize])),

@@ -135,7 +135,8 @@ impl Soak {
 
     /// Adds a point to a series.
     fn point(&self, owner: &str, what: &str, at: Instant, value: f64) {
-        let (name, mut all) = (format!("{owner} {what}"), self.series.lock());
+        let name = format!("{owner} {what}");
+        let mut all = self.series.lock();
         let Some(series) = all.iter_mut().find(|series| series.name == name) else { return };
         series.points.push((at.since(self.run.recorder.origin()), value));
         if series.points.len() > POINTS_MAX {
@@ -148,7 +149,8 @@ impl Soak {
         let Run { env, recorder, .. } = &*self.run;
         let mut before = recorder.late();
         loop {
-            let (now, late) = (env.now(), recorder.late());
+            let now = env.now();
+            let late = recorder.late();
             self.watch_process(GENERATOR, std::process::id(), now);
             let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
             self.point(GENERATOR, "tasks", now, tasks as f64);
@@ -242,7 +244,8 @@ impl Scenario for Soak {
 
     fn new(args: SoakArgs, run: Arc<Run>) -> Soak {
         let fleet = args.fleet(run.duration);
-        let (series, differing) = (Mutex::default(), Mutex::default());
+        let series = Mutex::default();
+        let differing = Mutex::default();
         Soak { claims: fleet.claims, fleet: Fleet::new(fleet, run.clone()), run, leaks: args.leak, series, differing }
     }
 
@@ -281,7 +284,9 @@ impl Scenario for Soak {
     /// The trend of every series.
     fn trends(&self, from: Instant, to: Instant) -> Vec<Trend> {
         let origin = self.run.recorder.origin();
-        let (from, to, all) = (from.since(origin), to.since(origin), self.series.lock());
+        let from = from.since(origin);
+        let to = to.since(origin);
+        let all = self.series.lock();
         let trend = |series: &Series| {
             let within = series.points.iter().filter(|(at, _)| (from..to).contains(at));
             Trend::of(&series.name, &series.limit, &within.copied().collect::<Vec<_>>(), to - from, all.len())

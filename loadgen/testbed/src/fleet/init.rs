@@ -18,7 +18,8 @@ impl Fleet {
     /// Lets a build write the files of a cluster into an empty directory. `flags` go to `crewlet init`.
     pub async fn init(dir: &Path, program: Option<&Path>, members: usize, flags: &[&str]) -> io::Result<Fleet> {
         let mut fleet = Fleet { dir: dir.to_owned(), program: program.map(Path::to_owned), ..Fleet::default() };
-        let (api_port, port) = (fleet.port()?.to_string(), fleet.port()?);
+        let api_port = fleet.port()?.to_string();
+        let port = fleet.port()?;
         let hosts = Vec::from_iter((0..members).map(|index| host(index, port)));
         let hosts = Vec::from_iter(hosts.iter().map(String::as_str));
         fleet.run_init(&[&hosts, &["--api-port", &api_port][..], flags].concat()).await?;
@@ -29,7 +30,8 @@ impl Fleet {
     /// Adds a client node with an id and a plain API, and returns its index. It knows only the first member's address. A
     /// network delays that link, and not those to addresses that it learns. [`Fleet::init`] needs the flag `--client-port`.
     pub fn add_client(&mut self) -> io::Result<usize> {
-        let (index, mut member) = (self.files.len(), self.client_address().parse().map_err(io::Error::other)?);
+        let index = self.files.len();
+        let mut member = self.client_address().parse().map_err(io::Error::other)?;
         let name = format!("n{}", index + 1);
         if let Some(network) = &self.network {
             member = network.relay(&name, self.name(0), member)?;
@@ -44,11 +46,13 @@ impl Fleet {
     /// affect the links of those.
     pub async fn admit_clients(&mut self, count: usize) -> io::Result<()> {
         let made = Fleet::init(&self.dir.join("init"), self.program.as_deref(), 3, &["--client-port", "4222"]).await?;
-        let (shared, mut members) = (self.dir.join(SHARED_FILES), Vec::new());
+        let shared = self.dir.join(SHARED_FILES);
+        let mut members = Vec::new();
         let [certificate, key, ca, credentials] =
             ["node.pem", "node.key", "ca.pem", "join-credentials"].map(|name| shared.join(name));
         for index in 0..self.files.len() {
-            let (port, cluster) = (self.port()?, &mut self.files[index]["stream"]["cluster"]);
+            let port = self.port()?;
+            let cluster = &mut self.files[index]["stream"]["cluster"];
             cluster["tls"] = json!({"certificate": certificate, "key": key, "ca": ca});
             cluster["clients"] = json!({"port": port, "credentials_file": credentials});
             members.push(format!("127.0.0.1:{port}"));
@@ -59,9 +63,10 @@ impl Fleet {
 
     /// A client node as an autoscaler starts it: with two variables, and without a file, an id or an API.
     pub fn bare_client(&self, name: &str) -> io::Result<Node> {
-        let (mut node, credential) =
-            (Node::new(&self.dir.join(name), ["run"]), fs::read_to_string(self.join_credential())?);
-        (node.name, node.program) = (name.to_owned(), self.program.clone());
+        let mut node = Node::new(&self.dir.join(name), ["run"]);
+        let credential = fs::read_to_string(self.join_credential())?;
+        node.name = name.to_owned();
+        node.program = self.program.clone();
         node.variables =
             vec![("CREWLET_JOIN", self.client_address().into()), ("CREWLET_JOIN_CREDENTIAL", credential.into())];
         Ok(node)

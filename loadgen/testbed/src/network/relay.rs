@@ -64,7 +64,8 @@ impl Relay {
         dialler.set_nodelay(true)?;
         let ends = [dialler.peer_addr()?.port(), dialler.local_addr()?.port()];
         let (from_dialler, to_dialler) = dialler.into_split();
-        let (mut from_dialler, mut connect) = (BufReader::new(from_dialler), String::new());
+        let mut from_dialler = BufReader::new(from_dialler);
+        let mut connect = String::new();
         let identified = async {
             match &self.from {
                 Dialler::Named(from) => return Ok(from.clone()),
@@ -79,7 +80,8 @@ impl Relay {
             shared.member(&field(&connect, "name")?).await
         };
         let from = shared.env.within(shared.env.now() + KNOWN_WITHIN, identified).await.map_err(io::Error::other)??;
-        let (link, mut closings) = ([&*from, &*self.to], shared.closings.subscribe());
+        let link = [&*from, &*self.to];
+        let mut closings = shared.closings.subscribe();
         let earlier = closings.borrow().len();
         if is_cut(&shared.cuts.borrow(), link) {
             return Ok(());

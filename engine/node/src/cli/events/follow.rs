@@ -55,8 +55,10 @@ pub(super) async fn run(
 
 impl Follower<'_> {
     async fn follow(mut self, newest: impl Future<Output = CommandResult<Answer<Rows>>>) -> CommandResult<Exit> {
-        let (mut newest, mut retry) = (Some(newest), Backoff::default());
-        let (mut is_first, mut is_lost) = (true, false);
+        let mut newest = Some(newest);
+        let mut retry = Backoff::default();
+        let mut is_first = true;
+        let mut is_lost = false;
         loop {
             if let Some(mut messages) = self.connect(!is_first).await? {
                 let why = loop {
@@ -74,7 +76,8 @@ impl Follower<'_> {
                         if std::mem::take(&mut is_lost) {
                             tell!("crewlet: connected again");
                         }
-                        (self.cursor, retry) = (Some(id.parse().map_err(|_| other_version())?), Backoff::default());
+                        self.cursor = Some(id.parse().map_err(|_| other_version())?);
+                        retry = Backoff::default();
                     }
                     self.show(&message)?;
                 };

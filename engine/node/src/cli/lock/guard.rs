@@ -69,7 +69,8 @@ fn inherit(descriptor: RawFd) -> io::Result<Link> {
 
 /// Returns the command's status, or `None` if the lease or `lock` ended first.
 async fn guard(env: &Env, args: &Args, link: &mut Link) -> io::Result<Option<i32>> {
-    let (lock, every) = (getppid(), Duration::from_millis(args.every_ms));
+    let lock = getppid();
+    let every = Duration::from_millis(args.every_ms);
     let mut children = signal(SignalKind::child())?;
     // The guard is in the job's group until the command runs. No signal to the job or the service may stop or end it.
     let survived = Signals::listen(args.in_terminal)?;
@@ -107,7 +108,8 @@ async fn guard(env: &Env, args: &Args, link: &mut Link) -> io::Result<Option<i32
     }
     link.send(&Report::Started(command.as_raw_pid())).await;
 
-    let (mut look_at, mut is_halted) = (env.now() + every, false);
+    let mut look_at = env.now() + every;
+    let mut is_halted = false;
     loop {
         tokio::select! {
             biased;

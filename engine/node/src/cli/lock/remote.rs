@@ -75,9 +75,12 @@ impl Claim {
         let env = self.nodes.env.clone();
         let until = env.now() + wait;
         // After the wait, each node gets an attempt, and two more settle a doubt.
-        let (mut spare, mut rejections, mut is_first) = (self.nodes.count() + 2, 0, true);
+        let mut spare = self.nodes.count() + 2;
+        let mut rejections = 0;
+        let mut is_first = true;
         loop {
-            let (sent, was_in_doubt) = (Moment::now(&env), self.in_doubt);
+            let sent = Moment::now(&env);
+            let was_in_doubt = self.in_doubt;
             let wait = until.since(sent.at).min(WAIT_EACH);
             let action = format!("acquire?wait={}ms", wait.as_millis());
             // A signal may drop this future while the request is under way.
@@ -197,13 +200,17 @@ impl Lease {
 ///
 /// A slow request stays pending while the next node gets one too, so neither a slow node nor a hung one costs the lease.
 async fn renew(nodes: Arc<Nodes>, proof: Arc<LeaseProof>, ttl: Duration, term: watch::Sender<Term>) {
-    let (nodes, proof, env) = (&*nodes, &*proof, &nodes.env);
+    let proof = &*proof;
+    let env = &nodes.env;
+    let nodes = &*nodes;
     let after_a_third = |end: Moment| Moment::now(env).plus(end.at.since(env.now()) / 3);
     let mut end = term.borrow().end;
-    let (mut due, mut pending) = (after_a_third(end), FuturesUnordered::new());
+    let mut due = after_a_third(end);
+    let mut pending = FuturesUnordered::new();
     while env.now() < end.at {
         if due.has_passed(env) {
-            let (sent, by) = (Moment::now(env), end.at);
+            let sent = Moment::now(env);
+            let by = end.at;
             pending.push(async move { (sent, nodes.ask::<HeldLease>("renew", proof, by).await) });
             due = sent.plus(ANSWER_WITHIN.min(ttl / 8));
         }

@@ -34,7 +34,8 @@ impl Signals {
         let is_heard = |signal: &Signal| !((in_terminal || *signal == Signal::HUP) && is_ignored(*signal));
         let heard = PASSED_ON.into_iter().filter(is_heard).map(Signal::as_raw);
         let mut signals = SignalsInfo::<WithRawSiginfo>::new(heard)?;
-        let (handle, (send, received)) = (signals.handle(), mpsc::unbounded_channel());
+        let handle = signals.handle();
+        let (send, received) = mpsc::unbounded_channel();
         tasks::thread("signals", move || {
             for info in signals.forever() {
                 let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
@@ -85,7 +86,8 @@ fn is_ignored(signal: Signal) -> bool {
 pub(super) fn suffer(signal: Signal) {
     // SAFETY: zeroes are a valid `sigaction`, with the default action. The last call puts back what the first one found.
     unsafe {
-        let (default, mut before): (libc::sigaction, libc::sigaction) = (std::mem::zeroed(), std::mem::zeroed());
+        let default: libc::sigaction = std::mem::zeroed();
+        let mut before: libc::sigaction = std::mem::zeroed();
         // SIGSTOP has no other action.
         let is_replaced = libc::sigaction(signal.as_raw(), &default, &mut before) == 0;
         libc::raise(signal.as_raw());

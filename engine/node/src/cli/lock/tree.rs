@@ -92,7 +92,8 @@ impl Tree {
         for process in processes().into_iter().filter(|process| !self.earlier.contains(&process.id)) {
             children.entry(process.parent).or_default().push(process);
         }
-        let (mut found, mut parents) = (Vec::new(), vec![getpid().as_raw_pid()]);
+        let mut found = Vec::new();
+        let mut parents = vec![getpid().as_raw_pid()];
         while let Some(parent) = parents.pop() {
             for child in children.remove(&parent).unwrap_or_default() {
                 parents.push(child.id);

@@ -81,7 +81,8 @@ pub(super) async fn raise<B: Bucket>(buckets: &Buckets<B>, found: &Found, run: u
         let entries;
         (entries, next) = bulk::page(objects, cursor).await?;
         for slot in LIFTED {
-            let (prefix, mut own) = (prefix(slot), Vec::new());
+            let prefix = prefix(slot);
+            let mut own = Vec::new();
             for (key, version) in &entries {
                 if let Some(key) = key.as_str().strip_prefix(&prefix) {
                     own.push((Key::parse(key).map_err(answer::Error::from)?, version.value.clone()));
@@ -109,7 +110,8 @@ async fn clear<B: Bucket>(objects: &B, until: Instant) -> Result<(), Error> {
 
 /// Copies the records of the lifted buckets, and returns the floor for them.
 async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
-    let (mut highest, mut newest) = (0, Timestamp::UNIX_EPOCH);
+    let mut highest = 0;
+    let mut newest = Timestamp::UNIX_EPOCH;
     for slot in LIFTED {
         let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
@@ -117,7 +119,8 @@ async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
             ((entries, next), writes) = (bulk::page(bucket(hold.buckets, slot), cursor).await?, Vec::new());
             for (key, version) in entries {
                 let token = version.value.as_ref().map_or(0, |value| records::token(slot, value));
-                (highest, newest) = (version.revision.max(token).max(highest), version.written.max(newest));
+                highest = version.revision.max(token).max(highest);
+                newest = version.written.max(newest);
                 let aside = Key::parse(&format!("{}{key}", prefix(slot))).map_err(answer::Error::from)?;
                 writes.push((aside, version.value.map_or(Write::Removal, Write::Value)));
             }

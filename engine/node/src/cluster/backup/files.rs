@@ -82,7 +82,8 @@ pub(super) fn complete(dir: &Path, manifest: &Manifest) -> Result<(), Error> {
 /// Checks the manifest, and every file against it.
 pub(crate) fn verify(dir: &Path) -> Result<Manifest, Error> {
     fs::metadata(dir).map_err(Error::io(dir))?;
-    let (path, mut text) = (dir.join(MANIFEST), Vec::new());
+    let path = dir.join(MANIFEST);
+    let mut text = Vec::new();
     open(&path)?.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text).map_err(Error::io(&path))?;
     if text.len() as u64 > MANIFEST_BYTES_MAX {
         return Err(Error::Damaged { path, why: format!("it is above the limit of {} MiB", MANIFEST_BYTES_MAX >> 20) });
@@ -107,7 +108,8 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn create(dir: &Path, name: &str) -> Result<Writer, Error> {
-        let (path, mut part) = (path_of(dir, name), Part::default());
+        let path = path_of(dir, name);
+        let mut part = Part::default();
         name.clone_into(&mut part.name);
         Ok(Writer { file: create(&path)?, path, digest: Sha256::new(), part })
     }
@@ -152,11 +154,13 @@ impl Reader {
 
     /// The number of records before the next page, and its frames. `None` at the end of an intact file.
     pub(super) fn page(&mut self) -> Result<Option<(u64, Bytes)>, Error> {
-        let (offset, mut page) = (self.records, Vec::new());
+        let offset = self.records;
+        let mut page = Vec::new();
         while self.records - offset < PAGE_RECORDS
             && let Some(head) = self.head()?
         {
-            let (start, size) = (page.len(), frame::size(head).map_err(|why| self.damaged(why))?);
+            let start = page.len();
+            let size = frame::size(head).map_err(|why| self.damaged(why))?;
             if start > 0 && start + size > PAGE_BYTES {
                 self.next = Some(head);
                 break;

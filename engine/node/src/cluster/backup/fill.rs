@@ -40,7 +40,9 @@ async fn begin_in<S: Store>(
         return Err(Error::Unfinished(cold.began_at));
     }
     let mut marker = Marker::default();
-    (marker.run, marker.began_at, marker.backup) = (run, site.env.wall(), Some(manifest.checksum.clone()));
+    marker.run = run;
+    marker.began_at = site.env.wall();
+    marker.backup = Some(manifest.checksum.clone());
     marker.taken_at = Some(manifest.began_at);
     marker.expected = manifest.parts.iter().map(|part| (part.name.clone(), part.records)).collect();
     if earlier.is_some_and(|earlier| earlier.phase == Phase::Filling) {

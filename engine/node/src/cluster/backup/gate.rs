@@ -52,7 +52,8 @@ impl Admitted {
 }
 
 async fn revision_by_quorum<B: Bucket>(objects: &B) -> Result<u64, Unknown> {
-    let (key, barrier) = (marker::key(), objects.barrier(objects.deadline()).await?.revision);
+    let key = marker::key();
+    let barrier = objects.barrier(objects.deadline()).await?.revision;
     let found = objects.since(&Filter::only(&key), std::slice::from_ref(&key), barrier, objects.deadline()).await?;
     Ok(found.first().map_or(0, |(_, version)| version.revision))
 }
@@ -88,7 +89,9 @@ pub(crate) async fn watch(site: &Site, faults: &Faults) {
 
 /// Waits at a node's start until the store is complete. With a note beside its `database`, it sets the floors first.
 pub(crate) async fn wait(site: &Site, database: &Path, faults: &Faults) {
-    let (note, started, run) = (cold::note_of(database), site.env.wall(), site.env.random() >> 11);
+    let note = cold::note_of(database);
+    let started = site.env.wall();
+    let run = site.env.random() >> 11;
     loop {
         let pause = match Box::pin(pass(site, &note, started, run)).await {
             Ok(None) => return faults.clear(Kind::RestoreUnfinished, SUBJECT),

@@ -112,7 +112,8 @@ impl<'a, B: Bucket> Hold<'a, B> {
     }
 
     async fn write(&mut self, value: Option<Bytes>) -> Result<(), Error> {
-        let (objects, write) = (bucket(self.buckets, &OBJECTS), value.clone().map_or(Write::Removal, Write::Value));
+        let objects = bucket(self.buckets, &OBJECTS);
+        let write = value.clone().map_or(Write::Removal, Write::Value);
         self.revision = match objects.put(&marker::key(), write, Expect::At(self.revision)).await? {
             Put::Stored(revision) => revision,
             Put::Conflict(Some(version)) if version.value == value => version.revision,

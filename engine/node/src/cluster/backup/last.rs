@@ -27,7 +27,8 @@ fn key() -> Key {
 /// Records a complete backup, unless a newer one is recorded.
 pub(crate) async fn record(env: &Env, plane: &Plane, manifest: &Manifest) -> Result<(), Error> {
     manifest.check().map_err(|why| Error::Invalid(format!("the manifest: {why}")))?;
-    let (mut new, now) = (LastBackup::default(), env.wall());
+    let mut new = LastBackup::default();
+    let now = env.wall();
     new.began_at = manifest.began_at;
     if is_ahead(&new, now) {
         return Err(Error::Invalid(format!(
@@ -42,7 +43,8 @@ pub(crate) async fn record(env: &Env, plane: &Plane, manifest: &Manifest) -> Res
             Some(_) | None => Step::Put(Write::Value(new.encode()), ()),
         })
     };
-    let (key, about) = (key(), ("record", KEY));
+    let key = key();
+    let about = ("record", KEY);
     Ok(
         on!(plane, store => Box::pin(modify(bucket(store.buckets(), &OBJECTS), &key, Begin::Reading, about, decide)).await)?,
     )
@@ -54,7 +56,8 @@ pub(crate) async fn age(env: &Env, plane: &Plane) -> Result<Option<Duration>, Un
     let found = on!(plane, store => bucket(store.buckets(), &OBJECTS).get(&key).await)?;
     let Some(value) = found.and_then(|version| version.value) else { return Ok(None) };
     let unknown = |cause| Unknown::settled("read", KEY, cause);
-    let (last, now) = (LastBackup::decode(&value).map_err(unknown)?, env.wall());
+    let last = LastBackup::decode(&value).map_err(unknown)?;
+    let now = env.wall();
     if is_ahead(&last, now) {
         return Err(unknown(Cause::Garbage("a backup from the future".into())));
     }

@@ -31,7 +31,8 @@ struct Carried {
 /// Adds the held leases to an export. Call it while no client reaches the store.
 pub(crate) async fn export(site: &Site, dir: &Path) -> Result<(), Error> {
     let held = on!(&site.plane, store => site.retried(|| Box::pin(read(store.buckets()))).await)?;
-    let (path, dir) = (dir.join(FILE), dir.to_owned());
+    let path = dir.join(FILE);
+    let dir = dir.to_owned();
     let write = move || {
         fs::write(dir.join(FILE), serde_json::to_vec(&held)?)?;
         [dir.join(FILE), dir].iter().try_for_each(|path| fs::File::open(path)?.sync_all())
@@ -72,7 +73,8 @@ pub(crate) async fn import(site: &Site, dir: &Path) -> Result<(), Error> {
     for Carried { is_duty, key, written, record } in held {
         if site.env.wall().duration_since(written).as_millis() <= record.ttl_ms.into() {
             let key = Key::parse(&key).map_err(|_| Error::Invalid(format!("{FILE} has the key {key:?}")))?;
-            let (slot, value) = (if is_duty { &DUTIES } else { &LEASES }, Write::Value(record.encode()));
+            let slot = if is_duty { &DUTIES } else { &LEASES };
+            let value = Write::Value(record.encode());
             // A conflict is with an earlier attempt.
             let _stored = on!(&site.plane, store => Box::pin(bucket(store.buckets(), slot).put(&key, value, Expect::At(0))).await)?;
         }

@@ -37,7 +37,8 @@ struct RevisionLine {
 }
 
 pub(super) async fn page(site: &Site, part: &str, cursor: Cursor) -> Result<(Page, Bytes), Error> {
-    let (mut page, mut frames) = (Page::default(), Vec::new());
+    let mut page = Page::default();
+    let mut frames = Vec::new();
     page.at = site.env.wall();
     if part != REVISIONS {
         let slot = slot_of(part)?;

@@ -66,7 +66,8 @@ impl Site {
 
     /// Repeats a step while its result is unknown. An error makes the whole copy begin again.
     pub(super) async fn retried<'a, T>(&self, step: impl Fn() -> BoxFuture<'a, Result<T, Error>>) -> Result<T, Error> {
-        let (by, mut retry) = (self.env.now() + PAGE_RETRIED_FOR, Backoff::default());
+        let by = self.env.now() + PAGE_RETRIED_FOR;
+        let mut retry = Backoff::default();
         loop {
             match step().await {
                 Err(error @ Error::Store(_)) if error.is_retriable() && self.env.now() < by => {}
@@ -164,18 +165,21 @@ impl<N: Steps> Copying<'_, N> {
             }
             let charges: Vec<_> = all.into_iter().filter(|(key, _)| charge::is_key(key)).collect();
             if let Some(known) = &known {
-                let (newer, mut bytes) =
-                    (Vec::from_iter(charges.iter().filter(|one| !known.contains(one))), Vec::new());
+                let newer = Vec::from_iter(charges.iter().filter(|one| !known.contains(one)));
+                let mut bytes = Vec::new();
                 for (key, value) in &newer {
                     frame::put(&mut bytes, key, value.as_deref()).map_err(Error::Invalid)?;
                 }
-                (frames, records) = (bytes.into(), newer.len() as u64);
+                frames = bytes.into();
+                records = newer.len() as u64;
             }
-            (self.manifest.began_at, self.manifest.ended_at) = (*self.began_at.get_or_insert(page.at), page.at);
+            self.manifest.began_at = *self.began_at.get_or_insert(page.at);
+            self.manifest.ended_at = page.at;
             self.manifest.highest = self.manifest.highest.max(page.highest);
             self.ids.extend(page.key_ids);
             // The file begins with the first page, so that a node that refuses leaves the directory empty.
-            let (dir, spared) = (self.dir.to_owned(), self.spared);
+            let dir = self.dir.to_owned();
+            let spared = self.spared;
             let append = move || {
                 files::check_space(&dir, spared)?;
                 let mut writer = open.map_or_else(|| Writer::create(&dir, part), Ok)?;
@@ -185,7 +189,8 @@ impl<N: Steps> Copying<'_, N> {
             let Some(next) = page.next else {
                 return Ok(Copied { writer, last: cursor, charges: charges.into_iter().collect() });
             };
-            (open, cursor) = (Some(writer), next);
+            open = Some(writer);
+            cursor = next;
         }
     }
 }
@@ -198,7 +203,8 @@ pub(crate) async fn restore<N: Steps>(node: &N, env: &Env, dir: &Path) -> Result
     let run = env.random() >> 11;
     node.begin(run, &manifest).await?;
     for part in &manifest.parts {
-        let (dir, listed) = (dir.to_owned(), part.clone());
+        let dir = dir.to_owned();
+        let listed = part.clone();
         // The reader checks the file again, so one that changed since leaves the restore unfinished.
         let mut reader = blocking(move || Reader::open(&dir, &listed)).await?;
         loop {

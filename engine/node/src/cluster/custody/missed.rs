@@ -64,19 +64,24 @@ impl CatchUp {
     async fn follow(&self, interval: impl Fn() -> Duration) {
         let Events { env, plane, local, .. } = &self.events;
         let broadcast = plane.broadcast();
-        let (mut losses, mut cut, mut failures) = (broadcast.losses(), BTreeMap::new(), 0_u32);
+        let mut losses = broadcast.losses();
+        let mut cut = BTreeMap::new();
+        let mut failures = 0_u32;
         let mut is_due = true;
         local.set_completeness(Completeness::Unasked);
         loop {
             if broadcast.is_connected() && losses != broadcast.losses() {
-                (losses, failures, is_due) = (broadcast.losses(), 0, true);
+                losses = broadcast.losses();
+                failures = 0;
+                is_due = true;
                 cut.clear();
                 local.note_gap();
             }
             if is_due && broadcast.is_connected() && local.keeps_log() {
                 match self.fetch(&mut cut, losses).await {
                     Ok(completeness) => {
-                        (failures, is_due) = (0, false);
+                        failures = 0;
+                        is_due = false;
                         local.set_completeness(completeness);
                     }
                     Err(error) => {
@@ -137,14 +142,16 @@ impl CatchUp {
 
     /// Copies a peer's log to its end. Returns whether that log was complete.
     async fn copy(&self, node: &str, mut reached: Option<String>) -> Result<bool, String> {
-        let (Events { env, local, .. }, mut count) = (&self.events, 0);
+        let Events { env, local, .. } = &self.events;
+        let mut count = 0;
         loop {
             let question = Question::Missed { cursor: reached.clone() };
             let reply = self.events.ask(PAGES, node, &question, PAGE_WITHIN).await?;
             let Reply::Page { events, cursor, has_more, is_complete } = reply else { return Err(wrong_reply(node)) };
             if reached.as_ref() != Some(&cursor) {
                 count += events.len();
-                let (events, place) = (events.into_iter().map(from_wire).collect(), (node.to_owned(), cursor.clone()));
+                let events = events.into_iter().map(from_wire).collect();
+                let place = (node.to_owned(), cursor.clone());
                 local.store_fetched(events, Some(place), env.wall()).await.map_err(|error| error.to_string())?;
             } else if has_more {
                 return Err(wrong_reply(node));

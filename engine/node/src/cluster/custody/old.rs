@@ -63,7 +63,8 @@ impl Events {
     }
 
     async fn send_newest(&self, question: &Message) -> Result<(), String> {
-        let (local, broadcast) = (&self.local, self.plane.broadcast());
+        let local = &self.local;
+        let broadcast = self.plane.broadcast();
         let newest = EventQuery { limit: SENT_MAX, without_turns: true, ..EventQuery::default() };
         for row in local.events(&newest).await.map_err(|error| error.to_string())? {
             // A sweep may have deleted it since.

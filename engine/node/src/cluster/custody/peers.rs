@@ -90,7 +90,8 @@ impl Events {
         question: &Question,
         within: Duration,
     ) -> Result<Reply, String> {
-        let (subject, failed) = (subject(topic, node), |why: String| format!("node {node}: {why}"));
+        let subject = subject(topic, node);
+        let failed = |why: String| format!("node {node}: {why}");
         let asked = self.topic(&subject).ask_all(self.seal(question).map_err(failed)?, within).await;
         match asked.map_err(|unknown| failed(unknown.to_string()))?.next_raw().await {
             None => Err(format!("node {node} did not answer within {} s", within.as_secs())),

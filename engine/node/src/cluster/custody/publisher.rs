@@ -45,7 +45,8 @@ impl<'a> Publisher<'a> {
 
     /// Publishes until `stop`, and then once more.
     pub(super) async fn run(mut self, stop: impl Future<Output = ()>) {
-        let (events, faults) = (self.events, self.faults);
+        let events = self.events;
+        let faults = self.faults;
         tokio::select! {
             () = Box::pin(self.publish()) => {}
             () = report_drops(events, faults) => {}
@@ -63,7 +64,8 @@ impl<'a> Publisher<'a> {
     }
 
     async fn publish(&mut self) {
-        let (env, mut outbox) = (&self.events.env, self.events.local.outbox());
+        let env = &self.events.env;
+        let mut outbox = self.events.local.outbox();
         let mut retry = None;
         loop {
             outbox.mark_unchanged();
@@ -101,7 +103,8 @@ impl<'a> Publisher<'a> {
 
     /// Offers a batch to each data node in turn. One that did not answer may still take it.
     async fn find_keeper(&mut self, batch: &str, question: &Question) -> Result<String, String> {
-        let (last, mut error) = (self.last.take(), None);
+        let last = self.last.take();
+        let mut error = None;
         if let Some(node) = &last {
             match self.offer(node, batch, question).await {
                 Ok(keeper) => return Ok(keeper),
@@ -141,7 +144,8 @@ impl<'a> Publisher<'a> {
 
 /// Counts the events that the outbox drops, and names the fault. The next batch with a keeper ends it.
 async fn report_drops(events: &Events, faults: &Faults) {
-    let (mut outbox, mut counted) = (events.local.outbox(), 0);
+    let mut outbox = events.local.outbox();
+    let mut counted = 0;
     loop {
         let Ok(dropped) = outbox.wait_for(|dropped| *dropped > counted).await.map(|dropped| *dropped) else { return };
         EVENTS_DROPPED.add(&[], dropped - counted);

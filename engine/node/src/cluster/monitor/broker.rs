@@ -69,8 +69,10 @@ async fn look_at_links(
     round: &mut Round,
 ) {
     let those = |did: bool| reached.iter().filter(move |(_, reached)| **reached == did).map(|(name, _)| name);
-    let (linked, silent): (BTreeSet<&String>, BTreeSet<&String>) = (those(true).collect(), those(false).collect());
-    let (left, all) = (linked.len() + usize::from(options.is_member()), options.members.len());
+    let linked: BTreeSet<&String> = those(true).collect();
+    let silent: BTreeSet<&String> = those(false).collect();
+    let left = linked.len() + usize::from(options.is_member());
+    let all = options.members.len();
     if left <= all / 2 {
         let detail = format!("this node reaches {left} of {all} members. Start the others, or repair the network");
         round.found(Kind::NoQuorum, "", BRIEFLY, detail);

@@ -37,7 +37,8 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) async fn look(&mut self, options: &Options, own: Option<&Own>, plane: &Plane, round: &mut Round) {
-        let (env, known) = (&options.env, plane.offsets(&options.env));
+        let env = &options.env;
+        let known = plane.offsets(&options.env);
         let is_heard = |member: &String| known.members().any(|(name, _)| name == member);
         if (known.exceed(MARGIN) || options.members.len() > 1 && !options.members.iter().all(is_heard))
             && let Err(unknown) = self.ask(options, own, plane).await
@@ -77,7 +78,9 @@ impl Watch {
     }
 
     async fn ask(&mut self, options: &Options, own: Option<&Own>, plane: &Plane) -> Result<(), engine::Unknown> {
-        let (env, clocks, asked) = (&options.env, on!(plane, store => store.clocks()), options.env.now());
+        let env = &options.env;
+        let clocks = on!(plane, store => store.clocks());
+        let asked = options.env.now();
         match (own.filter(|_| options.members.len() > 1), plane) {
             (Some(own), _) => {
                 let readings = own.system.clocks(&options.members).await?;
@@ -106,7 +109,8 @@ pub(super) fn is_far_ahead(member: &str, clocks: &[(&str, Span)], all: usize) ->
 }
 
 fn describe(whose: &str, ahead: SignedDuration) -> String {
-    let (seconds, way) = (ahead.abs().as_secs_f64(), if ahead.is_positive() { "ahead of" } else { "behind" });
+    let seconds = ahead.abs().as_secs_f64();
+    let way = if ahead.is_positive() { "ahead of" } else { "behind" };
     format!("the clock of {whose} is {seconds:.1} s {way} the members' median. Synchronise the clocks of all hosts")
 }
 
@@ -128,7 +132,8 @@ pub(super) async fn until_confirmed(
     };
     tracing::info!(%written, "clock_awaits_confirmation");
     let mut joining = joining.clone();
-    (joining.without_store, joining.client_port) = (true, None);
+    joining.without_store = true;
+    joining.client_port = None;
     let server = NodeBroker::start_joining(settings.clone(), joining, env.clone()).await?;
     loop {
         env.sleep(ASK_EVERY).await;

@@ -77,7 +77,8 @@ pub(super) async fn run(options: &Options, own: &Own, plane: &Plane) {
             own.suspicions.hear(&candidates, env.now());
             let mut slow = Box::pin(leaders.look(options, own, &candidates)).await;
             if hung_at.lock().is_some() {
-                let (node, what) = (&options.node, "did not return, so its node has killed the broker. Check its disk");
+                let node = &options.node;
+                let what = "did not return, so its node has killed the broker. Check its disk";
                 slow.insert(node.clone(), format!("synced writes on {node} {what}"));
             }
             options.faults.set(Kind::MemberSlow, slow);
@@ -92,7 +93,9 @@ async fn watch_disk(
     timings: &Mutex<Timings>,
     hung_at: &Mutex<Option<Instant>>,
 ) {
-    let (mut probe, mut samples, mut timeouts) = (own.disk.clone(), Samples::default(), 0);
+    let mut probe = own.disk.clone();
+    let mut samples = Samples::default();
+    let mut timeouts = 0;
     loop {
         // The others must write before and after this write. A stall of all disks then kills no broker.
         let could_stop = own.suspicions.may_stop(Suspicion::HungDisk, env.now());
@@ -109,7 +112,8 @@ async fn watch_disk(
         };
         {
             let mut timings = timings.lock();
-            (timings.disk, timings.writes) = (times.map(|[fastest, ..]| fastest), writes);
+            timings.disk = times.map(|[fastest, ..]| fastest);
+            timings.writes = writes;
             timings.jitter = times.map_or(Duration::ZERO, |[fastest, .., slow, _]| slow - fastest);
             let mut hung_at = hung_at.lock();
             *hung_at = hung_at.map(|at| if timings.writes { at } else { env.now() });
@@ -137,7 +141,8 @@ async fn survey(
     own: &Mutex<Timings>,
     suspicions: &Suspicions,
 ) -> Candidates {
-    let (Options { env, node, members, .. }, mut all) = (options, Candidates::default());
+    let Options { env, node, members, .. } = options;
+    let mut all = Candidates::default();
     let asked = Vec::from_iter(members.iter().map(|member| ping(env, plane, member)));
     let answers = members.iter().cloned().zip(join_all(asked).await);
     let mut answers = BTreeMap::from_iter(answers.filter_map(|(member, answer)| Some((member, answer?))));
@@ -157,7 +162,8 @@ async fn survey(
     all.timings.insert(node.clone(), suspicions.announce(own.clone()));
     let offsets = plane.offsets(env);
     let wrong = offsets.members().filter(|(_, ahead)| offsets.is_confirmed() && ahead.unsigned_abs() > TOLERATED);
-    (all.members, all.wrong_clocks) = (members.clone(), wrong.map(|(member, _)| member.to_owned()).collect());
+    all.members = members.clone();
+    all.wrong_clocks = wrong.map(|(member, _)| member.to_owned()).collect();
     all
 }
 

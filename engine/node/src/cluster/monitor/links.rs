@@ -33,7 +33,8 @@ pub(crate) async fn ask(
     routes_of: BTreeSet<String>,
     is_complete: impl Fn(&Links) -> bool,
 ) -> Links {
-    let (mut links, mut question) = (Links::default(), LinksQuestion::default());
+    let mut links = Links::default();
+    let mut question = LinksQuestion::default();
     if is_complete(&links) {
         return links;
     }
@@ -53,7 +54,8 @@ pub(crate) async fn ask(
 
 /// Answers for as long as the connection lives.
 pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broadcast) {
-    let (env, last) = (&options.env, &Mutex::new(None::<(Instant, Reach)>));
+    let env = &options.env;
+    let last = &Mutex::new(None::<(Instant, Reach)>);
     let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
     let answer = |question: bytes::Bytes| async move {
         let question: LinksQuestion = serde_json::from_slice(&question).ok()?;
@@ -83,7 +85,8 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
 
 /// Signals `Faults::lossy` while this node lacks a link, or a member does. A member's clients cannot see its links.
 pub(super) async fn signal_losses(options: &Options, broadcast: &Broadcast) {
-    let (Options { env, faults, .. }, heard) = (options, Notify::new());
+    let Options { env, faults, .. } = options;
+    let heard = Notify::new();
     let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
     let note = |event| {
         if matches!(event, TopicEvent::Message(..)) {

@@ -46,7 +46,8 @@ impl Mesh {
         leases.retain(|id, lease| unheard.contains(id) && Presence::read(lease.meta.as_ref()).broker_address.is_some());
         let with_broker = leases.keys().cloned().collect();
         self.without_broker = &unheard - &with_broker;
-        let (lease_ttl, now) = (on!(plane, store => store.lease_ttl()), plane.time(&options.env));
+        let lease_ttl = on!(plane, store => store.lease_ttl());
+        let now = plane.time(&options.env);
         for (id, is_reached) in own.system.reached(&with_broker).await? {
             let lease = &leases[&id];
             if is_reached || nodes::silence(lease, lease_ttl, now).is_some() {

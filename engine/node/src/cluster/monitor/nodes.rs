@@ -43,7 +43,8 @@ impl Nodes {
         leases: &[LeaseView],
         round: &mut Round,
     ) -> Result<(), engine::Error> {
-        let (env, lease_ttl) = (&options.env, on!(plane, store => store.lease_ttl()));
+        let env = &options.env;
+        let lease_ttl = on!(plane, store => store.lease_ttl());
         // The broker's clock costs another listing, so an estimate comes first. It is never before the newest renewal.
         let renewed = leases.iter().filter_map(|lease| lease.deadline.checked_sub(lease_ttl).ok()).max();
         let mut clock = env.wall().max(renewed.unwrap_or(Timestamp::MIN));

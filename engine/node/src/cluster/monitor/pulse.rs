@@ -37,7 +37,8 @@ impl Pulse {
 
     /// Sends this process's name, and begins or ends listening. A failure only makes the next round ask.
     pub(super) async fn beat(&mut self, options: &Options, plane: &Plane, watches_nodes: bool) {
-        let (broadcast, process) = (plane.broadcast(), on!(plane, store => store.owner()));
+        let broadcast = plane.broadcast();
+        let process = on!(plane, store => store.owner());
         let beat = async {
             if self.members.is_none() {
                 self.members = Some(broadcast.listen(MEMBER_ALIVE).await?);

@@ -115,11 +115,14 @@ async fn sound_member<'a>(server: &NodeBroker, others: &'a BTreeSet<String>) -> 
 async fn may_refill(env: &Env, server: &NodeBroker, node: &str, members: &BTreeSet<String>) -> Result<bool, Unknown> {
     let before = server.system().views_of(members).await;
     env.sleep(POLL_INTERVAL).await;
-    let (before, views) = (before?, server.system().views_of(members).await?);
-    let (own, earlier) = (witness::name(node), members.iter().take_while(|member| *member != node));
+    let before = before?;
+    let views = server.system().views_of(members).await?;
+    let own = witness::name(node);
+    let earlier = members.iter().take_while(|member| *member != node);
     let waiting = BTreeSet::from_iter(earlier.map(|member| witness::name(member)));
     let asked = members.iter().chain(&waiting).chain([&own]).cloned().collect();
-    let (readings, now) = (server.system().clocks(&asked).await?, env.now());
+    let readings = server.system().clocks(&asked).await?;
+    let now = env.now();
     let clocks = Vec::from_iter(readings.iter().map(|(name, reading)| (&**name, reading.at(now))));
     let has_majority = before.len().min(views.len()) > members.len() / 2
         && views.iter().all(|view| view.incomplete(&before, &views).is_none());

@@ -48,7 +48,8 @@ impl Roles {
         }
         self.processes = leases.iter().map(|lease| (node_of(&lease.owner), lease.owner.clone())).collect();
         let Some(missing) = missing_roles(nodes.values()) else { return self.suspects.clear() };
-        let (earlier, mut lasting) = (std::mem::take(&mut self.suspects), BTreeMap::new());
+        let earlier = std::mem::take(&mut self.suspects);
+        let mut lasting = BTreeMap::new();
         for missing in missing {
             let due = earlier.get(&missing.role).copied().unwrap_or_else(|| now + grace);
             if self.lasting.contains_key(&missing.role) {

@@ -193,7 +193,8 @@ impl Watch {
         }
         self.replicas_sound = false;
         let states = store.replicas().await?;
-        let (mut away, mut behind) = (BTreeSet::new(), BTreeMap::<&str, Vec<&str>>::new());
+        let mut away = BTreeSet::new();
+        let mut behind = BTreeMap::<&str, Vec<&str>>::new();
         for (bucket, replica) in states.iter().flat_map(|(bucket, all)| all.iter().map(move |one| (bucket, one))) {
             if replica.offline {
                 away.insert(&*replica.name);

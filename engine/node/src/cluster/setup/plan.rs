@@ -96,7 +96,8 @@ impl Plan {
 
     pub(super) fn check(&self) -> Result<(), String> {
         node_file::check_id(&self.name).map_err(|rule| format!("the cluster's name: {rule}"))?;
-        let (mut ids, mut addresses) = (BTreeSet::from([super::OPERATOR.to_owned()]), BTreeSet::new());
+        let mut ids = BTreeSet::from([super::OPERATOR.to_owned()]);
+        let mut addresses = BTreeSet::new();
         for host in self.hosts() {
             if !ids.insert(host.id.to_ascii_lowercase()) {
                 return Err(format!("the id {} is taken", host.id));
@@ -121,7 +122,8 @@ impl Plan {
     /// The rules for a new cluster. While a member is replaced, a plan has one more or less.
     pub(super) fn check_members(&self) -> Result<(), String> {
         let peers = self.members.iter().map(|host| (host.id.clone(), host.address(host.port))).collect();
-        let (listen, secret) = ((Ipv4Addr::UNSPECIFIED, 1).into(), Secret::new("-".repeat(SECRET_BYTES_MIN)));
+        let listen = (Ipv4Addr::UNSPECIFIED, 1).into();
+        let secret = Secret::new("-".repeat(SECRET_BYTES_MIN));
         ClusterSettings { name: self.name.clone(), listen, peers, secret, tls: None }
             .check()
             .map_err(|error| error.to_string())
@@ -135,7 +137,8 @@ impl Plan {
     /// The variables for the operator's commands. Only bash and zsh tell a sourced file its own path.
     pub(super) fn env_file(&self, operator: &Path) -> String {
         let apis = Vec::from_iter(self.members.iter().map(|host| format!("https://{}", host.address(self.api_port))));
-        let (first, all) = (apis.first().map_or("", String::as_str), apis.join(","));
+        let first = apis.first().map_or("", String::as_str);
+        let all = apis.join(",");
         let written_to = operator.to_string_lossy().replace('\'', r"'\''");
         format!(
             r#"# After you have moved this directory, source this file in bash or zsh, or from within the directory.
@@ -156,8 +159,10 @@ unset crewlet_dir
         let peers = String::from_iter(
             self.members.iter().map(|host| format!("{:?} = {:?}\n", host.id, host.address(host.port))),
         );
-        let (Host { id, port, .. }, name_lines, host, api_port) =
-            (own, self.name_lines(), own.listens_on(), self.api_port);
+        let Host { id, port, .. } = own;
+        let name_lines = self.name_lines();
+        let host = own.listens_on();
+        let api_port = self.api_port;
         let is_member = self.is_member(id);
         let clients = |port| format!("clients = {{ port = {port}, credentials_file = \"join-credentials\" }}\n");
         let clients = self.client_port.filter(|_| is_member).map(clients).unwrap_or_default();

@@ -17,7 +17,8 @@ pub(super) fn build(text: &str) -> Result<Builder, Flaw> {
     let mut anchors: HashMap<usize, Id> = HashMap::new();
     // The anchors of the lists and objects that have not ended. 0 stands for no anchor.
     let mut open = Vec::new();
-    let (mut content, mut began) = (None, 0);
+    let mut content = None;
+    let mut began = 0;
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| mend::yaml(text, offset(error.marker()), error.kind()))?;
         let at = offset(&span.start);

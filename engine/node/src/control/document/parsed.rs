@@ -30,7 +30,8 @@ impl Kind {
             };
             keys.clone().filter(is_known).count()
         };
-        let (company, node) = (known(Kind::Company), known(Kind::Node));
+        let company = known(Kind::Company);
+        let node = known(Kind::Node);
         (company != node).then_some(if company > node { Kind::Company } else { Kind::Node })
     }
 

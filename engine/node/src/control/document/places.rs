@@ -55,7 +55,9 @@ impl fmt::Display for Finding {
 /// The flaws in the order of the text, which is read once.
 pub(super) fn findings(text: &str, mut flaws: Vec<Flaw>) -> Vec<Finding> {
     flaws.sort_by_key(|flaw| flaw.at);
-    let (mut read, mut line, mut column) = (0, 1, 1);
+    let mut read = 0;
+    let mut line = 1;
+    let mut column = 1;
     let place = |Flaw { at, path, rule, too_large }| {
         let at = text.floor_char_boundary(at);
         for letter in text[read..at].chars() {

@@ -49,7 +49,8 @@ impl Walk<'_> {
             View::Scalar(..) if tree.is_null(id) => Value::Null,
             View::Scalar(text, style) => self.scalar(text, style, expected.kind()),
             View::List(items) => {
-                let (of, mut list) = (expected.item(), Vec::with_capacity(items.len()));
+                let of = expected.item();
+                let mut list = Vec::with_capacity(items.len());
                 for (index, item) in items.iter().enumerate() {
                     self.steps.push((*item, Some(index)));
                     list.push(self.value(*item, &of));

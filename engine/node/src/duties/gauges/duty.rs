@@ -114,13 +114,15 @@ async fn send(parts: &Parts, message: &'static [u8]) {
 
 /// Waits until the duty may be free. Returns whether this node has heard a holder.
 async fn until_silent(parts: &Parts) -> bool {
-    let (env, round) = (&parts.env, parts.round());
+    let env = &parts.env;
+    let round = parts.round();
     // Nodes that shed ask last. The jitter keeps a large fleet from asking all at once.
     let after = |wait: Duration| {
         let wait = if parts.sheds() { wait.max(round) } else { wait };
         env.now() + parts.plane.bursts().align(wait + env.jitter(wait.min(round / 3)))
     };
-    let (mut ask_at, mut has_heard) = (after(round / 3), false);
+    let mut ask_at = after(round / 3);
+    let mut has_heard = false;
     match parts.plane.broadcast().listen(SUBJECT).await {
         Ok(mut messages) => {
             while let Ok(Some(message)) = env.within(ask_at, messages.next()).await {

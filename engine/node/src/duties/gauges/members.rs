@@ -32,10 +32,12 @@ type Layout = Vec<(String, Option<BTreeSet<String>>)>;
 
 pub(super) async fn members(parts: &Parts, readings: &Readings, mut present: watch::Receiver<Present>) {
     let node = on!(&parts.plane, store => store.node());
-    let (mut sound, mut turn) = (None::<(Instant, Layout, Survey)>, 0_usize);
+    let mut sound = None::<(Instant, Layout, Survey)>;
+    let mut turn = 0_usize;
     let kept_for: Duration = parts.round() * ROUNDS_KEPT;
     while present.changed().await.is_ok() {
-        let (listed, earlier) = (present.borrow_and_update().clone(), sound.take());
+        let listed = present.borrow_and_update().clone();
+        let earlier = sound.take();
         let Some((began, nodes)) = listed else {
             readings.set(Topic::Members, parts.env.now(), Ok(Vec::new()));
             continue;
@@ -92,7 +94,8 @@ fn samples(survey: &Survey, plane: &Plane) -> Vec<Sample> {
 }
 
 fn size_samples((slot, size): (&Slot, BucketSize)) -> [Sample; 3] {
-    let (records, bytes) = (size.records as f64, size.bytes as f64);
+    let records = size.records as f64;
+    let bytes = size.bytes as f64;
     let by_records = if *slot == INBOX { records / RECORDS_MAX as f64 } else { 0.0 };
     let fill = size.max_bytes.map_or(0.0, |most| bytes / most as f64).max(by_records);
     [(&BUCKET_RECORDS, records), (&BUCKET_BYTES, bytes), (&BUCKET_FILL, fill)]

@@ -49,7 +49,9 @@ pub(super) struct Readings {
 impl Readings {
     pub(super) fn show(parts: &Parts) -> Readings {
         let kept = Arc::<Mutex<Kept>>::default();
-        let (env, broadcast, faults) = (parts.env.clone(), parts.plane.broadcast().clone(), parts.faults.watch());
+        let env = parts.env.clone();
+        let broadcast = parts.plane.broadcast().clone();
+        let faults = parts.faults.watch();
         let read = kept.clone();
         let shown = parts.sources.add(move |page: &mut Page| {
             // The lease outlasts the quorum, and a leader that is cut off still answers for a while.
@@ -58,7 +60,8 @@ impl Readings {
             if is_cut_off || !broadcast.is_connected() {
                 return;
             }
-            let (now, read) = (env.now(), read.lock());
+            let now = env.now();
+            let read = read.lock();
             for (metric, label, value) in read.values().filter(|(until, _)| now < *until).flat_map(|(_, all)| all) {
                 page.set(metric, label.as_slice(), *value);
             }

@@ -38,8 +38,8 @@ pub(super) async fn deliveries(parts: &Parts, readings: &Readings) {
 /// Deliveries wait on purpose for a paused seat, and for a week for a seat that left the company.
 async fn oldest(parts: &Parts, census: &mut Census) -> Reading {
     let pauses = on!(&parts.plane, store => store.pauses().list().await)?;
-    let (paused, applied): (HashSet<_>, _) =
-        (pauses.into_iter().map(|row| row.record.handle).collect(), parts.company());
+    let paused: HashSet<_> = pauses.into_iter().map(|row| row.record.handle).collect();
+    let applied: _ = parts.company();
     let has_left = |seat: &str| applied.as_ref().is_some_and(|applied| !applied.company.roles.contains_key(seat));
     let left_out = |seat: &str| paused.contains(seat) || has_left(seat);
     let longest = on!(&parts.plane, store => store.inbox().longest_wait(census, left_out).await)?;
@@ -59,7 +59,8 @@ pub(super) async fn dead_letters(parts: &Parts, readings: &Readings) {
 
 pub(super) async fn budget(parts: &Parts, readings: &Readings) {
     loop {
-        let (began, applied) = (parts.env.now(), parts.company());
+        let began = parts.env.now();
+        let applied = parts.company();
         let ceiling = |period: Period| {
             let tokens = applied.as_ref()?.company.budget.of(period)?;
             Some((&BUDGET_CEILING, Some(period.name()), tokens.get() as f64))

@@ -33,7 +33,8 @@ pub(super) struct Judged {
 
 /// Judges these webhooks, in their order. Without an answer of the store, a webhook counts as new.
 pub(super) async fn judge(plane: &Plane, webhooks: &[Verified<'_>], now: Timestamp) -> Vec<Judged> {
-    let (mut with_id, mut without_id) = (Vec::new(), BTreeMap::<&str, Vec<_>>::new());
+    let mut with_id = Vec::new();
+    let mut without_id = BTreeMap::<&str, Vec<_>>::new();
     for (index, one) in webhooks.iter().enumerate() {
         let hook = &one.row.record.hook;
         // The claim on a mention covers the retries of both its reports.

@@ -24,7 +24,8 @@ pub(super) const TTL: Duration = Duration::from_secs(270);
 
 /// Takes the duty whenever it is free and needed.
 pub(super) async fn take(parts: &Parts, surface: Arc<dyn Surface>) {
-    let (needed, wake) = (&Notify::new(), &Notify::new());
+    let needed = &Notify::new();
+    let wake = &Notify::new();
     let listen = async {
         // A company without a `register` costs no subscription.
         needed.notified().await;
@@ -92,8 +93,8 @@ impl Rule for Reconcile<'_> {
 
 /// Waits until the company has a `register`, or a record is left. Without both, it costs one listing.
 async fn until_needed(parts: &Parts) {
-    let (mut company, has_register) =
-        (parts.runtime.watch(), |applied: &Arc<Applied>| registered(applied).next().is_some());
+    let mut company = parts.runtime.watch();
+    let has_register = |applied: &Arc<Applied>| registered(applied).next().is_some();
     let is_left = async {
         drop(parts.runtime.watch().wait_for(Option::is_some).await);
         let failed = |error| tracing::debug!(%error, "integration_records_unknown");

@@ -92,7 +92,9 @@ impl Hooks {
 
     /// The hooks that call one of the addresses. The list is complete, or the result is a finding.
     async fn list(&self, wanted: &Wanted, addresses: &[String]) -> Result<Vec<Listed>, Finding> {
-        let (mut url, mut ours, mut seen) = (wanted.url.clone(), Vec::new(), 0);
+        let mut url = wanted.url.clone();
+        let mut ours = Vec::new();
+        let mut seen = 0;
         for _ in 0..PAGES_MAX {
             let reply = self.send(wanted, Method::GET, url.clone(), None).await?.accepted(wanted)?;
             let Ok(page) = serde_json::from_slice::<Vec<Value>>(&reply.body) else {

@@ -42,10 +42,14 @@ type Running = BTreeMap<String, Stored>;
 
 /// Reconciles until the company has no `register` and no record is left. `wake` asks for a new listing.
 pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notify) {
-    let (env, mut company) = (&parts.env, parts.runtime.watch());
+    let env = &parts.env;
+    let mut company = parts.runtime.watch();
     let mut fault = Fault { faults: &parts.faults, named: None };
-    let (mut running, mut attempts) = (Running::new(), FuturesUnordered::new());
-    let (mut pass, mut list_at, mut outages) = (None::<Pass>, env.now(), 0_u32);
+    let mut running = Running::new();
+    let mut attempts = FuturesUnordered::new();
+    let mut pass = None::<Pass>;
+    let mut list_at = env.now();
+    let mut outages = 0_u32;
     let sent = Sent::default();
     let after_outage = |error: &Unknown, outages: &mut u32| {
         tracing::warn!(%error, "integration_pass_unknown");
@@ -77,7 +81,9 @@ pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notif
                 }
                 let ((_, name), stored) = first.remove_entry();
                 running.insert(name.clone(), None);
-                let (parts, surface, applied) = (parts.clone(), surface.clone(), pass.applied.clone());
+                let parts = parts.clone();
+                let surface = surface.clone();
+                let applied = pass.applied.clone();
                 let sent = sent.clone();
                 let attempt = tasks::spawn(async move {
                     let result = Box::pin(attempt::run(&parts, &*surface, &sent, &applied, &name, stored)).await;
@@ -131,7 +137,8 @@ impl Pass {
         // After the listing, so that no listed record comes from a newer company.
         let target = on!(&parts.plane, store => Box::pin(store.config().target_by_quorum()).await)?;
         pass.is_current = target.is_some_and(|target| target.epoch == pass.applied.epoch);
-        let (mut busy, now) = (running.clone(), parts.env.wall());
+        let mut busy = running.clone();
+        let now = parts.env.wall();
         // Each converged record costs two digests, and a company may have 100,000.
         let (pass, busy) = tasks::blocking(move || {
             let mut all: Running = registered(&pass.applied).map(|name| (name.clone(), None)).collect();

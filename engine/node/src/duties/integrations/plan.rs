@@ -48,7 +48,8 @@ pub(super) fn due(
         _ => return is_current.then_some(AT_ONCE),
     };
     let hooks = Wanted::of(applied, name).ok().zip(record.hook.as_ref());
-    let (is_newer, disconnects) = (record.activated_at > applied.activated_at, record.disconnect.is_some());
+    let is_newer = record.activated_at > applied.activated_at;
+    let disconnects = record.disconnect.is_some();
     let may_disconnect = disconnects && hooks.as_ref().is_some_and(|(wanted, hook)| wanted.hook.sender == hook.sender);
     if !is_current && is_newer && !may_disconnect {
         return None;
@@ -96,7 +97,9 @@ pub(super) fn begun(mut record: Registration, wanted: Option<&Wanted>, node: &st
         record.phase = waiting(&record);
     }
     record.attempts = record.attempts.saturating_add(1);
-    (record.attempted_at, record.node, record.next_attempt_at) = (Some(now), Some(node.to_owned()), None);
+    record.attempted_at = Some(now);
+    record.node = Some(node.to_owned());
+    record.next_attempt_at = None;
     record
 }
 

@@ -13,7 +13,8 @@ pub(super) fn complete(description: &mut Value) {
     let mut schemas = derived.as_object().cloned().unwrap_or_default();
     schemas.values_mut().for_each(|schema| flatten(schema, &derived));
 
-    let (mut used, mut replies) = (BTreeSet::new(), BTreeSet::new());
+    let mut used = BTreeSet::new();
+    let mut replies = BTreeSet::new();
     for operation in parts(&mut description["paths"]).into_iter().flat_map(parts) {
         reach(operation, &schemas, &mut used);
         reach(&operation["responses"], &schemas, &mut replies);
@@ -53,7 +54,8 @@ fn reword(value: &mut Value) {
 /// Turns the `allOf` of `#[serde(flatten)]` into the one object that serde writes.
 fn flatten(schema: &mut Value, derived: &Value) {
     let Some(Value::Array(members)) = remove(schema, "allOf") else { return };
-    let (mut properties, mut required) = (Map::new(), Vec::new());
+    let mut properties = Map::new();
+    let mut required = Vec::new();
     for member in &members {
         let mut member = name(member).map_or(member, |name| &derived[name]).clone();
         flatten(&mut member, derived);

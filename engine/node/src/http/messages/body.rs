@@ -16,7 +16,9 @@ use crate::inbox::intake::form;
 
 /// The message of a request. A body that may be meant otherwise gets a warning.
 pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message, Warnings), ApiError> {
-    let (text, kind, mut warnings) = (decode(body)?, media_type(headers), Warnings::default());
+    let text = decode(body)?;
+    let kind = media_type(headers);
+    let mut warnings = Warnings::default();
     // curl names this type for `-d`, unless it is given another.
     let is_unnamed = kind == "application/x-www-form-urlencoded";
     if is_unnamed && let Some(message) = from_form(&text) {
@@ -58,7 +60,9 @@ fn from_form(body: &str) -> Option<Message> {
         return None;
     }
     let mut fields = form::fields(body)?;
-    let (text, key, id) = (fields.remove("text")?, fields.remove("conversation")?.parse().ok()?, fields.remove("id"));
+    let text = fields.remove("text")?;
+    let key = fields.remove("conversation")?.parse().ok()?;
+    let id = fields.remove("id");
     fields.is_empty().then_some(Message { text, id: id.filter(|id| !id.is_empty()), conversation: Some(key) })
 }
 

@@ -61,7 +61,8 @@ pub(in crate::http) async fn list(
     Path(seat): Path<String>,
     Query(Paging { limit, after }): Query<Paging>,
 ) -> Result<(Warnings, Json<Conversations>), ApiError> {
-    let (after, mut warnings) = (after.unwrap_or_default(), Warnings::default());
+    let after = after.unwrap_or_default();
+    let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(PAGE_MAX), 1..=PAGE_MAX);
     let page = on!(&store_of(&api)?, store => Box::pin(store.histories().conversations(&seat, &after, limit)).await);
     let page = page.map_err(refused)?;
@@ -69,7 +70,8 @@ pub(in crate::http) async fn list(
         check_seat(&control, &seat)?;
     }
     let row = |Remembered { history, conversation, .. }| {
-        let (exchanges, last_at) = (history.exchanges.len(), history.exchanges.last()?.at);
+        let exchanges = history.exchanges.len();
+        let last_at = history.exchanges.last()?.at;
         Some(ConversationRow { conversation: conversation?.to_string(), exchanges, last_at })
     };
     let conversations = page.histories.into_iter().filter_map(row).collect();
@@ -92,7 +94,8 @@ pub(in crate::http) async fn show(
     Plane(control): Plane,
     Path((seat, conversation)): Path<(String, String)>,
 ) -> Result<Json<ConversationLog>, ApiError> {
-    let (plane, key) = (store_of(&api)?, key(&conversation)?);
+    let plane = store_of(&api)?;
+    let key = key(&conversation)?;
     let read = || async { on!(&plane, store => store.histories().remembered().get((&seat, Some(&key))).await) };
     let Some(row) = Box::pin(confirm_absence(read)).await.map_err(refused)? else {
         check_seat(&control, &seat)?;
@@ -117,7 +120,8 @@ pub(in crate::http) async fn erase(
     Path(conversation): Path<String>,
     Query(Extent { all }): Query<Extent>,
 ) -> Result<Json<Erased>, ApiError> {
-    let (plane, key) = (store_of(&api)?, key(&conversation)?);
+    let plane = store_of(&api)?;
+    let key = key(&conversation)?;
     let erased = if all {
         api.while_connected(election::wait(&api.0.env, Box::pin(inbox::erase_all(&api.0.env, &plane, &key)))).await?
     } else {

@@ -48,7 +48,10 @@ pub(in crate::http) async fn discard(
         let why = "name `ids`, or set `waiting` or `dead_letters`";
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(why));
     }
-    let (env, plane, seat, by) = (&control.deps().env, &control.deps().plane, &*handle, &*by);
+    let env = &control.deps().env;
+    let plane = &control.deps().plane;
+    let seat = &*handle;
+    let by = &*by;
     let until = env.now() + BEGIN_WITHIN;
     let work = async {
         let ids = select(&control, seat, selection).await?;
@@ -66,7 +69,8 @@ pub(in crate::http) async fn discard(
 
 /// The selected ids, each once. An invalid one refuses the request before anything is dropped.
 async fn select(control: &Control, seat: &str, selection: Selection) -> Result<Vec<String>, Error> {
-    let (plane, Selection { mut ids, waiting, dead_letters }) = (&control.deps().plane, selection);
+    let plane = &control.deps().plane;
+    let Selection { mut ids, waiting, dead_letters } = selection;
     for id in &ids {
         Waiting::key_of((seat, id))?;
     }
@@ -88,11 +92,14 @@ async fn each<F: Future<Output = Result<bool, Error>>>(
     until: Instant,
     discard: impl Fn(String) -> F,
 ) -> Dropped {
-    let (mut result, mut is_settled) = (Dropped::default(), vec![false; ids.len()]);
-    let (mut running, mut next) = (FuturesUnordered::new(), 0);
+    let mut result = Dropped::default();
+    let mut is_settled = vec![false; ids.len()];
+    let mut running = FuturesUnordered::new();
+    let mut next = 0;
     loop {
         while next < ids.len() && running.len() < AT_ONCE && result.error.is_none() && env.now() < until {
-            let (nth, discarding) = (next, discard(ids[next].clone()));
+            let nth = next;
+            let discarding = discard(ids[next].clone());
             running.push(async move { (nth, discarding.await) });
             next += 1;
         }

@@ -84,7 +84,8 @@ async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Er
         let count = on!(plane, store => store.inbox().waiting_count(seat).await)?;
         let state = SeatState::read(control, seat).await;
         let row = |Delivery { id, from, text, at }, conversation| {
-            let (text, waiting) = (cut(&text, TEXT_BYTES_MAX).into_owned(), Why::of(&state, &id));
+            let text = cut(&text, TEXT_BYTES_MAX).into_owned();
+            let waiting = Why::of(&state, &id);
             WaitingRow { id, from, at, text, waiting, conversation }
         };
         (rows.into_iter().map(|letter| row(letter.row.record.delivery, letter.conversation)).collect(), count)

@@ -58,7 +58,8 @@ impl SeatState {
             };
         }
         if let Some(brake) = braked {
-            let (ended, until) = (brake.ended.join(", "), brake.until);
+            let ended = brake.ended.join(", ");
+            let until = brake.until;
             return Why::new("braked", format!("the seat ended {ended}, and waits until {until:.0}"));
         }
         if let Some(wait) = wait {

@@ -107,12 +107,14 @@ impl Charges {
     /// What the company has spent, and one of its seats.
     pub(crate) async fn spent(&self, seat: Option<&str>) -> Result<Spent, BudgetError> {
         let applied = self.applied()?;
-        let ((windows, now), own) = (self.windows(&applied)?, seat.map(|seat| ceilings(&applied, seat)).transpose()?);
+        let (windows, now) = self.windows(&applied)?;
+        let own = seat.map(|seat| ceilings(&applied, seat)).transpose()?;
         let windows = &windows;
         let meter =
             |seat| async move { on!(&self.plane, store => Box::pin(store.budgets().meter(seat, windows, now)).await) };
         let (org, of_seat) = join(meter(None), OptionFuture::from(seat.map(|_| meter(seat)))).await;
-        let (org, of_seat) = (org?, of_seat.transpose()?);
+        let org = org?;
+        let of_seat = of_seat.transpose()?;
         let mut spent =
             Spent::new((&org.usage, &applied.company.budget), of_seat.as_ref().map(|it| &it.usage).zip(own.as_ref()));
         for (windows, meter) in [(&mut spent.company, org)].into_iter().chain(spent.seat.as_mut().zip(of_seat)) {
@@ -126,8 +128,8 @@ impl Charges {
         reserve::check_tokens(tokens)?;
         let applied = self.for_writes()?;
         let Some(id) = id else { return Box::pin(self.count(&applied, seat.as_deref(), tokens)).await };
-        let (charges, record) =
-            (self.clone(), ChargeRecord::begun(format!("{:016x}", self.env.random()), seat.clone(), tokens));
+        let charges = self.clone();
+        let record = ChargeRecord::begun(format!("{:016x}", self.env.random()), seat.clone(), tokens);
         let count =
             Box::pin(async move { charges.count(&applied, seat.as_deref(), tokens).await.map(Progress::Counted) });
         let is_in_doubt = |error: &BudgetError| matches!(error, BudgetError::InDoubt(_));
@@ -150,8 +152,8 @@ impl Charges {
         if !applied.company.reserves(seat) {
             return Err(BudgetError::ReservationsOff);
         }
-        let (mut terms, (windows, now)) =
-            (Terms::new(seat, tokens, Caps { org: applied.company.budget, seat: own }), self.windows(&applied)?);
+        let mut terms = Terms::new(seat, tokens, Caps { org: applied.company.budget, seat: own });
+        let (windows, now) = self.windows(&applied)?;
         terms.ttl = ttl.unwrap_or(terms.ttl);
         Ok(on!(&self.plane, store => Box::pin(store.reserve(id, &terms, &windows, now)).await)?)
     }
@@ -167,7 +169,8 @@ impl Charges {
     fn for_writes(&self) -> Result<Arc<Applied>, BudgetError> {
         let applied = self.applied()?;
         let day = |now| Windows::at(now, &applied.company.time_zone).map(|windows| windows[Period::Day].label);
-        let (own, fleet) = (self.env.wall(), self.plane.time(&self.env));
+        let own = self.env.wall();
+        let fleet = self.plane.time(&self.env);
         if own.duration_since(fleet).unsigned_abs() > TOLERATED && day(own) != day(fleet) {
             return Err(BudgetError::WrongClock);
         }
@@ -184,7 +187,8 @@ impl Charges {
     }
 
     async fn count(&self, applied: &Applied, seat: Option<&str>, tokens: u64) -> Charged {
-        let (org, (windows, now)) = (applied.company.budget, self.windows(applied)?);
+        let org = applied.company.budget;
+        let (windows, now) = self.windows(applied)?;
         let (gate, spent) = if let Some(seat) = seat {
             let caps = Caps { org, seat: ceilings(applied, seat)? };
             let budgets::Charge { gate, counters } =

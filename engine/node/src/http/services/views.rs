@@ -106,7 +106,8 @@ impl<K: Ord + Clone + Send + Sync + 'static, T: Content> Views<K, T> {
         // How long the last good reading took.
         let mut usual = Duration::ZERO;
         loop {
-            let (at, wall) = (env.now(), env.wall());
+            let at = env.now();
+            let wall = env.wall();
             let late = LATE_AFTER.max(usual * 2);
             let Some(content) = self.await_reading(Box::pin(read()), late, &publisher).await else {
                 if self.remove_unwatched(&key) {
@@ -135,8 +136,10 @@ impl<K: Ord + Clone + Send + Sync + 'static, T: Content> Views<K, T> {
         late: Duration,
         publisher: &Publisher<T>,
     ) -> Option<T> {
-        let (env, mut read) = (&self.env, pin!(read));
-        let (mut next, end) = (env.now() + late, env.now() + READ_WITHIN);
+        let env = &self.env;
+        let mut read = pin!(read);
+        let mut next = env.now() + late;
+        let end = env.now() + READ_WITHIN;
         loop {
             if let Ok(content) = env.within(next.min(end), &mut read).await {
                 return Some(content);

@@ -74,7 +74,8 @@ impl Follower {
                 }
                 Err(why) if self.waiting.as_ref() == Some(&why) => env.sleep(READ_AGAIN).await,
                 Err(why) => {
-                    (self.waiting, self.owes_cursor) = (Some(why.clone()), true);
+                    self.waiting = Some(why.clone());
+                    self.owes_cursor = true;
                     return Message::Waiting(Why { why }).frame(None);
                 }
             }
@@ -90,7 +91,8 @@ impl Follower {
         let arrivals = local.arrivals();
         let page = local.events_after(self.cursor).await;
         let page = page.map_err(|error| format!("the node's database fails: {}", error.fault.name()))?;
-        (self.arrivals, self.waiting) = ((!page.has_more).then_some(arrivals), None);
+        self.arrivals = (!page.has_more).then_some(arrivals);
+        self.waiting = None;
         Ok(page)
     }
 
@@ -102,7 +104,9 @@ impl Follower {
         if self.owes_cursor {
             frame.extend(Message::Cursor(Empty {}).frame(Some(start)));
         }
-        let (mut told, mut reached, mut read) = (start, start, start);
+        let mut told = start;
+        let mut reached = start;
+        let mut read = start;
         for (after, row) in events {
             read = after;
             // Only a client that asks for audit events gets a message for one.
@@ -119,7 +123,8 @@ impl Follower {
         if told != reached {
             frame.extend(Message::Cursor(Empty {}).frame(Some(reached)));
         }
-        (self.cursor, self.owes_cursor) = (Some(read), false);
+        self.cursor = Some(read);
+        self.owes_cursor = false;
         frame
     }
 }

@@ -119,7 +119,8 @@ impl Readings {
         let (views, seat) = if name.is_of_a_seat() { (&self.of_seats, seat) } else { (&self.of_fleet, "") };
         let pause = if name == Name::DeadLetters { COSTLY_PAUSE } else { PAUSE };
         let margin = (name == Name::Fleet).then(|| self.watch_margin()).flatten();
-        let (api, seat) = (self.api.clone(), seat.to_owned());
+        let api = self.api.clone();
+        let seat = seat.to_owned();
         views.watch((name, seat.clone()), pause, move || reply(api.clone(), name, seat.clone(), margin.clone()))
     }
 
@@ -143,7 +144,9 @@ async fn guarded<T>(read: impl Future<Output = Result<T, ApiError>>) -> Result<T
 }
 
 async fn call(api: &Api, name: Name, seat: String, margin: Option<Watch<MarginReading>>) -> Result<Reply, ApiError> {
-    let (reader, state, plane) = (Reader::WITH_TOKEN, State(api.clone()), Plane::of(api));
+    let reader = Reader::WITH_TOKEN;
+    let state = State(api.clone());
+    let plane = Plane::of(api);
     // A leader that is cut off answers for up to 20 s more, with leases that seem to have ended.
     let lost = api.faults().all().into_iter().find(|fault| fault.kind == Kind::NoQuorum);
     if let Some(lost) = lost.filter(|_| name != Name::Health) {

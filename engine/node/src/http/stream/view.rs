@@ -32,7 +32,8 @@ pub(super) fn frames(env: Env, name: Name, mut watch: Watch<Reply>, has_token: b
             let (frame, content) = {
                 let newest = watch.borrow_and_update();
                 let Reading { content, at, wall, every } = newest.as_ref()?;
-                let (age_ms, every_ms) = (millis(env.now().since(*at)), Some(millis(*every)));
+                let age_ms = millis(env.now().since(*at));
+                let every_ms = Some(millis(*every));
                 let view = View { name, read_at: *wall, age_ms, every_ms, error: None, value: None };
                 let frame = match &**content {
                     Reply::Refused(refusal) => {

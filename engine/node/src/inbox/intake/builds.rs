@@ -62,8 +62,8 @@ impl Listed {
         let names = Vec::from_iter(names.iter().map(ToString::to_string));
         if names != self.names || env.now() >= self.until {
             self.older = Box::pin(plane.nodes_before(SINCE_VERSION)).await?;
-            (self.names, self.until) =
-                (names, env.now() + if self.older.is_empty() { ACCEPTS_FOR } else { REFUSES_FOR });
+            self.names = names;
+            self.until = env.now() + if self.older.is_empty() { ACCEPTS_FOR } else { REFUSES_FOR };
         }
         Ok(())
     }

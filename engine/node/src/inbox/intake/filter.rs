@@ -10,7 +10,8 @@ use super::senders::{field, json_at};
 
 /// Why the seat does not get a webhook with this text. `events` need not name a reply that `follow_threads` decides on.
 pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_thread_reply: bool) -> Option<String> {
-    let (name, event) = (&posted.hook.integration, posted.event.as_deref());
+    let name = &posted.hook.integration;
+    let event = posted.event.as_deref();
     let scheme = company.integrations.get(name)?.scheme;
     let is_named = |wanted: &[String], event| spellings(scheme, event, text).iter().any(|name| wanted.contains(name));
     let is_ping = (scheme, event) == (Scheme::Github, Some("ping"));

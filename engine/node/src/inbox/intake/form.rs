@@ -26,7 +26,8 @@ pub(super) fn decoded(text: &str) -> Option<String> {
     if !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>{}".contains(&byte)) {
         return None;
     }
-    let (mut lines, only) = (String::new(), text.strip_prefix("payload=").filter(|value| !value.contains('&')));
+    let mut lines = String::new();
+    let only = text.strip_prefix("payload=").filter(|value| !value.contains('&'));
     let mut is_ambiguous = false;
     for field in only.unwrap_or(text).split('&') {
         // Base64 can end in `=` too.

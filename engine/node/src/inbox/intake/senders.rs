@@ -78,10 +78,12 @@ pub(super) fn read(
             posted.signed_prefix = format!("{}.", recent(name, all("t=").next().unwrap_or(""), at)?);
             posted.hook.signature = Some(digests(name, all("v1=").map(str::to_owned))?);
             let json = json();
-            (posted.hook.sender_id, posted.event) = (id_in(json.text("id")), event(json.text("type").as_deref()));
+            posted.hook.sender_id = id_in(json.text("id"));
+            posted.event = event(json.text("type").as_deref());
         }
         Scheme::Slack => {
-            let (name, time) = ("x-slack-signature", "x-slack-request-timestamp");
+            let name = "x-slack-signature";
+            let time = "x-slack-request-timestamp";
             let digest = headers.required(&[name])?;
             posted.hook.signature = Some(digests(name, digest.strip_prefix("v0=").map(str::to_owned))?);
             posted.signed_prefix = format!("v0:{}:", recent(time, &headers.required(&[time])?, at)?);
@@ -102,7 +104,8 @@ pub(super) fn read(
 
 /// The record of a body, without what the headers say.
 fn record(integration: &str, body: &Body<'_>, at: Timestamp) -> Posted {
-    let (integration, id) = (integration.to_owned(), String::new());
+    let integration = integration.to_owned();
+    let id = String::new();
     let mut posted = Posted::from(Hook { integration, id, sender_id: None, signature: None, body: String::new(), at });
     match std::str::from_utf8(body.sent()) {
         Ok(text) => posted.hook.body = text.to_owned(),
@@ -128,11 +131,15 @@ fn gitlab(posted: &mut Posted, headers: &Headers<'_>, body: &Body<'_>) -> Result
 
 /// Adds a signature of Standard Webhooks. After an error the record is unchanged.
 fn standard(posted: &mut Posted, headers: &Headers<'_>) -> Result<(), Refusal> {
-    let (name, time) = ("webhook-signature", "webhook-timestamp");
+    let name = "webhook-signature";
+    let time = "webhook-timestamp";
     let each = headers.list(name)?.split(' ').filter_map(|one| from_base64(one.strip_prefix("v1,")?));
-    let (signature, id) = (digests(name, each)?, headers.required(&["webhook-id"])?);
+    let signature = digests(name, each)?;
+    let id = headers.required(&["webhook-id"])?;
     posted.signed_prefix = format!("{id}.{}.", recent(time, &headers.required(&[time])?, posted.hook.at)?);
-    (posted.hook.signature, posted.hook.sender_id, posted.base64_key) = (Some(signature), Some(id), true);
+    posted.hook.signature = Some(signature);
+    posted.hook.sender_id = Some(id);
+    posted.base64_key = true;
     Ok(())
 }
 

@@ -111,7 +111,9 @@ impl Asker<'_> {
 
     /// Opens the channel, and puts the ask into the inbox of the asked seat.
     async fn deliver(&self, id: &str, asked: &str, message: &str) -> Result<(), NotAsked> {
-        let (plane, seat, at) = (self.plane, self.seat, self.env.wall());
+        let plane = self.plane;
+        let seat = self.seat;
+        let at = self.env.wall();
         let channel = Channel { messages: 1, ..Channel::open(id, seat, asked, at) };
         match on!(plane, store => store.channels().create(&channel).await)? {
             Create::Created(_) => {}

@@ -19,7 +19,8 @@ use crate::mcp::readable::readable;
 impl Http {
     /// Reads the reply to a POST. `request` is the id of the request that it carried, as JSON.
     pub(super) async fn posted(&self, response: Response, request: Option<String>) -> Result<Posted, Fault> {
-        let (status, is_json) = (response.status(), has_type(&response, JSON_MIME_TYPE));
+        let status = response.status();
+        let is_json = has_type(&response, JSON_MIME_TYPE);
         let session = response.headers().get(HEADER_SESSION_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
         if !status.is_success() {
             // These statuses say more than the body.

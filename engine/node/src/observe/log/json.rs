@@ -50,7 +50,8 @@ impl Json {
         message: Option<&str>,
         fields: &Map<String, Value>,
     ) -> String {
-        let (mut time, level) = (String::new(), level.as_str().to_ascii_lowercase());
+        let mut time = String::new();
+        let level = level.as_str().to_ascii_lowercase();
         let _infallible = SystemTime.format_time(&mut Writer::new(&mut time));
         let line = Line { time, level, event, node: &self.node, target, message, fields };
         let line = serde_json::to_string(&line).expect("it has a JSON form");
@@ -65,7 +66,8 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let (mut fields, about) = (Fields::default(), event.metadata());
+        let mut fields = Fields::default();
+        let about = event.metadata();
         event.record(&mut fields);
         let (name, message) = name(about.target(), fields.message.as_deref().unwrap_or_default());
         writer.write_str(&self.line(*about.level(), about.target(), name, message, &fields.others))

@@ -82,7 +82,8 @@ impl Budget<'_> {
 
     fn settlement(&self, tokens: u64) -> Option<BoxFuture<'static, Result<(), Error>>> {
         let reservation = self.reservation.lock().take()?;
-        let (plane, now) = (self.plane.clone(), self.plane.time(self.env));
+        let plane = self.plane.clone();
+        let now = self.plane.time(self.env);
         let windows = coordproto::window::Windows::at(now, &self.company.time_zone);
         let settle =
             async move { on!(&plane, store => store.budgets().settle(reservation, tokens, &windows?, now).await) };

@@ -116,14 +116,18 @@ impl Breaker {
             if now < ready {
                 return Gate::Limited(ready.since(now), limit.cause.clone());
             }
-            (limit.ready, limit.oldest) = (now + limit.gap, None);
+            limit.ready = now + limit.gap;
+            limit.oldest = None;
         }
         Gate::Closed
     }
 
     /// Any answer closes it.
     pub(crate) fn served(&mut self, bytes: usize) {
-        (self.failures, self.open, self.limited_since, self.largest) = (None, None, None, self.largest.max(bytes));
+        self.failures = None;
+        self.open = None;
+        self.limited_since = None;
+        self.largest = self.largest.max(bytes);
     }
 
     /// Notes a failure. Returns whether it doubts the key: only a failed probe may cool that for the whole fleet.
@@ -219,7 +223,8 @@ impl Breaker {
         let Some(open) = &mut self.open else { return };
         let pause = (now.since(open.since) / 4).min(if none.tokens > 0 { FLOOR } else { PROBE_INTERVAL_MAX });
         open.probe_at = now + none.wait.unwrap_or_default().max(pause);
-        (open.failed_probes, open.cause) = (open.failed_probes.saturating_add(1), none.clone());
+        open.failed_probes = open.failed_probes.saturating_add(1);
+        open.cause = none.clone();
     }
 
     pub(crate) fn cause(&self) -> Option<String> {

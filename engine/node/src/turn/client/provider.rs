@@ -82,7 +82,8 @@ impl Provider {
         let trimmed = |text: Zeroizing<String>| Zeroizing::new(text.trim().to_owned());
         let resolve = |text| applied.values.resolve(text).map(trimmed).map_err(|unset| fault(&unset.to_string()));
 
-        let (mut secrets, mut keys) = (Vec::new(), Vec::new());
+        let mut secrets = Vec::new();
+        let mut keys = Vec::new();
         for key in &stated.api_keys {
             let secret = resolve(key)?;
             let credential = Credential::new(name, secret.as_bytes()).map_err(|error| fault(&error.to_string()))?;

@@ -43,7 +43,8 @@ impl Known {
     fn learn(&mut self, head: Option<Row<Head>>, token: u64) {
         let others = head.iter().filter(|head| head.record.token != token);
         self.inherited = others.flat_map(|head| head.record.turns()).map(|turn| turn.id.clone()).collect();
-        (self.head, self.reads) = (head.map(Box::new), self.reads + 1);
+        self.head = head.map(Box::new);
+        self.reads = self.reads + 1;
     }
 
     /// The head for a journal that began after this many reads.
@@ -59,7 +60,8 @@ impl Known {
 impl Journal<'_> {
     /// Reads the head unless this holder knows it, and removes the entries that a dead process left.
     pub(crate) async fn read(&mut self) -> Result<(), Stop> {
-        let (SharedHead { known, requests }, seat) = (self.head, self.seat.handle());
+        let SharedHead { known, requests } = self.head;
+        let seat = self.seat.handle();
         let _alone = requests.lock().await;
         if known.lock().head.is_none() {
             let mut head = on!(self.plane, store => store.inbox().journal(seat).await)?;
@@ -75,7 +77,8 @@ impl Journal<'_> {
 
     /// Stores a change of the head under this holder's token.
     pub(super) async fn write(&self, change: impl FnOnce(&mut Head)) -> Result<(), Stop> {
-        let (SharedHead { known, requests }, token) = (self.head, self.seat.token());
+        let SharedHead { known, requests } = self.head;
+        let token = self.seat.token();
         let own = {
             let mut known = known.lock();
             let head = &mut known.current(self.reads, token)?.record;
@@ -87,7 +90,8 @@ impl Journal<'_> {
         let _alone = requests.lock().await;
         let (Row { record: head, revision }, last) = {
             let mut known = known.lock();
-            let (is_stored, last) = (known.stored >= own, known.changes);
+            let is_stored = known.stored >= own;
+            let last = known.changes;
             match known.current(self.reads, token)? {
                 _ if is_stored => return Ok(()),
                 head => (head.clone(), last),
@@ -95,7 +99,8 @@ impl Journal<'_> {
         };
         let set = || async { on!(self.plane, store => store.inbox().set_journal(&head, revision).await) };
         let stands = self.until_answered(set).await.inspect_err(|_| known.lock().learn(None, token))?;
-        let (mut known, revision) = (known.lock(), stands.revision);
+        let mut known = known.lock();
+        let revision = stands.revision;
         // After an unknown, the head that came first may be this very write.
         if stands.record != head {
             known.learn(Some(stands), token);

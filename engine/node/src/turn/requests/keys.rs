@@ -59,9 +59,11 @@ pub(super) enum Missed {
 
 impl Requests<'_> {
     pub(super) async fn ask(&mut self, asked: &mut Asked<'_>) -> Result<Answer, Missed> {
-        let (cooling, all, now) = (&self.shared.providers.cooling, &self.provider.keys, self.shared.options.env.now());
-        let (mut keys, mut misses) =
-            (Vec::from_iter(all.iter().filter(|key| !cooling.has(&key.credential))), Vec::new());
+        let cooling = &self.shared.providers.cooling;
+        let all = &self.provider.keys;
+        let now = self.shared.options.env.now();
+        let mut keys = Vec::from_iter(all.iter().filter(|key| !cooling.has(&key.credential)));
+        let mut misses = Vec::new();
         keys.sort_by_cached_key(|key| self.breaker(key, |it| it.rank(asked.request.len(), now)));
         for (nth, key) in keys.iter().enumerate() {
             match self.ask_with(key, asked, nth + 1 == keys.len()).await {
@@ -97,13 +99,15 @@ impl Requests<'_> {
             let request = if is_probe { self.seats_probe(asked) } else { asked.request.clone() };
             let none = match self.send(key, &request, is_probe, None).await.map_err(Missed::Stop)? {
                 Ok(_) if is_probe => {
-                    (asked.is_probed, has_waited) = (true, false);
+                    asked.is_probed = true;
+                    has_waited = false;
                     continue;
                 }
                 Ok(answer) => return Ok(answer),
                 Err(none) => none,
             };
-            let (bytes, now) = (request.len(), self.shared.options.env.now());
+            let bytes = request.len();
+            let now = self.shared.options.env.now();
             if none.tokens > 0 && none.owner != Owner::Request {
                 self.provider.keys.iter().for_each(|key| self.breaker(key, |it| it.trip(&none, now)));
             }
@@ -137,7 +141,8 @@ impl Requests<'_> {
 
     /// Waits briefly until the breaker lets a request of this size pass.
     async fn pass(&mut self, key: &Key, asked: &Asked<'_>, bytes: usize) -> Result<(), Missed> {
-        let (env, mut left) = (&self.shared.options.env, SHORT_WAIT_MAX);
+        let env = &self.shared.options.env;
+        let mut left = SHORT_WAIT_MAX;
         loop {
             let (wait, missed) = match self.breaker(key, |it| it.admit(bytes, self.sent(), env.now())) {
                 Gate::Closed => return Ok(()),

@@ -15,7 +15,8 @@ const STEM_MAX: usize = NAME_MAX - 6;
 /// One name for each of `tools`. `servers` are all servers of the seat, `server` among them.
 pub(super) fn of(server: &str, tools: &[&str], servers: &[&str]) -> Vec<String> {
     // The last number of each stem, so that many equal names cost no more than many different ones.
-    let (mut taken, mut last) = (BTreeSet::new(), BTreeMap::new());
+    let mut taken = BTreeSet::new();
+    let mut last = BTreeMap::new();
     let name = |tool: &&str| {
         let whole = joined(server, tool);
         let numbered = |nth: usize| match nth {

@@ -13,7 +13,8 @@ const BRANCHES: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
     let mut top = schema.clone();
     let mut properties = top.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
-    let (mut offered, mut seen) = (BTreeMap::<&String, Vec<&Value>>::new(), BTreeSet::new());
+    let mut offered = BTreeMap::<&String, Vec<&Value>>::new();
+    let mut seen = BTreeSet::new();
     for (name, property) in
         branches(schema).into_iter().filter_map(|branch| branch.get("properties")?.as_object()).flatten()
     {
@@ -38,7 +39,9 @@ pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
 
 /// A schema and those that it consists of, through alternatives and local references. Each comes once.
 fn branches(schema: &Map<String, Value>) -> Vec<&Map<String, Value>> {
-    let (mut all, mut seen, mut next) = (vec![schema], BTreeSet::new(), 0);
+    let mut all = vec![schema];
+    let mut seen = BTreeSet::new();
+    let mut next = 0;
     while let Some(&branch) = all.get(next) {
         let listed = BRANCHES.iter().filter_map(|keyword| branch.get(*keyword)?.as_array()).flatten();
         let named = branch.get("$ref").and_then(|reference| {

@@ -33,7 +33,8 @@ impl Nodes {
     /// Starts the nodes, and waits until each grants a lease.
     pub(crate) async fn start(run: &Run) -> Result<Nodes, Failed> {
         let mut nodes = Nodes::spawn(run).map_err(failed)?;
-        let (env, by) = (&run.env, run.env.now() + READY_WITHIN);
+        let env = &run.env;
+        let by = run.env.now() + READY_WITHIN;
         for member in 0..MEMBERS {
             while let Err(error) = nodes.claim(member, &format!("ready{member}"), 0).await {
                 let node = &mut nodes.all[member];
@@ -70,7 +71,8 @@ impl Nodes {
 
     /// Makes the first member lead all buckets, and returns its node's process.
     pub(crate) async fn gather(&self) -> Result<u32, Failed> {
-        let (node, mut command) = (&self.all[0], testbed::node::command(None).map_err(failed)?);
+        let node = &self.all[0];
+        let mut command = testbed::node::command(None).map_err(failed)?;
         command.args(["lead", &node.name]).env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token);
         let ended = command.output().await.map_err(failed)?;
         node.pid().filter(|_| ended.status.success()).ok_or_else(|| String::from_utf8_lossy(&ended.stderr).into_owned())

@@ -53,7 +53,8 @@ impl Monotonic {
 
     /// Records a removal by the owner of this account.
     pub(crate) fn removed(&mut self) {
-        (self.stands, self.gone) = ((0, 0), self.sent);
+        self.stands = (0, 0);
+        self.gone = self.sent;
     }
 }
 

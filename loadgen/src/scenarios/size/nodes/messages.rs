@@ -63,13 +63,18 @@ impl Account {
 impl Messages {
     /// Starts the provider, and gives the first nodes an API.
     pub(super) async fn start(run: &Run, nodes: &mut [Settings]) -> Result<Messages, Unavailable> {
-        let (token, http, mut clients) = (secret(), testbed::node::http(None, REQUEST_TIMEOUT)?, Vec::new());
+        let token = secret();
+        let http = testbed::node::http(None, REQUEST_TIMEOUT)?;
+        let mut clients = Vec::new();
         for settings in nodes.iter_mut().take(WITH_API) {
-            let (host, port, tokens) = ("127.0.0.1".to_owned(), free_port()?, Tokens::new([("loadgen", &*token)]));
+            let host = "127.0.0.1".to_owned();
+            let port = free_port()?;
+            let tokens = Tokens::new([("loadgen", &*token)]);
             clients.push(Client::new(&http, &format!("http://{host}:{port}"), Some(&token)));
             settings.api = Some(Api { host, port, tokens, anonymous_read: false, own_token: None });
         }
-        let (account, found) = (Arc::<Mutex<Account>>::default(), run.found.clone());
+        let account = Arc::<Mutex<Account>>::default();
+        let found = run.found.clone();
         let calls = account.clone();
         let ended = move |call: Call| {
             if calls.lock().add(&call) {
@@ -88,7 +93,8 @@ impl Messages {
 
     /// Sends messages at the rate `turns` for each of the seats, until `run` is over.
     pub(super) async fn send_all(self: Arc<Self>, run: Arc<Run>, seats: usize, turns: Rate) {
-        let (first, rate) = (run.env.now(), turns.of_each(seats as u64));
+        let first = run.env.now();
+        let rate = turns.of_each(seats as u64);
         run.open_loop("send", |number| first + rate.offset(number), |_, due| self.send(&run, seats, due)).await;
     }
 

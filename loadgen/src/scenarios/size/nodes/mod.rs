@@ -81,7 +81,8 @@ pub(super) async fn with<T>(
 ) -> Result<Option<T>, Unavailable> {
     let brokers = target.members().map_or(0, |(members, _)| members.len() as u8);
     limits::ensure((options.nodes, "nodes", FILES), brokers).map_err(std::io::Error::other)?;
-    let (lease_ttl, dir) = (options.heartbeat * 3, tempfile::tempdir()?);
+    let lease_ttl = options.heartbeat * 3;
+    let dir = tempfile::tempdir()?;
     // This connection creates the buckets.
     let observer = engine::connect_to(target.access.clone()).node("loadgen").prefix(PREFIX).lease_ttl(lease_ttl);
     let observer = Box::pin(observer.into_future()).await?;
@@ -89,7 +90,8 @@ pub(super) async fn with<T>(
     let mut settings: Vec<_> = (0..options.nodes).map(settings).collect();
     let messages = Arc::new(Messages::start(run, &mut settings).await?);
     let work = async |controls: &[Control]| {
-        let (run, controls) = (run.clone(), controls.to_vec());
+        let run = run.clone();
+        let controls = controls.to_vec();
         let of_nodes = controls.iter().filter_map(|control| match &control.deps().plane {
             Plane::Nats(node) => Some((Source::Nodes, node.clone())),
             Plane::Memory(_) => None,
@@ -131,7 +133,8 @@ impl Nodes {
     }
 
     fn start(&mut self) {
-        let (run, turns) = (self.run.part(), self.options.turns);
+        let run = self.run.part();
+        let turns = self.options.turns;
         let time = |control: &Control| match &control.deps().plane {
             Plane::Nats(node) => Some(tasks::spawn(renewals::time(run.clone(), node.observe_renewals()))),
             Plane::Memory(_) => None,
@@ -157,7 +160,8 @@ impl Resize for Nodes {
 
     async fn resize(&mut self, seats: usize) -> Result<bool, Unavailable> {
         self.pause().await;
-        let (run, is_first) = (self.run.clone(), self.seats == 0);
+        let run = self.run.clone();
+        let is_first = self.seats == 0;
         let by = run.env.now() + UP_WITHIN;
         let roles: Map<String, Value> = (0..seats).map(|seat| (handle(seat), json!({}))).collect();
         let company = json!({"name": "Size", "providers": {"main": self.messages.provider()}, "roles": roles});

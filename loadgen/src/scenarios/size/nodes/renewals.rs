@@ -20,7 +20,8 @@ type Unanswered = Mutex<HashMap<Resource, Started>>;
 
 /// Records the operation `renew` for every seat of a node.
 pub(super) async fn time(run: Arc<Run>, mut bursts: UnboundedReceiver<Burst>) {
-    let (bursts, unanswered) = (stream::poll_fn(|context| bursts.poll_recv(context)), Unanswered::default());
+    let bursts = stream::poll_fn(|context| bursts.poll_recv(context));
+    let unanswered = Unanswered::default();
     bursts.for_each_concurrent(None, |burst| record(&run, &unanswered, burst)).await;
 }
 

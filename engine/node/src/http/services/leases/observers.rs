@@ -124,8 +124,10 @@ impl Leases {
         can_watch?;
         let full = |_| LeaseError::Crowded { most: OBSERVERS_MAX, what: "requests that wait for a change" };
         let _place = self.watches.1.try_acquire().map_err(full)?;
-        let (env, (watch, mut reads)) = (&self.env, self.watch(target)?);
-        let (earlier, until) = (watch.begun.load(Ordering::SeqCst), env.now() + wait);
+        let env = &self.env;
+        let (watch, mut reads) = self.watch(target)?;
+        let earlier = watch.begun.load(Ordering::SeqCst);
+        let until = env.now() + wait;
         // A read near the end of a wait ends it, so that observers need no read of their own.
         let ends_from = env.now() + (wait / 2).max(wait.saturating_sub(CONFIRM_EVERY));
         let (holders, source) = after.split_once('-').unwrap_or_default();
@@ -149,12 +151,14 @@ impl Leases {
     }
 
     fn watch(&self, target: &Target) -> Result<(Arc<Watch>, watch::Receiver<Last>), LeaseError> {
-        let (mut all, filter) = (self.watches.0.lock(), target.filter());
+        let mut all = self.watches.0.lock();
+        let filter = target.filter();
         if all.len() >= WATCHES_MAX && !all.contains_key(filter.as_str()) {
             return Err(LeaseError::Crowded { most: WATCHES_MAX, what: "watched leases and classes" });
         }
         let (watch, _) = all.entry(filter.as_str().to_owned()).or_insert_with(|| {
-            let (watch, all) = (Arc::<Watch>::default(), Arc::downgrade(&self.watches.0));
+            let watch = Arc::<Watch>::default();
+            let all = Arc::downgrade(&self.watches.0);
             (watch.clone(), tasks::spawn(watch.run(self.env.clone(), self.plane.clone(), target.clone(), all)))
         });
         Ok((watch.clone(), watch.last.subscribe()))
@@ -179,7 +183,9 @@ impl Watch {
 
     /// Reads whenever a read is wanted or due, until the watch has been unused for a while and `close` succeeds.
     async fn read_on(&self, env: &Env, plane: &Plane, target: &Target, close: impl Fn() -> bool) -> Result<(), Error> {
-        let (id, mut wanted, mut used) = (env.random(), self.wanted.subscribe(), env.now());
+        let id = env.random();
+        let mut wanted = self.wanted.subscribe();
+        let mut used = env.now();
         let mut follower = on!(plane, store => store.delegated().follower(target.filter()));
         loop {
             follower.until_open().await?;

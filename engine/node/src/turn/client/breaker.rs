@@ -157,7 +157,7 @@ impl Breaker {
     /// Notes that the request of a message was limited. Returns whether all requests of the fleet should wait for it.
     fn message_limited(&mut self, bytes: usize, wait: Duration, now: Instant) -> bool {
         self.note_limited(bytes, now);
-        let holds_all = self.limits_smaller_than(bytes / 2, now) && self.allows_hold(wait, now);
+        let holds_all = self.is_crowded(bytes, now) && self.allows_hold(wait, now);
         if holds_all || self.noticed_at.is_none_or(|at| now.since(at) >= NOTICE_INTERVAL) {
             let notice = self.notice.insert(LimitNotice::default());
             notice.bytes = bytes;
@@ -203,6 +203,11 @@ impl Breaker {
     fn unstated_wait(&self, now: Instant) -> Duration {
         let lasted = self.limited_since.map_or(Duration::ZERO, |since| now.since(since));
         (lasted / 2).clamp(WAIT_UNSTATED_MIN, WAIT_UNSTATED_MAX)
+    }
+
+    /// Whether much smaller requests compete with one of this size for the key's tokens.
+    pub(crate) fn is_crowded(&self, bytes: usize, now: Instant) -> bool {
+        self.limits_smaller_than(bytes / 2, now)
     }
 
     /// Whether a smaller request was limited lately. Size then explains no rate limit.

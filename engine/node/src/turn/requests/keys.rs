@@ -92,7 +92,7 @@ impl Requests<'_> {
 
     /// A refusal that would end the message is repeated after the seat's probe, because an outage may have ended meanwhile.
     async fn ask_with(&mut self, key: &Key, asked: &mut Asked<'_>, is_last_key: bool) -> Result<Answer, Missed> {
-        let mut has_waited = false;
+        let mut waits = 0;
         loop {
             self.pass(key, asked, asked.request.len()).await?;
             let is_probe = asked.needs_probe && !asked.is_probed;
@@ -100,7 +100,7 @@ impl Requests<'_> {
             let none = match self.send(key, &request, is_probe, None).await.map_err(Missed::Stop)? {
                 Ok(_) if is_probe => {
                     asked.is_probed = true;
-                    has_waited = false;
+                    waits = 0;
                     continue;
                 }
                 Ok(answer) => return Ok(answer),
@@ -121,8 +121,11 @@ impl Requests<'_> {
             let is_settled =
                 none.tokens > 0 || asked.proved == Some(none.status) || none.owner == Owner::Request && has_remedy;
             let is_limited = none.is_rate_limit && none.tokens == 0;
-            if is_short && (is_last_key || asked.needs_probe) && !has_waited {
-                has_waited = true;
+            // While all nodes hold their requests for this one, one that had already left can still take its tokens.
+            let is_crowded = self.breaker(key, |it| it.is_crowded(bytes, now));
+            let waits_max = if is_crowded { 2 } else { 1 };
+            if is_short && (is_last_key || asked.needs_probe) && waits < waits_max {
+                waits += 1;
             } else if is_probe {
                 return Err(if none.tokens > 0 { Missed::Open(none) } else { Missed::Probe(none) });
             } else if is_limited && self.breaker(key, |it| it.limits_smaller_than(bytes, now)) {

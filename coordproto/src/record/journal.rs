@@ -238,7 +238,7 @@ pub fn outcome(turn: Option<&Turn>, entries: &[Entry], end: End, at: Timestamp) 
     let mut count = 0;
     for (position, round) in rounds(entries) {
         tokens = tokens.saturating_add(round.answer.tokens);
-        count = count + 1;
+        count += 1;
         outcome.missing_servers.extend_from_slice(&round.missing_servers);
         outcome.prompt_shortened |= round.prompt_shortened;
         let Some(turn) = turn else { continue };

@@ -270,7 +270,7 @@ fn verify(mut file: impl Read, hasher: &HighwayHasher, mut each: impl FnMut(&Rec
             }
             break (!buffer.is_empty()).then(|| flaw_of(&buffer, at, length));
         };
-        at = at + length;
+        at += length;
         last_seq = last_seq.max(record.seq);
         has_records |= !record.is_tombstone;
         newest = newest.max((!record.has_flags).then_some(record.time));

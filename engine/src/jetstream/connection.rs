@@ -417,7 +417,7 @@ async fn first_connection(
                     return Err(ConnectError::Refused { urls, source });
                 }
                 reason = source.to_string();
-                refusals_left = refusals_left - 1;
+                refusals_left -= 1;
             }
             Ok(Err(source)) => reason = source.to_string(),
             Err(_) => break,

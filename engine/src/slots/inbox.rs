@@ -350,7 +350,7 @@ impl<S: Store> Inbox<S> {
     /// All records of an index. The ids of webhooks state their sizes, so small ones need only one request.
     async fn read_in_parts(&self, filter: &Filter, index: &Index, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
         let keys: Vec<Key> = index.keys().collect();
-        let mut found: _ = Vec::new();
+        let mut found = Vec::new();
         let add = |sum: u64, key: &Key| sum.checked_add(Posted::bytes_of(&key.segments().nth(2)?)?);
         let is_small = filter.as_str() == Hook::filter().as_str()
             && keys.iter().try_fold(0, add).is_some_and(|bytes| bytes <= (UNSIZED_AT_ONCE as u64) << 20);

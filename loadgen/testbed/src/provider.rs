@@ -215,8 +215,8 @@ impl Shared {
             }
             Reply::Silent => return None,
         };
-        count.answers = count.answers + 1;
-        count.tokens = count.tokens + tokens;
+        count.answers += 1;
+        count.tokens += tokens;
         let answer = json!({"choices": [{"message": message}], "usage": {"total_tokens": tokens}});
         Some((Ending::Answered(tokens), Json(answer).into_response()))
     }

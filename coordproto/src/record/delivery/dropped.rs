@@ -53,7 +53,7 @@ impl Tally {
             return;
         }
         let one = self.integrations.entry(integration.to_owned()).or_default();
-        one.count = one.count + 1;
+        one.count += 1;
         one.since = self.since;
         one.last_at = Some(at);
         one.why = Some(why.to_owned());

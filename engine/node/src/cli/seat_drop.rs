@@ -43,7 +43,7 @@ pub(super) async fn run(client: &Client, output: Output, args: DropArgs) -> Comm
         let is_stuck = part.left.len() == sent;
         all.left = part.left.into_iter().chain(all.left.drain(sent..)).collect();
         all.absent.extend(part.absent);
-        all.dropped = all.dropped + part.dropped;
+        all.dropped += part.dropped;
         all.error = part.error;
         if is_stuck {
             break;

@@ -27,11 +27,11 @@ impl Size {
     pub(super) fn allows_call(&mut self, entries: &[Entry]) -> Result<(), String> {
         for entry in entries.iter().skip(self.entries) {
             if let Entry::Called { text, .. } = entry {
-                self.calls = self.calls + 1;
-                self.bytes = self.bytes + text.len();
+                self.calls += 1;
+                self.bytes += text.len();
             } else {
                 let text = serde_json::to_vec(entry).expect("it has a JSON form");
-                self.bytes = self.bytes + text.len();
+                self.bytes += text.len();
                 self.values = self.values + json::values(&text);
             }
         }

@@ -127,7 +127,7 @@ impl Receipts {
             {
                 let (least, most) = right.entry(scope).or_default();
                 *least = *least + u64::from(charge.is_confirmed);
-                *most = *most + 1;
+                *most += 1;
             }
             for (scope, (least, most)) in right {
                 let tokens = spent.entry(scope).or_default();

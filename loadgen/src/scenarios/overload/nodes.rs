@@ -59,7 +59,7 @@ pub(super) async fn until(
         if missing.is_none() || env.now() >= by {
             let mut seen = seen.lock();
             seen.waiting = None;
-            seen.waits = seen.waits + 1;
+            seen.waits += 1;
             seen.overdue.extend(missing.iter().map(|missing| format!("{}: {missing}", run.phase())));
             return missing.is_none();
         }

@@ -39,7 +39,7 @@ pub(super) async fn deliveries(parts: &Parts, readings: &Readings) {
 async fn oldest(parts: &Parts, census: &mut Census) -> Reading {
     let pauses = on!(&parts.plane, store => store.pauses().list().await)?;
     let paused: HashSet<_> = pauses.into_iter().map(|row| row.record.handle).collect();
-    let applied: _ = parts.company();
+    let applied = parts.company();
     let has_left = |seat: &str| applied.as_ref().is_some_and(|applied| !applied.company.roles.contains_key(seat));
     let left_out = |seat: &str| paused.contains(seat) || has_left(seat);
     let longest = on!(&parts.plane, store => store.inbox().longest_wait(census, left_out).await)?;

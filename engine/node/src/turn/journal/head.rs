@@ -44,7 +44,7 @@ impl Known {
         let others = head.iter().filter(|head| head.record.token != token);
         self.inherited = others.flat_map(|head| head.record.turns()).map(|turn| turn.id.clone()).collect();
         self.head = head.map(Box::new);
-        self.reads = self.reads + 1;
+        self.reads += 1;
     }
 
     /// The head for a journal that began after this many reads.

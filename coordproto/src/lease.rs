@@ -1,9 +1,10 @@
 //! Decides whether a lease is held, by which owner, and the next step of a claim.
 //!
-//! The bucket's age ends a seat's or a presence lease, which is held while it is readable. Every other lease ends at its own
-//! deadline, on the broker's clock. A node's clock decides nothing about another node's lease.
+//! A seat or a presence is held while its record is readable, and the bucket's age deletes that record. Every other
+//! lease ends at its own deadline, on the broker's clock. A node's clock decides nothing about another node's lease.
 //!
-//! A claim is two or three writes: see "How a claim works" in `docs/internals/leases.md`. Tests: in this file.
+//! Uses the records of [`crate::record::lease`]. Protocol: "How a claim works" in `docs/internals/leases.md`. Tests: in
+//! this file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +21,18 @@ use crate::slot::DUTY_TTL_MAX;
 /// The lease protocol that this build speaks.
 pub const PROTOCOL: u32 = 4;
 
-/// The lease protocol of release 0.1.0. It claims a seat in three writes, and reads an epoch only from the lease's record.
+/// The lease protocol of release 0.1.0. It claims a seat in three writes, and reads an epoch only from the lease's
+/// record.
 pub const THREE_WRITES_PROTOCOL: u32 = 3;
 
-/// The oldest protocol beside which a build of `protocol` claims seats. A live lease of an older one closes the gate.
+/// The oldest protocol that a build of `protocol` can run beside. While a lease of a still older one is live, that
+/// build claims no seats.
 pub fn oldest_beside(protocol: u32) -> u32 {
     if protocol == THREE_WRITES_PROTOCOL + 1 { THREE_WRITES_PROTOCOL } else { protocol }
 }
 
-/// The least TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up to 9 s.
+/// The shortest TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up
+/// to 9 s.
 pub const SOUND_TTL_MIN: Duration = Duration::from_secs(20);
 
 /// The class of the keys that record the protocols in use. No resource may use it.
@@ -60,7 +64,7 @@ impl LeaseRequest {
         LeaseRequest { resource, owner: owner.into(), ttl, preferred: None, meta: None }
     }
 
-    /// Checks the request against the rules. `lease_ttl` is the age in force of the `leases` bucket.
+    /// Checks the request against the rules. `lease_ttl` is the longest TTL that the `leases` bucket allows.
     ///
     /// # Errors
     /// A reserved class, an empty owner or hint, or a TTL that is zero, finer than a millisecond, or above its maximum.
@@ -151,7 +155,8 @@ impl LeaseRecord {
         self.owner.as_deref() == Some(owner) && self.epoch == Some(epoch)
     }
 
-    /// Whether only the counter can tell this record's epoch: a claim in two writes leaves it there until the first renewal.
+    /// Whether this seat's epoch, if it has one, is still only in its counter. A claim in two writes leaves it there
+    /// until the first renewal.
     pub fn awaits_epoch(&self) -> bool {
         self.owner.is_some()
             && self.epoch.is_none()
@@ -165,36 +170,39 @@ impl LeaseRecord {
         LeaseRecord { owner: None, claim: None, acquired_at: None, ..self }
     }
 
-    /// Whether [`LeaseRecord::barred`] made it.
+    /// Whether the holder's renewals are barred. See [`LeaseRecord::barred`].
     pub fn is_barred(&self) -> bool {
-        self.claim.is_none() && self.owner.as_ref().is_some_and(|owner| owner.ends_with(BARRED))
+        self.claim.is_none() && self.owner.as_ref().is_some_and(|owner| owner.ends_with(BARRED_SUFFIX))
     }
 
-    /// The record that bars this one's renewals, `age_ms` after its write. To a holder of any release it is another owner's.
+    /// The record that replaces this one to bar its renewals. It keeps the deadline, if this record is `age_ms` old.
+    ///
+    /// A holder of any release takes it for another owner's record, so its next renewal fails.
     #[must_use]
     pub fn barred(self, age_ms: u64) -> LeaseRecord {
         let ttl_ms = self.ttl_ms.saturating_sub(age_ms);
-        LeaseRecord { owner: self.owner.map(|owner| owner + BARRED), claim: None, ttl_ms, ..self }
+        LeaseRecord { owner: self.owner.map(|owner| owner + BARRED_SUFFIX), claim: None, ttl_ms, ..self }
     }
 }
 
 /// What a bar appends to the owner.
-const BARRED: &str = " (barred)";
+const BARRED_SUFFIX: &str = " (barred)";
 
 /// The holder that a record's owner names, and whether its renewals are barred.
 pub fn split_bar(owner: &str) -> (&str, bool) {
-    owner.strip_suffix(BARRED).map_or((owner, false), |holder| (holder, true))
+    owner.strip_suffix(BARRED_SUFFIX).map_or((owner, false), |holder| (holder, true))
 }
 
 /// What a version of a presence's key says about a seat that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bond {
-    /// Nothing, because the version is stale. The seat counts as held, as it does without any version.
+    /// The version is stale, and proves nothing. The seat counts as held, as it does if the key has no version.
     Unproved,
     /// The seat is held.
     Held,
-    /// The seat is free, but a renewal may still land. A claimer must first write a release over this version.
+    /// The seat is free, but a late renewal of the presence may still be stored. A claimer must first write a release
+    /// over this version.
     Expired,
     /// The seat is free for good.
     Ended,
@@ -233,7 +241,7 @@ pub enum Step<'a> {
     },
 }
 
-/// The next step of a claim by `owner`, who found `record` and knows whether it is `live`.
+/// The next step of a claim by `owner`, given the `record` that it found and whether that is `live`.
 pub fn step<'a>(record: Option<&'a LeaseRecord>, live: bool, owner: &str) -> Step<'a> {
     match record {
         Some(LeaseRecord { owner: Some(by), epoch, .. }) if live => match epoch {

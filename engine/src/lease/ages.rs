@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::clock::Steps;
-use super::{Inner, Leases};
+use super::{Leases, LeasesInner};
 use crate::clocks::{DRIFT, Reading};
 use crate::env::Instant;
 use crate::store::{Bucket, Store};
@@ -39,7 +39,7 @@ impl<S: Store> Leases<S> {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     /// Whether a seat without a live record may still have a holder.
     pub(super) fn may_expire_early(&self) -> bool {
         self.ages.0.lock().early_until.is_some_and(|until| self.env.now() < until)

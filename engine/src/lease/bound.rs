@@ -1,6 +1,13 @@
-//! The holder's side of a bound seat: its record lasts long, and names a presence with which it ends.
+//! The holder's side of a bound seat, which ends with its node's presence.
 //!
-//! Uses `held`. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
+//! Renewing every seat three times in a lease TTL is most of the writes of a large fleet. Simply giving seats a long
+//! TTL would leave those of a dead node blocked for that long.
+//!
+//! So a bound seat's record has a long TTL, and also names one tenure of the presence, which keeps its short TTL. The
+//! seat is free as soon as that tenure ends. [`presences`](super::presences) has the side of readers and claimers.
+//!
+//! Uses [`held`](super::held). Proof: "Bound seats" in `docs/internals/leases.md`. Tests:
+//! `tests/src/cases/lease_bound.rs`.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,73 +19,74 @@ use coordproto::record::lease::{LeaseRecord, Under};
 use coordproto::slot::broken_rule;
 
 use super::held::LastWrite;
-use super::{Claim, ClaimMode, Inner, Lease, LeaseRequest, LeaseState, Leases};
+use super::{Claim, ClaimOptions, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
 use crate::store::{Bucket, Store};
 
-/// The presence under which a seat was claimed.
+/// The link from a seat to the presence under which it was claimed.
 #[derive(Debug)]
-pub(super) struct Tie {
+pub(super) struct PresenceBinding {
     presence: Lease,
     /// Set before the first write that binds the seat is sent.
-    terms: OnceLock<Terms>,
+    terms: OnceLock<BindingTerms>,
     /// Whether the presence counts this seat as one that may still work.
     is_counted: AtomicBool,
 }
 
+/// What a bound seat's record says about its binding.
 #[derive(Clone, Copy, Debug)]
-struct Terms {
+struct BindingTerms {
     ages: Ages,
-    /// A revision of the presence.
+    /// An acknowledged revision of the presence. A reader that finds a lower one knows that its read is stale.
     since: u64,
 }
 
-impl Tie {
+impl PresenceBinding {
     /// Tells the presence that the seat's work has stopped.
-    pub(super) fn loosen(&self) {
+    pub(super) fn note_work_stopped(&self) {
         if self.is_counted.swap(false, Ordering::SeqCst) {
-            self.presence.0.seats.fetch_sub(1, Ordering::SeqCst);
+            self.presence.0.working_seats.fetch_sub(1, Ordering::SeqCst);
         }
     }
 }
 
-impl Terms {
+impl BindingTerms {
     /// For how long after a write the holder trusts its record. The margin is for the drift of clocks.
-    fn trusted(self) -> Duration {
+    fn trusted_for(self) -> Duration {
         self.ages.seat_ttl - self.ages.lease_ttl
     }
 }
 
 impl Lease {
-    fn terms(&self) -> Option<Terms> {
-        self.0.tie.get()?.terms.get().copied()
+    fn terms(&self) -> Option<BindingTerms> {
+        self.0.binding.get()?.terms.get().copied()
     }
 
-    /// The presence with which this seat ends, from the moment at which its record may name it.
+    /// The presence that this seat ends with. It is set once the first binding write may have been sent.
     pub(crate) fn presence(&self) -> Option<&Lease> {
-        self.0.tie.get().filter(|tie| tie.terms.get().is_some()).map(|tie| &tie.presence)
+        self.0.binding.get().filter(|binding| binding.terms.get().is_some()).map(|binding| &binding.presence)
     }
 
     /// The TTL of a seat that is bound to a presence. `None` until the broker has acknowledged that.
     pub fn seat_ttl(&self) -> Option<Duration> {
-        self.terms().filter(|terms| terms.trusted() == self.ttl()).map(|terms| terms.ages.seat_ttl)
+        self.terms().filter(|terms| terms.trusted_for() == self.ttl()).map(|terms| terms.ages.seat_ttl)
     }
 
-    /// Whether only a release frees this seat before its long TTL.
+    /// Whether this seat is bound to a presence that goes on. Without a release, it stays held for its long TTL.
     pub(crate) fn needs_release(&self) -> bool {
         self.presence().is_some_and(|presence| !presence.is_over())
     }
 
     /// Whether seats that may still work are bound to this presence.
     pub(crate) fn has_seats(&self) -> bool {
-        self.0.seats.load(Ordering::SeqCst) > 0
+        self.0.working_seats.load(Ordering::SeqCst) > 0
     }
 }
 
 impl<S: Store> Leases<S> {
     /// Lets the fleet bind its seats, by raising the age of their bucket to `seat_ttl`. It never lowers the age.
     ///
-    /// Other processes notice it with their next listing, or at an expired record. Those of releases 0.1.0 and 0.2.0 stay safe, but their leases then outlive
-    /// a crash by `seat_ttl`.
+    /// Other processes notice it with their next listing, or at an expired record. Those of releases 0.1.0 and 0.2.0
+    /// stay safe, but their leases then outlive a crash by `seat_ttl`.
     ///
     /// # Errors
     /// Less than four lease TTLs, or unknown: call it again.
@@ -86,13 +94,14 @@ impl<S: Store> Leases<S> {
         let leases = &self.inner.leases;
         let lease_ttl = self.inner.lease_ttl;
         let refuse = |rule: String| BadArgument::new("seat_ttl", format!("{seat_ttl:?}"), rule);
-        let least = || refuse(format!("whole milliseconds, and at least four times the lease TTL of {lease_ttl:?}"));
-        let ages = Ages::new(lease_ttl, seat_ttl).ok_or_else(least)?;
+        let too_short =
+            || refuse(format!("whole milliseconds, and at least four times the lease TTL of {lease_ttl:?}"));
+        let ages = Ages::new(lease_ttl, seat_ttl).ok_or_else(too_short)?;
         if let Some(rule) = broken_rule(seat_ttl) {
             return Err(refuse(rule).into());
         }
         leases.raise_age(ages).await?;
-        // Only a description of the stream tells this process what is in force.
+        // Reads the stream's description, because this process learns the new age only from that.
         leases.standing(leases.deadline()).await?;
         Ok(())
     }
@@ -102,21 +111,22 @@ impl<S: Store> Leases<S> {
         self.inner.seat_ttl()
     }
 
-    /// As [`Leases::claim`], for a seat. In a fleet that [binds its seats](Leases::bind_seats), its next renewal binds it.
+    /// As [`Leases::claim`], for a seat. In a fleet that [binds its seats](Leases::bind_seats), its next renewal binds
+    /// it.
     ///
     /// It then ends with `presence`, and needs a renewal only three times in its [seat TTL](Lease::seat_ttl).
     ///
     /// # Errors
     /// As [`Leases::claim`], a resource that is no seat, or a lease that is no presence of the same owner.
     pub async fn claim_under(&self, presence: &Lease, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.claim_under_as(presence, terms, ClaimMode::OWN).await
+        self.claim_under_as(presence, terms, ClaimOptions::OWN).await
     }
 
     pub(crate) async fn claim_under_as(
         &self,
         presence: &Lease,
         terms: &LeaseRequest,
-        mode: ClaimMode,
+        options: ClaimOptions,
     ) -> Result<Claim, Error> {
         if terms.resource.class() != "seat" {
             return Err(BadArgument::new("resource", terms.resource.name(), "only a seat can be bound").into());
@@ -125,51 +135,56 @@ impl<S: Store> Leases<S> {
             let rule = "a lease of the class node, with the seat's owner";
             return Err(BadArgument::new("presence", presence.resource().name(), rule).into());
         }
-        let claim = self.claim_as(terms, mode).await?;
+        let claim = self.claim_as(terms, options).await?;
         if let Claim::Held(seat) = &claim {
-            let tie = || Tie { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };
-            seat.0.tie.get_or_init(|| Box::new(tie()));
+            let binding =
+                || PresenceBinding { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };
+            seat.0.binding.get_or_init(|| Box::new(binding()));
         }
         Ok(claim)
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     /// Makes the next write of a seat name its presence, if the seat is bound or can be now.
     pub(super) fn bind(&self, seat: &Lease, next: &mut LastWrite) -> Result<(), Unknown> {
-        let Some(tie) = seat.0.tie.get() else { return Ok(()) };
-        let Some(terms) = self.terms_of(tie) else { return Ok(()) };
+        let Some(binding) = seat.0.binding.get() else { return Ok(()) };
+        let Some(terms) = self.settle_terms(binding) else { return Ok(()) };
         let record = LeaseRecord::decode(&next.value).map_err(|cause| Unknown::settled("renew", "", cause))?;
         let record =
             LeaseRecord { ttl_ms: u64::try_from(terms.ages.seat_ttl.as_millis()).unwrap_or(u64::MAX), ..record };
-        let under = Under::new(&tie.presence.resource().name()["node:".len()..], tie.presence.epoch(), terms.since);
-        next.value = record.encode_under(&under, Some(next.counter).filter(|revision| *revision > 0));
-        next.ttl = terms.trusted();
+        let node = &binding.presence.resource().name()["node:".len()..];
+        let under = Under::new(node, binding.presence.epoch(), terms.since);
+        next.value = record.encode_under(&under, Some(next.counter_revision).filter(|revision| *revision > 0));
+        next.ttl = terms.trusted_for();
         Ok(())
     }
 
-    /// The terms stay the same, so that a renewal recognises an earlier one whose reply was lost.
-    fn terms_of(&self, tie: &Tie) -> Option<Terms> {
-        if let Some(terms) = tie.terms.get() {
+    /// The terms of a binding, or `None` if the seat cannot be bound now.
+    ///
+    /// They are fixed at the first call, so that a renewal recognises the bytes of an earlier one whose reply was lost.
+    fn settle_terms(&self, binding: &PresenceBinding) -> Option<BindingTerms> {
+        if let Some(terms) = binding.terms.get() {
             return Some(*terms);
         }
         let ages = self.leases.notes().ages()?;
-        let presence = &tie.presence;
-        // The count comes first: a release of the presence ends it, and then reads the count.
-        if !tie.is_counted.swap(true, Ordering::SeqCst) {
-            presence.0.seats.fetch_add(1, Ordering::SeqCst);
+        let presence = &binding.presence;
+        // Count the seat before checking the presence. A release ends the presence and then reads the count, so one of
+        // the two sees the other.
+        if !binding.is_counted.swap(true, Ordering::SeqCst) {
+            presence.0.working_seats.fetch_add(1, Ordering::SeqCst);
         }
         let LastWrite { revision: since, restarts, .. } = presence.last();
         presence.0.bound_at_restarts.get_or_init(|| restarts);
         if self.has_gone_back(presence) || !matches!(presence.state(&self.env), LeaseState::Valid { .. }) {
-            tie.loosen();
+            binding.note_work_stopped();
             return None;
         }
-        Some(*tie.terms.get_or_init(|| Terms { ages, since }))
+        Some(*binding.terms.get_or_init(|| BindingTerms { ages, since }))
     }
 
-    /// Whether the store went back to an older copy since seats were bound to this presence. That copy may lack held seats and have
-    /// released ones, so the presence must end.
+    /// Whether the store went back to an older copy since seats were bound to this presence. That copy may lack seats
+    /// that are held, and show released ones as held, so the presence must end.
     pub(super) fn has_gone_back(&self, presence: &Lease) -> bool {
         presence.0.bound_at_restarts.get().is_some_and(|restarts| *restarts != self.leases.notes().restarts())
     }

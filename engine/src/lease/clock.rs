@@ -8,7 +8,7 @@ use coordproto::clock::MARGIN;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::held::Sent;
+use super::held::SendTime;
 use crate::clocks::{DRIFT, Reading};
 use crate::env::Env;
 
@@ -17,17 +17,17 @@ const SKEW: Duration = Duration::from_millis(250);
 
 /// The last reading of the broker's clock, and when its request was sent.
 #[derive(Default)]
-pub(super) struct BrokerClock(Mutex<Option<(Timestamp, Sent)>>);
+pub(super) struct BrokerClock(Mutex<Option<(Timestamp, SendTime)>>);
 
 impl BrokerClock {
-    pub(super) fn read(&self, clock: Timestamp, asked: Sent) {
+    pub(super) fn read(&self, clock: Timestamp, asked: SendTime) {
         *self.0.lock() = Some((clock, asked));
     }
 
     /// Whether the broker's clock is certainly before `deadline`.
     pub(super) fn is_before(&self, deadline: Timestamp, env: &Env) -> bool {
         let Some((clock, asked)) = *self.0.lock() else { return false };
-        let passed = asked.passed(env);
+        let passed = asked.elapsed(env);
         clock.checked_add(passed + passed / DRIFT + SKEW).is_ok_and(|latest| latest < deadline)
     }
 }
@@ -60,7 +60,7 @@ mod tests {
         let (env, clock) = (Env::seeded(1), BrokerClock::default());
         let at = |ms: i64| Timestamp::from_millisecond(ms).unwrap();
         assert!(!clock.is_before(Timestamp::MAX, &env), "there is no reading");
-        clock.read(at(0), Sent::now(&env));
+        clock.read(at(0), SendTime::now(&env));
         env.sleep(Duration::from_secs(10)).await;
         assert_eq!([10_260, 10_265].map(|ms| clock.is_before(at(ms), &env)), [false, true]);
         env.set_forward(Duration::from_secs(100));

@@ -1,4 +1,8 @@
-//! The fencing counters: issues epochs, finds the epoch of a seat whose record has none yet, and raises counters after a restore.
+//! The fencing counters: issues tokens, finds the token of a seat whose record has none yet, and raises counters after
+//! a restore.
+//!
+//! A token must never be given twice, but a record expires. So each resource has a counter in `epochs`, which does not.
+//! A restore can still set a counter back, so a new token also exceeds every token that this process has seen.
 //!
 //! Uses [`crate::store::modify`]. Tests: `tests/src/cases/lease_renew.rs` and `lease_two_writes.rs`.
 
@@ -15,25 +19,42 @@ use coordproto::record::lease::{EpochRecord, LeaseRecord};
 use futures_util::stream::{self, StreamExt};
 use serde_json::Map;
 
-use super::{Found, Inner, Listed, ROUNDS, contended};
+use super::records::{FoundRecord, ListedRecord};
+use super::{LeasesInner, ROUNDS, contended};
 use crate::env::Instant;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, ReadConsistency, Write};
 use crate::tasks;
 
 /// How many counters are raised at once after the store went back.
-const RAISED_AT_ONCE: usize = 64;
+const CONCURRENT_RAISES: usize = 64;
 
-impl Found {
+/// A fencing token whose bump is stored.
+pub(super) struct IssuedToken {
+    pub(super) epoch: u64,
+    /// The counter's placement hint, which the commit copies into the record.
+    pub(super) preferred: Option<String>,
+}
+
+/// A counter as a write has left it.
+pub(super) struct StoredCounter {
+    epoch: u64,
+    preferred: Option<String>,
+    revision: u64,
+}
+
+impl FoundRecord {
     /// The epoch that `counter` has issued to this record's claim.
-    fn issued(&self, resource: &Resource, counter: Option<&Version>) -> Result<Option<u64>, Cause> {
+    fn issued_epoch(&self, resource: &Resource, counter: Option<&Version>) -> Result<Option<u64>, Cause> {
         let Some(claim) = self.record.as_ref().and_then(|record| record.claim.as_deref()) else { return Ok(None) };
-        counter_of(resource, counter)?.issued_to(claim, self.revision)
+        decode_counter(resource, counter)?.issued_to(claim, self.revision)
     }
 
-    /// Completes a record that [awaits its epoch](Inner::awaits_epoch). It stays without one while its claim is under way.
-    pub(super) fn take_epoch(&mut self, resource: &Resource, counter: Option<&Version>) -> Result<(), Unknown> {
-        let epoch = self.issued(resource, counter).map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
+    /// Copies the epoch from the counter into a record that [awaits it](LeasesInner::awaits_epoch). If the record's
+    /// claim has not bumped yet, it stays without one.
+    pub(super) fn fill_epoch(&mut self, resource: &Resource, counter: Option<&Version>) -> Result<(), Unknown> {
+        let epoch =
+            self.issued_epoch(resource, counter).map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
         if let Some(record) = &mut self.record {
             record.epoch = epoch;
         }
@@ -41,128 +62,135 @@ impl Found {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     /// A resource's counter, from which the next epoch is issued.
-    pub(super) async fn counter(&self, resource: &Resource) -> Result<Option<Last>, Unknown> {
+    pub(super) async fn read_counter(&self, resource: &Resource) -> Result<Option<Last>, Unknown> {
         self.epochs.find(resource.key(), self.epochs.deadline()).await
     }
 
-    /// Whether only the counter can tell if this record is a lease. A handle of an older protocol never asks it.
-    pub(super) fn awaits_epoch(&self, found: &Found) -> bool {
+    /// Whether this is a live seat whose epoch, if it has one, is still only in the counter. A handle of an older
+    /// protocol never looks there.
+    pub(super) fn awaits_epoch(&self, found: &FoundRecord) -> bool {
         self.gate.protocol > THREE_WRITES_PROTOCOL
             && found.live
             && found.record.as_ref().is_some_and(LeaseRecord::awaits_epoch)
     }
 
     /// Completes the listed records that await their epoch, with batched reads of their counters.
-    pub(super) async fn take_epochs(
+    pub(super) async fn fill_epochs(
         &self,
         class: &Class,
-        listed: &mut [Listed],
+        listed: &mut [ListedRecord],
         certified: &ReadConsistency,
         by: Instant,
     ) -> Result<(), Unknown> {
-        let open: Vec<&mut Listed> = listed.iter_mut().filter(|listed| self.awaits_epoch(&listed.found)).collect();
-        if open.is_empty() {
+        let incomplete: Vec<&mut ListedRecord> =
+            listed.iter_mut().filter(|listed| self.awaits_epoch(&listed.found)).collect();
+        if incomplete.is_empty() {
             return Ok(());
         }
-        // A stale counter would hide a lease, so the counters are certified as the listing is.
+        // A stale counter would hide a lease, so the counters are read with the listing's consistency.
         let seq = match certified {
             ReadConsistency::Leader => self.epochs.standing(by).await.map(|state| state.last_seq),
             ReadConsistency::Quorum(_) => self.epochs.barrier(by).await.map(|barrier| barrier.revision),
         };
-        let told = |unknown: Unknown| unknown.during("list", class.as_str());
-        let keys: Vec<Key> = open.iter().map(|listed| listed.resource.key().clone()).collect();
-        let counters = self.epochs.since(&class.filter(), &keys, seq.map_err(told)?, by).await.map_err(told)?;
+        let with_context = |unknown: Unknown| unknown.during("list", class.as_str());
+        let keys: Vec<Key> = incomplete.iter().map(|listed| listed.resource.key().clone()).collect();
+        let counters =
+            self.epochs.since(&class.filter(), &keys, seq.map_err(with_context)?, by).await.map_err(with_context)?;
         let counters: HashMap<Key, Version> = counters.into_iter().collect();
-        for Listed { resource, found, .. } in open {
-            let taken = found.take_epoch(resource, counters.get(resource.key()));
+        for ListedRecord { resource, found, .. } in incomplete {
+            let taken = found.fill_epoch(resource, counters.get(resource.key()));
             taken.map_err(|unknown| unknown.during("list", resource.name()))?;
         }
         Ok(())
     }
 
-    /// Writes the counter again, so that the broker refuses the bump of the claim in `found`. Returns false if that bump came
-    /// first. Without this, that claim could succeed after another one replaced its record.
-    pub(super) async fn keep_out(&self, resource: &Resource, found: &Found) -> Result<bool, Error> {
-        let kept = change(&self.epochs, resource.key(), Begin::Reading, None, |stands| {
-            Ok(match found.issued(resource, stands)? {
+    /// Makes the bump of the claim in `found` fail, by rewriting the counter unchanged. Returns false if that bump came
+    /// first.
+    ///
+    /// Otherwise that claim could still succeed after another one has replaced its record.
+    pub(super) async fn block_bump(&self, resource: &Resource, found: &FoundRecord) -> Result<bool, Error> {
+        let rewrite = change(&self.epochs, resource.key(), Begin::Reading, None, |current| {
+            Ok(match found.issued_epoch(resource, current)? {
                 Some(_) => Step::Keep(false),
-                None => Step::Put(Write::Value(counter_of(resource, stands)?.encode()), true),
+                None => Step::Put(Write::Value(decode_counter(resource, current)?.encode()), true),
             })
         });
-        kept.await.map(|(kept_out, _)| kept_out)
+        rewrite.await.map(|(is_blocked, _)| is_blocked)
     }
 
-    /// The highest epoch that this process knows a holder to have got.
-    pub(super) fn given(&self, resource: &Resource, last: Option<u64>) -> u64 {
-        last.max(self.tenures.epoch(resource)).unwrap_or_default()
+    /// The highest epoch that a holder is known to have got: by the replaced record, or by this process's memory.
+    pub(super) fn highest_granted(&self, resource: &Resource, last_epoch: Option<u64>) -> u64 {
+        last_epoch.max(self.tenures.epoch(resource)).unwrap_or_default()
     }
 
-    /// The epoch after `counted`. `last` is an epoch issued before. A lower counter was lost or restored from an older copy,
-    /// and must not issue a token twice. After a restore, tokens follow the bucket's revisions: see [`floor`].
-    pub(super) fn next_epoch(&self, resource: &Resource, counted: u64, last: Option<u64>) -> Result<u64, Cause> {
+    /// The epoch that follows the counter's value `stored`.
+    ///
+    /// The counter may have been lost or restored from an older copy. So the result also exceeds every epoch known to
+    /// be granted, and the [`floor`] that a restore sets.
+    pub(super) fn next_epoch(&self, resource: &Resource, stored: u64, last_epoch: Option<u64>) -> Result<u64, Cause> {
         let lowest = floor::token_at(self.epochs.notes().newest());
-        counted
-            .max(self.given(resource, last))
+        stored
+            .max(self.highest_granted(resource, last_epoch))
             .max(lowest)
             .checked_add(1)
             .ok_or_else(|| Cause::Undecodable("the counter is at its end".into()))
     }
 
-    /// Issues the next epoch of a resource, and returns it with the current placement hint. It keeps `issued`, which may
-    /// belong to a later tenure.
-    pub(super) async fn mint(
+    /// Bumps the counter until it has a valid token. The counter's field `issued` stays as it is, because it may belong
+    /// to a later tenure.
+    pub(super) async fn issue_token(
         &self,
         terms: &LeaseRequest,
         counter: Option<Last>,
-        last: Option<u64>,
-    ) -> Result<(u64, Option<String>), Error> {
-        let given = self.given(&terms.resource, last);
-        let replaced = AtomicU64::new(0);
-        let next = |counted| {
-            replaced.store(counted, Ordering::Relaxed);
-            self.next_epoch(&terms.resource, counted, last)
+        last_epoch: Option<u64>,
+    ) -> Result<IssuedToken, Error> {
+        let highest_granted = self.highest_granted(&terms.resource, last_epoch);
+        let old_epoch = AtomicU64::new(0);
+        let next = |stored| {
+            old_epoch.store(stored, Ordering::Relaxed);
+            self.next_epoch(&terms.resource, stored, last_epoch)
         };
         let mut begin = Begin::Found(counter);
         for _ in 0..ROUNDS {
-            let (epoch, preferred, revision) =
-                self.count(&terms.resource, begin, terms.preferred.as_deref(), &next).await?;
-            note_replaced(&terms.resource, replaced.load(Ordering::Relaxed), given);
+            let StoredCounter { epoch, preferred, revision } =
+                self.update_counter(&terms.resource, begin, terms.preferred.as_deref(), &next).await?;
+            warn_if_counter_went_back(&terms.resource, old_epoch.load(Ordering::Relaxed), highest_granted);
             if floor::clears(epoch, revision) {
-                return Ok((epoch, preferred));
+                return Ok(IssuedToken { epoch, preferred });
             }
-            // This write has shown the process how far a restore lifted the bucket.
+            // The token is below the floor of a restore. The write's revision has revealed that floor, so the next try
+            // clears it.
             begin = Begin::Reading;
         }
         Err(contended("mint epoch", &terms.resource).into())
     }
 
-    /// Sets a resource's counter to the result of `next`, and stores a new placement hint if there is one. Returns both,
-    /// and the counter's revision.
-    pub(super) async fn count(
+    /// Sets a resource's counter to the result of `next`, and stores a new placement hint if there is one.
+    pub(super) async fn update_counter(
         &self,
         resource: &Resource,
         begin: Begin,
         preferred: Option<&str>,
         next: impl Fn(u64) -> Result<u64, Cause>,
-    ) -> Result<(u64, Option<String>, u64), Error> {
-        let counted = change(&self.epochs, resource.key(), begin, None, |stands| {
-            let record = counter_of(resource, stands)?;
+    ) -> Result<StoredCounter, Error> {
+        let update = change(&self.epochs, resource.key(), begin, None, |current| {
+            let record = decode_counter(resource, current)?;
             let epoch = next(record.epoch)?;
             let preferred = preferred.map(str::to_owned).or(record.preferred);
             let record = EpochRecord { epoch, preferred, ..record };
             Ok(Step::Put(Write::Value(record.encode()), (epoch, record.preferred)))
         });
-        let ((epoch, preferred), left) = counted.await.map_err(|error| error.during("mint epoch", resource.name()))?;
-        Ok((epoch, preferred, left.revision()))
+        let ((epoch, preferred), stored) = update.await.map_err(|error| error.during("mint epoch", resource.name()))?;
+        Ok(StoredCounter { epoch, preferred, revision: stored.revision() })
     }
 
     /// Raises the counters after the store went back to an older copy, so that no token is given twice. It runs in the
     /// background, and uses the epochs that this process remembers.
     pub(super) fn raise_counters(self: &Arc<Self>) {
         let restarts = self.epochs.notes().restarts();
-        if self.raised.swap(restarts, Ordering::AcqRel) == restarts {
+        if self.counters_raised_at_restarts.swap(restarts, Ordering::AcqRel) == restarts {
             return;
         }
         let inner = self.clone();
@@ -173,9 +201,9 @@ impl<B: Bucket> Inner<B> {
             let mut failed = 0;
             let raise = |(name, epoch): (Arc<str>, u64)| {
                 let inner = &inner;
-                async move { (inner.raise(&name, epoch).await, name) }
+                async move { (inner.raise_counter(&name, epoch).await, name) }
             };
-            let mut raises = stream::iter(epochs.into_iter().map(raise)).buffer_unordered(RAISED_AT_ONCE);
+            let mut raises = stream::iter(epochs.into_iter().map(raise)).buffer_unordered(CONCURRENT_RAISES);
             while let Some((answer, name)) = raises.next().await {
                 match answer {
                     Ok(was_lower) => raised += u64::from(was_lower),
@@ -186,17 +214,23 @@ impl<B: Bucket> Inner<B> {
                 }
             }
             if failed > 0 {
-                // The next heartbeat begins again.
-                let _newer = inner.raised.compare_exchange(restarts, 0, Ordering::AcqRel, Ordering::Acquire);
+                // Makes the next burst of renewals try again.
+                let _newer = inner.counters_raised_at_restarts.compare_exchange(
+                    restarts,
+                    0,
+                    Ordering::AcqRel,
+                    Ordering::Acquire,
+                );
             }
             tracing::warn!(known, raised, failed, "lease_counters_raised");
         });
     }
 
-    async fn raise(&self, name: &str, epoch: u64) -> Result<bool, Error> {
+    /// Raises one counter to `epoch`. Returns whether it was lower.
+    async fn raise_counter(&self, name: &str, epoch: u64) -> Result<bool, Error> {
         let resource = Resource::parse(name)?;
-        let raised = change(&self.epochs, resource.key(), Begin::Reading, None, |stands| {
-            let record = counter_of(&resource, stands)?;
+        let raised = change(&self.epochs, resource.key(), Begin::Reading, None, |current| {
+            let record = decode_counter(&resource, current)?;
             if record.epoch >= epoch {
                 return Ok(Step::Keep(false));
             }
@@ -206,19 +240,24 @@ impl<B: Bucket> Inner<B> {
     }
 }
 
-/// Warns of a counter below a given epoch. Call it after the bump is stored: before that, `counted` may be a guess or stale.
-pub(super) fn note_replaced(resource: &Resource, counted: u64, given: u64) {
+/// Warns if the counter was below an epoch that a holder had been given.
+///
+/// Call it only after the bump is stored. Before that, `counted` may be a guess or stale.
+pub(super) fn warn_if_counter_went_back(resource: &Resource, counted: u64, given: u64) {
     if counted < given {
         tracing::warn!(%resource, counted, given, "lease_counter_went_back");
     }
 }
 
-/// A resource's current counter; 0 if it was never leased.
-pub(super) fn counter_of<'a>(resource: &'a Resource, stands: Option<&'a Version>) -> Result<EpochRecord<'a>, Cause> {
-    let Some(version) = stands else {
+/// Decodes a counter. A resource that was never leased has the epoch 0.
+pub(super) fn decode_counter<'a>(
+    resource: &'a Resource,
+    current: Option<&'a Version>,
+) -> Result<EpochRecord<'a>, Cause> {
+    let Some(version) = current else {
         return Ok(EpochRecord { resource: resource.name().into(), epoch: 0, preferred: None, newer: Map::new() });
     };
-    // A counter is never removed. A removal marker means that the number is lost which every new token must exceed.
+    // The engine never removes a counter. After a removal, the number that every new token must exceed is lost.
     let value = version.value.as_ref().ok_or_else(|| Cause::Undecodable("the counter was removed".into()))?;
     EpochRecord::decode(value)
 }

@@ -1,6 +1,6 @@
 //! Lists and follows a class with many ended leases. Their records stay for hours, and a process reads each only once.
 //!
-//! Uses [`crate::store::large`]. Tests: `engine/tests/engine/finished.rs`.
+//! Uses [`unfinished`]. Tests: `engine/tests/engine/finished.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use coordproto::record::lease::LeaseRecord;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
-use super::Inner;
+use super::LeasesInner;
 use crate::env::Instant;
-use crate::store::large::{self, LARGE};
-use crate::store::listing::LIST_WITHIN;
+use crate::store::listing::large::{self, LARGE};
+use crate::store::listing::{LIST_WITHIN, unfinished};
 use crate::store::{Bucket, Listing, ReadConsistency, Watch};
 
 /// Any class in the bucket `duties`. They share their clock.
@@ -38,7 +38,7 @@ pub(super) async fn watch_all<'a>(bucket: &impl Bucket, filter: &Filter) -> Resu
     Ok((listing, stream::unfold(changes, |mut changes| async { Some((changes.next().await, changes)) }).boxed()))
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     /// The records of a crowded class in `duties` that may be live. `None` for another class.
     pub(super) async fn list_crowded(
         &self,
@@ -59,7 +59,7 @@ impl<B: Bucket> Inner<B> {
             // It makes the listing of its class unknown.
             Some(Err(_)) => false,
         };
-        large::unfinished(&self.duties, (filter, certified), has_ended, by).await
+        unfinished::list(&self.duties, filter, certified, has_ended, by).await
     }
 
     async fn is_crowded(&self, filter: &Filter, by: Instant) -> Result<bool, Unknown> {

@@ -12,7 +12,7 @@ use coordproto::listing::Origin;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::Inner;
+use super::LeasesInner;
 use super::clock::Steps;
 use crate::clocks::{DRIFT, Reading};
 use crate::env::Instant;
@@ -104,7 +104,7 @@ impl State {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     pub(super) fn deadlines_of(&self, class: &str) -> &Deadlines {
         &self.deadlines[usize::from(ends_by_age(class))]
     }

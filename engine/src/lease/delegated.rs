@@ -12,10 +12,10 @@ use coordproto::lease::{Expiry, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
-use super::claim::ClaimMode;
-use super::held::{Sent, lasts};
+use super::claim::ClaimOptions;
+use super::held::{SendTime, lasts};
 use super::operation::Family;
-use super::{Claim, Inner, Lease, LeaseView, Leases, ROUNDS, Refusal, contended};
+use super::{Claim, Lease, LeaseView, Leases, LeasesInner, ROUNDS, Refusal, contended};
 use crate::env::Instant;
 use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
@@ -90,16 +90,16 @@ impl<S: Store> Delegated<'_, S> {
     /// # Errors
     /// As [`Leases::claim`], or a seat or a presence.
     pub async fn claim(&self, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
-        self.claim_as(terms, ClaimMode::DELEGATED).await
+        self.claim_as(terms, ClaimOptions::DELEGATED).await
     }
 
     pub(super) async fn claim_as(
         &self,
         terms: &LeaseRequest,
-        mode: ClaimMode,
+        options: ClaimOptions,
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(&terms.resource)?;
-        Ok(Box::pin(self.0.claim_as(terms, mode)).await?.delegated(terms))
+        Ok(Box::pin(self.0.claim_as(terms, options)).await?.delegated(terms))
     }
 
     /// Gives the tenure at `epoch` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
@@ -167,7 +167,7 @@ pub(crate) fn check(resource: &Resource) -> Result<(), BadArgument> {
     Ok(())
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn act(
         &self,
         act: Act,
@@ -240,7 +240,7 @@ impl<B: Bucket> Inner<B> {
         if self.clock.is_before(record.deadline(written, Expiry::ByDeadline), &self.env) {
             return Ok(true);
         }
-        let asked = Sent::now(&self.env);
+        let asked = SendTime::now(&self.env);
         let clock = self.clock_of(class).await?;
         self.clock.read(clock, asked);
         Ok(!self.deadlines_of(class).has_ended((revision, written), record.ttl(), clock))
@@ -258,7 +258,11 @@ impl<B: Bucket> Inner<B> {
     }
 
     async fn occupant(&self, resource: &Resource, found: Option<Version>) -> Result<Occupant, Unknown> {
-        let live = self.judge(resource, found, None).await?.filter(|found| found.live).and_then(|found| found.record);
+        let live = self
+            .evaluate_record(resource, found, None)
+            .await?
+            .filter(|found| found.live)
+            .and_then(|found| found.record);
         Ok(live.map_or_else(Occupant::default, |record| Occupant { owner: record.owner, epoch: record.epoch }))
     }
 }

@@ -6,9 +6,10 @@ use coordproto::answer::Error;
 use coordproto::key::Class;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
+use super::Leases;
 use super::leftovers::{AT_ONCE, Leftover};
-use super::rollback::Written;
-use super::{Leases, Listed};
+use super::records::ListedRecord;
+use super::rollback::RollbackTarget;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{ReadConsistency, Store};
 
@@ -17,9 +18,9 @@ impl<S: Store> Leases<S> {
     pub(crate) async fn release_ended(&self, class: &Class, owner: &str) -> Result<usize, Error> {
         let inner = &self.inner;
         let listed = inner.list(class, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await?;
-        let own = listed.into_iter().filter_map(|Listed { resource, found, .. }| {
+        let own = listed.into_iter().filter_map(|ListedRecord { resource, found, .. }| {
             let record = found.record.filter(|record| record.owner.as_deref() == Some(owner))?;
-            Some(Leftover::Claim(resource, Written::of(record, found.revision)))
+            Some(Leftover::Claim(resource, RollbackTarget::of(record, found.revision)))
         });
         let own = Vec::from_iter(own);
         let count = own.len();

@@ -1,8 +1,10 @@
-//! Guesses what the claim of a seat will find, from a look ahead or from what the last claim of this process found.
+//! Guesses what the claim of a seat will find, so that it can skip reads.
 //!
-//! A right guess saves reads. Both writes are compare-and-sets, so the broker refuses a wrong one.
+//! A node claims thousands of seats in a burst, and two reads for each would double its requests. The seats of one
+//! burst are usually alike: all new, all expired or all released. So a claim expects what the last one found, or uses a
+//! record that was read ahead in a batch. A wrong guess is harmless, because both writes are compare-and-sets.
 //!
-//! Tests: `tests/src/cases/lease_two_writes.rs`.
+//! Uses batched reads of any replica. Tests: `tests/src/cases/lease_two_writes.rs`.
 
 use std::collections::HashMap;
 
@@ -11,60 +13,71 @@ use coordproto::key::{Key, Resource};
 use coordproto::listing::Version;
 use parking_lot::Mutex;
 
-use super::{Inner, Leases, from_any_replica};
+use super::{Leases, LeasesInner, read_from_any_replica};
 use crate::priority::Priority;
 use crate::store::{Bucket, Store};
 
-/// What a claim expects of its seat.
+/// What a claim expects the store to have for its seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Guess {
-    /// No guess: it reads the record and the counter.
-    Open,
-    /// Neither a record nor a counter: it reads nothing.
-    Fresh,
-    /// A counter without a record: it reads the counter.
-    Lapsed,
-    /// A record: it reads that. A held or released record usually makes the counter's read needless.
-    Recorded,
+pub(super) enum SeatGuess {
+    /// No guess yet. The claim reads the record and the counter.
+    Undecided,
+    /// Neither a record nor a counter. The claim reads nothing.
+    NeverClaimed,
+    /// A counter, but the record has expired. The claim reads the counter.
+    CounterOnly,
+    /// A record, which the claim reads. A held or released record usually makes the counter's read unnecessary.
+    HasRecord,
 }
 
-impl Guess {
+impl SeatGuess {
     pub(super) fn reads_record(self) -> bool {
-        matches!(self, Guess::Open | Guess::Recorded)
+        matches!(self, SeatGuess::Undecided | SeatGuess::HasRecord)
     }
 
     pub(super) fn reads_counter(self) -> bool {
-        matches!(self, Guess::Open | Guess::Lapsed)
+        matches!(self, SeatGuess::Undecided | SeatGuess::CounterOnly)
     }
 }
 
-/// The guess for the next claim of this process.
+/// What this process expects for its next claims of seats.
 #[derive(Default)]
-pub(super) struct Guesses(Mutex<Option<Guess>>, Mutex<Ahead>);
+pub(super) struct SeatGuesses {
+    /// `None` before the first claim.
+    next: Mutex<Option<SeatGuess>>,
+    prefetched: Mutex<PrefetchedRecords>,
+}
 
-/// The records of the last look ahead, and how often the store had gone back to an older copy before it.
-type Ahead = (HashMap<Key, Version>, u64);
+/// The result of the last [`Leases::look_ahead`].
+#[derive(Default)]
+struct PrefetchedRecords {
+    versions: HashMap<Key, Version>,
+    /// How often the store had gone back to an older copy before the read.
+    restarts: u64,
+}
 
-impl Guesses {
-    /// Whether an earlier claim is still finding the first guess. The first caller becomes that claim.
-    pub(super) fn is_awaited(&self) -> bool {
-        let mut guess = self.0.lock();
-        let is_awaited = *guess == Some(Guess::Open);
-        guess.get_or_insert(Guess::Open);
-        is_awaited
+impl SeatGuesses {
+    /// Whether an earlier claim is still reading what will become the first guess. The first caller becomes that claim.
+    pub(super) fn is_first_guess_pending(&self) -> bool {
+        let mut guess = self.next.lock();
+        let is_pending = *guess == Some(SeatGuess::Undecided);
+        guess.get_or_insert(SeatGuess::Undecided);
+        is_pending
     }
 
-    pub(super) fn next(&self) -> Guess {
-        self.0.lock().unwrap_or(Guess::Open)
+    pub(super) fn next(&self) -> SeatGuess {
+        self.next.lock().unwrap_or(SeatGuess::Undecided)
     }
 
-    pub(super) fn learn(&self, found: Guess) {
-        *self.0.lock() = Some(found);
+    /// Makes what a claim has found the guess for the next one.
+    pub(super) fn learn(&self, found: SeatGuess) {
+        *self.next.lock() = Some(found);
     }
 }
 
 impl<S: Store> Leases<S> {
-    /// Reads the records of seats that this process will claim next, a thousand in one request. A free one then needs no read.
+    /// Reads the records of seats that this process will claim next, a thousand in one request. A free one then needs
+    /// no read.
     ///
     /// A record that changes meanwhile costs its claim one more request. The next call replaces what this one has read.
     ///
@@ -73,19 +86,21 @@ impl<S: Store> Leases<S> {
     pub async fn look_ahead(&self, seats: &[Resource]) -> Result<(), Unknown> {
         let leases = &self.inner.leases;
         let restarts = self.inner.leases.notes().restarts();
-        let found = Priority::Claim.run(from_any_replica(leases, seats)).await?;
-        *self.inner.guesses.1.lock() = (found.into_iter().collect(), restarts);
+        let found = Priority::Claim.run(read_from_any_replica(leases, seats)).await?;
+        let prefetched = PrefetchedRecords { versions: found.into_iter().collect(), restarts };
+        *self.inner.guesses.prefetched.lock() = prefetched;
         Ok(())
     }
 }
 
-impl<B: Bucket> Inner<B> {
-    /// Takes the record that the last look ahead has read.
-    pub(super) fn seen_ahead(&self, seat: &Resource) -> Option<Version> {
-        let (found, restarts) = &mut *self.guesses.1.lock();
-        if found.is_empty() {
+impl<B: Bucket> LeasesInner<B> {
+    /// Takes a seat's prefetched record, unless the store has gone back to an older copy since it was read.
+    pub(super) fn take_prefetched(&self, seat: &Resource) -> Option<Version> {
+        let mut prefetched = self.guesses.prefetched.lock();
+        if prefetched.versions.is_empty() {
             return None;
         }
-        found.remove(seat.key()).filter(|_| *restarts == self.leases.notes().restarts())
+        let version = prefetched.versions.remove(seat.key())?;
+        (prefetched.restarts == self.leases.notes().restarts()).then_some(version)
     }
 }

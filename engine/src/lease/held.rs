@@ -1,9 +1,11 @@
 //! A holder's state of its lease, and how long it may act on it.
 //!
-//! All handles to one tenure share one state, so none writes an older record back.
+//! All handles to one tenure share one state, so that none writes an older record back.
 //!
-//! A holder stops before the broker deletes the record. A later renewal could reach a member that has already deleted its copy,
-//! and a listing would miss a live node. Tests: in this file.
+//! A holder stops a little before the broker deletes the record. A later renewal could reach a member that has already
+//! deleted its copy, and a listing would then miss a live node.
+//!
+//! Uses only the clocks of [`Env`]. Tests: in this file.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,30 +17,32 @@ use coordproto::key::Resource;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::bound::Tie;
+use super::bound::PresenceBinding;
 use crate::env::{Env, Instant};
 
 /// How long before its end a lease is no longer renewed. It is several times the duration of a write, and exceeds the
 /// difference between the members' clocks.
-const MARGIN_MAX: Duration = Duration::from_millis(500);
+const EXPIRY_MARGIN_MAX: Duration = Duration::from_millis(500);
 
 /// How many resources a process remembers epochs for. At the limit it forgets resources that it does not hold.
-const REMEMBERED_MAX: usize = 50_000;
+const REMEMBERED_RESOURCES_MAX: usize = 50_000;
 
 /// A lease that this process holds. Clones share its state.
 #[derive(Clone, Debug)]
-pub struct Lease(pub(super) Arc<Held>);
+pub struct Lease(pub(super) Arc<TenureState>);
 
+/// What all handles to one tenure share.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct TenureState {
     pub(super) resource: Resource,
     pub(super) owner: Arc<str>,
     pub(super) epoch: u64,
     last: Mutex<LastWrite>,
-    over: AtomicBool,
-    pub(super) tie: OnceLock<Box<Tie>>,
+    is_over: AtomicBool,
+    /// Of a seat: the presence under which it was claimed.
+    pub(super) binding: OnceLock<Box<PresenceBinding>>,
     /// Of a presence: how many seats that may still work are bound to it.
-    pub(super) seats: AtomicUsize,
+    pub(super) working_seats: AtomicUsize,
     /// Of a presence: how often the store had gone back to an older copy when its first seat was bound.
     pub(super) bound_at_restarts: OnceLock<u64>,
 }
@@ -46,40 +50,42 @@ pub(super) struct Held {
 /// The last stored write of a tenure.
 #[derive(Clone, Debug)]
 pub(super) struct LastWrite {
+    /// How long the holder trusts this write, before the margin.
     pub(super) ttl: Duration,
-    /// How often the store had gone back to an older copy by then. Revisions compare only between two such events.
+    /// How often the store had gone back to an older copy by then. Two revisions are comparable only if this is equal.
     pub(super) restarts: u64,
     pub(super) revision: u64,
     /// The record, always with its epoch. A renewal without changes sends these bytes.
     pub(super) value: Bytes,
-    pub(super) sent: Sent,
-    /// When the first write over it was sent, if that has no reply yet.
-    pub(super) next_sent: Option<Sent>,
-    /// The counter's revision that a release names for the next claim, 0 for none.
-    pub(super) counter: u64,
+    pub(super) sent: SendTime,
+    /// When the first write over this revision was sent, while no such write is known to be stored.
+    pub(super) next_sent: Option<SendTime>,
+    /// The revision of the fencing counter, or 0 if it is unknown. A release names it, which saves the next claim a
+    /// read.
+    pub(super) counter_revision: u64,
 }
 
 /// When a write was sent, on both clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct SendTime {
     pub(super) at: Instant,
     pub(super) wall: Timestamp,
 }
 
-impl Sent {
-    pub(super) fn now(env: &Env) -> Sent {
-        Sent { at: env.now(), wall: env.wall() }
+impl SendTime {
+    pub(super) fn now(env: &Env) -> SendTime {
+        SendTime { at: env.now(), wall: env.wall() }
     }
 
     /// The time since then by the faster clock. The monotonic one stops while the machine sleeps.
-    pub(super) fn passed(self, env: &Env) -> Duration {
+    pub(super) fn elapsed(self, env: &Env) -> Duration {
         env.now().since(self.at).max(Duration::try_from(self.wall.duration_until(env.wall())).unwrap_or_default())
     }
 }
 
 /// For how long after a write its holder may work.
 pub(super) fn lasts(ttl: Duration) -> Duration {
-    ttl - MARGIN_MAX.min(ttl / 4)
+    ttl - EXPIRY_MARGIN_MAX.min(ttl / 4)
 }
 
 impl LastWrite {
@@ -101,8 +107,8 @@ pub enum LeaseState {
         /// The holder's own bound.
         until: Instant,
     },
-    /// The lease has expired by the wall clock, but not by the monotonic clock: the machine was suspended, or its clock was set
-    /// forward. The holder stops fenced work and renews at once.
+    /// The lease has expired by the wall clock, but not by the monotonic clock: the machine was suspended, or its clock
+    /// was set forward. The holder stops fenced work and renews at once.
     Doubtful,
     /// The lease is over. The holder stops.
     Expired,
@@ -111,10 +117,16 @@ pub enum LeaseState {
 impl Lease {
     /// A tenure that shares its state with no other handle yet.
     pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
-        let resource = resource.clone();
-        let owner = owner.clone();
-        let (over, tie, seats, bound_at_restarts) = Default::default();
-        Lease(Arc::new(Held { resource, owner, epoch, last: Mutex::new(write), over, tie, seats, bound_at_restarts }))
+        Lease(Arc::new(TenureState {
+            resource: resource.clone(),
+            owner: owner.clone(),
+            epoch,
+            last: Mutex::new(write),
+            is_over: AtomicBool::new(false),
+            binding: OnceLock::new(),
+            working_seats: AtomicUsize::new(0),
+            bound_at_restarts: OnceLock::new(),
+        }))
     }
 
     /// The leased resource.
@@ -132,8 +144,9 @@ impl Lease {
         self.0.epoch
     }
 
-    /// The holder's own bound on the monotonic clock: when the last successful request was sent, plus the TTL, less a margin.
-    /// The broker's deadline is later. See [`Lease::state`] for the wall clock. A bound seat also ends with its presence.
+    /// The holder's own bound on the monotonic clock: when the last successful request was sent, plus the TTL, less a
+    /// margin. The broker's deadline is later. See [`Lease::state`] for the wall clock. A bound seat also ends with its
+    /// presence.
     pub fn good_until(&self) -> Instant {
         let own = self.0.last.lock().good_until();
         self.presence().map_or(own, |presence| own.min(presence.good_until()))
@@ -182,10 +195,11 @@ impl Lease {
 
     /// The state of this record, without that of a presence.
     pub(crate) fn own_state(&self, env: &Env) -> LeaseState {
-        let (until, lasts, sent_wall) = {
-            let last = self.0.last.lock();
-            (last.good_until(), last.lasts(), last.sent.wall)
-        };
+        let last = self.0.last.lock();
+        let until = last.good_until();
+        let lasts = last.lasts();
+        let sent_wall = last.sent.wall;
+        drop(last);
         let by_wall = Duration::try_from(sent_wall.duration_until(env.wall())).unwrap_or_default();
         if env.now() >= until || self.is_over() {
             LeaseState::Expired
@@ -196,38 +210,39 @@ impl Lease {
         }
     }
 
-    /// The holder's bound by the wall clock, if that is clearly earlier. The monotonic clock may have missed a suspension.
+    /// The holder's bound by the wall clock, if that is clearly earlier. The monotonic clock may have missed a
+    /// suspension.
     pub(crate) fn earlier_bound(&self, now: Instant, wall: Timestamp) -> Option<Instant> {
         let last = self.0.last.lock();
         let by_wall = Duration::try_from(last.sent.wall.duration_until(wall)).unwrap_or_default();
-        (by_wall > now.since(last.sent.at) + MARGIN_MAX / 5).then(|| now + last.lasts().saturating_sub(by_wall))
+        (by_wall > now.since(last.sent.at) + EXPIRY_MARGIN_MAX / 5).then(|| now + last.lasts().saturating_sub(by_wall))
     }
 
     /// Ends the tenure for every handle. A later claim of the same owner gets a new token.
     pub(crate) fn end(&self) {
-        self.0.over.store(true, Ordering::SeqCst);
-        if let Some(tie) = self.0.tie.get() {
-            tie.loosen();
+        self.0.is_over.store(true, Ordering::SeqCst);
+        if let Some(binding) = self.0.binding.get() {
+            binding.note_work_stopped();
         }
     }
 
     pub(crate) fn is_over(&self) -> bool {
-        self.0.over.load(Ordering::SeqCst)
+        self.0.is_over.load(Ordering::SeqCst)
     }
 
     pub(super) fn last(&self) -> LastWrite {
         self.0.last.lock().clone()
     }
 
-    /// Records a write over this revision before it is sent. Returns when the first such write was sent, because that one may
-    /// be stored instead.
-    pub(super) fn sends_over(&self, revision: u64, sent: Sent) -> Sent {
+    /// Notes a write over this revision before it is sent. Returns when the first such write was sent: the broker may
+    /// store that one instead, so only its time is safe for the deadline.
+    pub(super) fn note_send(&self, revision: u64, sent: SendTime) -> SendTime {
         let mut last = self.0.last.lock();
         if last.revision == revision { *last.next_sent.get_or_insert(sent) } else { last.sent }
     }
 
     /// Records a stored write, unless a later one is already recorded.
-    pub(super) fn wrote(&self, write: LastWrite) {
+    pub(super) fn note_stored(&self, write: LastWrite) {
         let mut last = self.0.last.lock();
         if (write.restarts, write.revision) > (last.restarts, last.revision) {
             *last = LastWrite { next_sent: None, ..write };
@@ -236,8 +251,8 @@ impl Lease {
 }
 
 impl Drop for Lease {
-    /// Frees the record's bytes when the tenure has ended and one other handle is left. `Tenures` has that handle, or a caller if
-    /// a later tenure replaced it.
+    /// Frees the record's bytes when the tenure has ended, and only one other handle is left. That is the handle in
+    /// `Tenures`, or a caller's if a later tenure has replaced it there.
     fn drop(&mut self) {
         if self.is_over() && Arc::strong_count(&self.0) == 2 {
             self.0.last.lock().value = Bytes::new();
@@ -247,64 +262,66 @@ impl Drop for Lease {
 
 /// What a process remembers about the resources it has seen.
 #[derive(Default)]
-pub(super) struct Tenures(
-    Mutex<HashMap<Arc<str>, Met>>,
-    /// How many resources it held when it last forgot the others.
-    AtomicUsize,
-);
+pub(super) struct Tenures {
+    by_name: Mutex<HashMap<Arc<str>, KnownResource>>,
+    /// How many resources were left when those that this process does not hold were last forgotten.
+    len_after_pruning: AtomicUsize,
+}
 
-struct Met {
+/// What a process remembers about one resource.
+struct KnownResource {
     epoch: u64,
     /// This process's last lease of the resource. It stays here after the caller drops it.
     last: Option<Lease>,
 }
 
 impl Tenures {
-    /// Returns the lease for a write that gave `owner` the resource at `epoch`. Handles to the same tenure share its state.
+    /// Returns the lease for a write that gave `owner` the resource at `epoch`. Handles to the same tenure share its
+    /// state.
     pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
-        let mut met = self.0.lock();
-        if let Some(known) = met.get(resource.name())
+        let mut resources = self.by_name.lock();
+        if let Some(known) = resources.get(resource.name())
             && let Some(lease) = &known.last
             && (lease.epoch(), lease.owner()) == (epoch, owner)
         {
-            lease.wrote(write);
+            lease.note_stored(write);
             return lease.clone();
         }
         let name = resource.shared_name();
         let lease = Lease::new(resource, owner, epoch, write);
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
-        if met.len() >= REMEMBERED_MAX.max(2 * self.1.load(Ordering::Relaxed)) {
-            met.retain(|_, met| met.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));
-            self.1.store(met.len(), Ordering::Relaxed);
+        if resources.len() >= REMEMBERED_RESOURCES_MAX.max(2 * self.len_after_pruning.load(Ordering::Relaxed)) {
+            resources.retain(|_, known| known.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));
+            self.len_after_pruning.store(resources.len(), Ordering::Relaxed);
         }
-        met.insert(name, Met { epoch, last: Some(lease.clone()) });
+        resources.insert(name, KnownResource { epoch, last: Some(lease.clone()) });
         lease
     }
 
     /// Remembers the epoch of a resource that a peer holds.
-    pub(super) fn saw(&self, resource: &Resource, epoch: u64) {
-        let mut met = self.0.lock();
-        if let Some(known) = met.get_mut(resource.name()) {
+    pub(super) fn note_epoch(&self, resource: &Resource, epoch: u64) {
+        let mut resources = self.by_name.lock();
+        if let Some(known) = resources.get_mut(resource.name()) {
             known.epoch = known.epoch.max(epoch);
-        } else if met.len() < REMEMBERED_MAX {
-            met.insert(resource.shared_name(), Met { epoch, last: None });
+        } else if resources.len() < REMEMBERED_RESOURCES_MAX {
+            resources.insert(resource.shared_name(), KnownResource { epoch, last: None });
         }
     }
 
     /// Whether this process held the resource at this epoch, and that tenure has ended.
     pub(super) fn is_over(&self, resource: &Resource, epoch: u64, env: &Env) -> bool {
-        let last = self.0.lock().get(resource.name()).and_then(|met| met.last.clone());
+        let last = self.by_name.lock().get(resource.name()).and_then(|known| known.last.clone());
         last.is_some_and(|lease| lease.epoch() == epoch && (lease.is_over() || env.now() >= lease.good_until()))
     }
 
     /// The highest epoch seen of a resource.
     pub(super) fn epoch(&self, resource: &Resource) -> Option<u64> {
-        self.0.lock().get(resource.name()).map(|met| met.epoch)
+        self.by_name.lock().get(resource.name()).map(|known| known.epoch)
     }
 
     /// The highest epoch seen of every resource.
     pub(super) fn epochs(&self) -> Vec<(Arc<str>, u64)> {
-        self.0.lock().iter().map(|(name, met)| (name.clone(), met.epoch)).collect()
+        self.by_name.lock().iter().map(|(name, known)| (name.clone(), known.epoch)).collect()
     }
 }
 
@@ -318,51 +335,55 @@ mod tests {
             restarts: 0,
             revision,
             value: Bytes::new(),
-            sent: Sent::now(env),
+            sent: SendTime::now(env),
             next_sent: None,
-            counter: 0,
+            counter_revision: 0,
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn handles_of_one_tenure_share_its_state() {
-        let (env, tenures) = (Env::seeded(1), Tenures::default());
+        let env = Env::seeded(1);
+        let tenures = Tenures::default();
         let resource = Resource::parse("worker:a").unwrap();
         let first = tenures.hold(&resource, &"n1:1".into(), 4, write(&env, 600, 7));
         let again = tenures.hold(&resource, &"n1:1".into(), 4, write(&env, 3, 8));
         assert_eq!((first.last().revision, first.good_until()), (8, again.good_until()));
-        first.wrote(write(&env, 600, 6));
+        first.note_stored(write(&env, 600, 6));
         assert_eq!(again.last().revision, 8, "an older write changes nothing");
         let next = tenures.hold(&resource, &"n1:1".into(), 5, write(&env, 600, 9));
         assert_eq!((first.last().revision, next.last().revision), (8, 9), "another epoch is another tenure");
-        tenures.saw(&resource, 3);
+        tenures.note_epoch(&resource, 3);
         assert_eq!(tenures.epoch(&resource), Some(5));
     }
 
     #[tokio::test(start_paused = true)]
     async fn holder_above_the_limit_forgets_only_when_its_resources_have_doubled() {
-        let (write, tenures, owner) = (write(&Env::seeded(1), 45, 1), Tenures::default(), Arc::from("n1:1"));
+        let write = write(&Env::seeded(1), 45, 1);
+        let tenures = Tenures::default();
+        let owner = Arc::from("n1:1");
         let seat = |number: usize| Resource::parse(&format!("seat:{number}")).unwrap();
         let hold = |number| tenures.hold(&seat(number), &owner, 1, write.clone());
-        let _held: Vec<Lease> = (0..REMEMBERED_MAX).map(hold).collect();
-        for number in REMEMBERED_MAX..2 * REMEMBERED_MAX {
+        let _held: Vec<Lease> = (0..REMEMBERED_RESOURCES_MAX).map(hold).collect();
+        for number in REMEMBERED_RESOURCES_MAX..2 * REMEMBERED_RESOURCES_MAX {
             drop(hold(number));
-            assert_eq!(tenures.0.lock().len(), number + 1, "it has read all resources again");
+            assert_eq!(tenures.by_name.lock().len(), number + 1, "it has read all resources again");
         }
-        drop(hold(2 * REMEMBERED_MAX));
-        assert_eq!(tenures.0.lock().len(), REMEMBERED_MAX + 1);
+        drop(hold(2 * REMEMBERED_RESOURCES_MAX));
+        assert_eq!(tenures.by_name.lock().len(), REMEMBERED_RESOURCES_MAX + 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn clock_set_forward_makes_a_lease_doubtful_and_a_renewal_valid_again() {
-        let (env, tenures) = (Env::seeded(1), Tenures::default());
+        let env = Env::seeded(1);
+        let tenures = Tenures::default();
         let lease = tenures.hold(&Resource::parse("seat:a").unwrap(), &"n1:1".into(), 1, write(&env, 45, 1));
         let until = lease.good_until();
         assert_eq!(until.since(env.now()), Duration::from_millis(44_500));
         assert_eq!(lease.state(&env), LeaseState::Valid { until });
         env.set_forward(Duration::from_secs(45));
         assert_eq!(lease.state(&env), LeaseState::Doubtful);
-        lease.wrote(write(&env, 45, 2));
+        lease.note_stored(write(&env, 45, 2));
         assert!(matches!(lease.state(&env), LeaseState::Valid { .. }));
         env.sleep(Duration::from_millis(44_500)).await;
         assert_eq!(lease.state(&env), LeaseState::Expired);

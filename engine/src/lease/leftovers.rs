@@ -12,8 +12,8 @@ use coordproto::lease::ends_by_age;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
-use super::rollback::{self, Written};
-use super::{Inner, Lease, Leases};
+use super::rollback::{self, RollbackTarget};
+use super::{Lease, Leases, LeasesInner};
 use crate::store::{Bucket, ROUNDS, Store};
 use crate::tasks;
 
@@ -30,7 +30,7 @@ const TRIES: u32 = 3;
 /// A write in doubt whose writer has given up.
 pub(super) enum Leftover {
     Tenure(Lease),
-    Claim(Resource, Written),
+    Claim(Resource, RollbackTarget),
 }
 
 /// The leftovers, each with its tries. `None` while no task works on them.
@@ -52,7 +52,7 @@ impl<S: Store> Leases<S> {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     pub(super) fn leave(self: &Arc<Self>, leftover: Leftover) {
         let mut waiting = self.leftovers.0.lock();
         let is_first = waiting.is_none();
@@ -98,10 +98,10 @@ impl<B: Bucket> Inner<B> {
     pub(super) async fn release_leftover(&self, leftover: &mut Leftover) -> Result<(), Error> {
         match leftover {
             Leftover::Tenure(lease) => self.write_released(lease, false).await.map(drop),
-            Leftover::Claim(resource, written) => {
+            Leftover::Claim(resource, target) => {
                 for _ in 0..ROUNDS {
-                    match rollback::release(self, resource, written).await? {
-                        Some(stands) => written.stands = stands,
+                    match rollback::release(self, resource, target).await? {
+                        Some(expected_revision) => target.expected_revision = expected_revision,
                         None => return Ok(()),
                     }
                 }
@@ -124,7 +124,7 @@ impl Leftover {
     }
 }
 
-async fn release_all<B: Bucket>(leases: Weak<Inner<B>>) {
+async fn release_all<B: Bucket>(leases: Weak<LeasesInner<B>>) {
     while let Some(inner) = leases.upgrade() {
         let all = inner.leftovers.0.lock().replace(Vec::new()).unwrap_or_default();
         let open = Box::pin(inner.release_leftovers(all)).await;

@@ -1,64 +1,75 @@
 //! Leases: which node runs what, with a fencing token.
 //!
-//! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other leases, each
-//! with its own deadline. `epochs` holds a counter and a placement hint for every resource, and never expires.
+//! At most one owner holds a resource at a given epoch, and epochs only grow. A lease's epoch is its fencing token, and
+//! its *tenure* is the time from its grant to its end. After an unknown renewal the holder keeps the lease until
+//! [`Lease::good_until`]. See [`Lease::state_after`].
 //!
-//! At most one owner holds a resource at a given epoch, and epochs only grow. After an unknown renewal the holder keeps the
-//! lease until [`Lease::good_until`]. See [`Lease::state_after`].
+//! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other
+//! leases, each with its own deadline. `epochs` holds a counter and a placement hint for every resource, and never
+//! expires.
 //!
-//! Requests of each operation: `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
+//! Uses [`crate::store`]. Protocol: `docs/internals/leases.md`. Requests of each operation:
+//! `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
 
-mod ages;
-mod bound;
+// The life of a lease. Read `claim`, `held` and `renew` first.
 mod claim;
-mod clock;
 mod counter;
-mod crowded;
-mod deadlines;
-mod delegated;
-mod ended;
 mod guess;
-mod handover;
 mod held;
-mod leftovers;
-mod observe;
-mod operation;
-mod presences;
 mod renew;
-mod rollback;
-mod successor;
-mod token_first;
-mod two_writes;
 mod version_gate;
+
+// Reading leases.
+mod crowded;
+mod observe;
+mod records;
+
+// Cleaning up after a failed claim, a lost lease or an ended process.
+mod ended;
+mod leftovers;
+mod rollback;
+
+// Seats that end with their node's presence.
+mod bound;
+mod presences;
+
+// Holders outside this process, and waiters.
+mod delegated;
+mod successor;
+
+// Expiry when clocks are wrong.
+mod ages;
+mod clock;
+mod deadlines;
+
+// Metrics.
+mod operation;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::clock::MARGIN;
 use coordproto::key::{Class, Key, Resource};
-use coordproto::lease::{Expiry, PROTOCOL, ends_by_age, split_bar};
+use coordproto::lease::{PROTOCOL, ends_by_age, split_bar};
 use coordproto::listing::Version;
-use coordproto::record::lease::{EpochRecord, LeaseRecord, TenureValue, Under, node_of};
+use coordproto::record::lease::{EpochRecord, TenureValue, node_of};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
-use futures_util::future::{try_join, try_join3};
+use futures_util::future::try_join3;
 use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clocks::Reading;
-use crate::env::{Env, Instant};
+use crate::env::Env;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
-pub use claim::{Claim, Refusal};
-pub(crate) use claim::{ClaimMode, Keeping};
+pub use claim::{Claim, NextToken, Refusal};
+pub(crate) use claim::{ClaimMode, ClaimOptions};
 pub use coordproto::lease::LeaseRequest;
 pub(crate) use delegated::check as check_has_deadline;
 pub use delegated::{Delegated, Grant, Occupant};
-pub use handover::NextToken;
 pub use held::{Lease, LeaseState};
 pub use observe::Follower;
 pub(crate) use observe::{Interest, LeaseEvent, LeaseEvents};
@@ -87,7 +98,7 @@ impl Default for Config {
 
 /// The leases of a fleet, as one node sees them. Clones share their state.
 pub struct Leases<S: Store> {
-    inner: Arc<Inner<S::Bucket>>,
+    inner: Arc<LeasesInner<S::Bucket>>,
 }
 
 impl<S: Store> Clone for Leases<S> {
@@ -96,26 +107,27 @@ impl<S: Store> Clone for Leases<S> {
     }
 }
 
-struct Inner<B> {
+/// The buckets, and everything that this process remembers about their leases. Each module adds its methods to it.
+struct LeasesInner<B> {
     env: Env,
     leases: B,
     duties: B,
     epochs: B,
-    /// The lease TTL in force of `leases`. It is the age, unless seats are bound.
+    /// The TTL of a presence and of an unbound seat. It equals the age of `leases`, unless seats are bound.
     lease_ttl: Duration,
-    gate: version_gate::Gate,
-    guesses: guess::Guesses,
+    gate: version_gate::ProtocolGate,
+    guesses: guess::SeatGuesses,
     crowded: crowded::Crowded,
     tenures: held::Tenures,
     leftovers: leftovers::Leftovers,
     counters: Box<operation::Counters>,
     clock: clock::BrokerClock,
     ages: ages::Ages,
-    /// Of `duties`, and of `leases`.
+    /// The first is for `duties`, and the second for `leases`.
     deadlines: [deadlines::Deadlines; 2],
     presences: presences::Presences,
     /// How often the store had gone back to an older copy when the counters were last raised.
-    raised: AtomicU64,
+    counters_raised_at_restarts: AtomicU64,
 }
 
 /// A live lease as a reader sees it.
@@ -172,30 +184,24 @@ impl<S: Store> Leases<S> {
         let age = leases.notes().ages().map_or(age, |ages| ages.lease_ttl);
         // A TTL is a whole number of milliseconds, and an age may be finer.
         let lease_ttl = Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let gate = version_gate::Gate::new(config.protocol);
-        let raised = AtomicU64::new(epochs.notes().restarts());
-        let guesses = guess::Guesses::default();
-        let tenures = held::Tenures::default();
-        let leftovers = leftovers::Leftovers::default();
-        let counters = Box::default();
-        let clock = clock::BrokerClock::default();
-        let inner = Inner {
+        let counters_raised_at_restarts = AtomicU64::new(epochs.notes().restarts());
+        let inner = LeasesInner {
             env,
             leases,
             duties,
             epochs,
             lease_ttl,
-            gate,
-            guesses,
+            gate: version_gate::ProtocolGate::new(config.protocol),
+            guesses: guess::SeatGuesses::default(),
             crowded: crowded::Crowded::default(),
-            tenures,
-            leftovers,
-            counters,
-            clock,
+            tenures: held::Tenures::default(),
+            leftovers: leftovers::Leftovers::default(),
+            counters: Box::default(),
+            clock: clock::BrokerClock::default(),
             ages: ages::Ages::default(),
             deadlines: Default::default(),
             presences: presences::Presences::default(),
-            raised,
+            counters_raised_at_restarts,
         };
         inner.declare_protocol().await?;
         Ok(Leases { inner: Arc::new(inner) })
@@ -208,7 +214,7 @@ impl<S: Store> Leases<S> {
 
     /// Checks the terms of a claim. It sends nothing.
     pub(crate) fn check_terms(&self, terms: &LeaseRequest) -> Result<(), coordproto::answer::Error> {
-        claim::Attempt::new(&self.inner, terms, ClaimMode::OWN).map(drop)
+        claim::ClaimAttempt::new(&self.inner, terms, ClaimOptions::OWN).map(drop)
     }
 
     /// The live lease on a resource, or `None`. A claim under way does not count.
@@ -218,24 +224,24 @@ impl<S: Store> Leases<S> {
     pub async fn get(&self, resource: &Resource) -> Result<Option<LeaseView>, Unknown> {
         self.counted(Family::Get, async {
             let inner = &self.inner;
-            let told = |unknown: Unknown| unknown.during("get", resource.name());
-            let mut found = inner.look(resource).await.map_err(told)?;
+            let with_context = |unknown: Unknown| unknown.during("get", resource.name());
+            let mut found = inner.read_record(resource).await.map_err(with_context)?;
             if let Some(found) = found.as_mut().filter(|found| inner.awaits_epoch(found)) {
-                let counter = inner.epochs.get(resource.key()).await.map_err(told)?;
-                found.take_epoch(resource, counter.as_ref()).map_err(told)?;
+                let counter = inner.epochs.get(resource.key()).await.map_err(with_context)?;
+                found.fill_epoch(resource, counter.as_ref()).map_err(with_context)?;
             }
             if let Some(found) = found.as_mut().filter(|found| found.live && found.under.is_some()) {
-                Box::pin(inner.follow_presence(found)).await.map_err(told)?;
+                Box::pin(inner.follow_presence(found)).await.map_err(with_context)?;
             }
-            Ok(found
-                .and_then(|found| if found.live { found.view(resource.clone(), inner.expiry(resource)) } else { None }))
+            let Some(found) = found.filter(|found| found.live) else { return Ok(None) };
+            Ok(found.view(resource.clone(), inner.expiry(resource)))
         })
         .no_if(Option::is_none)
         .await
     }
 
-    /// The live leases of a class, in key order. For quorum consistency, [`Leases::barrier`] must be of a lease in the same
-    /// bucket.
+    /// The live leases of a class, in key order. For quorum consistency, take the [`Leases::barrier`] from a lease in
+    /// the same bucket.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
@@ -243,26 +249,27 @@ impl<S: Store> Leases<S> {
         self.counted(Family::List, async {
             let by = self.inner.env.now() + LIST_WITHIN;
             let mut views = self.inner.list(class, certified, by).await?;
-            self.inner.take_epochs(class, &mut views, certified, by).await?;
+            self.inner.fill_epochs(class, &mut views, certified, by).await?;
             if views.iter().any(|listed| listed.found.under.is_some()) {
                 Box::pin(self.inner.follow_presences(&mut views, certified, by)).await?;
             }
-            Ok(views.into_iter().filter_map(|found| found.found.view(found.resource, found.expiry)).collect())
+            Ok(views.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
         })
         .await
     }
 
-    /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that ended less
-    /// than their bucket's age ago.
+    /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that
+    /// ended less than their bucket's age ago.
     ///
-    /// While seats are bound, an ended presence is left out within a lease TTL. That takes further reads, and a write for an expired one.
+    /// While seats are bound, an ended presence is left out within a lease TTL. That takes further reads, and a write
+    /// for an expired one.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &Class) -> Result<BTreeSet<String>, Unknown> {
         self.counted(Family::List, async {
             let bucket = self.inner.bucket_of(class.as_str());
-            let asked = held::Sent::now(&self.inner.env);
+            let asked = held::SendTime::now(&self.inner.env);
             let index = bucket.paged_index(&class.filter(), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
             self.inner.clock.read(index.clock, asked);
@@ -280,8 +287,8 @@ impl<S: Store> Leases<S> {
         .await
     }
 
-    /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that write was
-    /// sent.
+    /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that
+    /// write was sent.
     pub fn barrier(&self, lease: &Lease) -> Barrier {
         let bucket = self.inner.bucket(lease.resource()).name().into();
         let last = lease.last();
@@ -298,8 +305,8 @@ impl<S: Store> Leases<S> {
         Ok(views)
     }
 
-    /// The placement hints of a class: every resource ever leased with a hint, held or not, and its node. A hint decides
-    /// nothing, so an unreadable one is logged and left out.
+    /// The placement hints of a class: every resource ever leased with a hint, held or not, and its node. A hint
+    /// decides nothing, so an unreadable one is logged and left out.
     ///
     /// # Errors
     /// Unknown, as for any listing.
@@ -308,25 +315,25 @@ impl<S: Store> Leases<S> {
             let epochs = &self.inner.epochs;
             let by = self.inner.env.now() + LIST_WITHIN;
             let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
-            let listing = listing.map_err(|u| u.during("hints", class.as_str()))?;
-            Ok(listing.entries.into_iter().filter_map(hint).collect())
+            let listing = listing.map_err(|unknown| unknown.during("hints", class.as_str()))?;
+            Ok(listing.entries.into_iter().filter_map(placement_hint).collect())
         })
         .await
     }
 
     /// The placement hints of these resources, from any replica.
     pub(crate) async fn hints_of(&self, resources: &[Resource]) -> Result<Vec<(Resource, String)>, Unknown> {
-        Ok(from_any_replica(&self.inner.epochs, resources).await?.into_iter().filter_map(hint).collect())
+        Ok(read_from_any_replica(&self.inner.epochs, resources).await?.into_iter().filter_map(placement_hint).collect())
     }
 }
 
 /// The versions of these resources, with one request for many. Some may be stale or missing.
-async fn from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Result<Vec<(Key, Version)>, Unknown> {
+async fn read_from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Result<Vec<(Key, Version)>, Unknown> {
     let by = bucket.env().now() + LIST_WITHIN;
     let mut found = Vec::new();
-    // A bucket without a head may allow no direct get.
+    // Without a head, the bucket may not allow the direct gets that a batched read needs.
     let has_batches = !resources.is_empty() && bucket.head(by).await?.is_some();
-    for part in resources.chunks(KEYS_AT_ONCE) {
+    for part in resources.chunks(KEYS_PER_BATCH) {
         let names: Vec<&str> = part.iter().map(|resource| resource.key().as_str()).collect();
         if has_batches && let crate::store::Copy::Whole(copy) = bucket.copy(&names, by).await? {
             found.extend(copy.entries);
@@ -340,10 +347,10 @@ async fn from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Resu
 }
 
 /// The keys of one batched read.
-const KEYS_AT_ONCE: usize = 1000;
+const KEYS_PER_BATCH: usize = 1000;
 
 /// The placement hint in a counter.
-fn hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
+fn placement_hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
     let (Ok(resource), Some(value)) = (Resource::from_key(&key), version.value) else { return None };
     match EpochRecord::decode(&value) {
         Ok(record) => Some((resource, record.preferred?)),
@@ -354,46 +361,7 @@ fn hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
     }
 }
 
-struct Found {
-    revision: u64,
-    written: Timestamp,
-    /// `None` for a removal marker. It reads as absent, but has a revision to write over.
-    record: Option<LeaseRecord>,
-    /// The bytes of a released or bound record, which may name its counter.
-    value: Option<Bytes>,
-    /// For a bound seat, this is about its own record until its presence was read.
-    live: bool,
-    under: Option<Box<Under>>,
-    /// The deadline of that presence, once it is known.
-    ends_by: Timestamp,
-}
-
-impl Found {
-    /// The lease that readers see, if the tenure has its epoch.
-    fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
-        let record = self.record?;
-        let deadline = record.deadline(self.written, expiry).min(self.ends_by);
-        Some(LeaseView {
-            resource,
-            deadline,
-            owner: record.owner?,
-            epoch: record.epoch?,
-            protocol: record.protocol,
-            preferred: record.preferred,
-            meta: record.meta,
-            acquired_at: record.acquired_at,
-            revision: self.revision,
-        })
-    }
-}
-
-struct Listed {
-    resource: Resource,
-    expiry: Expiry,
-    found: Found,
-}
-
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     fn bucket(&self, resource: &Resource) -> &B {
         self.bucket_of(resource.class())
     }
@@ -407,162 +375,9 @@ impl<B: Bucket> Inner<B> {
         self.leases.notes().ages().map(|ages| ages.seat_ttl)
     }
 
-    /// The age in force of `leases`.
+    /// The current age of the bucket `leases`, after which the broker deletes a record.
     fn age(&self) -> Duration {
         self.seat_ttl().unwrap_or(self.lease_ttl)
-    }
-
-    /// Whether the broker should have deleted a record a while ago, by this machine's clock.
-    fn outlives_its_age(&self, resource: &Resource, written: Timestamp) -> bool {
-        ends_by_age(resource.class())
-            && Duration::try_from(written.duration_until(self.env.wall())).is_ok_and(|old| old > self.age() + MARGIN)
-    }
-
-    /// Whether a record ends by the rules of [`deadlines`], which allow for a wrong clock.
-    fn has_deadline(&self, record: &LeaseRecord, expiry: Expiry) -> bool {
-        record.needs_clock(expiry) && (expiry == Expiry::ByDeadline || self.seat_ttl().is_some())
-    }
-
-    fn expiry(&self, resource: &Resource) -> Expiry {
-        if ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
-    }
-
-    /// Reads a resource's record, and the broker's clock if only that can tell whether it is live.
-    async fn look(&self, resource: &Resource) -> Result<Option<Found>, Unknown> {
-        let bucket = self.bucket(resource);
-        if ends_by_age(resource.class()) {
-            let version = bucket.get(resource.key()).await?;
-            self.judge(resource, version, None).await
-        } else {
-            let (version, clock) = try_join(bucket.get(resource.key()), self.clock_of(resource.class())).await?;
-            self.judge(resource, version, Some(clock)).await
-        }
-    }
-
-    /// Decides whether a version of a resource's record is live. It reads the clock only if needed and not given.
-    async fn judge(
-        &self,
-        resource: &Resource,
-        version: Option<Version>,
-        clock: Option<Timestamp>,
-    ) -> Result<Option<Found>, Unknown> {
-        let Some(Version { revision, written, value }) = version else { return Ok(None) };
-        let found =
-            Found { revision, written, record: None, value: None, live: false, under: None, ends_by: Timestamp::MAX };
-        let Some(value) = value else { return Ok(Some(found)) };
-        let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
-        let record = LeaseRecord::decode(&value).map_err(unreadable)?;
-        if clock.is_none() && record.owner.is_some() && self.outlives_its_age(resource, written) {
-            // The reply shows whether another process has raised the age.
-            Box::pin(self.clock_of(resource.class())).await?;
-        }
-        let expiry = self.expiry(resource);
-        let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
-        let now = match clock {
-            Some(now) => now,
-            None if has_deadline => self.clock_of(resource.class()).await?,
-            None if record.owner.is_some() && record.needs_clock(expiry) => self.bucket(resource).clock().await?,
-            // It is released, or the bucket's age ends it, so no clock changes the result.
-            None => written,
-        };
-        let live = if has_deadline {
-            !self.deadlines_of(resource.class()).has_ended((revision, written), record.ttl(), now)
-        } else {
-            record.is_live(written, expiry, now)
-        };
-        let may_be_bound = record.owner.is_some() && record.ttl() > self.lease_ttl && resource.class() == "seat";
-        let under = if may_be_bound { LeaseRecord::under_in(&value).map_err(unreadable)?.map(Box::new) } else { None };
-        let value = (record.owner.is_none() || under.is_some()).then_some(value);
-        Ok(Some(Found { record: Some(record), value, live, under, ..found }))
-    }
-
-    /// Every live record of a class in key order, claims under way included.
-    async fn list(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
-        let mut crowded = None;
-        if !ends_by_age(class.as_str()) {
-            let listed = Box::pin(self.list_crowded(&class.filter(), certified, by)).await;
-            crowded = listed.map_err(|unknown| unknown.during("list", class.as_str()))?;
-        }
-        let mut listed = match crowded {
-            Some(listing) => self.judge_all(class, listing.entries, listing.clock).await?,
-            None => self.list_all(class, certified, by).await?,
-        };
-        listed.retain(|listed| listed.found.live);
-        Ok(listed)
-    }
-
-    /// Every record of a class in key order, live or not.
-    async fn list_all(&self, class: &Class, certified: &ReadConsistency, by: Instant) -> Result<Vec<Listed>, Unknown> {
-        let asked = held::Sent::now(&self.env);
-        let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
-        let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
-        // A listing by a quorum begins before this call.
-        if *certified == ReadConsistency::Leader {
-            self.clock.read(listing.clock, asked);
-            if ends_by_age(class.as_str()) {
-                let written = listing.entries.iter().map(|(_, version)| version.written).max();
-                self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
-            }
-        }
-        self.judge_all(class, listing.entries, listing.clock).await
-    }
-
-    /// Decides which of these versions were live at `clock`.
-    async fn judge_all(
-        &self,
-        class: &Class,
-        entries: Vec<(Key, Version)>,
-        clock: Timestamp,
-    ) -> Result<Vec<Listed>, Unknown> {
-        let mut listed = Vec::with_capacity(entries.len());
-        for (key, version) in entries {
-            // A key that names no resource belongs to another writer's record.
-            let Some(resource) = Resource::from_key(&key).ok() else { continue };
-            let found = self.judged(&resource, Some(version), Some(clock)).await?;
-            listed.extend(found.map(|found| Listed { expiry: self.expiry(&resource), resource, found }));
-        }
-        if !ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
-            Box::pin(self.mark_ended(class.as_str(), &mut listed, clock))
-                .await
-                .map_err(|unknown| unknown.during("list", class.as_str()))?;
-        }
-        Ok(listed)
-    }
-
-    /// Reads the leader's state if a listed lease may have ended at `clock`, and marks those for which it proves that.
-    async fn mark_ended(&self, class: &str, listed: &mut [Listed], clock: Timestamp) -> Result<(), Unknown> {
-        let ttl = |Listed { found, expiry, .. }: &Listed| {
-            found
-                .record
-                .as_ref()
-                .filter(|record| found.live && self.has_deadline(record, *expiry))
-                .map(LeaseRecord::ttl)
-        };
-        let is_due = |listed: &Listed| {
-            ttl(listed).is_some_and(|ttl| listed.found.written.duration_until(clock).unsigned_abs() >= ttl)
-        };
-        if listed.iter().any(is_due) {
-            self.clock_of(class).await?;
-            for listed in listed {
-                let version = (listed.found.revision, listed.found.written);
-                listed.found.live &=
-                    ttl(listed).is_none_or(|ttl| !self.deadlines_of(class).has_ended(version, ttl, clock));
-            }
-        }
-        Ok(())
-    }
-
-    /// An unreadable record makes a listing unknown, so the error names it for the operator.
-    async fn judged(
-        &self,
-        resource: &Resource,
-        version: Option<Version>,
-        clock: Option<Timestamp>,
-    ) -> Result<Option<Found>, Unknown> {
-        self.judge(resource, version, clock).await.map_err(|unknown| match unknown.cause {
-            Cause::Undecodable(_) => unknown.during("list", resource.name()),
-            _ => unknown.during("list", resource.class()),
-        })
     }
 
     /// Waits before round `round` of a contended loop: jittered, 1 ms doubling to 32 ms.
@@ -571,6 +386,7 @@ impl<B: Bucket> Inner<B> {
     }
 }
 
+/// The answer of an operation that met a conflict in each of its rounds.
 fn contended(op: &'static str, resource: &Resource) -> Unknown {
     Unknown::settled(op, resource.name(), Cause::Contended { rounds: ROUNDS })
 }

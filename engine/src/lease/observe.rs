@@ -20,7 +20,7 @@ use tokio::sync::{mpsc, watch};
 use super::crowded::watch_all;
 use super::delegated::check;
 use super::operation::Family;
-use super::{Delegated, Inner, LeaseView, Leases};
+use super::{Delegated, LeaseView, Leases, LeasesInner};
 use crate::env::{Env, Instant};
 use crate::store::{Bucket, Store};
 use crate::tasks::{self, Task};
@@ -48,7 +48,7 @@ impl<S: Store> Delegated<'_, S> {
         let read = Box::pin(async {
             // A clock that is read after the record could end a lease that was renewed in between.
             let clock = inner.clock_of(resource.class()).await?;
-            let found = inner.judge(resource, inner.by_quorum(resource).await?, Some(clock)).await?;
+            let found = inner.evaluate_record(resource, inner.by_quorum(resource).await?, Some(clock)).await?;
             let live = found.filter(|found| found.live);
             Ok::<_, Unknown>(live.and_then(|found| found.view(resource.clone(), Expiry::ByDeadline)))
         });
@@ -158,7 +158,7 @@ impl Follower {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     async fn follow(
         &self,
         filter: &Filter,

@@ -14,7 +14,8 @@ use futures_util::future::try_join;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::{Found, Inner, Leases, Listed, ROUNDS, contended};
+use super::records::{FoundRecord, ListedRecord};
+use super::{Leases, LeasesInner, ROUNDS, contended};
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
@@ -38,7 +39,7 @@ pub(super) struct Presences {
     live: Mutex<BTreeMap<Key, Instant>>,
 }
 
-impl Found {
+impl FoundRecord {
     /// The presence and the owner of a bound seat.
     fn bound(&self) -> Option<(&Under, &str)> {
         self.under.as_deref().zip(self.record.as_ref()?.owner.as_deref())
@@ -54,7 +55,7 @@ impl Found {
     }
 
     /// Lets a bound seat end with its presence.
-    fn follow(&mut self, presence: &Found) {
+    fn follow(&mut self, presence: &FoundRecord) {
         match self.bound().map(|seat| presence.bond(seat)) {
             Some(Bond::Held) => self.ends_by = presence.own_deadline(),
             Some(Bond::Expired | Bond::Ended) => self.live = false,
@@ -74,15 +75,15 @@ impl<S: Store> Leases<S> {
     }
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     /// The reading of the clock also shows a process that seats have been bound since it opened the bucket.
-    async fn presence(&self, resource: &Resource) -> Result<Option<Found>, Unknown> {
+    async fn presence(&self, resource: &Resource) -> Result<Option<FoundRecord>, Unknown> {
         let (version, clock) = try_join(self.leases.get(resource.key()), self.clock_of(resource.class())).await?;
-        self.judge(resource, version, Some(clock)).await
+        self.evaluate_record(resource, version, Some(clock)).await
     }
 
     /// Judges a bound seat for a reader.
-    pub(super) async fn follow_presence(&self, seat: &mut Found) -> Result<(), Unknown> {
+    pub(super) async fn follow_presence(&self, seat: &mut FoundRecord) -> Result<(), Unknown> {
         if let Some(under) = &seat.under
             && let Some(presence) = self.presence(&resource_of(under)?).await?
         {
@@ -94,14 +95,14 @@ impl<B: Bucket> Inner<B> {
     /// Lists the presences, and drops the seats that have ended with theirs.
     pub(super) async fn follow_presences(
         &self,
-        seats: &mut Vec<Listed>,
+        seats: &mut Vec<ListedRecord>,
         certified: &ReadConsistency,
         by: Instant,
     ) -> Result<(), Unknown> {
         let listed = self.list_all(&Class::node(), certified, by).await?;
         let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
-        let presences: HashMap<&str, &Found> = by_node.collect();
-        seats.retain_mut(|Listed { found, .. }| {
+        let presences: HashMap<&str, &FoundRecord> = by_node.collect();
+        seats.retain_mut(|ListedRecord { found, .. }| {
             if let Some(presence) = found.under.as_ref().and_then(|under| presences.get(&*under.node)) {
                 found.follow(presence);
             }
@@ -111,7 +112,7 @@ impl<B: Bucket> Inner<B> {
     }
 
     /// Whether the presence of a bound seat has ended for good. Concurrent calls share one check, which begins after them.
-    pub(super) async fn has_closed(&self, seat: &Found) -> Result<bool, Error> {
+    pub(super) async fn presence_has_ended(&self, seat: &FoundRecord) -> Result<bool, Error> {
         let Some((under, owner)) = seat.bound() else { return Ok(false) };
         let check = {
             let mut checks = self.presences.checks.lock();
@@ -136,16 +137,16 @@ impl<B: Bucket> Inner<B> {
             let release = Write::Value(record.released().encode());
             found = match self.leases.put(resource.key(), release, Expect::At(presence.revision)).await? {
                 Put::Stored(_) => return Ok(true),
-                Put::Conflict(other) => self.judge(&resource, other, None).await?,
+                Put::Conflict(other) => self.evaluate_record(&resource, other, None).await?,
             };
         }
         Err(contended("close", &resource).into())
     }
 
     /// Closes expired presences in the background. After an election, a new process would take them as live for another TTL.
-    fn close_some(&self, listed: &[Listed]) {
+    fn close_some(&self, listed: &[ListedRecord]) {
         let expired = listed.iter().filter(|it| !it.found.live).filter_map(|it| Some((it, it.found.record.clone()?)));
-        for (Listed { resource, found, .. }, record) in
+        for (ListedRecord { resource, found, .. }, record) in
             expired.filter(|(_, record)| record.owner.is_some()).take(CLOSES_MAX)
         {
             let leases = self.leases.clone();
@@ -178,9 +179,9 @@ impl<B: Bucket> Inner<B> {
             }
         }
         let read = self.leases.since(&class.filter(), &open, index.last_seq, self.leases.deadline()).await?;
-        let listed = self.judge_all(&class, read, index.clock).await?;
+        let listed = self.evaluate_records(&class, read, index.clock).await?;
         self.close_some(&listed);
-        for Listed { resource, found, .. } in listed {
+        for ListedRecord { resource, found, .. } in listed {
             let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
             live.extend(found.live.then(|| (resource.key().clone(), now + self.lease_ttl.min(left))));
         }

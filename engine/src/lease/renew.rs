@@ -1,9 +1,11 @@
 //! Renews and releases a lease: one compare-and-set over the revision that the holder knows.
 //!
-//! A conflict does not end a lease, because another handle of the same tenure may have written. While the record belongs to
-//! this tenure, it is written again over the revision found.
+//! A conflict does not prove that the lease is lost. Another handle of the same tenure may have written, or an earlier
+//! renewal whose reply was lost. So while the record belongs to this tenure, the holder writes again over the revision
+//! found.
 //!
-//! Tests: `tests/src/cases/lease_renew.rs`, `engine/tests/engine/renewals.rs`.
+//! Uses [`was_held`](super::held). Proof: "How a renewal works" in `docs/internals/leases.md`. Tests:
+//! `tests/src/cases/lease_renew.rs`, `engine/tests/engine/renewals.rs`.
 
 use std::time::Duration;
 
@@ -15,20 +17,20 @@ use futures_util::future::{Either, join, join_all, try_join};
 use futures_util::stream::{self, StreamExt};
 use serde_json::Value;
 
-use super::held::{LastWrite, Lease, LeaseState, Sent};
+use super::held::{LastWrite, Lease, LeaseState, SendTime};
 use super::operation::Family;
-use super::{Handover, Inner, Leases, ROUNDS, contended};
+use super::{Handover, Leases, LeasesInner, ROUNDS, contended};
 use crate::election;
 use crate::env::{Env, Instant};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::store::{Bucket, Expect, Put, Store, Write};
 
-/// The most renewals under way, twice what a connection sends at once. A waiting one takes several kilobytes.
-const AT_ONCE: usize = 2048;
+/// The most renewals under way: twice what a connection sends at once. Each takes several kilobytes while it waits.
+const RENEWALS_IN_FLIGHT_MAX: usize = 2048;
 
 /// How long a burst has no reply before a barrier looks for a new leader.
-const SILENT_FOR: Duration = Duration::from_secs(1);
+const SILENCE_BEFORE_BARRIER: Duration = Duration::from_secs(1);
 
 /// The definite answer to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,8 @@ pub enum Renew {
 }
 
 impl Lease {
-    /// What the holder may do after a renewal. An unknown renewal changes nothing, and the holder's own bound ends the lease.
+    /// What the holder may do after a renewal. An unknown renewal changes nothing, and the holder's own bound ends the
+    /// lease.
     pub fn state_after(&self, renewal: &Result<Renew, Unknown>, env: &Env) -> LeaseState {
         match renewal {
             Ok(Renew::Lost) => return LeaseState::Expired,
@@ -76,7 +79,8 @@ impl<S: Store> Leases<S> {
     /// Gives a lease a new deadline. After the holder's own bound the lease is lost.
     ///
     /// # Errors
-    /// Unknown, also when the record exceeds the broker's current limit. The lease is then good until [`Lease::good_until`].
+    /// Unknown, also when the record exceeds the broker's current limit. The lease is then good until
+    /// [`Lease::good_until`].
     pub async fn renew(&self, lease: &Lease) -> Result<Renew, Unknown> {
         self.counted(Family::Renew, async {
             match self.inner.renew(lease, None).await {
@@ -109,16 +113,16 @@ impl<S: Store> Leases<S> {
         self.renew_burst(leases, None).await
     }
 
-    /// `reply_by` may extend the usual deadline.
+    /// Renews the leases, and does the upkeep that follows each heartbeat. `reply_by` may extend the usual deadline.
     async fn renew_burst(&self, leases: &[Lease], reply_by: Option<Instant>) -> Vec<Renewal> {
-        let renewals = if leases.len() <= AT_ONCE {
+        let renewals = if leases.len() <= RENEWALS_IN_FLIGHT_MAX {
             let all = join_all(leases.iter().map(|lease| async {
                 let answer = self.renew(lease).await;
                 Renewal { answer, at: self.inner.env.now() }
             }));
             Either::Left(election::wait_for_replies(reply_by, all))
         } else {
-            Either::Right(Box::pin(self.renew_many(leases)))
+            Either::Right(Box::pin(self.renew_in_window(leases)))
         };
         // The heartbeat records the protocol, so that claims between two heartbeats need not.
         let (answers, declared) = join(renewals, self.inner.declare_protocol()).await;
@@ -130,7 +134,8 @@ impl<S: Store> Leases<S> {
         answers
     }
 
-    /// As [`Leases::renew_all`]. If a dead leader has swallowed the burst, it is sent again as soon as a new one answers.
+    /// As [`Leases::renew_all`]. If a dead leader has swallowed the burst, it is sent again as soon as a new one
+    /// answers.
     ///
     /// A slow leader has until `reply_by`, because a copy would only queue behind the burst and then conflict with it.
     pub(crate) async fn renew_all_through_election(&self, leases: &[Lease], reply_by: Instant) -> Vec<Renewal> {
@@ -138,13 +143,15 @@ impl<S: Store> Leases<S> {
         tokio::select! {
             biased;
             renewals = self.renew_burst(leases, Some(reply_by)) => renewals,
-            () = self.until_overtaken(leases, sent, reply_by), if leases.len() <= AT_ONCE => {
+            () = self.until_overtaken(leases, sent, reply_by), if leases.len() <= RENEWALS_IN_FLIGHT_MAX => {
                 Box::pin(self.renew_all(leases)).await
             }
         }
     }
 
-    /// Waits until a later write is stored, and none of its bucket's renewals. A busy leader answers in order, so it never gets a copy.
+    /// Completes when a barrier that was sent after the renewals has its reply, and they still have none.
+    ///
+    /// A busy leader answers in order. So this shows that the renewals were lost, and do not just wait in a queue.
     async fn until_overtaken(&self, leases: &[Lease], sent: Instant, reply_by: Instant) {
         let inner = &self.inner;
         let overdue = inner.leases.deadline()..reply_by;
@@ -157,11 +164,11 @@ impl<S: Store> Leases<S> {
             own.map(Lease::written).reduce(pick).is_some_and(|confirmed| confirmed < sent)
         };
         loop {
-            inner.env.sleep(SILENT_FOR).await;
+            inner.env.sleep(SILENCE_BEFORE_BARRIER).await;
             let Some(bucket) = [&inner.leases, &inner.duties].into_iter().find(is_silent) else { continue };
             match Box::pin(Priority::Renewal.run(bucket.barrier(bucket.deadline().max(reply_by)))).await {
-                // The replies that came before the barrier's may still wait for this task.
-                Ok(_) => inner.env.sleep(SILENT_FOR / 10).await,
+                // Replies that arrived before the barrier's may not have been processed yet.
+                Ok(_) => inner.env.sleep(SILENCE_BEFORE_BARRIER / 10).await,
                 Err(_unanswered) => continue,
             }
             if is_silent(&bucket) {
@@ -170,8 +177,9 @@ impl<S: Store> Leases<S> {
         }
     }
 
-    /// Begins each renewal when an earlier one has ended. Those that are left at the deadline are not sent.
-    async fn renew_many(&self, leases: &[Lease]) -> Vec<Renewal> {
+    /// Renews more leases than may be in flight: each begins when an earlier one has ended. Those that are left at the
+    /// deadline are not sent.
+    async fn renew_in_window(&self, leases: &[Lease]) -> Vec<Renewal> {
         let env = &self.inner.env;
         let by = self.inner.leases.deadline();
         let renewals = stream::iter(0..leases.len()).map(|index| async move {
@@ -184,12 +192,13 @@ impl<S: Store> Leases<S> {
             };
             (index, Renewal { answer, at: env.now() })
         });
-        let mut renewals: Vec<_> = renewals.buffer_unordered(AT_ONCE).collect().await;
+        let mut renewals: Vec<_> = renewals.buffer_unordered(RENEWALS_IN_FLIGHT_MAX).collect().await;
         renewals.sort_unstable_by_key(|(index, _)| *index);
         renewals.into_iter().map(|(_, renewal)| renewal).collect()
     }
 
-    /// Ends a lease. Its counter and placement hint stay. A presence whose bound seats are not released ends at its deadline.
+    /// Ends a lease. Its counter and placement hint stay. A presence whose bound seats are not released ends at its
+    /// deadline.
     ///
     /// # Errors
     /// Unknown. The lease then ends at its deadline.
@@ -197,7 +206,8 @@ impl<S: Store> Leases<S> {
         self.counted_release(lease, self.inner.release(lease)).await
     }
 
-    /// As [`Leases::release`]. The `offer` asks the first waiter to replace the tenure, which saves the release its write.
+    /// As [`Leases::release`]. The `offer` asks the first waiter to replace the tenure, which saves the release its
+    /// write.
     pub(crate) async fn hand_over(
         &self,
         lease: &Lease,
@@ -226,7 +236,7 @@ fn too_large(op: &'static str, lease: &Lease, error: &BadArgument) -> Unknown {
     Unknown::settled(op, lease.resource().name(), Cause::TooLarge(error.to_string().into()))
 }
 
-impl<B: Bucket> Inner<B> {
+impl<B: Bucket> LeasesInner<B> {
     async fn renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
         let renewed = Priority::Renewal.run(self.try_renew(lease, meta)).await?;
         if renewed == Renew::Lost || self.has_gone_back(lease) {
@@ -237,13 +247,13 @@ impl<B: Bucket> Inner<B> {
     }
 
     async fn try_renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
-        let valid = match lease.state(&self.env) {
+        let is_valid = match lease.state(&self.env) {
             LeaseState::Valid { .. } => true,
             // The monotonic clock may have missed a suspension, so ask the broker's clock.
             LeaseState::Doubtful => self.is_live(lease).await?,
             LeaseState::Expired => false,
         };
-        if !valid {
+        if !is_valid {
             // Other nodes still see its record as held, so release it.
             if !lease.is_over()
                 && let Err(error) = self.write_released(lease, false).await
@@ -259,32 +269,33 @@ impl<B: Bucket> Inner<B> {
             {
                 return Ok(Renew::Lost);
             }
-            let sent = Sent::now(&self.env);
+            let sent = SendTime::now(&self.env);
             if let Some(meta) = meta {
                 last.value = with_meta(&last.value, meta)?;
             }
             self.bind(lease, &mut last)?;
             let write = Write::Value(last.value.clone());
-            let first = lease.sends_over(last.revision, sent);
+            let first_sent = lease.note_send(last.revision, sent);
             let put = self.bucket(lease.resource()).put(lease.resource().key(), write, Expect::At(last.revision));
-            let (revision, sent_then) = match put.await? {
+            let (revision, stored_write_sent) = match put.await? {
                 Put::Stored(revision) => (revision, sent),
-                Put::Conflict(found) => match own(lease, found)? {
-                    // This write, or an earlier one whose reply was lost.
-                    Some(found) if found.value == last.value => (found.revision, first),
+                Put::Conflict(found) => match own_record(lease, found)? {
+                    // The record has these very bytes: from this write, or from an earlier one whose reply was lost.
+                    // The deadline must count from the earlier send.
+                    Some(found) if found.value == last.value => (found.revision, first_sent),
                     Some(found) => {
-                        last = found.of(last)?;
+                        last = found.into_next_write(last)?;
                         continue;
                     }
                     None => return Ok(Renew::Lost),
                 },
             };
             last.revision = revision;
-            last.sent = sent_then;
+            last.sent = stored_write_sent;
             last.restarts = self.bucket(lease.resource()).notes().restarts();
-            lease.wrote(last.clone());
-            // The reply took as long as the lease lasts, so the lease may have expired.
-            if sent_then == sent && lease.state(&self.env) != LeaseState::Expired {
+            lease.note_stored(last.clone());
+            // Write again if the stored write may be an earlier one, or if the reply took as long as the lease lasts.
+            if stored_write_sent == sent && lease.state(&self.env) != LeaseState::Expired {
                 return Ok(Renew::Extended);
             }
         }
@@ -293,9 +304,10 @@ impl<B: Bucket> Inner<B> {
 
     async fn release(&self, lease: &Lease) -> Result<Release, Error> {
         let state = lease.state(&self.env);
-        let held = state != LeaseState::Expired || lease.presence().is_none() && self.is_live(lease).await?;
+        // The holder's bound is earlier than the broker's deadline, so an unbound lease may still be held after it.
+        let was_held = state != LeaseState::Expired || (lease.presence().is_none() && self.is_live(lease).await?);
         lease.end();
-        self.finish_release(lease, state, held).await
+        self.finish_release(lease, state, was_held).await
     }
 
     async fn hand_over(&self, lease: &Lease, offer: impl Future<Output = Handover>) -> Result<Release, Error> {
@@ -317,44 +329,53 @@ impl<B: Bucket> Inner<B> {
         }
     }
 
-    /// Writes the release of a lease that has ended. `state` and `held` are from just before its end.
-    async fn finish_release(&self, lease: &Lease, state: LeaseState, held: bool) -> Result<Release, Error> {
+    /// Writes the release of a lease that has ended. `state` and `was_held` are from just before its end.
+    async fn finish_release(&self, lease: &Lease, state: LeaseState, was_held: bool) -> Result<Release, Error> {
         let released = match self.write_released(lease, true).await? {
-            Left::Released => held,
-            // Only a release lets another holder in before this one's bound, so a leader refused what another stored.
-            Left::Taken => matches!(state, LeaseState::Valid { until } if self.env.now() < until),
-            Left::Nothing => false,
+            RecordAfterRelease::Released => was_held,
+            // Before this holder's bound, only its release can let another holder in. So the release was stored,
+            // although a deposed leader refused it.
+            RecordAfterRelease::Taken => matches!(state, LeaseState::Valid { until } if self.env.now() < until),
+            RecordAfterRelease::Nothing => false,
         };
         Ok(if released { Release::Released } else { Release::NotHeld })
     }
 
-    /// Writes a released record over this tenure's record, and returns what it left. Without `all`, it skips a record that
-    /// another process of this owner wrote.
-    pub(super) async fn write_released(&self, lease: &Lease, all: bool) -> Result<Left, Error> {
-        // The release of a presence would free seats that still work, so it expires instead. Its seats are then free anyway.
+    /// Writes a released record over this tenure's record. Unless `any_claim` is set, it spares a record that another
+    /// process of this owner wrote.
+    pub(super) async fn write_released(&self, lease: &Lease, any_claim: bool) -> Result<RecordAfterRelease, Error> {
+        // Two cases need no write. Releasing a presence would free seats that still work, so it is left to expire. And
+        // a seat whose presence has expired is free already.
         let has_expired = |presence: &Lease| presence.is_over() && presence.good_until() <= self.env.now();
         if lease.has_seats() || lease.presence().is_some_and(has_expired) {
-            return Ok(Left::Released);
+            return Ok(RecordAfterRelease::Released);
         }
         let mut last = lease.last();
         for _ in 0..ROUNDS {
-            // The tenure has ended, and a later one has replaced it.
+            // The bytes were freed, because the tenure has ended and a later one has replaced it.
             if last.value.is_empty() {
-                return Ok(Left::Nothing);
+                return Ok(RecordAfterRelease::Nothing);
             }
             let released = LeaseRecord::decode(&last.value).map_err(|cause| undecodable(lease, cause))?.released();
-            let released =
-                if last.counter == 0 { released.encode() } else { released.encode_with_counter(last.counter) };
+            let released = if last.counter_revision == 0 {
+                released.encode()
+            } else {
+                released.encode_with_counter(last.counter_revision)
+            };
             let key = lease.resource().key();
             let write = Write::Value(released.clone());
             match self.bucket(lease.resource()).put(key, write, Expect::At(last.revision)).await? {
-                Put::Stored(_) => return Ok(Left::Released),
+                Put::Stored(_) => return Ok(RecordAfterRelease::Released),
                 // Only the holder writes such a record while its lease lasts.
-                Put::Conflict(Some(version)) if version.value.as_ref() == Some(&released) => return Ok(Left::Released),
-                Put::Conflict(None | Some(Version { value: None, .. })) => return Ok(Left::Nothing),
-                Put::Conflict(found) => match own(lease, found)? {
-                    Some(found) if all || found.record.claim == claim_of(&last)? => last = found.of(last)?,
-                    _ => return Ok(Left::Taken),
+                Put::Conflict(Some(version)) if version.value.as_ref() == Some(&released) => {
+                    return Ok(RecordAfterRelease::Released);
+                }
+                Put::Conflict(None | Some(Version { value: None, .. })) => return Ok(RecordAfterRelease::Nothing),
+                Put::Conflict(found) => match own_record(lease, found)? {
+                    Some(found) if any_claim || found.record.claim == claim_id_of(&last)? => {
+                        last = found.into_next_write(last)?
+                    }
+                    _ => return Ok(RecordAfterRelease::Taken),
                 },
             }
         }
@@ -367,14 +388,14 @@ impl<B: Bucket> Inner<B> {
         let resource = lease.resource();
         let (found, clock) = try_join(bucket.get(resource.key()), bucket.clock()).await?;
         let written = found.as_ref().map(|version| version.written);
-        let (Some(own), Some(written)) = (own(lease, found)?, written) else { return Ok(false) };
+        let (Some(own), Some(written)) = (own_record(lease, found)?, written) else { return Ok(false) };
         // The broker removes expired records at intervals, and a restarted stream may keep one for another age.
         Ok(clock < own.record.deadline(written, self.expiry(resource)))
     }
 }
 
-/// What stands after a release.
-pub(super) enum Left {
+/// What the store has after a release.
+pub(super) enum RecordAfterRelease {
     /// The released record, or one that ends with a presence.
     Released,
     /// The record of another tenure.
@@ -383,36 +404,38 @@ pub(super) enum Left {
     Nothing,
 }
 
-struct Own {
+/// A stored record that belongs to the holder's tenure.
+struct OwnRecord {
     revision: u64,
     value: Bytes,
     record: LeaseRecord,
 }
 
-impl Own {
-    /// The next write, over this record and with its content. It keeps this process's claim id, by which the process recognises
-    /// its own writes.
-    fn of(self, last: LastWrite) -> Result<LastWrite, Error> {
-        let record = LeaseRecord { claim: claim_of(&last)?, ..self.record };
+impl OwnRecord {
+    /// The holder's next write: over this record, and with its content. It keeps this process's claim id, by which the
+    /// process recognises its own writes.
+    fn into_next_write(self, last: LastWrite) -> Result<LastWrite, Error> {
+        let record = LeaseRecord { claim: claim_id_of(&last)?, ..self.record };
         Ok(LastWrite { revision: self.revision, value: record.encode(), ttl: record.ttl(), ..last })
     }
 }
 
-fn claim_of(last: &LastWrite) -> Result<Option<String>, Error> {
+fn claim_id_of(last: &LastWrite) -> Result<Option<String>, Error> {
     Ok(LeaseRecord::decode(&last.value).map_err(|cause| Unknown::settled("read", "", cause))?.claim)
 }
 
-fn own(lease: &Lease, found: Option<Version>) -> Result<Option<Own>, Error> {
+/// Decodes a version, if it belongs to this lease's tenure.
+fn own_record(lease: &Lease, found: Option<Version>) -> Result<Option<OwnRecord>, Error> {
     let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(None) };
     let mut record = LeaseRecord::decode(&value).map_err(|cause| undecodable(lease, cause))?;
     if record.awaits_epoch() {
         // A claim in two writes left this record. The claim id shows whether it began this tenure.
         let last = lease.last();
-        if !last.value.is_empty() && record.claim == claim_of(&last)? {
+        if !last.value.is_empty() && record.claim == claim_id_of(&last)? {
             record.epoch = Some(lease.epoch());
         }
     }
-    Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(Own { revision, value, record }))
+    Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(OwnRecord { revision, value, record }))
 }
 
 fn with_meta(value: &Bytes, meta: &Value) -> Result<Bytes, Error> {

@@ -1,6 +1,13 @@
-//! The first waiter of a lease takes its fencing token ahead, and replaces a released tenure with its own in one write.
+//! Lets the first waiter of a lease replace the holder's tenure with its own, in one write.
 //!
-//! Proof: "Leases of HTTP clients" in `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/handover.rs`.
+//! A contended lease is idle from the holder's release until the waiter's commit. The holder could write the waiter's
+//! record itself, but would then give a dead waiter the lease for a whole TTL.
+//!
+//! So the waiter prepares while it is refused: it remembers the holder's record, and takes a higher token. When the
+//! holder offers its tenure, the waiter commits over that record. This one write is both the release and the grant.
+//!
+//! Uses the commit of [`claim`](super::claim). Proof: "A handover in one write" in `docs/internals/leases.md`. Tests:
+//! `engine/node/src/http/services/leases/tests/handover.rs`.
 
 use std::time::Duration;
 
@@ -11,41 +18,43 @@ use coordproto::lease::{Expiry, LeaseRequest};
 use coordproto::waiters::Tenure;
 use futures_util::future::join;
 
-use super::claim::{Attempt, ClaimMode, Round};
-use super::counter::counter_of;
+use super::claim::{ClaimAttempt, ClaimOptions, RoundOutcome};
+use super::counter::{IssuedToken, decode_counter};
 use super::delegated::{Act, check};
-use super::held::{Sent, lasts};
+use super::held::{SendTime, lasts};
 use super::operation::Family;
-use super::{Claim, Delegated, Found, Grant, Lease, Leases, Occupant, Refusal};
+use super::records::FoundRecord;
+use super::{Claim, Delegated, Grant, Lease, Leases, Occupant, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::store::{Bucket, Store};
 
-/// How long a refusal waits for the token.
+/// How long a refused claim waits for the counter to issue or confirm a token.
 const TOKEN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A refused claim confirms an older token, so that a handover need not.
+/// A refused claim confirms a token of this age, so that the handover itself rarely needs that read.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What a waiter has prepared for one lease. Drop it after a lost connection, which may hide a restore.
 #[derive(Default)]
 pub struct Successor {
-    token: Option<Token>,
+    token: Option<EarlyToken>,
     /// The holder's record at the last refusal.
-    held: Option<Found>,
-    /// The tenure during which the counter gave no token. A slow counter would use one up at each attempt.
+    holder_record: Option<FoundRecord>,
+    /// The epoch of the tenure during which no token could be issued. The waiter does not try again during it, because
+    /// each try at a slow counter would waste a token.
     failed_during: Option<u64>,
 }
 
 /// A fencing token that no holder has yet.
-struct Token {
+struct EarlyToken {
     resource: Resource,
     epoch: u64,
     preferred: Option<String>,
     /// How often the store had gone back to an older copy before it was issued.
     restarts: u64,
-    /// When the last request was sent that showed no lift of the counters.
-    confirmed: Sent,
+    /// When the last request was sent that showed that no restore has outdated the token.
+    confirmed: SendTime,
 }
 
 /// What became of a release that was offered to a waiter.
@@ -63,16 +72,17 @@ pub enum Handover {
 impl Successor {
     /// The tenure that [`Delegated::take_over`] can replace in one write.
     pub fn tenure(&self) -> Option<Tenure> {
-        let (token, held) = self.token.as_ref().zip(self.held.as_ref())?;
-        let record = held.record.as_ref().filter(|record| !record.is_barred())?;
+        let (token, holder_record) = self.token.as_ref().zip(self.holder_record.as_ref())?;
+        let record = holder_record.record.as_ref().filter(|record| !record.is_barred())?;
         let epoch = record.epoch.filter(|epoch| *epoch < token.epoch)?;
-        let ends_at = record.deadline(held.written, Expiry::ByDeadline);
-        Some(Tenure::new(record.owner.clone()?, epoch, record.ttl_ms, (held.revision, ends_at)))
+        let ends_at = record.deadline(holder_record.written, Expiry::ByDeadline);
+        Some(Tenure::new(record.owner.clone()?, epoch, record.ttl_ms, (holder_record.revision, ends_at)))
     }
 }
 
 impl<S: Store> Delegated<'_, S> {
-    /// As [`Delegated::claim`], for a caller that goes on waiting. A refusal prepares `successor`, which may bump the counter.
+    /// As [`Delegated::claim`], for a caller that goes on waiting. A refusal prepares `successor`, which may bump the
+    /// counter.
     ///
     /// # Errors
     /// As [`Delegated::claim`].
@@ -81,7 +91,7 @@ impl<S: Store> Delegated<'_, S> {
         terms: &LeaseRequest,
         successor: &mut Successor,
     ) -> Result<Result<Grant, Occupant>, Error> {
-        Ok(self.0.claim_or_prepare(terms, successor, ClaimMode::DELEGATED).await?.delegated(terms))
+        Ok(self.0.claim_or_prepare(terms, successor, ClaimOptions::DELEGATED).await?.delegated(terms))
     }
 
     /// As [`Delegated::claim_with`], with the successor's token if it has one.
@@ -93,10 +103,11 @@ impl<S: Store> Delegated<'_, S> {
         terms: &LeaseRequest,
         successor: &mut Successor,
     ) -> Result<Result<Grant, Occupant>, Error> {
-        Ok(self.0.claim_prepared(terms, successor, ClaimMode::DELEGATED).await?.delegated(terms))
+        Ok(self.0.claim_prepared(terms, successor, ClaimOptions::DELEGATED).await?.delegated(terms))
     }
 
-    /// Replaces a live tenure, so call it only after its holder has asked for the release. `None` if its record has changed.
+    /// Replaces a live tenure, so call it only after its holder has asked for the release. `None` if its record has
+    /// changed.
     ///
     /// # Errors
     /// As [`Delegated::claim`]. The rollback releases the tenure.
@@ -106,11 +117,12 @@ impl<S: Store> Delegated<'_, S> {
         successor: &mut Successor,
         released: &Tenure,
     ) -> Result<Option<Grant>, Error> {
-        let lease = self.0.take_over(terms, successor, released, ClaimMode::DELEGATED).await?;
+        let lease = self.0.take_over(terms, successor, released, ClaimOptions::DELEGATED).await?;
         Ok(lease.map(|lease| Grant::of(&lease, terms)))
     }
 
-    /// As [`Delegated::release`], for a tenure whose holder the caller has checked. `offer` asks its successor for the write.
+    /// As [`Delegated::release`], for a tenure whose holder the caller has checked. `offer` asks its successor for the
+    /// write.
     ///
     /// # Errors
     /// As [`Delegated::release`].
@@ -129,11 +141,11 @@ impl<S: Store> Delegated<'_, S> {
             if offered == Some(Handover::Stored) {
                 return Ok(Ok(grant));
             }
-            let may_write = offered == Some(Handover::Unknown);
+            let waiter_may_write = offered == Some(Handover::Unknown);
             match inner.act(Act::Release, resource, epoch, |owner, _| owner == tenure.owner).await {
-                // The tenure was live at the offer, and has ended since.
-                Ok(Err(occupant)) if may_write && occupant.epoch != Some(epoch) => Ok(Ok(grant)),
-                Err(Error::Unknown(unknown)) if may_write => Err(unknown.after(Landing::InFlight).into()),
+                // The tenure was live at the offer and has ended since, so the waiter's write may have released it.
+                Ok(Err(occupant)) if waiter_may_write && occupant.epoch != Some(epoch) => Ok(Ok(grant)),
+                Err(Error::Unknown(unknown)) if waiter_may_write => Err(unknown.after(Landing::InFlight).into()),
                 answer => answer,
             }
         });
@@ -148,12 +160,14 @@ impl<S: Store> Leases<S> {
         &self,
         terms: &LeaseRequest,
         successor: &mut Successor,
-        mode: ClaimMode,
+        options: ClaimOptions,
     ) -> Result<Claim, Error> {
         let inner = &self.inner;
         self.check_successor(terms, successor)?;
-        let look = join(inner.look(&terms.resource), self.confirm_token(&mut successor.token, CONFIRM_INTERVAL));
-        let found = match Box::pin(Priority::Claim.run(look)).await.0 {
+        let reads =
+            join(inner.read_record(&terms.resource), self.confirm_token(&mut successor.token, CONFIRM_INTERVAL));
+        let (found, ()) = Box::pin(Priority::Claim.run(reads)).await;
+        let found = match found {
             Ok(found) => found.filter(|found| found.live),
             Err(unknown) => {
                 let failed = std::future::ready(Err(unknown.during("claim", terms.resource.name()).into()));
@@ -162,18 +176,17 @@ impl<S: Store> Leases<S> {
         };
         let record = found.as_ref().and_then(|found| found.record.as_ref());
         let Some(record) = record.filter(|record| record.owner.as_deref() != Some(&*terms.owner)) else {
-            return self.claim_prepared(terms, successor, mode).await;
+            return self.claim_prepared(terms, successor, options).await;
         };
         let epoch = record.epoch;
         let refusal = Refusal::Held { by: record.owner.clone().unwrap_or_default(), epoch };
         self.count_unsent(Family::Claim, Answer::No);
-        successor.held = found;
+        successor.holder_record = found;
         if let Some(epoch) = epoch {
-            inner.tenures.saw(&terms.resource, epoch);
-            if successor.token.as_ref().is_none_or(|token| token.epoch <= epoch)
-                && successor.failed_during != Some(epoch)
-            {
-                successor.token = Box::pin(self.token_after(terms, epoch)).await;
+            inner.tenures.note_epoch(&terms.resource, epoch);
+            let needs_token = successor.token.as_ref().is_none_or(|token| token.epoch <= epoch);
+            if needs_token && successor.failed_during != Some(epoch) {
+                successor.token = Box::pin(self.issue_early_token(terms, epoch)).await;
                 successor.failed_during = successor.token.is_none().then_some(epoch);
             }
         }
@@ -185,11 +198,11 @@ impl<S: Store> Leases<S> {
         &self,
         terms: &LeaseRequest,
         successor: &mut Successor,
-        mode: ClaimMode,
+        options: ClaimOptions,
     ) -> Result<Claim, Error> {
         self.check_successor(terms, successor)?;
         let token = std::mem::take(successor).token.map(|token| token.epoch);
-        Box::pin(self.claim_as(terms, mode.with_early_token(token))).await
+        Box::pin(self.claim_as(terms, options.with_early_token(token))).await
     }
 
     /// See [`Delegated::take_over`].
@@ -198,7 +211,7 @@ impl<S: Store> Leases<S> {
         terms: &LeaseRequest,
         successor: &mut Successor,
         released: &Tenure,
-        mode: ClaimMode,
+        options: ClaimOptions,
     ) -> Result<Option<Lease>, Error> {
         self.check_successor(terms, successor)?;
         let inner = &self.inner;
@@ -207,22 +220,23 @@ impl<S: Store> Leases<S> {
             return Ok(None);
         }
         Box::pin(Priority::Claim.run(self.confirm_token(&mut successor.token, floor::LIFT_GRACE))).await;
-        // A write in doubt uses the token up.
-        let Successor { token: Some(token), held, .. } = std::mem::take(successor) else { return Ok(None) };
+        // The token is taken out first. If the write ends in doubt, it must not be used again.
+        let Successor { token: Some(token), holder_record, .. } = std::mem::take(successor) else { return Ok(None) };
         let replace = Box::pin(async {
-            let mut attempt = Attempt::new(inner, terms, mode)?;
-            let over = attempt.prepare(held);
-            match attempt.commit_over(over, token.epoch, token.preferred.clone()).await? {
-                Round::Done(Claim::Held(lease)) => {
-                    attempt.pending.disarm();
+            let mut attempt = ClaimAttempt::new(inner, terms, options)?;
+            let predecessor = attempt.prepare_record(holder_record);
+            let issued = IssuedToken { epoch: token.epoch, preferred: token.preferred.clone() };
+            match attempt.commit_without_win(predecessor, issued).await? {
+                RoundOutcome::Done(Claim::Held(lease)) => {
+                    attempt.rollback.disarm();
                     return Ok(Some(lease));
                 }
-                // A later write of the holder shuts out a late offer, so the conflict is final.
-                Round::Again(Some(_)) => {
-                    attempt.pending.disarm();
+                // The record has changed since the offer, so this write can never be stored. The token is still unused.
+                RoundOutcome::Retry(Some(_)) => {
+                    attempt.rollback.disarm();
                     successor.token = Some(token);
                 }
-                Round::Again(None) | Round::Done(Claim::Refused(_)) => {}
+                RoundOutcome::Retry(None) | RoundOutcome::Done(Claim::Refused(_)) => {}
             }
             Ok::<_, Error>(None)
         });
@@ -243,32 +257,34 @@ impl<S: Store> Leases<S> {
         self.inner.epochs.notes().restarts() + self.inner.duties.notes().restarts()
     }
 
-    /// Drops a token of this age unless its counter confirms it. A restore can lift the counters under a connected process.
-    async fn confirm_token(&self, kept: &mut Option<Token>, age: Duration) {
+    /// Rereads the counter for a token of at least this age, and drops the token unless it is still valid. A restore
+    /// can outdate it while this process stays connected.
+    async fn confirm_token(&self, prepared: &mut Option<EarlyToken>, age: Duration) {
         let inner = &self.inner;
-        let Some(token) = kept.take_if(|token| token.confirmed.passed(&inner.env) >= age) else { return };
-        let confirmed = Sent::now(&inner.env);
+        let Some(token) = prepared.take_if(|token| token.confirmed.elapsed(&inner.env) >= age) else { return };
+        let confirmed = SendTime::now(&inner.env);
         let by = confirmed.at + inner.epochs.notes().distance.allow(TOKEN_TIMEOUT, 1);
-        if let Ok(Ok(Some(counter))) = inner.env.within(by, inner.counter(&token.resource)).await
+        if let Ok(Ok(Some(counter))) = inner.env.within(by, inner.read_counter(&token.resource)).await
             && floor::clears(token.epoch, counter.version.revision)
-            && matches!(counter_of(&token.resource, Some(&counter.version)), Ok(counter) if counter.epoch >= token.epoch)
+            && matches!(decode_counter(&token.resource, Some(&counter.version)), Ok(counter) if counter.epoch >= token.epoch)
         {
-            *kept = Some(Token { confirmed, ..token });
+            *prepared = Some(EarlyToken { confirmed, ..token });
         }
     }
 
-    async fn token_after(&self, terms: &LeaseRequest, last: u64) -> Option<Token> {
+    /// Issues a token above `last`. `None` if the counter fails or is slow.
+    async fn issue_early_token(&self, terms: &LeaseRequest, last: u64) -> Option<EarlyToken> {
         let inner = &self.inner;
         let resource = &terms.resource;
         let notes = inner.epochs.notes();
         let env = &inner.env;
         let restarts = self.restarts();
-        let confirmed = Sent::now(env);
+        let confirmed = SendTime::now(env);
         let by = confirmed.at + notes.distance.allow(TOKEN_TIMEOUT, 4);
-        let mint = async { inner.mint(terms, inner.counter(resource).await?, Some(last)).await };
-        match env.within(by, Priority::Claim.run(mint)).await {
-            Ok(Ok((epoch, preferred))) => {
-                Some(Token { resource: resource.clone(), epoch, preferred, restarts, confirmed })
+        let issue = async { inner.issue_token(terms, inner.read_counter(resource).await?, Some(last)).await };
+        match env.within(by, Priority::Claim.run(issue)).await {
+            Ok(Ok(IssuedToken { epoch, preferred })) => {
+                Some(EarlyToken { resource: resource.clone(), epoch, preferred, restarts, confirmed })
             }
             // The claim after the release issues its own token, and reports the error.
             Ok(Err(_)) | Err(_) => None,

@@ -1,9 +1,15 @@
-//! The protocol gate: decides from the protocols in use whether a seat is claimed in two writes, in three, or not at all.
+//! The protocol gate: decides from the builds in the fleet whether a seat is claimed in two writes, in three, or not at
+//! all.
 //!
-//! Every build records its protocol as a key in the `epochs` bucket (`protocol.4`), so a check costs one request. A key that
-//! is too old makes the gate look for a live lease of that protocol, and remember it. When no lease is left, the key is retired.
+//! A seat must not be claimed in a way that an older build misreads. Every lease names its protocol, but listing all
+//! leases before each claim would cost too much.
 //!
-//! Proof that no lease is missed: "The protocol gate" in `docs/internals/leases.md`. Tests: `tests/src/cases/version_gate.rs`.
+//! So every build records its protocol as a key in `epochs` (`protocol.4`), and a check is one request. Only a key that
+//! is too old makes the gate search for a live lease of that protocol. It remembers that lease, and deletes the key
+//! when no such lease is left.
+//!
+//! Uses [`SharedCheck`]. Proof that no lease is missed: "The protocol gate" in `docs/internals/leases.md`. Tests:
+//! `tests/src/cases/version_gate.rs`.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,20 +18,20 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Class, Filter, Key, Resource};
 use coordproto::lease::{PROTOCOL_CLASS, THREE_WRITES_PROTOCOL, gated_classes, oldest_beside};
-use coordproto::listing::Index;
+use coordproto::listing::{Index, Version};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::{Inner, Leases};
+use super::{Leases, LeasesInner};
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 use crate::tasks;
 
-/// How long a check that found no older protocol also serves later claims. A handle of an older protocol waits as long
-/// after it has recorded that protocol.
-const CLEAR_FOR: Duration = Duration::from_millis(250);
+/// How long a check that found no older protocol also serves later claims. A handle of an older protocol waits this
+/// long after it has written its key, so that all such checks have expired.
+const ALL_CLEAR_TTL: Duration = Duration::from_millis(250);
 
 /// A live lease of an older protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,54 +44,63 @@ pub struct OlderLease {
 
 /// The gate's answer to the claim of a seat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Passage {
-    /// No build is present that needs the epoch in the record.
+pub(super) enum ProtocolCheck {
+    /// Every build in the fleet can find a seat's epoch in its counter.
     TwoWrites,
-    /// Such a build may be present.
+    /// A build may be running that finds an epoch only in the record.
     ThreeWrites,
     /// This lease forbids the claim.
     Closed(OlderLease),
 }
 
 /// What a handle knows about the protocols in use.
-pub(super) struct Gate {
+pub(super) struct ProtocolGate {
     /// This build's protocol.
     pub(super) protocol: u32,
     /// The keys of all protocols.
     keys: Filter,
-    /// When this build's protocol key was last written, or last seen as the newest one. The time is when the request was sent.
-    declared: Mutex<Option<Instant>>,
+    /// When the last request was sent that wrote this build's key, or showed it as the newest one.
+    declared_at: Mutex<Option<Instant>>,
     /// Since when every handle sees this build's protocol key.
-    since: OnceLock<Instant>,
+    visible_since: OnceLock<Instant>,
+    /// The older lease that the last search found. Reading it again is cheaper than another search.
     cached_blocker: Mutex<Option<OlderLease>>,
     /// The key of [`THREE_WRITES_PROTOCOL`].
-    three_writes: Key,
+    three_writes_key: Key,
     /// Set while the last index named no older protocol.
-    clear: Mutex<Option<Clear>>,
-    /// When to try to retire `three_writes`, while that key is known to exist.
+    all_clear: Mutex<Option<AllClear>>,
+    /// When to try to retire `three_writes_key`, while that key is known to exist.
     retire_at: Mutex<Option<Instant>>,
-    check: SharedCheck<Result<Passage, Unknown>>,
+    check: SharedCheck<Result<ProtocolCheck, Unknown>>,
 }
 
-/// When the requests were sent that found no older protocol.
+/// The last evidence that no older protocol is in use. Both times are those at which the request was sent.
 #[derive(Clone, Copy)]
-struct Clear {
-    indexed: Instant,
-    /// The last index or probe.
-    checked: Instant,
+struct AllClear {
+    /// The last index of all protocol keys.
+    indexed_at: Instant,
+    /// The last index, or probe of the key of [`THREE_WRITES_PROTOCOL`].
+    checked_at: Instant,
 }
 
-impl Gate {
-    pub(super) fn new(protocol: u32) -> Gate {
+/// A protocol's key, as a search found it before its listing.
+struct ProtocolKey {
+    protocol: u32,
+    key: Key,
+    version: Option<Version>,
+}
+
+impl ProtocolGate {
+    pub(super) fn new(protocol: u32) -> ProtocolGate {
         let keys = Class::parse(PROTOCOL_CLASS).expect("a literal class").filter();
-        Gate {
+        ProtocolGate {
             protocol,
             keys,
-            declared: Mutex::new(None),
-            since: OnceLock::new(),
+            declared_at: Mutex::new(None),
+            visible_since: OnceLock::new(),
             cached_blocker: Mutex::new(None),
-            three_writes: key_of(THREE_WRITES_PROTOCOL),
-            clear: Mutex::new(None),
+            three_writes_key: protocol_key(THREE_WRITES_PROTOCOL),
+            all_clear: Mutex::new(None),
             retire_at: Mutex::new(None),
             check: SharedCheck::default(),
         }
@@ -93,64 +108,75 @@ impl Gate {
 }
 
 impl<S: Store> Leases<S> {
-    /// The lowest older protocol among live seat and presence leases, with one such lease. It covers every lease written before
-    /// the call. A lease of release 0.1.0 is reported too, although it does not close the gate.
+    /// The lowest older protocol among live seat and presence leases, with one such lease. It covers every lease
+    /// written before the call. A lease of release 0.1.0 is reported too, although it does not close the gate.
     ///
     /// # Errors
     /// Unknown.
     pub async fn older_protocol(&self) -> Result<Option<OlderLease>, Unknown> {
-        let told = |unknown: Unknown| unknown.during("ask for an older protocol", PROTOCOL_CLASS);
-        let names = self.inner.protocols().await.map_err(told)?;
-        self.inner.older_than(self.inner.gate.protocol, &names, true).await.map_err(told)
+        let with_context = |unknown: Unknown| unknown.during("ask for an older protocol", PROTOCOL_CLASS);
+        let index = self.inner.read_protocol_keys().await.map_err(with_context)?;
+        self.inner.find_lease_older_than(self.inner.gate.protocol, &index, true).await.map_err(with_context)
     }
 }
 
-fn key_of(protocol: u32) -> Key {
+fn protocol_key(protocol: u32) -> Key {
     let name = protocol.to_string();
     Key::from_segments("protocol", &name, [PROTOCOL_CLASS, &name].into_iter()).expect("a class and a number make a key")
 }
 
 /// The protocols that these keys record.
-fn recorded(names: &Index) -> impl Iterator<Item = u32> {
-    names.names().filter_map(|name| name.strip_prefix(PROTOCOL_CLASS)?.strip_prefix('.')?.parse().ok())
+fn recorded_protocols(index: &Index) -> impl Iterator<Item = u32> {
+    index.names().filter_map(|name| name.strip_prefix(PROTOCOL_CLASS)?.strip_prefix('.')?.parse().ok())
 }
 
-impl<B: Bucket> Inner<B> {
-    /// The gate's answer, from a check that began after this call or [shortly before](CLEAR_FOR). Concurrent calls share one check.
-    pub(super) async fn passage(self: &Arc<Self>) -> Result<Passage, Unknown> {
-        if self.gate.clear.lock().is_some_and(|clear| self.env.now().since(clear.checked) < CLEAR_FOR) {
-            return Ok(Passage::TwoWrites);
+impl<B: Bucket> LeasesInner<B> {
+    /// The gate's answer, from a check that began after this call or [shortly before](ALL_CLEAR_TTL). Concurrent calls
+    /// share one check.
+    pub(super) async fn check_protocol(self: &Arc<Self>) -> Result<ProtocolCheck, Unknown> {
+        if self
+            .gate
+            .all_clear
+            .lock()
+            .is_some_and(|all_clear| self.env.now().since(all_clear.checked_at) < ALL_CLEAR_TTL)
+        {
+            return Ok(ProtocolCheck::TwoWrites);
         }
-        self.gate.check.run(|_| false, || self.check()).await
+        self.gate.check.run(|_| false, || self.check_protocol_in_store()).await
     }
 
-    async fn check(self: &Arc<Self>) -> Result<Passage, Unknown> {
+    /// Asks the store: with a probe of one key if a recent index was clear, and otherwise with a new index.
+    async fn check_protocol_in_store(self: &Arc<Self>) -> Result<ProtocolCheck, Unknown> {
         let gate = &self.gate;
         let oldest = oldest_beside(self.gate.protocol);
         let asked = self.env.now();
-        // Every older build that came since the last index has written the probed key.
-        let is_clear = gate.clear.lock().is_some_and(|clear| asked.since(clear.indexed) < self.lease_ttl / 2);
-        if is_clear && self.epochs.revision(&gate.three_writes, self.epochs.deadline()).await? == 0 {
-            if let Some(clear) = &mut *gate.clear.lock() {
-                clear.checked = asked;
+        // An older build that started since the last index has written the probed key, so one probe is enough.
+        let has_recent_index =
+            gate.all_clear.lock().is_some_and(|all_clear| asked.since(all_clear.indexed_at) < self.lease_ttl / 2);
+        if has_recent_index && self.epochs.revision(&gate.three_writes_key, self.epochs.deadline()).await? == 0 {
+            if let Some(all_clear) = &mut *gate.all_clear.lock() {
+                all_clear.checked_at = asked;
             }
-            return Ok(Passage::TwoWrites);
+            return Ok(ProtocolCheck::TwoWrites);
         }
         // Boxed, because most claims end above.
         Box::pin(async {
-            let names = self.protocols().await?;
+            let index = self.read_protocol_keys().await?;
             self.retire_three_writes();
-            Ok(match self.older_than(oldest, &names, false).await? {
-                Some(older) => Passage::Closed(older),
-                None if gate.protocol <= THREE_WRITES_PROTOCOL => Passage::ThreeWrites,
-                None if recorded(&names).any(|protocol| protocol <= THREE_WRITES_PROTOCOL) => Passage::ThreeWrites,
-                None => Passage::TwoWrites,
+            Ok(match self.find_lease_older_than(oldest, &index, false).await? {
+                Some(older) => ProtocolCheck::Closed(older),
+                None if gate.protocol <= THREE_WRITES_PROTOCOL => ProtocolCheck::ThreeWrites,
+                None if recorded_protocols(&index).any(|protocol| protocol <= THREE_WRITES_PROTOCOL) => {
+                    ProtocolCheck::ThreeWrites
+                }
+                None => ProtocolCheck::TwoWrites,
             })
         })
         .await
     }
 
-    /// Retires the key of release 0.1.0 in the background, when its last process is gone. It tries at most once in a TTL.
+    /// Deletes the key of release 0.1.0 in the background, once its last process is gone. It tries at most once in a
+    /// TTL.
     pub(super) fn retire_three_writes(self: &Arc<Self>) {
         let now = self.env.now();
         match &mut *self.gate.retire_at.lock() {
@@ -166,11 +192,11 @@ impl<B: Bucket> Inner<B> {
     }
 
     async fn try_to_retire(&self) -> Result<(), Unknown> {
-        let clock = self.protocols().await?.clock;
-        let key = self.epochs.get(&self.gate.three_writes).await?;
-        // A running node writes its key again, which saves the listing.
+        let clock = self.read_protocol_keys().await?.clock;
+        let key = self.epochs.get(&self.gate.three_writes_key).await?;
+        // A running node keeps rewriting its key. So a recent key needs no listing to show that it must stay.
         if key.is_some_and(|key| key.written < self.retire_before(clock)) {
-            self.search(&[THREE_WRITES_PROTOCOL], clock).await?;
+            self.search_and_retire(&[THREE_WRITES_PROTOCOL], clock).await?;
         }
         Ok(())
     }
@@ -181,47 +207,47 @@ impl<B: Bucket> Inner<B> {
         clock.saturating_sub(grace).unwrap_or(Timestamp::MIN)
     }
 
-    /// The recorded protocols, and the broker's clock.
-    async fn protocols(&self) -> Result<Index, Unknown> {
+    /// Reads the index of the protocol keys, and updates what the gate knows from it.
+    async fn read_protocol_keys(&self) -> Result<Index, Unknown> {
         let asked = self.env.now();
-        let names = self.epochs.index(&self.gate.keys, self.epochs.deadline()).await?;
-        if recorded(&names).max() == Some(self.gate.protocol) {
-            let mut declared = self.gate.declared.lock();
-            *declared = (*declared).max(Some(asked));
+        let index = self.epochs.index(&self.gate.keys, self.epochs.deadline()).await?;
+        if recorded_protocols(&index).max() == Some(self.gate.protocol) {
+            let mut declared_at = self.gate.declared_at.lock();
+            *declared_at = (*declared_at).max(Some(asked));
         }
         if oldest_beside(self.gate.protocol) < self.gate.protocol {
-            let is_clear = recorded(&names).all(|protocol| protocol >= self.gate.protocol);
-            *self.gate.clear.lock() = is_clear.then_some(Clear { indexed: asked, checked: asked });
-            let first_try = self.gate.since.get().map(|since| *since + self.age().saturating_mul(2));
-            let is_recorded = recorded(&names).any(|protocol| protocol == THREE_WRITES_PROTOCOL);
+            let is_clear = recorded_protocols(&index).all(|protocol| protocol >= self.gate.protocol);
+            *self.gate.all_clear.lock() = is_clear.then_some(AllClear { indexed_at: asked, checked_at: asked });
+            let first_try = self.gate.visible_since.get().map(|since| *since + self.age().saturating_mul(2));
+            let is_recorded = recorded_protocols(&index).any(|protocol| protocol == THREE_WRITES_PROTOCOL);
             let mut retire_at = self.gate.retire_at.lock();
             *retire_at = retire_at.or(first_try).filter(|_| is_recorded);
         }
-        Ok(names)
+        Ok(index)
     }
 
-    /// Records that this build's protocol is in use, unless that was done or found unnecessary within the age of `leases`.
+    /// Writes this build's protocol key, unless it was written, or seen as the newest key, within the age of `leases`.
     pub(super) async fn declare_protocol(&self) -> Result<(), Unknown> {
         let now = self.env.now();
-        let due = self.gate.declared.lock().is_none_or(|last| now.since(last) >= self.age());
-        if !due {
+        let is_due = self.gate.declared_at.lock().is_none_or(|last| now.since(last) >= self.age());
+        if !is_due {
             return Ok(());
         }
-        self.declare(&key_of(self.gate.protocol)).await?;
+        self.write_protocol_key(&protocol_key(self.gate.protocol)).await?;
         if self.gate.protocol < THREE_WRITES_PROTOCOL {
-            // Between two indexes, the gate probes only this key.
-            self.declare(&self.gate.three_writes).await?;
+            // Newer builds probe only this key between two indexes, so a still older build must write it too.
+            self.write_protocol_key(&self.gate.three_writes_key).await?;
         }
         if self.gate.protocol <= THREE_WRITES_PROTOCOL {
-            self.env.sleep(CLEAR_FOR).await;
+            self.env.sleep(ALL_CLEAR_TTL).await;
         }
-        let mut declared = self.gate.declared.lock();
-        *declared = (*declared).max(Some(now));
-        self.gate.since.get_or_init(|| self.env.now());
+        let mut declared_at = self.gate.declared_at.lock();
+        *declared_at = (*declared_at).max(Some(now));
+        self.gate.visible_since.get_or_init(|| self.env.now());
         Ok(())
     }
 
-    async fn declare(&self, key: &Key) -> Result<(), Unknown> {
+    async fn write_protocol_key(&self, key: &Key) -> Result<(), Unknown> {
         match self.epochs.put(key, Write::Value(Bytes::from_static(b"{}")), Expect::Any).await {
             Ok(Put::Stored(_)) => Ok(()),
             Ok(Put::Conflict(_)) => unreachable!("it has no condition"),
@@ -234,37 +260,45 @@ impl<B: Bucket> Inner<B> {
         }
     }
 
-    /// A live lease of a protocol below `limit`, given the recorded protocols. With `lowest` it is of the lowest one, which may
+    /// Finds a live lease of a protocol below `limit`. With `needs_lowest` it is one of the lowest protocol, which may
     /// cost a listing.
-    async fn older_than(&self, limit: u32, names: &Index, lowest: bool) -> Result<Option<OlderLease>, Unknown> {
-        let mut below: Vec<u32> = recorded(names).filter(|protocol| *protocol < limit).collect();
+    async fn find_lease_older_than(
+        &self,
+        limit: u32,
+        index: &Index,
+        needs_lowest: bool,
+    ) -> Result<Option<OlderLease>, Unknown> {
+        let mut below: Vec<u32> = recorded_protocols(index).filter(|protocol| *protocol < limit).collect();
         below.sort_unstable();
         let Some(first) = below.first() else { return Ok(None) };
         let known = self.gate.cached_blocker.lock().clone();
         if let Some(known) = known
             && known.protocol < limit
-            && (!lowest || known.protocol == *first)
-            && self.still_stands(&known).await?
+            && (!needs_lowest || known.protocol == *first)
+            && self.is_still_live(&known).await?
         {
             return Ok(Some(known));
         }
-        Ok(self.search(&below, names.clock).await?.filter(|older| older.protocol < limit))
+        Ok(self.search_and_retire(&below, index.clock).await?.filter(|older| older.protocol < limit))
     }
 
-    async fn still_stands(&self, blocker: &OlderLease) -> Result<bool, Unknown> {
-        let found = self.look(&blocker.resource).await?;
-        Ok(found.is_some_and(|found| found.live && found.record.is_some_and(|r| r.protocol == blocker.protocol)))
+    async fn is_still_live(&self, blocker: &OlderLease) -> Result<bool, Unknown> {
+        let found = self.read_record(&blocker.resource).await?;
+        Ok(found
+            .is_some_and(|found| found.live && found.record.is_some_and(|record| record.protocol == blocker.protocol)))
     }
 
-    /// Lists the leases for the lowest protocol below this build's, and retires the keys of protocols without a lease.
-    async fn search(&self, below: &[u32], clock: Timestamp) -> Result<Option<OlderLease>, Unknown> {
+    /// Lists all seats and presences, and returns one of the lowest protocol below this build's. It also deletes those
+    /// keys of `below` that are old enough and have no lease.
+    async fn search_and_retire(&self, below: &[u32], clock: Timestamp) -> Result<Option<OlderLease>, Unknown> {
         let two_ttls = self.age().saturating_mul(2);
-        let may_retire = self.gate.since.get().is_some_and(|since| self.env.now().since(*since) >= two_ttls);
+        let may_retire = self.gate.visible_since.get().is_some_and(|since| self.env.now().since(*since) >= two_ttls);
+        // The keys are read before the listing, so that the purge spares one that is written during it.
         let mut keys = Vec::with_capacity(below.len());
         for protocol in below {
-            let key = key_of(*protocol);
+            let key = protocol_key(*protocol);
             let version = self.epochs.get(&key).await?;
-            keys.push((*protocol, key, version));
+            keys.push(ProtocolKey { protocol: *protocol, key, version });
         }
         let mut lowest: Option<OlderLease> = None;
         let mut in_use = Vec::new();
@@ -272,14 +306,14 @@ impl<B: Bucket> Inner<B> {
             for listed in self.list(&class, &ReadConsistency::Leader, self.env.now() + LIST_WITHIN).await? {
                 let Some(record) = listed.found.record else { continue };
                 in_use.push(record.protocol);
-                if record.protocol < lowest.as_ref().map_or(self.gate.protocol, |l| l.protocol) {
+                if record.protocol < lowest.as_ref().map_or(self.gate.protocol, |older| older.protocol) {
                     lowest = Some(OlderLease { resource: listed.resource, protocol: record.protocol });
                 }
             }
         }
         self.gate.cached_blocker.lock().clone_from(&lowest);
         let retire_before = self.retire_before(clock);
-        for (protocol, key, version) in keys {
+        for ProtocolKey { protocol, key, version } in keys {
             if may_retire
                 && let Some(version) = version
                 && version.written < retire_before

@@ -1,5 +1,7 @@
 //! Claims on a store in memory.
 
+use std::time::Duration;
+
 use coordproto::answer::Cause;
 use coordproto::key::Resource;
 use coordproto::lease::PROTOCOL;
@@ -38,8 +40,8 @@ fn a_record_is_as_long_as_what_is_written_of_it() {
     }
 }
 
-/// Without a leader, the record of a lapsed lease is neither released nor removed. The next tenure needs a token of its own,
-/// because work under the last one may still write.
+/// Without a leader, the record of a lapsed lease is neither released nor removed. The next tenure needs a token of its
+/// own, because work under the last one may still write.
 #[tokio::test(start_paused = true)]
 async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
     let env = Env::seeded(1);
@@ -68,7 +70,8 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
 #[tokio::test(start_paused = true)]
 async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
     let env = Env::seeded(1);
-    let (store, under_way) = (Memory::new(env.clone()), Arc::new(Mutex::new(0)));
+    let store = Memory::new(env.clone());
+    let under_way = Arc::new(Mutex::new(0));
     let left = under_way.clone();
     let faults = Faulty::new(store.clone(), env.clone(), move |call| {
         let mut left = left.lock();

@@ -1,0 +1,239 @@
+//! Reads lease records, one or a whole class, and decides which of them are live.
+//!
+//! Uses [`deadlines`](super::deadlines) for a lease that its bucket's age does not end. Tests:
+//! `tests/src/cases/lease_*.rs`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::{Cause, Unknown};
+use coordproto::clock::MARGIN;
+use coordproto::key::{Class, Key, Resource};
+use coordproto::lease::{Expiry, ends_by_age};
+use coordproto::listing::Version;
+use coordproto::record::lease::{LeaseRecord, Under};
+use futures_util::future::try_join;
+use jiff::Timestamp;
+
+use super::held::SendTime;
+use super::{LeaseView, LeasesInner};
+use crate::clocks::Reading;
+use crate::env::Instant;
+use crate::store::{Bucket, ReadConsistency};
+
+/// One version of a lease's record, decoded, with the verdict whether it is live.
+pub(super) struct FoundRecord {
+    pub(super) revision: u64,
+    pub(super) written: Timestamp,
+    /// `None` for a removal marker. It reads as absent, but has a revision to write over.
+    pub(super) record: Option<LeaseRecord>,
+    /// The encoded record, if it is released or bound. Such a record may name its counter's revision.
+    pub(super) value: Option<Bytes>,
+    /// Whether an owner holds or claims the lease. A bound seat counts as live until its presence has been read.
+    pub(super) live: bool,
+    /// The presence that a bound seat ends with.
+    pub(super) under: Option<Box<Under>>,
+    /// The deadline of that presence, once it is known.
+    pub(super) ends_by: Timestamp,
+}
+
+impl FoundRecord {
+    /// The lease that readers see. `None` for a released record, and for a claim that has no token yet.
+    pub(super) fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
+        let record = self.record?;
+        let deadline = record.deadline(self.written, expiry).min(self.ends_by);
+        Some(LeaseView {
+            resource,
+            deadline,
+            owner: record.owner?,
+            epoch: record.epoch?,
+            protocol: record.protocol,
+            preferred: record.preferred,
+            meta: record.meta,
+            acquired_at: record.acquired_at,
+            revision: self.revision,
+        })
+    }
+}
+
+/// One record of a listing.
+pub(super) struct ListedRecord {
+    pub(super) resource: Resource,
+    pub(super) expiry: Expiry,
+    pub(super) found: FoundRecord,
+}
+
+impl<B: Bucket> LeasesInner<B> {
+    /// Whether the broker should have deleted a record a while ago, by this machine's clock.
+    fn outlives_its_age(&self, resource: &Resource, written: Timestamp) -> bool {
+        ends_by_age(resource.class())
+            && Duration::try_from(written.duration_until(self.env.wall())).is_ok_and(|old| old > self.age() + MARGIN)
+    }
+
+    /// Whether a record ends by the rules of [`deadlines`](super::deadlines), which allow for a wrong clock.
+    pub(super) fn has_deadline(&self, record: &LeaseRecord, expiry: Expiry) -> bool {
+        record.needs_clock(expiry) && (expiry == Expiry::ByDeadline || self.seat_ttl().is_some())
+    }
+
+    pub(super) fn expiry(&self, resource: &Resource) -> Expiry {
+        if ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
+    }
+
+    /// Reads a resource's record, and the broker's clock if only that can tell whether it is live.
+    pub(super) async fn read_record(&self, resource: &Resource) -> Result<Option<FoundRecord>, Unknown> {
+        let bucket = self.bucket(resource);
+        if ends_by_age(resource.class()) {
+            let version = bucket.get(resource.key()).await?;
+            self.evaluate_record(resource, version, None).await
+        } else {
+            let (version, clock) = try_join(bucket.get(resource.key()), self.clock_of(resource.class())).await?;
+            self.evaluate_record(resource, version, Some(clock)).await
+        }
+    }
+
+    /// Decides whether a version of a resource's record is live. It reads the clock only if needed and not given.
+    pub(super) async fn evaluate_record(
+        &self,
+        resource: &Resource,
+        version: Option<Version>,
+        clock: Option<Timestamp>,
+    ) -> Result<Option<FoundRecord>, Unknown> {
+        let Some(Version { revision, written, value }) = version else { return Ok(None) };
+        let found = FoundRecord {
+            revision,
+            written,
+            record: None,
+            value: None,
+            live: false,
+            under: None,
+            ends_by: Timestamp::MAX,
+        };
+        let Some(value) = value else { return Ok(Some(found)) };
+        let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
+        let record = LeaseRecord::decode(&value).map_err(unreadable)?;
+        if clock.is_none() && record.owner.is_some() && self.outlives_its_age(resource, written) {
+            // The reply shows whether another process has raised the age.
+            Box::pin(self.clock_of(resource.class())).await?;
+        }
+        let expiry = self.expiry(resource);
+        let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
+        let now = match clock {
+            Some(now) => now,
+            None if has_deadline => self.clock_of(resource.class()).await?,
+            None if record.owner.is_some() && record.needs_clock(expiry) => self.bucket(resource).clock().await?,
+            // It is released, or the bucket's age ends it, so no clock changes the result.
+            None => written,
+        };
+        let live = if has_deadline {
+            !self.deadlines_of(resource.class()).has_ended((revision, written), record.ttl(), now)
+        } else {
+            record.is_live(written, expiry, now)
+        };
+        let may_be_bound = record.owner.is_some() && record.ttl() > self.lease_ttl && resource.class() == "seat";
+        let under = if may_be_bound { LeaseRecord::under_in(&value).map_err(unreadable)?.map(Box::new) } else { None };
+        let value = (record.owner.is_none() || under.is_some()).then_some(value);
+        Ok(Some(FoundRecord { record: Some(record), value, live, under, ..found }))
+    }
+
+    /// Every live record of a class in key order, claims under way included.
+    pub(super) async fn list(
+        &self,
+        class: &Class,
+        certified: &ReadConsistency,
+        by: Instant,
+    ) -> Result<Vec<ListedRecord>, Unknown> {
+        let mut crowded = None;
+        if !ends_by_age(class.as_str()) {
+            let listed = Box::pin(self.list_crowded(&class.filter(), certified, by)).await;
+            crowded = listed.map_err(|unknown| unknown.during("list", class.as_str()))?;
+        }
+        let mut listed = match crowded {
+            Some(listing) => self.evaluate_records(class, listing.entries, listing.clock).await?,
+            None => self.list_all(class, certified, by).await?,
+        };
+        listed.retain(|listed| listed.found.live);
+        Ok(listed)
+    }
+
+    /// Every record of a class in key order, live or not.
+    pub(super) async fn list_all(
+        &self,
+        class: &Class,
+        certified: &ReadConsistency,
+        by: Instant,
+    ) -> Result<Vec<ListedRecord>, Unknown> {
+        let asked = SendTime::now(&self.env);
+        let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
+        let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
+        // A listing by a quorum begins at its barrier, before `asked`. Its clock is therefore no reading of this
+        // moment.
+        if *certified == ReadConsistency::Leader {
+            self.clock.read(listing.clock, asked);
+            if ends_by_age(class.as_str()) {
+                let written = listing.entries.iter().map(|(_, version)| version.written).max();
+                self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
+            }
+        }
+        self.evaluate_records(class, listing.entries, listing.clock).await
+    }
+
+    /// Decides which of these versions were live at `clock`.
+    pub(super) async fn evaluate_records(
+        &self,
+        class: &Class,
+        entries: Vec<(Key, Version)>,
+        clock: Timestamp,
+    ) -> Result<Vec<ListedRecord>, Unknown> {
+        let mut listed = Vec::with_capacity(entries.len());
+        for (key, version) in entries {
+            // A key that names no resource belongs to another writer's record.
+            let Ok(resource) = Resource::from_key(&key) else { continue };
+            let found = self.evaluate_listed_record(&resource, Some(version), Some(clock)).await?;
+            listed.extend(found.map(|found| ListedRecord { expiry: self.expiry(&resource), resource, found }));
+        }
+        if !ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
+            Box::pin(self.mark_ended(class.as_str(), &mut listed, clock))
+                .await
+                .map_err(|unknown| unknown.during("list", class.as_str()))?;
+        }
+        Ok(listed)
+    }
+
+    /// Marks the listed leases whose deadlines have provably passed. The proof needs the leader's state, which is read
+    /// only if a lease may have ended at `clock`.
+    async fn mark_ended(&self, class: &str, listed: &mut [ListedRecord], clock: Timestamp) -> Result<(), Unknown> {
+        let ttl = |ListedRecord { found, expiry, .. }: &ListedRecord| {
+            found
+                .record
+                .as_ref()
+                .filter(|record| found.live && self.has_deadline(record, *expiry))
+                .map(LeaseRecord::ttl)
+        };
+        let is_due = |listed: &ListedRecord| {
+            ttl(listed).is_some_and(|ttl| listed.found.written.duration_until(clock).unsigned_abs() >= ttl)
+        };
+        if listed.iter().any(is_due) {
+            self.clock_of(class).await?;
+            for listed in listed {
+                let version = (listed.found.revision, listed.found.written);
+                listed.found.live &=
+                    ttl(listed).is_none_or(|ttl| !self.deadlines_of(class).has_ended(version, ttl, clock));
+            }
+        }
+        Ok(())
+    }
+
+    /// Evaluates one record of a listing. An unreadable one makes the whole listing unknown, so the error names it for
+    /// the operator.
+    async fn evaluate_listed_record(
+        &self,
+        resource: &Resource,
+        version: Option<Version>,
+        clock: Option<Timestamp>,
+    ) -> Result<Option<FoundRecord>, Unknown> {
+        self.evaluate_record(resource, version, clock).await.map_err(|unknown| match unknown.cause {
+            Cause::Undecodable(_) => unknown.during("list", resource.name()),
+            _ => unknown.during("list", resource.class()),
+        })
+    }
+}
